@@ -1,9 +1,9 @@
 //! Lookups of host names that never block the runtime.
 //!
 //! The system resolver blocks its thread, for half a minute if no name server answers, and tokio
-//! waits for its blocking threads at shutdown. Each lookup therefore runs on a detached thread.
-//! While name servers do not answer, the last result stays in use, so members and clients still
-//! find each other unless an address changes.
+//! waits for its blocking threads at shutdown. Each lookup therefore runs on a detached thread. If
+//! no name server answers, the last result stays in use. Members and clients then still find each
+//! other, unless an address changes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 /// The time after which the last known answer is used instead of a pending lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The maximum number of remembered names. Beyond it, old answers are forgotten.
+/// The maximum number of remembered names. Above this limit, old answers are forgotten.
 const NAMES_MAX: usize = 1024;
 
 /// Connects to HOST:PORT.

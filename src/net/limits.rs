@@ -4,7 +4,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 #[cfg(feature = "cli")]
 use {std::time::Duration, tokio::time::Instant};
 
-/// Raises this process's limit on open files to the maximum that the system allows, and returns it.
+/// Raises this process's limit on open files to the system's maximum, and returns the new limit.
 /// The usual limit of 1,024 is meant for programs that cannot handle more. Each server calls this
 /// function itself. A program that opens its store earlier can call the function first.
 pub fn raise_file_limit() -> u64 {
@@ -51,7 +51,7 @@ impl RateLimit {
         Err(wait)
     }
 
-    /// Takes tokens, on credit if necessary. Returns the time that the caller must wait for them.
+    /// Takes tokens even if the bucket has too few. Returns how long the caller must wait for them.
     pub(crate) fn take(&mut self, count: u32) -> Duration {
         let now = Instant::now();
         self.full_at = self.full_at.max(now) + self.interval * count;

@@ -13,7 +13,7 @@ use crate::test_counts::count;
 const MEMBERS: u16 = 3;
 const ME: NodeId = NodeId(0);
 
-/// Generates random messages with numbers that are either close to the replica's own or far beyond.
+/// Generates random messages. Each number is either close to the replica's own or far higher.
 struct Fuzzer {
     rng: Rng,
     ballots: Vec<Ballot>,
@@ -141,7 +141,7 @@ impl Fuzzer {
             }
             14 => Recall { incarnation, life: round, address: None }.into(),
             15 => {
-                // More promises and votes than the replica has made would rightly stop it.
+                // A count above the replica's own would rightly stop the replica.
                 let of = self.incarnation();
                 let (life, pledges) = (u64::from(ME.0), self.rng.u64(0..2));
                 RollbackReport { of, life, pledges, seal }.into()

@@ -22,7 +22,7 @@ pub struct NodeId(pub u16);
 pub struct Incarnation(pub u64);
 
 impl Incarnation {
-    /// A placeholder that no store uses. A node queries it to learn which stores its peers know.
+    /// A placeholder that no store uses. A node asks about it to learn which stores peers know.
     pub const NONE: Incarnation = Incarnation(0);
 }
 
@@ -38,7 +38,7 @@ const COUNT_BITS: u32 = 40;
 /// A ballot: the right of one node to propose, from phase 1 until a higher ballot is promised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Ballot {
-    /// The round number, which grows to exceed another ballot, and with each reconfiguration.
+    /// The round number. It grows to outbid another ballot, and with each reconfiguration.
     pub round: u64,
     /// The node that may propose in this ballot.
     pub node: NodeId,
@@ -151,8 +151,8 @@ mod tests {
         }
     }
 
-    /// Fails if a campaign among earlier members can outbid one among later members, or if a node
-    /// could use the lowest ballot of a configuration.
+    /// Fails if a ballot of an earlier configuration can outbid a ballot of a later one, or if a
+    /// node could use the lowest ballot of a configuration.
     #[test]
     fn ballots_of_later_members_lie_above_all_earlier_ones() {
         let lowest = Ballot::lowest(3);

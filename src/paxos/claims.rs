@@ -34,7 +34,7 @@ pub trait Ground {
     fn promised(&self) -> Option<Ballot>;
     /// The decided mark.
     fn mark(&self) -> Slot;
-    /// The contiguous range of slots that this node accepted in the last ballot it voted in.
+    /// The contiguous range of slots that this node accepted in the ballot of its latest vote.
     fn chain(&self) -> Option<Chain>;
     /// The number of promises and votes made.
     fn pledges(&self) -> u64;

@@ -55,7 +55,7 @@ pub struct Timing {
     pub election_ticks: u64,
     /// H, at most T/8: the interval between heartbeats.
     pub heartbeat_ticks: u64,
-    /// R = 2T/3: the time after its last message for which a peer counts as reachable.
+    /// R = 2T/3: how long a peer counts as reachable after its last message.
     pub reach_ticks: u64,
     /// The delay between two nodes' turns to campaign: more than H, the jitter and a round trip.
     pub step_ticks: u64,
@@ -214,7 +214,7 @@ impl Config {
         seats.filter(|it| !it.votes && it.id != self.node).map(|member| member.id).collect()
     }
 
-    /// The first slot at or above `from` that fault injection makes this ballot leave empty. By
+    /// The first slot at or above `from` that this ballot must leave empty, for fault injection. By
     /// default only the first view's leader skips slots. The next leader fills them with no-ops in
     /// phase 1.
     pub(super) fn next_skipped(&self, ballot: Ballot, from: Slot) -> Option<Slot> {
@@ -348,7 +348,7 @@ mod tests {
         assert_eq!([1, 3, 9, 15, 16, 51].map(interval), [100, 100, 100, 100, 200, 600]);
     }
 
-    /// Fails if learners count for a majority, if ids are taken for places in the ring, or if an
+    /// Fails if learners count for a majority, if ids are used as positions in the ring, or if an
     /// earlier list of members replaces a later one.
     #[test]
     fn members_with_gaps_in_their_ids() {

@@ -53,7 +53,7 @@ struct PreVoteTally {
     highest: Option<Ballot>,
 }
 
-/// The number of retries during which a pre-vote answer still counts: about an election timeout.
+/// The maximum age of a pre-vote answer, in retries: about one election timeout.
 const ANSWER_AGE_MAX: u64 = 3;
 
 /// The timeout of a first campaign, in election timeouts.
@@ -194,8 +194,8 @@ impl Election {
         self.pre_vote.is_some()
     }
 
-    /// Counts a granted pre-vote for this round. Once a quorum has granted it, returns the highest
-    /// ballot that any member of the quorum has promised.
+    /// Counts a granted pre-vote for this round. Once a quorum has granted the pre-vote, returns
+    /// the highest ballot that any member of the quorum has promised.
     fn on_pre_vote_granted(
         &mut self,
         config: &Config,
@@ -256,7 +256,7 @@ impl Replica {
         }
     }
 
-    /// Whether this node may lead: it votes, is no witness, and needs no snapshot or log repair.
+    /// Whether this node may lead: it votes, is not a witness, and needs no snapshot or log repair.
     pub(crate) fn may_lead(&self) -> bool {
         let is_intact = !self.is_stranded() && self.has_complete_log();
         self.may_vote() && !self.config.is_witness() && is_intact
@@ -294,7 +294,7 @@ impl Replica {
             }
         };
         let is_free = !leads && !self.election.follows_other_than(from, &self.config, self.now);
-        // A pre-vote has no ballot. The sender's decided slot shows if it knows this configuration.
+        // A pre-vote has no ballot. The decided slot shows if the sender knows this configuration.
         let is_current_member =
             self.config.is_member(from) && self.config.since() <= request.decided;
         let yes = is_free && is_current_member && self.may_vote();

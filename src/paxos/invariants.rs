@@ -4,9 +4,9 @@
 //! R1-R5 concern replicas (2, figure 1). The simulator and the golden scripts check the invariants
 //! after every event. The protocol itself does not depend on this file.
 //!
-//! An acceptor stores only the vote of the highest ballot for each slot. The invariants about *all*
-//! votes are therefore checked against the votes still held, after every event. Functions that
-//! examine many slots take the first slot as a parameter, so that no slot is compared twice.
+//! An acceptor stores only the vote of the highest ballot for each slot. Invariants about *all*
+//! votes are therefore checked after every event, on the remaining votes. Functions that examine
+//! many slots take the first slot as a parameter, so that no slot is compared twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,8 +60,8 @@ pub fn a2(state: &AcceptorState, from: Slot) -> Verdict {
     Ok(())
 }
 
-/// A3: "An acceptor cannot remove pvalues". Until a slot is trimmed, its vote can only be replaced
-/// by a vote of a higher ballot or by the decided value. The vote of one ballot never changes.
+/// A3: "An acceptor cannot remove pvalues". Before a trim, only a vote of a higher ballot or the
+/// decided value can replace a vote. The vote of one ballot never changes.
 ///
 /// # Errors
 ///
@@ -174,7 +174,7 @@ pub fn watermark(
 ///
 /// # Errors
 ///
-/// If this replica has decided another command than an earlier one.
+/// If this replica has decided a command that differs from an earlier decision.
 pub fn r1(decided: &mut BTreeMap<Slot, Command>, replica: &Replica, from: Slot) -> Verdict {
     let end = replica.decided();
     for (slot, vote) in replica.state().votes(from).take_while(|(slot, _)| *slot < end) {

@@ -39,7 +39,7 @@ pub(super) struct Campaign {
     pub(super) until: u64,
     /// The time at which Prepare is sent again to the members that have not promised.
     pub(super) retry_at: u64,
-    /// The request queue of a leader that campaigns again, to reconfigure or to fill holes.
+    /// The request queue, if a leader campaigns again to reconfigure or to fill holes.
     pub(super) intake: Option<Box<Intake>>,
 }
 
@@ -66,19 +66,19 @@ pub(super) struct Lead {
     pub(super) retry_at: u64,
     /// The time of the last proposal.
     pub(super) proposed_at: u64,
-    /// The time of the last retransmission to each peer, if it was requested or was large.
+    /// The time of the last requested or large retransmission to each peer.
     pub(super) resent_at: BTreeMap<NodeId, u64>,
     /// The time at which large commands are sent again to each peer whose vote is overdue.
     pub(super) vote_due: BTreeMap<NodeId, u64>,
-    /// The peers that are still catching up, and are sent no new proposals until they finish.
+    /// The peers that are still catching up. They get no new proposals until they finish.
     pub(super) lagging: BTreeSet<NodeId>,
     /// The leadership transfer in progress, if any.
     pub(super) handover: Option<HandingOver>,
     /// The check of a possible successor's network links, if one is in progress.
     pub(super) link_check: Option<LinkCheck>,
-    /// For each learner, the time of its last echo and the decided slots that it lacked then.
+    /// The time of each learner's last echo, and the decided slots that the learner lacked.
     pub(super) learners: BTreeMap<NodeId, (u64, std::ops::Range<Slot>)>,
-    /// The reconfiguration in progress, if any. This ballot may propose nothing after it.
+    /// The reconfiguration in progress, if any. It must be this ballot's last proposal.
     pub(super) closing: Option<Closing>,
 }
 

@@ -6,14 +6,14 @@
 //!
 //! - A leader proposes nothing after `Members`, and phase 1 adopts nothing after it. No earlier
 //!   slot may be empty.
-//! - A node enters a configuration when it knows every earlier slot. It then promises the lowest
-//!   ballot of that configuration, and votes only in ballots of that configuration.
+//! - A node enters a configuration when it knows every earlier slot. The node then promises the
+//!   lowest ballot of that configuration, and votes only in ballots of that configuration.
 //! - Consecutive configurations differ in one member.
-//! - The first store of a new member votes once it has entered a configuration that lists it. A
+//! - The first store of a new member votes after entering a configuration that lists the member. A
 //!   store that replaces a lost one votes only after recovery (`stores::replacement`).
 //! - The list names the newest store of each member, so that a joining node knows which stores were
 //!   replaced. Otherwise a replaced store that still runs could vote alongside its replacement.
-//! - A node that installs a snapshot gets the members of that slot with the snapshot.
+//! - A node that installs a snapshot also gets the members at the snapshot's slot.
 //! - Ids are never reused.
 //!
 //! `replica::reconfiguration` implements the rules; this module holds the member lists.
@@ -38,7 +38,7 @@ pub struct Members {
     pub next_id: NodeId,
     /// The members and learners, in ascending order of their ids.
     pub seats: Vec<MemberEntry>,
-    /// The newest store of each member that the leader knew when it changed the members.
+    /// The newest store of each member, as known to the leader that proposed this list.
     pub stores: Vec<(NodeId, Incarnation)>,
 }
 

@@ -1,7 +1,7 @@
 //! The messages between nodes.
 //!
-//! Each message has its own type. The compiler can thus separate messages that depend on the
-//! sender's disk, and are sent after the commit, from messages that may be sent at once (see
+//! Each message has its own type. The compiler can thus tell which messages depend on the sender's
+//! disk and must wait for the commit, and which may be sent at once (see
 //! [`ClaimsNothing`](super::durable::ClaimsNothing)).
 
 use bytes::Bytes;
@@ -30,9 +30,9 @@ pub struct Envelope {
 pub struct Run {
     /// The ballot that proposes the commands.
     pub ballot: Ballot,
-    /// The end of the previous run in this ballot. For the first run, which holds the commands that
-    /// phase 1 adopted, it is the quorum's highest decided mark. `after` is lower than `first` only
-    /// if fault injection left slots empty.
+    /// The end of the previous run in this ballot. The first run holds the commands adopted in
+    /// phase 1, and its `after` is the quorum's highest decided mark. `after` is lower than `first`
+    /// only if fault injection left slots empty.
     pub after: Slot,
     /// The slot of the first command.
     pub first: Slot,
@@ -284,7 +284,7 @@ pub struct RecoveryResponse {
     pub promised: Option<Ballot>,
     /// The sender's durable decided mark.
     pub mark: Slot,
-    /// The contiguous range of slots that the sender accepted in the last ballot it voted in.
+    /// The contiguous range of slots that the sender accepted in the ballot of its latest vote.
     pub chain: Option<Chain>,
     /// Everything that the sender accepted at or above its decided mark, in order of slots.
     pub accepted: Vec<PValue>,
@@ -297,8 +297,8 @@ pub struct RecoveryResponse {
     pub seal: Seal,
 }
 
-/// Reports to a witness that the sender has a durable snapshot of everything below a slot, and the
-/// archive up to there. A witness trims its log by these reports.
+/// Tells a witness that the sender's durable snapshot and archive cover everything below a slot. A
+/// witness trims its log by these reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holds {
     /// The snapshot and the archive cover all slots below this one.

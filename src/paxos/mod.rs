@@ -89,7 +89,7 @@
 //! ```
 //!
 //! If node 0 was only paused and sends another `Accept` in ballot 0.0, both nodes refuse it. Two
-//! nodes may believe that they lead, but the one with the lower ballot can decide nothing new.
+//! nodes may act as leaders, but the node with the lower ballot can decide nothing new.
 //! `indelible replay` shows this case and many others, message by message.
 //!
 //! # Invariants
@@ -100,7 +100,7 @@
 //! | A2 | An acceptor accepts nothing below its promise. |
 //! | A3 | An acceptor never forgets a vote, except for a higher ballot or the decided command. |
 //! | A4 | All acceptors hold the same command for one ballot and slot. |
-//! | A5 | If a quorum accepted a command, no higher ballot has another one accepted in that slot. |
+//! | A5 | If a quorum accepted a command, no higher ballot changes the command in that slot. |
 //! | L1 | A ballot proposes at most one command for each slot. |
 //! | L2 | If a quorum accepted a command, no higher ballot proposes another one in that slot. |
 //! | R1 | No two replicas decide different commands for one slot. |
@@ -109,7 +109,7 @@
 //! | R4 | The number of decided slots never decreases while a replica runs. |
 //! | R5 | A leader proposes only within a fixed window above the decided slots. |
 //!
-//! L1 gives A4. Phase 1 gives L2, which gives A5, which gives R1. `invariants.rs` has a function
+//! L1 implies A4. Phase 1 ensures L2, which implies A5 and thus R1. `invariants.rs` has a function
 //! for each invariant, and the simulator checks them after every event.
 //!
 //! # Persist before send
@@ -138,7 +138,7 @@
 //! - **The scout adopts less than pmax.** It adopts only the pvalues of the highest ballot in which
 //!   any member of its quorum has voted, and fills holes with no-ops. By the previous rule, that
 //!   ballot holds every decided command (`election/scout.rs` has the proof). A command that appears
-//!   only in an older ballot was never decided, and its client retries it. Adopting it as well
+//!   only in an older ballot was never decided, and its client retries it. Adopting that command
 //!   could decide one request twice.
 //! - **Acceptors store less.** An acceptor stores one pvalue per slot, that of the highest ballot.
 //!   It also stores its *decided mark*, below which every slot is decided. A promise lists only the

@@ -38,8 +38,8 @@ pub enum Notice {
     Forgot {
         /// The peer that remembers more promises and votes.
         by: NodeId,
-        /// The number of promises and votes that the peer remembers. 0 if the loss was detected
-        /// because this store has decided other commands than the peer.
+        /// The number of promises and votes that the peer remembers. 0 if a fork revealed the loss:
+        /// this store and the peer have decided different commands.
         told: u64,
         /// The number of promises and votes in this store.
         held: u64,

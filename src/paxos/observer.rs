@@ -27,7 +27,7 @@ pub enum Observed<'a> {
 
 /// A receiver of events.
 pub trait Observer {
-    /// Receives an event: just before a record is written or a message sent, else just after.
+    /// Receives an event. Writes and sends are reported beforehand, all other events afterwards.
     fn hear(&mut self, event: Observed<'_>);
 
     /// Receives a message that fault injection drops instead of sending it.
@@ -50,7 +50,7 @@ impl Listener {
         Listener(vec![observer])
     }
 
-    /// Adds an observer, which receives each event after the earlier ones.
+    /// Adds an observer. Observers receive each event in the order in which they were added.
     pub fn add(&mut self, observer: Box<dyn Observer + Send>) {
         self.0.push(observer);
     }

@@ -17,7 +17,7 @@ const FIRST_PROBE: u64 = 1 << 61;
 /// A request that waits for its answer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pending {
-    /// The slot that this request's probes ask for, which differs from that of earlier requests.
+    /// The slot that the probes ask for. Earlier requests used other slots for their probes.
     probe: Slot,
     /// The time of the request, or of its last probe.
     sent_at: u64,

@@ -71,7 +71,7 @@ pub enum Input {
     /// witness, the input means that the other members hold the snapshot.
     Install(Slot),
     /// A snapshot of all slots below this one is durable here, with its archive. A newer snapshot
-    /// is durable too, so the node can afford to lose either one.
+    /// is durable too, so losing one of the two is harmless.
     Hold(Slot),
     /// Sends a state transfer message, which the core does not interpret, to a peer's `Node`.
     Transfer(NodeId, Bytes),
@@ -383,7 +383,7 @@ impl Replica {
         if !is_probe(ask.from) {
             self.on_catch_up_served(from, known, fx);
         }
-        // A member that catches up into this configuration can now promise, so repeat the Prepare.
+        // Repeat the Prepare: the catch-up lets this member enter the configuration and promise.
         let enters = ask.from < self.config.since() && self.config.since() <= known;
         if enters && self.config.is_member(from) {
             self.send_prepare(from, fx);
@@ -406,7 +406,7 @@ impl Replica {
         if ask_again {
             self.request_catch_up(Some(from), fx);
         }
-        // A new leader steps down if the decided commands that it lacks were trimmed by its peers.
+        // A new leader steps down if its peers have trimmed decided commands that it lacks.
         if self.is_stranded() && !self.is_ready() {
             self.step_down(fx);
         }
@@ -424,14 +424,14 @@ impl Replica {
         }
     }
 
-    /// Requests missing decisions from a peer, after a fork check that stops the peer if it forked.
+    /// Requests missing decisions from a peer. First sends a fork check, which stops a forked peer.
     fn send_catch_up_ask(&self, peer: NodeId, fx: &mut Effects) {
         let from = self.learner.decided();
         self.send_fork_check(peer, from, fx);
         fx.send_early(peer, CatchUpAsk { from });
     }
 
-    /// Whether the log has a command for every slot below the decided mark. A damaged log may not.
+    /// Whether the log has a command for every slot below the decided mark. Damage can leave gaps.
     pub(super) fn has_complete_log(&self) -> bool {
         self.learner.decided() >= self.acceptor.state.mark()
     }
@@ -489,7 +489,7 @@ impl Replica {
 
     fn on_flush(&mut self, fx: &mut Effects) {
         self.flush(fx);
-        // The decided mark and the peers' counts share a commit that is due anyway.
+        // Write the decided mark and the peers' counts only if a commit is due anyway.
         if self.recorded || fx.is_recording() {
             self.acceptor.raise_mark(self.learner.decided(), fx);
             self.record_peer_commitments(fx);

@@ -7,10 +7,10 @@
 //! the receiver reported last. Two nodes with equal hashes at a checkpoint are assumed to have been
 //! equal at all earlier checkpoints.
 //!
-//! Every node applies the same rule: it stops if it differs from so many nodes that no majority can
-//! share its hash. If silent or lagging nodes could still form such a majority, the node waits for
-//! a few election timeouts before it stops. If no hash has a majority, all nodes stop. A node whose
-//! hash has a majority continues, and reports the nodes that differ.
+//! Every node applies the same rule: a node stops once no majority can share its hash. If silent or
+//! lagging nodes could still form such a majority, the node waits for a few election timeouts
+//! before it stops. If no hash has a majority, all nodes stop. A node whose hash has a majority
+//! continues, and reports the nodes that differ.
 //!
 //! A fault is detected only at the next checkpoint. Until then, the node may give wrong answers,
 //! and its snapshots contain the wrong state.
@@ -56,7 +56,7 @@ pub(super) struct StateCheck {
     ahead: BTreeMap<NodeId, Digest>,
     /// The highest checkpoint at which each other node had the same state.
     same: BTreeMap<NodeId, Slot>,
-    /// The nodes that were reported as different, until their states are equal again.
+    /// The nodes reported as different. A node is removed once its state is equal again.
     flagged: BTreeSet<NodeId>,
     /// Whether there are new hashes to compare.
     has_new_hashes: bool,
@@ -82,7 +82,7 @@ enum StateStatus {
 /// The number of own checkpoints remembered: enough for any follower that is not catching up.
 const CHECKPOINTS_MAX: usize = 64;
 
-/// The number of election timeouts for which a node waits for a majority that shares its state.
+/// How long a node waits for a majority that shares its state, in election timeouts.
 const MAJORITY_TIMEOUT_ELECTIONS: u64 = 4;
 
 impl StateCheck {
@@ -118,7 +118,7 @@ impl StateCheck {
 
     /// Records a peer's newest checkpoint, or that the peer has none.
     pub(super) fn on_peer_digest(&mut self, from: NodeId, reported: Option<Digest>) {
-        // A report from this node's time as a follower must not overwrite the newer one later.
+        // Drop a report received as a follower, which could later overwrite this newer report.
         self.ahead.remove(&from);
         let before = match reported {
             Some(reported) => self.reported.insert(from, reported),
@@ -139,8 +139,8 @@ impl StateCheck {
 
     /// Returns the hashes that the leader sends to `receiver` in a heartbeat. Where possible, the
     /// hashes belong to the receiver's last checkpoint, so that a lagging receiver can compare
-    /// them. The leader adds its own newest hash, because it may stop before the receiver gets that
-    /// far.
+    /// them. The leader adds its own newest hash, because the leader may stop before the receiver
+    /// gets that far.
     pub(super) fn all_for(&self, me: NodeId, receiver: NodeId) -> Vec<(NodeId, Digest)> {
         let reported = self.reported.get(&receiver).and_then(|reported| self.at(reported.slot));
         let Some(own) = reported.or(self.newest()) else { return Vec::new() };
@@ -194,8 +194,8 @@ impl StateCheck {
         1 + self.alike(at).count() >= config.majority_of_replicas()
     }
 
-    /// Pauses the majority timeout while the peers' hashes are for checkpoints not yet reached
-    /// here. The leader sends hashes for earlier checkpoints only to voters.
+    /// Pauses the majority timeout until this node has reached the checkpoints that its peers
+    /// report. The leader sends hashes for earlier checkpoints only to voters.
     pub(super) fn pause_while_behind(&mut self, now: u64) {
         if !self.ahead.is_empty() {
             self.compared_at = now;
@@ -237,7 +237,7 @@ impl StateCheck {
         }
     }
 
-    /// Reports each node that differs from a majority at the same checkpoint, once.
+    /// Reports each node that differs from a majority at the same checkpoint. Reports only once.
     fn report_diverged(&mut self, config: &Config) -> Vec<Notice> {
         let is_new = |(node, reported): &(NodeId, Digest)| {
             !self.flagged.contains(node) && self.has_majority(reported.slot, config)
@@ -380,7 +380,7 @@ mod tests {
         notices.iter().any(|notice| matches!(notice, Notice::Stop(_)))
     }
 
-    /// Fails if a node waits forever, or despite a majority, or counts a long pause in full.
+    /// Fails if a node waits forever, waits despite a majority, or counts a long pause in full.
     #[test]
     fn a_majority_is_waited_for_but_not_for_ever() {
         let mut silent = checked(&[10], "10:2 -");
@@ -397,8 +397,8 @@ mod tests {
         assert_eq!(asleep.compare_hashes(&config(3), 100_000), [], "it heard nobody meanwhile");
     }
 
-    /// Fails if a node is reported at each checkpoint, is not reported again after a recovery, or
-    /// if the interval starts at a checkpoint that was never compared.
+    /// Fails if a difference is reported at each checkpoint, or is not reported again after a
+    /// recovery. Also fails if the interval starts at a checkpoint that was never compared.
     #[test]
     fn a_diverged_node_is_reported_once_with_the_interval() {
         let mut checked = checked(&[10, 20, 30, 40, 50], "20:1 30:1");

@@ -147,8 +147,8 @@ impl StateMachine for Chat {
         Service::Chat.name()
     }
 
-    /// Replaces with a blank each character of the sender's name that would end the line, act on a
-    /// terminal, or change the direction of the text after it.
+    /// Replaces harmful characters in the sender's name with blanks. Such characters end the line,
+    /// act on a terminal, or change the text direction.
     fn admit(&self, command: &Bytes) -> Bytes {
         let Some(Message { sender, text }) = Message::decode(command) else {
             return command.clone();
@@ -306,7 +306,7 @@ mod tests {
         assert_eq!(Chat.admit(&noise), noise);
     }
 
-    /// Fails if a line without its last blank is rejected, or a line without a slot accepted.
+    /// Fails if `read` requires a blank after the colon, or accepts a line without a slot.
     #[test]
     fn lines_are_read_as_editors_leave_them() {
         let read = |line: &[u8]| Message::read(line).map(|(slot, it)| (slot.0, it));

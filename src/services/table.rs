@@ -5,8 +5,8 @@
 //! `NAME/SERVICE`, or `NAME` for the default service, or `NAME/chat/lock/poll` for `all`.
 //!
 //! An application's own service has no row, and its cluster has the identity of the default
-//! service. Only the name from [`StateMachine::service`], which nodes report and stores record,
-//! distinguishes such a cluster.
+//! service. Such a cluster differs only in the name from [`StateMachine::service`], which nodes
+//! report and stores record.
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "most columns serve the program"))]
 

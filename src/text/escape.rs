@@ -1,9 +1,9 @@
 //! Escapes arbitrary bytes as readable text, and turns such text back into bytes.
 //!
-//! Messages from people may contain control characters, which can move a terminal's cursor or break
-//! a line in two, and bidirectional overrides, which make a line look different from its content.
-//! Such a character is escaped as `\u{..}`, and a byte that is not UTF-8 as `\x..`. [`read`]
-//! decodes both escapes.
+//! Messages from people may contain harmful characters. Control characters can move a terminal's
+//! cursor or split a line, and bidirectional overrides can disguise a line's content. Such a
+//! character is escaped as `\u{..}`, and a byte that is not UTF-8 as `\x..`. [`read`] decodes both
+//! escapes.
 
 use std::fmt::Write;
 
@@ -107,7 +107,7 @@ mod tests {
         text
     }
 
-    /// Fails if a backslash is escaped without need, or not escaped where it looks like an escape.
+    /// Fails unless a backslash is escaped exactly where it looks like the start of an escape.
     #[test]
     fn escapes_are_minimal() {
         let cases: [(&[u8], &str); 9] = [

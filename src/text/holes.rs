@@ -26,7 +26,7 @@ pub(crate) enum LostStart {
     Fragment,
 }
 
-/// Whether these bytes begin with a hole: a zero byte, or a sample over a quarter binary.
+/// Whether these bytes begin with a hole: the first is zero, or over 25% of a sample is binary.
 pub(crate) fn is_hole(bytes: &[u8]) -> bool {
     let probe = &bytes[..bytes.len().min(PROBE_BYTES)];
     probe.first() == Some(&0) || 4 * binary_bytes(probe) > probe.len()

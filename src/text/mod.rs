@@ -33,7 +33,7 @@ pub enum Cause {
     /// The line holds a byte that is not valid UTF-8 at its place.
     #[error("the byte 0x{0:02x} is not UTF-8: save the file in UTF-8")]
     NotUtf8(u8),
-    /// The line holds a zero byte, which no text has.
+    /// The line holds a zero byte, which never occurs in text.
     #[error("there is a zero byte: this is no text in UTF-8 or UTF-16")]
     Zero,
     /// The line holds an incomplete UTF-16 character.
@@ -219,7 +219,7 @@ impl Lines {
     }
 
     /// Removes the first `bytes` bytes from the buffer and decodes them as a line. Returns `None`
-    /// if they end a line that was already reported as too long.
+    /// for the end of a line that was already reported as too long.
     fn take(&mut self, bytes: usize, encoding: Encoding) -> Option<Result<Vec<u8>, Unreadable>> {
         let raw = self.rest.split_to(bytes);
         let line = self.line;
@@ -318,7 +318,7 @@ impl<R: Read> Iterator for Reader<R> {
                 Ok(count) => self.lines.feed(&self.piece[..count]),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => (),
                 Err(error) => {
-                    // The buffered partial line is dropped, because its rest is lost.
+                    // Drop the buffered partial line, because the rest of the line is lost.
                     self.lines = Lines { is_over: true, ..Lines::new(0) };
                     return Some(Err(error.into()));
                 }
@@ -470,8 +470,7 @@ mod tests {
         assert!(matches!(endless, Some(Err(ReadError::Line(_)))), "while it arrives");
     }
 
-    /// Fails if a line that is too long is kept in memory until its end, hides the next line, or is
-    /// reported twice.
+    /// Fails if an overlong line is buffered in full, hides the next line, or is reported twice.
     #[test]
     fn a_line_that_is_too_long_is_skipped_while_it_arrives() {
         for wide in [false, true] {

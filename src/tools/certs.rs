@@ -101,8 +101,8 @@ impl<'a> Folder<'a> {
         Ok((opened, Issued { folder, expiry, renewal }))
     }
 
-    /// Returns the cluster name from the authority's certificate, or else from the default
-    /// certificate name of a member.
+    /// Returns the cluster's name from the authority's certificate. Falls back to the default name
+    /// in a member's certificate.
     pub(crate) fn cluster(&self) -> Option<String> {
         let of_member = |(node, name): (NodeId, Option<String>)| {
             Some(name?.strip_prefix(&format!("node-{}.", node.0))?.to_owned())
@@ -113,7 +113,7 @@ impl<'a> Folder<'a> {
         }
     }
 
-    /// Returns the members that have a subfolder, each with the name in its certificate.
+    /// Returns the id and the certificate name of each member that has a subfolder.
     pub(crate) fn members(&self) -> Vec<(NodeId, Option<String>)> {
         let member = |id: String| {
             let node = id.parse().ok().filter(|node: &u16| node.to_string() == id)?;

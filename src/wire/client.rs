@@ -92,7 +92,7 @@ pub enum ToNode {
     Change {
         /// An identifier that the answer repeats.
         id: u64,
-        /// The configuration number that the client expects. The change is refused if it is stale.
+        /// The configuration number that the client expects. A stale number causes a refusal.
         seen: u32,
         /// The change.
         change: Change,
@@ -339,7 +339,7 @@ pub struct NodeStatus {
     pub decided: Slot,
     /// The node's first unapplied slot.
     pub applied: Slot,
-    /// The slot after the last one that is decided or proposed, as far as the node knows.
+    /// The slot after the last decided or proposed slot, as far as the node knows.
     pub end: Slot,
     /// The empty slots below `end`, as ranges `from..to`.
     pub holes: Vec<(Slot, Slot)>,
@@ -398,7 +398,7 @@ pub struct Transfer {
     pub from: NodeId,
     /// The number of archive entries received.
     pub done: u64,
-    /// The number of entries that came from an earlier transfer and were not sent again.
+    /// The number of entries reused from an earlier transfer.
     pub regained: u64,
     /// The number of archive entries still missing.
     pub to_come: u64,

@@ -21,7 +21,7 @@ pub const PROTOCOL: u16 = OLDEST;
 pub struct Hello {
     /// [`MAGIC`].
     pub magic: [u8; 8],
-    /// The newest protocol that the caller supports, or the one that the other side has asked for.
+    /// The caller's newest protocol, or the protocol that the receiver has asked for.
     pub protocol: u16,
     /// The name of the cluster.
     pub cluster: String,
@@ -82,8 +82,8 @@ impl Hello {
     }
 }
 
-/// Parses the supported protocol from a node's refusal of a newer one; `None` for any other
-/// refusal. Release 0.1.0 gives its reasons only as text, and this text never changes.
+/// If a node refused a protocol as too new, returns the protocol that the node supports. Release
+/// 0.1.0 gives its reasons only as text, and this text never changes.
 #[must_use]
 pub fn speaks_only(refused: &str) -> Option<u16> {
     let spoken = *Reason::OtherProtocol.fields(refused)?.first()?;
@@ -117,7 +117,7 @@ pub fn names_missing_right(cause: &str) -> bool {
     is_of_kind(cause, Kind::Permission)
 }
 
-/// Whether the reason for a refusal is the certificate of one end, or that the caller has none.
+/// Whether the reason for a refusal is a missing or unacceptable certificate.
 #[must_use]
 pub fn names_wrong_setting(cause: &str) -> bool {
     is_of_kind(cause, Kind::Certificate)

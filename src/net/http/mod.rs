@@ -44,7 +44,7 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// The time that a new connection has for its first request before it may be evicted.
 const EVICTION_DELAY: Duration = Duration::from_millis(50);
 
-/// The time that a refused client has to read the reason, and others to finish at shutdown.
+/// The time limit for reading a refusal, and for finishing open requests at shutdown.
 pub(crate) const GRACE: Duration = Duration::from_secs(1);
 
 /// The maximum number of 503 responses in progress. Further connections are closed without one.
@@ -55,7 +55,7 @@ const REFUSALS_MAX: usize = 8;
 pub(crate) struct Limits {
     /// The maximum number of connections. A port never takes more than half of the open files.
     pub(crate) connections: usize,
-    /// The rate at which one connection is read, after a burst of four seconds' worth.
+    /// The maximum read rate of a connection. A burst may use four seconds of this rate at once.
     pub(crate) bytes_per_second: Option<u32>,
 }
 
@@ -114,7 +114,7 @@ pub(crate) async fn serve(
 struct Permits {
     count: usize,
     free: Arc<Semaphore>,
-    /// Recent connections, oldest first. Those that have sent no request yet can be evicted.
+    /// Recent connections, oldest first. A connection can be evicted until its first request.
     fresh: VecDeque<Fresh>,
 }
 
@@ -129,7 +129,7 @@ impl Permits {
         Permits { count, free: Arc::new(Semaphore::new(count)), fresh: VecDeque::new() }
     }
 
-    /// Returns a permit, or `None` if all belong to connections that have sent a request.
+    /// Returns a permit; `None` if each permit belongs to a connection that has sent a request.
     async fn acquire(&mut self) -> Option<OwnedSemaphorePermit> {
         let is_idle = |it: &Fresh| !it.has_request.is_cancelled() && !it.task.is_finished();
         if self.fresh.len() > 2 * self.count {

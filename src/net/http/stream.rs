@@ -15,13 +15,13 @@ use crate::net::limits::RateLimit;
 /// The time after which a write fails if the client has read nothing.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The number of seconds' worth of bytes that a client may send at once.
+/// The maximum burst of a client, in seconds of its read rate.
 const BURST_SECONDS: u32 = 4;
 
 pub(super) struct LimitedStream {
     stream: TcpStream,
     rate: Option<RateLimit>,
-    /// The end of the pause of a client that has exceeded its rate.
+    /// The timer that pauses reading after the client has exceeded its rate.
     pause: Option<Pin<Box<Sleep>>>,
     /// The deadline of a write that is blocked.
     stall: Option<Pin<Box<Sleep>>>,

@@ -34,7 +34,7 @@ async fn response(stream: &mut TcpStream) -> String {
     String::from_utf8_lossy(&bytes[..read.expect("no timeout").unwrap_or(0)]).into_owned()
 }
 
-/// Fails if unfinished requests keep others out, if a connection in use is evicted, or if a
+/// Fails if unfinished requests lock other clients out, if a connection in use is evicted, or if a
 /// refusal has no reason.
 #[tokio::test]
 async fn only_connections_without_a_request_give_way() {

@@ -1,7 +1,7 @@
 //! The authority of a cluster: signs the certificates of its members and clients.
 //!
-//! An authority that `create` has made holds the name of its cluster in its certificate. Others,
-//! such as one made by openssl, can sign as well.
+//! `create` stores the cluster's name in the authority's certificate. An authority made by another
+//! program, such as openssl, can also sign.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -70,8 +70,8 @@ impl Authority {
     ///
     /// # Errors
     ///
-    /// If a file is missing or wrong, if the key does not belong to the certificate, or if that is
-    /// not the certificate of an authority.
+    /// If a file is missing or invalid, if the key does not match the certificate, or if the
+    /// certificate is not an authority's.
     pub fn read(certificate: &Path, key: &Path) -> Result<Authority, Error> {
         let (chain, secret) = read_pair(certificate, key)?;
         let may_sign = chain.parsed().is_some_and(|parsed| {
@@ -146,13 +146,13 @@ impl Authority {
         let issuer = Issuer::from_ca_cert_der(&self.chain.0[0], self.signer()?);
         let issuer = issuer.map_err(|_| self.unsupported_subject())?;
         let mut chain = vec![params.signed_by(&key, &issuer).map_err(failed)?.into()];
-        // With the intermediate certificates, others need to trust only the root.
+        // Include the intermediate certificates, so that peers need to trust only the root.
         let between = self.chain.all_parsed().filter(|it| it.issuer() != it.subject());
         chain.extend(between.map(|parsed| CertificateDer::from(parsed.as_raw().to_vec())));
         Ok(Pair { certificate: to_pem(&chain), key: key.serialize_pem() })
     }
 
-    /// Checks that a certificate issued by this authority passes verification against it.
+    /// Verifies a certificate that this authority has issued, with the authority as the root.
     pub(crate) fn verify(&self, pair: &Pair, owner: Owner) -> Result<(), Error> {
         let refused = |why| Error::Wrong(format!("the authority cannot issue certificates: {why}"));
         let (ends, now) = (self.chain.ends(), SystemTime::now());
@@ -170,7 +170,7 @@ impl Authority {
         })
     }
 
-    /// Returns the content of a `ca.crt` with this authority added, or `None` if it has it already.
+    /// Returns the content of a `ca.crt` plus this authority; `None` if the file already has it.
     pub(crate) fn added_to(&self, file: &Path) -> Result<Option<String>, Error> {
         let is_empty = !file.exists() || pem::read(file).is_ok_and(|content| content.is_empty());
         let mut trusted = if is_empty { Vec::new() } else { pem::certificates(file)?.0 };
@@ -256,8 +256,8 @@ pub(crate) fn check_folder(folder: &Path, owner: Owner) -> Result<(Certificate, 
     Ok((own, expiry))
 }
 
-/// Reads the certificate of a member or client, without its key. Returns it with the expiry of its
-/// chain, which includes the authority if there is a `ca.crt` beside it.
+/// Reads the certificate of a member or client, without its key. Also returns the expiry of the
+/// chain. The chain includes the authority if a `ca.crt` is in the same folder.
 pub(crate) fn read_chain(file: &Path) -> Result<(Certificate, Expiry), Error> {
     let mut chain = pem::certificates(file)?;
     let own = chain.all_parsed().find(|parsed| !parsed.is_ca());
@@ -273,7 +273,7 @@ pub(crate) fn read_chain(file: &Path) -> Result<(Certificate, Expiry), Error> {
 ///
 /// # Errors
 ///
-/// If the file is missing or no certificate.
+/// If the file is missing or holds no certificate.
 pub fn read_certificate(path: &Path) -> Result<Certificate, Error> {
     pem::certificates(path)
 }

@@ -6,7 +6,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
-/// The last second of the year 9999, which is the last one that [`date`] can print.
+/// The last second of the year 9999, the latest time that [`date`] can print.
 const LATEST: i64 = 253_402_300_799;
 
 /// A certificate, followed by its intermediate certificates.
@@ -58,7 +58,7 @@ impl Certificate {
     }
 
     /// Moves the certificate for this public key to the front, and removes duplicates. Returns
-    /// false if there is none.
+    /// false if no certificate has this key.
     pub(super) fn put_first(&mut self, public_key: &[u8]) -> bool {
         let fits = |der: &CertificateDer<'_>| {
             parse(der).is_some_and(|parsed| parsed.public_key().raw == public_key)

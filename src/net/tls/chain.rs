@@ -1,6 +1,6 @@
 //! Verifies certificate chains against the trusted authorities, and finds the expiry of a chain.
 //!
-//! rustls ignores the expiry of a trusted authority. This module enforces it, as OpenSSL does.
+//! rustls ignores the expiry of a trusted authority. This module checks it, as OpenSSL does.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -44,7 +44,7 @@ pub(crate) struct Expiry {
 }
 
 impl Expiry {
-    /// Returns the date, and the issuer that causes it.
+    /// Describes the expiry date, and names the issuer if that expires first.
     pub(crate) fn describe(&self) -> String {
         let date = certificate::date(self.at);
         match &self.issuer {
@@ -107,9 +107,9 @@ impl Authorities {
         }
     }
 
-    /// Returns the last time at which a chain is valid. A certificate that the chain does not need,
-    /// such as an old authority beside the new one, does not count. If the chain is never valid,
-    /// returns the earliest expiry in the chain itself.
+    /// Returns the last time at which a chain is valid. Unneeded certificates are ignored, such as
+    /// an old authority beside the new one. If the chain is never valid, returns the earliest
+    /// expiry in the chain itself.
     pub(super) fn expiry(&self, chain: &Certificate) -> Expiry {
         let own: Vec<_> = chain.all_parsed().collect();
         let authorities: Vec<_> = self.certificates.all_parsed().collect();

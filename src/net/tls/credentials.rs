@@ -1,7 +1,7 @@
-//! The files of a certificate, and the settings of TLS that follow from them.
+//! The files of a certificate, and the TLS settings built from them.
 //!
-//! A folder has `ca.crt`, the authorities to trust, and a pair: `node.crt` and `node.key`,
-//! `client.crt` and `client.key`, or `tls.crt` and `tls.key`.
+//! A folder has the trusted authorities in `ca.crt`, and one pair of certificate and key:
+//! `node.crt` and `node.key`, `client.crt` and `client.key`, or `tls.crt` and `tls.key`.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -25,7 +25,7 @@ use super::certificate::Certificate;
 use super::chain::{Authorities, Expiry, Usage};
 use super::{Error, diagnosis, pem, wrong};
 
-/// The file stems under which a certificate and its key are looked for.
+/// The accepted file names of a certificate and its key, without the extension.
 const PAIRS: [&str; 3] = ["node", "client", "tls"];
 
 /// The file with the authorities.

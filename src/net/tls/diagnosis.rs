@@ -115,8 +115,8 @@ fn unsupported_form(parsed: &X509Certificate<'_>) -> Option<String> {
     unknown.map(|it| format!("the critical extension {} is not supported", name_of(&it.oid)))
 }
 
-/// Describes the public key of a certificate, if it is not supported. ring verifies with longer RSA
-/// keys than it signs with.
+/// Describes the public key of a certificate, if it is not supported. ring allows longer RSA keys
+/// for verifying than for signing.
 fn unsupported_key(parsed: &X509Certificate<'_>, rsa_bits_max: usize) -> Option<String> {
     let key = parsed.public_key();
     let algorithm = name_of(&key.algorithm.algorithm);

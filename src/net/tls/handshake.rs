@@ -1,7 +1,7 @@
 //! The TLS handshake, in which both ends present certificates, and the fallback to plain TCP.
 //!
 //! One port accepts both kinds of connection, and the first byte distinguishes them. TLS begins
-//! with 22, and a plain frame with the highest byte of its length, which is 0.
+//! with 22. Plain TCP begins with 0, the highest byte of a frame's length.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -76,7 +76,7 @@ impl Tls {
     ///
     /// # Errors
     ///
-    /// Returns the reason why the caller has no valid certificate. The caller has received it.
+    /// Returns the reason why the caller has no valid certificate. The caller was sent that reason.
     pub(crate) async fn accept(
         &self,
         socket: TcpStream,
@@ -140,8 +140,8 @@ fn failed(error: io::Error, folder: &Path) -> Failed {
     }
 }
 
-/// Returns the reason why the other end does not accept our certificate, if this error is one. In
-/// TLS 1.3, such an error comes with the first answer.
+/// If this error means that the other end refused our certificate, returns the reason. In TLS 1.3,
+/// such an error comes with the first answer.
 #[must_use]
 pub fn alert(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<Error>()?;

@@ -1,15 +1,15 @@
 //! TLS between nodes and with clients: certificates, names and rights, and encrypted connections.
 //!
-//! Each node and each client has a certificate that an authority of the cluster has signed, and
-//! presents it on every connection. The certificate names its owner: a member as in the cluster
+//! Each node and each client presents a certificate on every connection. An authority of the
+//! cluster signs these certificates. The certificate names its owner: a member as in the cluster
 //! file, and a client by its user name. Addresses are not checked, so members may move. Names are
 //! checked after the TLS handshake, once the other end has identified itself.
 //!
 //! Only TLS 1.3 is supported, and sessions are never resumed, so every connection verifies
 //! certificates. Open connections are verified again after a reload of the certificate or rights.
 //!
-//! A server gets its certificate from its options. Clients are opened in many places, so a process
-//! installs the certificate for its clients once for each cluster ([`install`]).
+//! A server gets its certificate from its options. Clients are opened in many places, so they share
+//! one certificate per cluster, which the process sets with [`install`].
 
 #[cfg(feature = "cli")]
 #[doc(hidden)]
@@ -123,8 +123,8 @@ impl State {
 }
 
 impl Tls {
-    /// Reads the certificate in a folder that `indelible certs` has made, or one like it. The
-    /// rights come from the cluster file; without a file, nobody is an admin.
+    /// Reads a certificate folder with the layout that `indelible certs` creates. The rights come
+    /// from the cluster file; without a file, nobody is an admin.
     ///
     /// # Errors
     ///
@@ -137,7 +137,7 @@ impl Tls {
     ) -> Result<Tls, Error> {
         let cluster = cluster_file.map(Path::to_owned).ok_or_else(|| Access::of(cluster));
         let source = Source { folder: folder.to_owned(), cluster };
-        // The fingerprint comes first, so that the next reload notices a change during the read.
+        // Take the fingerprint first, so that the next reload notices a change during the read.
         let reload = Reload::new(&source);
         let (access, credentials) = (source.access()?, Credentials::load(folder)?);
         credentials.warn_if_key_is_public();
@@ -172,14 +172,13 @@ impl Tls {
         self.state().credentials.own.name().unwrap_or_default()
     }
 
-    /// Returns the earliest expiry in the chain of this process: that of its certificate, of an
-    /// intermediate one, or of its authority.
+    /// Returns the earliest expiry in this process's certificate chain, including the authority.
     #[must_use]
     pub fn ends(&self) -> SystemTime {
         self.state().credentials.expiry.at
     }
 
-    /// Returns the reason why the last reload failed, until a reload succeeds.
+    /// Returns the error of the last reload; `None` if that reload succeeded.
     #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
     pub(crate) fn reload_error(&self) -> Option<String> {
         self.last_reload().error.clone()

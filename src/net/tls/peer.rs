@@ -1,7 +1,7 @@
-//! The other end of an open connection, whose certificate is checked again after each reload.
+//! The other end of an open connection. Its certificate is checked again after each reload.
 //!
-//! A change of names, rights or authorities closes the connections that would now be refused. It
-//! also closes those of a former admin, which may carry an admin-only subscription.
+//! A change of names, rights or authorities closes the connections that would now be refused. A
+//! former admin's connections close too, because they may carry an admin-only subscription.
 //!
 //! Certificate expiry never closes a connection, because the checks use the connection's start
 //! time. A cluster therefore stays connected while an operator renews expired certificates.
@@ -53,7 +53,7 @@ impl Tls {
 }
 
 impl Peer {
-    /// Returns the member that owns the certificate, unless it is that of a client.
+    /// Returns the member that owns the certificate; `None` for a client's certificate.
     pub(crate) fn node(&self) -> Option<NodeId> {
         self.node
     }
@@ -72,8 +72,8 @@ impl Peer {
         std::future::pending().await
     }
 
-    /// Like [`Peer::revoked`] without waiting, and reloads the files when that is due. Clients call
-    /// this for each message, since they have no task for reloads.
+    /// Like [`Peer::revoked`], but does not wait. Also reloads the files if a reload is due.
+    /// Clients call this for each message, since they have no task for reloads.
     ///
     /// # Errors
     ///

@@ -1,8 +1,8 @@
 //! Reads certificates and private keys from PEM files, and tolerates common editing damage.
 //!
-//! Only the ASCII characters of a file count, so its parts may differ in encoding, byte order mark
-//! and line ends. Blocks may be indented, and may follow each other without a line end. Other text
-//! is ignored, and so is a block whose first line is commented out.
+//! The reader ignores all non-ASCII characters, so a file may mix encodings, byte order marks and
+//! line ends. Blocks may be indented, and may follow each other without a line end. Other text is
+//! ignored, and so is a block whose first line is commented out.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

@@ -1,8 +1,8 @@
 //! Reloads the certificate and the rights while a process runs, and warns before the expiry.
 //!
-//! The certificate and the access rights are reloaded independently, so that a broken certificate
-//! does not delay a denial, and a broken cluster file does not delay a renewal. A part that fails
-//! to load keeps its old value.
+//! The certificate and the access rights are reloaded independently. A broken certificate thus does
+//! not delay a denial, and a broken cluster file does not delay a renewal. A part that fails to
+//! load keeps its old value.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::path::PathBuf;
@@ -88,7 +88,7 @@ impl Tls {
     /// Reads the files again if they have changed, or if the last reload has failed. Files that
     /// fail the startup checks are ignored, and the old certificate or rights stay in use.
     ///
-    /// New connections use the new certificate. Open ones end only if they would now be refused.
+    /// New connections use the new certificate. An open connection ends only if it is now refused.
     pub fn renew(&self) {
         self.reload(true);
     }
@@ -98,7 +98,7 @@ impl Tls {
         self.reload(false);
     }
 
-    /// Reloads if that is due. Returns the time at which to call this again.
+    /// Reloads the files if a reload is due. Returns the time for the next call.
     pub(super) fn reload_if_due(&self) -> Instant {
         let now = Instant::now();
         if self.last_reload().due <= now {
@@ -137,7 +137,7 @@ impl Tls {
         *last = Reload { fingerprint, error, due, member: last.member };
     }
 
-    /// Puts the valid parts of the files into use. Returns the errors of the others.
+    /// Applies the valid parts of the files. Returns the errors of the invalid parts.
     fn replace_state(&self, member: Option<NodeId>) -> Option<String> {
         let (source, old, mut errors) = (&self.0.source, self.state(), Vec::new());
         let access = source.access_after(&old.access).unwrap_or_else(|error| {

@@ -245,8 +245,8 @@ impl WriteHalf {
         self.session.is_some()
     }
 
-    /// Returns the bytes to send for a frame. They must be sent in the order in which they were
-    /// sealed, and none may be left out.
+    /// Returns the bytes to send for a frame. The caller must send all sealed bytes, in the order
+    /// of sealing.
     #[must_use]
     pub fn seal(&self, frame: Bytes) -> Bytes {
         match &self.session {
@@ -306,8 +306,8 @@ impl WriteHalf {
         self.socket.shutdown().await
     }
 
-    /// Makes the kernel drop all undelivered bytes when the connection is closed. Otherwise it
-    /// keeps sending them for minutes.
+    /// Makes the kernel drop all undelivered bytes when the connection is closed. Otherwise the
+    /// kernel keeps sending them for minutes.
     pub(crate) fn discard_on_close(&self) {
         // A socket that refuses the option is broken, and delivers nothing.
         let _ = socket2::SockRef::from(self.socket.as_ref())
@@ -321,8 +321,8 @@ impl WriteHalf {
         written
     }
 
-    /// Sends close_notify without blocking. Skips it if earlier sealed bytes are unwritten, because
-    /// the other end could not decrypt it then.
+    /// Sends close_notify without blocking. Sends nothing if earlier sealed bytes are unwritten,
+    /// because the other end could not decrypt the alert without them.
     fn send_close_notify(&self) {
         if let Some(session) = &self.session
             && self.unwritten.load(Ordering::Relaxed) == 0

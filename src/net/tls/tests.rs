@@ -28,7 +28,7 @@ fn write(folder: &Path, authority: &str, certificate: &Pair, key: &Pair) {
     fs::write(folder.join("node.key"), &key.key).expect("writes");
 }
 
-/// Fails if the subject is taken for the name, or the beginning for the end.
+/// Fails if the subject is used as the name, or the start of validity as the expiry.
 #[test]
 fn names_and_dates_are_found_in_a_certificate() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -41,8 +41,8 @@ fn names_and_dates_are_found_in_a_certificate() {
     assert_eq!(Certificate(Vec::new()).names(), [] as [String; 0]);
 }
 
-/// Fails if a wrong pair replaces the one in use, if a good one does not, or if an authority beside
-/// another one is not trusted.
+/// Fails if a reload accepts an invalid pair or ignores a valid pair. Also fails if a second
+/// authority in the file is not trusted.
 #[test]
 fn only_a_pair_that_fits_replaces_the_old_one() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -122,7 +122,7 @@ fn a_wrong_folder_is_refused_with_the_reason() {
     assert!(why.ends_with("not for node-0.room: give the folder of node 0"), "{why}");
 }
 
-/// Fails if a folder near the right one is refused without a word about the right one.
+/// Fails if the error for a wrong folder does not suggest the correct folder nearby.
 #[test]
 fn a_wrong_folder_leads_to_the_right_one() {
     let parent = tempfile::tempdir().expect("a folder");
@@ -143,7 +143,7 @@ fn a_wrong_folder_leads_to_the_right_one() {
     }
 }
 
-/// Fails if the warning comes too late, or always.
+/// Fails if the warning comes too late, or is always given.
 #[test]
 fn a_certificate_that_ends_soon_is_worth_a_warning() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -165,8 +165,8 @@ fn folder_of_node() -> (tempfile::TempDir, Authority, Pair) {
     (folder, ours, pair)
 }
 
-/// Fails if a reload accepts the certificate of another member or of a client, or the file of
-/// another cluster, or if one broken part holds back the other.
+/// Fails if a reload accepts another member's or a client's certificate, or another cluster's file.
+/// Also fails if a broken part blocks the reload of the intact part.
 #[test]
 fn a_reload_checks_like_a_start_and_applies_the_valid_parts() {
     let (folder, ours, _) = folder_of_node();
@@ -217,7 +217,7 @@ async fn a_certificate_that_came_early_is_used_once_it_is_valid() {
     assert_eq!(tls.reload_error(), None);
 }
 
-/// Returns an authority that ends after this number of days, signed by `issuer` or by itself.
+/// Returns an authority that expires after this number of days. Without `issuer` it is self-signed.
 fn issuer(
     name: &str,
     days: i32,

@@ -41,7 +41,7 @@ pub enum Record {
         mark: Slot,
         /// The highest ballot promised.
         promised: Option<Ballot>,
-        /// The contiguous range of slots that this node accepted in the last ballot it voted in.
+        /// The contiguous range of slots that this node accepted in the ballot of its latest vote.
         chain: Option<Chain>,
         /// The newest known store of each peer.
         incarnations: Vec<(NodeId, Incarnation)>,
@@ -86,7 +86,7 @@ pub enum Record {
     Imported {
         /// The highest ballot that any of the peers has promised.
         promised: Option<Ballot>,
-        /// The range of accepted slots that reaches furthest in the peers' highest ballot.
+        /// The furthest-reaching chain of accepted slots in the peers' highest ballot.
         chain: Option<Chain>,
         /// The values that the peers accepted in the chain's ballot, at or above the decided mark.
         accepted: Vec<PValue>,
@@ -98,7 +98,7 @@ pub enum Record {
         below: Slot,
         /// The highest ballot that the lost records can have promised.
         promised: Option<Ballot>,
-        /// The highest ballot in which the lost records accepted anything, if they did.
+        /// The highest ballot of a vote in the lost records; `None` if they held no vote.
         accepted_in: Option<Ballot>,
         /// The number of promises and votes made before the end of the damage.
         pledges: u64,
@@ -195,7 +195,7 @@ impl Record {
     }
 }
 
-/// The range of slots in which an acceptor holds every proposal of the last ballot it voted in.
+/// The slots in which an acceptor holds every proposal of the ballot of its latest vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chain {
     /// The ballot of the proposals.

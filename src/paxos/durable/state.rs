@@ -46,7 +46,7 @@ pub struct AcceptorState {
     peers: BTreeMap<NodeId, Peer>,
     /// The number of promises and votes ever recorded, trimmed records included.
     commitments: u64,
-    /// Whether this store replaces a lost one, and may not vote until it has recovered.
+    /// Whether this store replaces a lost one, and must not vote until it has recovered.
     is_recovering: bool,
     /// The configurations that decide the slots in this log, keyed by their first slot. Empty if
     /// the members have never changed.
@@ -75,14 +75,14 @@ impl AcceptorState {
         self.promised
     }
 
-    /// The contiguous range of slots that this node accepted in the last ballot it voted in.
+    /// The contiguous range of slots that this node accepted in the ballot of its latest vote.
     #[must_use]
     pub fn chain(&self) -> Option<Chain> {
         self.chain
     }
 
-    /// The chain, unless its ballot belongs to an earlier configuration. Votes of an earlier
-    /// configuration above its last slot can never be decided.
+    /// The chain, unless its ballot belongs to an earlier configuration. A vote above the last slot
+    /// of its configuration can never decide anything.
     #[must_use]
     pub(crate) fn present_chain(&self) -> Option<Chain> {
         self.chain.filter(|chain| self.is_present(chain.ballot))
@@ -136,8 +136,8 @@ impl AcceptorState {
         next.min(self.mark)
     }
 
-    /// Whether repairing a damaged log of the state `whole` can produce this state. A repair loses
-    /// only decided values and reports from peers.
+    /// Whether this state can result from damaging and repairing a log with the state `whole`. A
+    /// repair loses only decided values and reports from peers.
     #[cfg(feature = "sim")]
     #[must_use]
     pub(crate) fn is_repair_of(&self, whole: &AcceptorState) -> bool {
@@ -189,7 +189,7 @@ impl AcceptorState {
     ///
     /// # Panics
     ///
-    /// If a learnt value lies above the decided mark, which a `Learned` record always raises.
+    /// If a learnt value lies above the decided mark. A `Learned` record always raises the mark.
     #[must_use]
     pub fn accepted(&self) -> Vec<PValue> {
         let pvalue = |(slot, vote): (Slot, &Vote)| {
@@ -206,7 +206,7 @@ impl AcceptorState {
         self.commitments
     }
 
-    /// Whether this store may vote. A store that replaces a lost one may not vote at first.
+    /// Whether this store may vote. A store that replaces a lost one must recover first.
     #[must_use]
     pub fn is_fit(&self) -> bool {
         !self.is_recovering
@@ -224,7 +224,7 @@ impl AcceptorState {
         self.peers.iter().map(|(node, peer)| (*node, peer.incarnation)).collect()
     }
 
-    /// The number of promises and votes reported by a peer's store; 0 if a newer one is recorded.
+    /// The number of promises and votes that a peer's store reported; 0 if it was replaced.
     #[must_use]
     pub fn heard(&self, node: NodeId, incarnation: Incarnation) -> u64 {
         let newest = self.peers.get(&node).filter(|peer| peer.incarnation == incarnation);

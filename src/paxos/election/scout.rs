@@ -5,10 +5,11 @@
 //!
 //! Proof that this ballot is enough: let a command be decided in slot s, at or above the highest
 //! decided mark of the quorum. A member of the quorum accepted the command (A5). Every higher
-//! ballot adopted the command in its first run (P2c, by induction). An acceptor that voted in such
-//! a ballot holds the first run or has a higher decided mark (see `acceptor`). A command that
-//! appears only in an older ballot was therefore never decided. The scout drops such a command,
-//! because its client has sent the request again, and no request may be decided twice.
+//! ballot adopted the command in its first run (P2c, by induction). An acceptor that voted in a
+//! higher ballot holds that ballot's first run, or has a decided mark above the run (see
+//! `acceptor`). A command that appears only in an older ballot was therefore never decided. The
+//! scout drops such a command, because its client has sent the request again, and no request may be
+//! decided twice.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +44,7 @@ impl Adopted {
         self
     }
 
-    /// Whether the last command is a reconfiguration, after which this ballot may propose nothing.
+    /// Whether the last command is a reconfiguration, which ends the proposals of this ballot.
     pub(crate) fn closes(&self) -> bool {
         self.commands.last().is_some_and(|command| command.members().is_some())
     }

@@ -3,8 +3,8 @@
 //! One commander serves all slots of its ballot, because votes are cumulative: `Accepted(from,
 //! up_to)` covers everything that the ballot proposed in between. The commander uses no clock.
 //!
-//! Invariant: the watermark depends only on votes for this ballot, and on the slots before the
-//! ballot's first proposal, which were already decided. **A watermark claims nothing else.**
+//! Invariant: the watermark depends only on votes for this ballot, and on the decided slots before
+//! the ballot's first proposal. **A watermark claims nothing else.**
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,8 +1,8 @@
 //! Flow control: which peers get a leader's proposals, and when a proposal is sent again.
 //!
-//! A lagging peer cannot accept new commands, and sending them would take bandwidth from its
-//! catch-up. The leader therefore sends it no proposals until it has caught up. Large commands are
-//! retransmitted only after an echo has shown that the earlier copy is no longer in transit.
+//! A lagging peer cannot accept new commands, which would only take bandwidth from its catch-up.
+//! The peer therefore gets no proposals until it has caught up. Large commands are retransmitted
+//! only after an echo has shown that the earlier copy is no longer in transit.
 
 use super::{Lead, Leadership};
 use crate::paxos::ballot::{NodeId, Slot};
@@ -71,7 +71,7 @@ impl Lead {
         }
     }
 
-    /// Whether a peer has not voted for large commands, and no copy of them is still in transit.
+    /// Whether a peer's vote for large commands is missing, and no copy of them is in transit.
     fn is_overdue(&self, peer: NodeId) -> bool {
         let resent_at = self.resent_at.get(&peer).copied().unwrap_or(0);
         self.has_arrived(peer, self.proposed_at.max(resent_at)) && !self.is_small(peer)
@@ -82,7 +82,7 @@ impl Lead {
         self.heartbeats.has_echo_after(peer, sent_at) && !self.lagging.contains(&peer)
     }
 
-    /// Whether the commands for which a peer has not voted are small.
+    /// Whether the commands that still need this peer's vote are small.
     fn is_small(&self, peer: NodeId) -> bool {
         self.commander.missing_bytes(peer) <= SMALL_BYTES_MAX
     }

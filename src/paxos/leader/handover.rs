@@ -8,8 +8,8 @@
 //! proposes them. Otherwise their clients retry at the new leader.
 //!
 //! A leader that hands over on its own initiative first runs a *link check*, because even a failed
-//! campaign deposes the leader. Also, a successor whose quorum needs the old leader would wait for
-//! that leader's disk in every decision. The leader sends one probe per voter, through the
+//! campaign deposes the leader. Also, if the successor needs the old leader for a quorum, every
+//! decision waits for the old leader's disk. The leader sends one probe per voter, through the
 //! successor to the voter and back. Only the leader holds state, and it keeps proposing meanwhile.
 
 use std::collections::BTreeSet;
@@ -74,8 +74,8 @@ impl Replica {
         lead.heartbeats.lag(peer, self.now, timeout)
     }
 
-    /// Whether a learner has reported to this leader that it has all slots before the current
-    /// configuration. Those slots include everything decided before the learner joined.
+    /// Whether a learner has reported that it holds all slots before the current configuration.
+    /// Those slots include everything decided before the learner joined.
     pub(crate) fn has_learner_entered(&self, learner: NodeId) -> bool {
         let Leadership::Lead(lead) = &self.leadership else { return false };
         lead.learners.get(&learner).is_some_and(|(_, lacked)| lacked.start >= self.config.since())

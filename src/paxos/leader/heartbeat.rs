@@ -3,8 +3,8 @@
 //! A leader stays in its role while it has had recent contact with a quorum of followers, however
 //! long the round trips are. That check serves only liveness, because another node may have been
 //! elected since an echo was sent. A read is answered after a quorum has echoed a heartbeat *sent
-//! after the read arrived* (Ongaro 6.4), which proves that no other leader had decided anything
-//! newer. All waiting reads share one round of heartbeats. Reads do not depend on clocks.
+//! after the read arrived* (Ongaro 6.4). These echoes prove that no other leader had decided
+//! anything newer. All waiting reads share one round of heartbeats. Reads do not depend on clocks.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -123,8 +123,8 @@ impl Heartbeats {
         self.lags.remove(&node);
     }
 
-    /// The number of decided slots that a peer lacks. `None` if the peer has been silent since the
-    /// latest heartbeat that is at least `timeout` ticks old.
+    /// The number of decided slots that a peer lacks. `None` if the peer is silent: it has not
+    /// answered since a heartbeat that was sent at least `timeout` ticks ago.
     pub(crate) fn lag(&self, node: NodeId, now: u64, timeout: u64) -> Option<u64> {
         let latest = now.saturating_sub(timeout);
         let due = self.began.iter().rev().find(|(_, sent_at)| *sent_at <= latest);
@@ -219,8 +219,8 @@ mod tests {
         assert_eq!(heartbeats.ready(Slot(3)), [], "once");
     }
 
-    /// Fails if a peer counts as silent because the leader itself was paused or sends many
-    /// heartbeats, or if a dead peer counts as alive.
+    /// Fails if a live peer counts as silent after a pause of the leader or a burst of heartbeats.
+    /// Also fails if a dead peer counts as alive.
     #[test]
     fn a_peer_that_echoed_the_last_heartbeat_answers() {
         let mut heartbeats = new_heartbeats();

@@ -30,7 +30,7 @@ impl Replica {
         let heartbeats =
             Heartbeats::new(self.config.node, self.config.quorum(), scout.voters(), self.now);
         let (ahead, _) = scout.highest_mark();
-        // Drop the queued requests if another node has led meanwhile: it may have decided them.
+        // Drop the queued requests if another leader may have decided them meanwhile.
         let queued = campaign.intake.filter(|_| scout.saw_no_other_leader());
         let adopted = scout.adopt().up_to_change();
         let mut intake = queued.map(|queued| *queued).unwrap_or_default();
@@ -61,7 +61,7 @@ impl Replica {
         }));
         self.learner.on_hint(ahead, adopted.mark);
         self.request_catch_up(Some(ahead), fx);
-        // Propose at once, because the leader refuses requests until the adopted commands are out.
+        // Propose the adopted commands at once, because the leader refuses requests until then.
         self.propose_adopted(fx);
     }
 
@@ -344,8 +344,8 @@ mod tests {
         assert!(replica.is_ready());
     }
 
-    /// Elects node 1 in a later view with slot 1 in `skip_slots`, lets it adopt a value in each
-    /// `adopted` slot and propose three commands, and returns the holes in its log.
+    /// Elects node 1 in a later view, with slot 1 in `skip_slots`. The node adopts a value in each
+    /// `adopted` slot and proposes three commands. Returns the holes in its log.
     fn holes_in_a_later_view(skips_in_any_view: bool, adopted: &[u64]) -> Vec<(Slot, Slot)> {
         let mut config = Config::new(NodeId(1), Incarnation(1), 3, Timing::from_election(400));
         config.recalls = false;
@@ -380,8 +380,8 @@ mod tests {
         replica.holes()
     }
 
-    /// Fails if a later view leaves a slot empty by default, if it ignores the setting, or if it
-    /// leaves a slot empty that phase 1 has adopted or that an earlier view has left empty.
+    /// Fails if a later view skips a slot by default, or ignores the setting. Also fails if the
+    /// view skips a slot that phase 1 has adopted or that an earlier view has skipped.
     #[test]
     fn a_later_view_leaves_only_a_new_slot_empty() {
         assert_eq!(holes_in_a_later_view(false, &[]), []);

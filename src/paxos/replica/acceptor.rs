@@ -1,7 +1,7 @@
 //! The acceptor: makes promises and votes, and never retracts either (PMMC 2.1).
 //!
-//! An acceptor has no clock, and all its state is durable. Its replies are sent after the commit,
-//! except `Resend`, which does not depend on the disk.
+//! An acceptor has no clock, and all its state is durable. Replies are sent after the commit. Only
+//! `Resend` is sent earlier, because it does not depend on the disk.
 //!
 //! Invariants: the promise only grows (A1). The acceptor accepts only ballots at or above its
 //! promise (A2). Phase 1 also needs a third invariant: *an acceptor that accepted a slot in a
@@ -101,7 +101,7 @@ impl Acceptor {
     }
 
     /// Votes for a run whose slots this node already knows to be decided. The commands need not be
-    /// stored, because every later promise reports a decided mark above them. The leader may not
+    /// stored, because every later promise reports a decided mark above them. The leader might not
     /// know of the decision, and would wait forever without the vote.
     fn vote_for_decided(
         &mut self,

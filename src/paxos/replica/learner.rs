@@ -25,7 +25,7 @@ pub(crate) struct Learner {
     /// The peers that have decided more than this node, each with its last reported slot.
     ahead: BTreeMap<NodeId, Slot>,
     asked: Option<CatchUpRequest>,
-    /// The trim point of a peer that dropped values missing here, and the time of its report.
+    /// A peer's trim point and the time of its report, if the peer trimmed values missing here.
     stranded: Option<(Slot, u64)>,
     /// The last peer that had trimmed the missing values. Equally advanced peers are asked first.
     trimmed_by: Option<NodeId>,
@@ -76,8 +76,8 @@ impl Learner {
         self.ahead.values().map(|decided| decided.since(self.decided)).max().unwrap_or(0)
     }
 
-    /// Whether a peer has reported, within the last `timeout` ticks, that it has trimmed the values
-    /// missing here. This node then needs a snapshot before it can lead.
+    /// Whether a peer has trimmed values that this node lacks. Reports expire after `timeout`
+    /// ticks. This node then needs a snapshot before it can lead.
     pub(crate) fn is_stranded(&self, now: u64, timeout: u64) -> bool {
         self.stranded.is_some_and(|(trimmed, at)| self.decided < trimmed && now < at + timeout)
     }
@@ -128,7 +128,7 @@ impl Learner {
         }
     }
 
-    /// Abandons the catch-up request to a silent or disconnected peer, so that another is asked.
+    /// Abandons the catch-up request to a silent or disconnected peer, so as to ask another peer.
     pub(crate) fn abandon_request(&mut self, peer: NodeId) {
         if self.asked.take_if(|asked| asked.peer == peer).is_some() {
             self.ahead.remove(&peer);

@@ -3,8 +3,8 @@
 //! A node enters a configuration, in one commit, when it knows every earlier slot. From then on the
 //! node refuses the ballots of earlier configurations, like any lower ballot. A ballot of a later
 //! configuration gets neither a promise nor a vote: the node first catches up from the sender. Each
-//! slot is therefore decided in ballots of its own configuration, and a new leader has a majority
-//! that holds all slots of earlier configurations.
+//! slot is therefore decided in ballots of its own configuration. Also, a new leader's majority
+//! holds all slots of earlier configurations.
 //!
 //! A leader that remains a member campaigns at once, and keeps its queued requests. A removed
 //! leader hands over. A removed node still answers, because it may be the only node that knows of
@@ -13,7 +13,7 @@
 //! A member that missed a change may be needed for the new majority. That member must learn of the
 //! change without a leader, perhaps from nodes that it does not know. A node without a leader
 //! therefore keeps reporting its decided slots, in pre-vote or catch-up requests. Every node acts
-//! on these reports, even if the sender is unknown or the receiver may not vote.
+//! on these reports, even if the sender is unknown or the receiver has no vote.
 
 use super::Replica;
 use crate::paxos::ballot::{Ballot, NodeId, Slot};
@@ -80,7 +80,7 @@ impl Replica {
         self.config.has_removed(self.config.node)
     }
 
-    /// Records that these members decide all slots from `at` on, and switches to them if newer.
+    /// Records that these members decide all slots from `at` on. Switches to them if they are new.
     pub(crate) fn on_members(&mut self, at: Slot, members: Members, fx: &mut Effects) {
         self.record_stores(&members, fx);
         let state = &mut self.acceptor.state;
@@ -121,7 +121,7 @@ impl Replica {
     }
 
     /// Stops leading or campaigning in the old configuration. A leader first announces that the
-    /// last slot is decided, because its followers need that decision to enter the next one.
+    /// last slot is decided, because its followers need that decision to switch members.
     fn end_leadership(&mut self, fx: &mut Effects) -> Option<FormerLeader> {
         let lag = |node: NodeId| Some((self.lag_of(node)?, node));
         let followers = self.config.peers().filter_map(lag).collect();
@@ -177,8 +177,8 @@ impl Replica {
         }
     }
 
-    /// Handles a pre-vote request at a node that may not vote. A joining or removed node answers
-    /// no, because the answer shows the sender which of the two must catch up.
+    /// Handles a pre-vote request at a node that has no vote. A joining or removed node answers no,
+    /// because the answer shows the sender which of the two must catch up.
     pub(super) fn on_pre_vote_as_non_voter(
         &mut self,
         from: NodeId,
@@ -267,11 +267,10 @@ impl Replica {
         }
     }
 
-    /// Sends periodic catch-up requests to all members, if this node may not lead and has no
-    /// leader. Such a node sends no pre-votes, so it would otherwise never learn that it was
-    /// removed while offline. A removed node polls too, because the members may still need its log.
-    /// A request in flight serves the same purpose, and more requests would flood a slow link with
-    /// answers.
+    /// Sends periodic catch-up requests to all members, if this node cannot lead and has no leader.
+    /// Such a node sends no pre-votes, so it would otherwise never learn that it was removed while
+    /// offline. A removed node polls too, because the members may still need its log. A request in
+    /// flight serves the same purpose, and more requests would flood a slow link with answers.
     pub(super) fn tick_removal_poll(&mut self, fx: &mut Effects) {
         let is_asking = self.learner.is_asking() && !self.has_left();
         if !self.may_lead() && !is_asking && self.now >= self.removal_poll_due {

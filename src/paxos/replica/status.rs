@@ -46,7 +46,7 @@ impl Replica {
         self.acceptor.promised().max(self.election.view())
     }
 
-    /// The current leader: this node itself, or the leader from which it has a recent message.
+    /// The current leader: this node itself, or a leader that has made contact recently.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         match &self.leadership {
@@ -135,7 +135,7 @@ impl Replica {
         self.leadership.intake().map_or((0, 0), crate::paxos::leader::intake::Intake::waiting)
     }
 
-    /// The slot after the last one that is decided, or proposed in the promised ballot. Older
+    /// The slot after the last decision, or after the last proposal of the promised ballot. Older
     /// proposals above that slot do not count, because no leader will adopt them.
     #[must_use]
     pub fn end(&self) -> Slot {

@@ -8,15 +8,15 @@
 //! A replica is *stranded* if its peers have trimmed its next slot. Until a snapshot arrives, a
 //! stranded replica votes for nothing new and does not try to lead.
 //!
-//! A witness takes no snapshots. It trims a slot only once a *quorum* of members has a durable
-//! snapshot and archive that cover the slot. Every surviving quorum then has a member that knows
-//! the decided values, and each acknowledged command stays on a majority of disks. A witness may
+//! A witness takes no snapshots. A witness trims a slot only once durable snapshots and archives
+//! cover the slot on a *quorum* of members. Every surviving quorum then has a member that knows the
+//! decided values, and each acknowledged command stays on a majority of disks. A witness may
 //! instead store a copy of a peer's snapshot, in which case trimming loses nothing.
 //!
 //! A member reports its snapshot after the commit, and names all stores that it knows. A witness
 //! that learns of a newer store drops the older store's reports, as it drops that store's votes. A
-//! replacement store that votes holds everything that the lost store reported, by the argument in
-//! `stores::replacement`: it recovered from members whose decided marks were at least as high.
+//! voting replacement store holds everything that the lost store reported, because the members that
+//! it recovered from had decided at least as much (see `stores::replacement`).
 //!
 //! A witness forgets the reports at a restart, and trims nothing until new reports arrive. Members
 //! report once per election timeout, and after each new snapshot.
@@ -30,8 +30,8 @@ use crate::paxos::durable::Effects;
 use crate::paxos::message::{Holds, HoldsAmong};
 use crate::paxos::stores::voting::Admission;
 
-/// The number of election timeouts for which a node that needs a snapshot does not try to lead.
-/// After that time, the peer's report of its trim point may be outdated.
+/// How long a node that needs a snapshot refrains from leading, in election timeouts. After that
+/// time, the peer's report of its trim point may be outdated.
 const STRANDED_TIMEOUT_ELECTIONS: u64 = 4;
 
 /// The slots that the members' durable snapshots and archives cover.
@@ -46,7 +46,7 @@ pub(crate) struct SnapshotCoverage {
 }
 
 impl SnapshotCoverage {
-    /// The highest slot that the snapshots of a quorum, or this node's own copy, cover.
+    /// The highest slot covered by a quorum's snapshots, or by this node's own copy.
     fn held(&self, config: &Config) -> Slot {
         let reports = self.reports.values().map(|(_, below)| *below);
         let mut all: Vec<Slot> = reports.chain([self.own]).collect();
@@ -78,7 +78,7 @@ impl Replica {
             .is_stranded(self.now, self.config.timing.election_ticks * STRANDED_TIMEOUT_ELECTIONS)
     }
 
-    /// Drops the slots below `below` from the log, but never above the durable decided mark.
+    /// Drops the slots below `below` from the log. Stops at the durable decided mark.
     pub(crate) fn on_trim(&mut self, below: Slot, fx: &mut Effects) {
         let state = &mut self.acceptor.state;
         let below = below.min(state.mark()).min(self.learner.decided());
@@ -190,8 +190,8 @@ mod tests {
         assert_eq!(held(1, 50, &[]), 50);
     }
 
-    /// Fails if a later report with a lower slot replaces a higher one, if the report of a lost
-    /// store still counts, or if dropping it also drops the new store's report.
+    /// Fails if a lower report replaces a higher report. Also fails if a lost store's report still
+    /// counts, or if the new store's report is dropped with it.
     #[test]
     fn a_report_counts_until_its_store_is_replaced() {
         let mut coverage = SnapshotCoverage::default();

@@ -1,8 +1,8 @@
 //! Validates messages from peers. The replica ignores messages that no correct node would send.
 //!
-//! A well-formed message can still be dangerous: it may hold the highest possible ballot, overflow
-//! the slot number, or name a slot so distant that filling the gap would exhaust memory. The limits
-//! here are far above the needs of any cluster, and low enough to prevent overflows and unlimited
+//! A well-formed message can still be dangerous: it may hold the highest possible ballot or
+//! overflow the slot number. A distant slot could also exhaust memory with its gap. The limits here
+//! are far above the needs of any cluster, and low enough to prevent overflows and unlimited
 //! growth. Byzantine faults are out of scope: peers may have bugs, but are trusted not to lie.
 
 use crate::paxos::ballot::{Ballot, Slot};

@@ -1,9 +1,9 @@
 //! Stops an old copy of a store that has passed the rollback check in an outdated configuration.
 //!
 //! An old disk image and the store of a removed member can form a majority of an earlier
-//! configuration. While they are partitioned from the rest, they confirm each other and decide
-//! slots of their own: the log *forks*. No protocol can prevent that. But the fork must stop at its
-//! first contact with a member of a later configuration, and no node may learn from it.
+//! configuration. While partitioned from the rest, the two stores confirm each other and decide
+//! their own slots: the log *forks*. No protocol can prevent that. But the fork must stop at its
+//! first contact with a member of a later configuration, before any node learns its values.
 //!
 //! After the first reconfiguration, a node therefore sends a [`ForkCheck`] to a peer before the two
 //! exchange decided values. The receiver stops for good if
@@ -28,8 +28,8 @@ use crate::paxos::replica::Replica;
 const COMPARED_SLOTS: u64 = 64;
 
 impl Replica {
-    /// Sends a fork check in reply to a catch-up request or a pre-vote answer. Pre-vote answers are
-    /// included because a fork of exactly this node's length never takes part in catch-up.
+    /// Sends a fork check in reply to a catch-up request or a pre-vote answer. The second case
+    /// finds a forked log of exactly this node's length, which never needs catch-up.
     pub(crate) fn send_fork_check_if_due(&self, from: NodeId, message: &Message, fx: &mut Effects) {
         if let Message::CanvassAnswer(PreVoteAnswer { decided, .. })
         | Message::CatchUpAsk(CatchUpAsk { from: decided }) = message
@@ -122,8 +122,8 @@ mod tests {
         Replica::recover(config(NEW), AcceptorState::replay(records))
     }
 
-    /// Connects node 3 to a node 1 that has the first five slots, then these requests, and this
-    /// number of commitments. Returns node 1's final decided slot, or `None` if it has stopped.
+    /// Connects node 3 to node 1, whose log has the first five slots, then `requests`, and
+    /// `pledges` commitments. Returns node 1's final decided slot, or `None` if node 1 has stopped.
     fn after_contact(requests: std::ops::Range<u64>, pledges: u64) -> Option<u64> {
         let count = Record::Standing { pledges, votes: true };
         let state = AcceptorState::replay([learned(0, 0..5), learned(5, requests), count]);

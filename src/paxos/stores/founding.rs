@@ -6,21 +6,22 @@
 //!
 //! 1. The store asks about [`Incarnation::NONE`], which no receiver records. If an answer names
 //!    another store of this node, the node stops for good.
-//! 2. The store asks about its own incarnation, until each answer names that incarnation, and until
-//!    it has recorded the store of each other member.
+//! 2. The store asks about its own incarnation. This round ends when each answer names that
+//!    incarnation, and the store has recorded the store of each other member.
 //!
 //! The node then clears the founding flag, which makes the store an ordinary one. A node that
 //! restarts with the flag still set begins again with the first round.
 //!
 //! **Why this is safe.** Before a founding store votes, each other founding member has recorded it
-//! durably: a founding store answers only after its commit, and has recorded all other stores when
-//! it clears its flag. A replacement store recovers these records. As long as one founding member
-//! keeps its store or replaces it properly, that member stops each wiped store in the first round,
-//! or does not answer. No member records a removed node, which thus never ends the second round.
+//! durably. A founding store answers only after its commit, and clears its flag only after
+//! recording all other stores. A replacement store recovers these records. Suppose that one
+//! founding member keeps or properly replaces its store. That member stops each wiped store in the
+//! first round, or does not answer. A removed node never ends the second round, since no member
+//! records it.
 //!
-//! Stores made by `format` or by earlier releases answer before their commit, and may not know each
-//! member. A store in the first round therefore ignores requests of the second round: if one of
-//! several wiped members is recognized, none of them votes.
+//! Stores made by `format` or by earlier releases answer before their commit, and might not know
+//! each member. A store in the first round therefore ignores requests of the second round: if one
+//! of several wiped members is recognized, none of them votes.
 //!
 //! Not detected: the loss of all founding members' stores, unless a later member connects first.
 
@@ -210,7 +211,7 @@ mod tests {
         assert_eq!(run(mixed, |_| true), ["votes"; 3], "`format` made one store");
     }
 
-    /// Each case needs one rule: all members must answer, an earlier store stops the node, the
+    /// Each case tests one rule: all members must answer, an earlier store stops the node, the
     /// first round confirms no store, and the peers must have recorded this store.
     #[test]
     fn two_emptied_stores_never_vote() {
@@ -244,7 +245,7 @@ mod tests {
         assert_eq!(persister.persist(effects).expect("cannot fail").into_messages().len(), 1);
     }
 
-    /// Fails if a wiped member keeps waiting for removed founders after a later member contacts it.
+    /// Fails if a wiped node still waits for removed members after contact with a newer member.
     #[test]
     fn a_message_from_a_later_member_stops_a_founding_store() {
         let mut replica = founding(0, NEW);

@@ -1,10 +1,10 @@
 //! Replaces the lost store of a member without breaking any promise that the lost store gave.
 //!
-//! The replacement store has a newer incarnation and may not vote at first. It sends a recovery
-//! request ([`Rejoin`]) to all other members. Each voting member records the new store, and then
-//! responds with its promise, its votes and its decided mark. The replacement needs responses from
-//! a quorum of other members, and all values below their highest decided mark. The replacement then
-//! imports the following in one commit:
+//! The replacement store has a newer incarnation and must not vote at first. The store sends a
+//! recovery request ([`Rejoin`]) to all other members. Each voting member records the new store,
+//! and then responds with its promise, its votes and its decided mark. The replacement needs
+//! responses from a quorum of other members, and all values below their highest decided mark. The
+//! replacement then imports the following in one commit:
 //!
 //! - the highest promise in the responses;
 //! - the chain that reaches furthest in the highest ballot, and all values accepted in that ballot
@@ -32,11 +32,12 @@
 //!
 //! **Why n - q + 1 responses are not enough**, although A and Q would still intersect. For even n,
 //! that number is one less than a quorum. Suppose that a store declared lost still runs, unnoticed,
-//! and responds to another member's new store. The stale store has a successor, known only to the
-//! members that responded to the successor. If none of these members is in A, the stale store and
-//! the new store form a quorum that excludes the successor. Two quorums of responses always share a
-//! member that was not replaced, whose response names the successor. A cluster of two therefore
-//! cannot replace a member, and in a cluster of four all other members must respond.
+//! and responds to another member's new store. The stale store has a successor. Only the members
+//! that responded to the successor know of it. If none of these members is in A, the stale store
+//! and the new store form a quorum that excludes the successor. In contrast, two quorums of
+//! responses always share a member that was not replaced. That member's response names the
+//! successor. A cluster of two therefore cannot replace a member, and in a cluster of four all
+//! other members must respond.
 //!
 //! A replaced member responds only once it may vote. By the same argument, its response then covers
 //! its lost store too. If a member is replaced *after* it responded, its response is dropped, as a

@@ -1,20 +1,20 @@
 //! The rollback check: detects a store that has lost records, by asking the other nodes.
 //!
-//! A log can lose its tail or be rolled back, for instance by a restored disk image, without any
-//! trace on its own disk. Every promise and vote therefore carries the number of *commitments*
+//! A log can lose its tail or be rolled back without any trace on its disk, for instance if a disk
+//! image is restored. Every promise and vote therefore carries the number of *commitments*
 //! (promises and votes) in the sender's store. Receivers remember the highest count, and write it
 //! with their next commit. The leader sends all counts that it knows with each heartbeat.
 //!
-//! A starting node does not vote until a quorum, including itself, has confirmed that it remembers
-//! no more commitments than the store holds. Answers to an earlier run of the process do not count.
+//! A starting node votes only after a quorum, including itself, has answered. No answer may report
+//! more commitments than the store holds. Answers to an earlier run of the process do not count.
 //! Later answers and the leader's counts are still checked. A node that holds fewer commitments
 //! than a peer remembers stops for good, because its lost votes may have decided a slot. Learning a
 //! value is not a commitment, so restarts cannot raise the count and hide the loss.
 //!
 //! In a star-shaped partition, an outer node reaches only the hub, and the hub needs its vote.
-//! After `reach_ticks`, one answer is therefore enough if its sender has passed the check itself.
-//! Without that condition, two old copies that start together would confirm each other. A node that
-//! has not passed yet names its own store as [`Incarnation::NONE`].
+//! After `reach_ticks`, a single answer is therefore enough, if it comes from a node that has
+//! passed the check. Without that condition, two old copies that start together would confirm each
+//! other. A node that has not passed yet names its own store as [`Incarnation::NONE`].
 //!
 //! A store that has never voted first asks which stores of its node the peers know. If they know an
 //! earlier store, the operator ran `format` where `replace` was needed. The empty store lacks the
@@ -151,7 +151,7 @@ impl Replica {
         is_alone || (!check.answers.is_empty() && check.answers.len() + 1 >= needed)
     }
 
-    /// Ends a round of the rollback check. The node may now vote, or next asks about its own store.
+    /// Ends a round of the rollback check. The node then votes, or asks about its own store.
     fn finish_rollback_round(&mut self, fx: &mut Effects) {
         let VotingState::RollbackCheck(check) = &self.voting else { return };
         if check.of == self.config.incarnation {
@@ -166,10 +166,9 @@ impl Replica {
     /// Answers a peer's rollback check with the number of promises and votes seen from its store. A
     /// replacement store that is still recovering does not answer, because it has no counts.
     ///
-    /// A store newer than the recorded one is not recorded, because the request does not prove that
-    /// the store is a proper replacement. The answer names the recorded store. Release 0.1.0
-    /// ignores that name, so the answer also carries a wrong `life`, which makes that release drop
-    /// it.
+    /// If the request names a newer store, this node does not record that store: the request does
+    /// not prove a proper replacement. The answer names the recorded store. Release 0.1.0 ignores
+    /// that name, so the answer also carries a wrong `life`. That release then drops the answer.
     pub(crate) fn on_recall(&mut self, from: NodeId, recall: &Recall, fx: &mut Effects) {
         let (of, known) = (recall.incarnation, self.acceptor.state.incarnation(from));
         let earlier = known.filter(|known| *known != Incarnation::NONE && *known < of);
@@ -182,7 +181,7 @@ impl Replica {
             let pledges = self.remembered(from, of);
             let mut seal = self.confirmed_seal();
             if self.is_founding() {
-                // A founding store may not know earlier stores, so it must not spread its list.
+                // This new store might not know earlier stores, so it names only the asker's.
                 seal.known.retain(|(node, _)| *node == from);
                 return fx.send(from, RollbackReport { of, life, pledges, seal });
             }
@@ -193,8 +192,8 @@ impl Replica {
     }
 
     /// Returns a seal that names this node's store only if the store has passed the rollback check.
-    /// An unchecked store may be an old copy, whose answer alone must confirm nothing. It may also
-    /// be wrongly formatted, and its incarnation would make peers forget the earlier store.
+    /// An unchecked store may be an old copy, so its answer alone must confirm nothing. If the
+    /// store was formatted by mistake, its incarnation would make peers forget the earlier store.
     pub(crate) fn confirmed_seal(&self) -> Seal {
         let mut seal = self.acceptor.seal(&self.config);
         if matches!(self.voting, VotingState::RollbackCheck(_) | VotingState::Founding(_)) {
@@ -231,7 +230,7 @@ impl Replica {
         }
     }
 
-    /// Returns a different store of this node that `seal` names, if this store has never voted.
+    /// If this store has never voted, returns any other store of this node that `seal` names.
     pub(super) fn other_store(&self, seal: &Seal) -> Option<Incarnation> {
         let is_new = self.acceptor.state.commitments() == 0 && self.acceptor.state.is_fit();
         let mut own = seal.known.iter().filter(|(node, _)| *node == self.config.node);
@@ -321,7 +320,7 @@ mod tests {
         assert!(five.asks(0, &[1]), "the hub of a star needs this vote");
     }
 
-    /// Fails if the only member waits for an answer, because it started before its peer left.
+    /// Fails if the last remaining member still waits for the answer of a removed peer.
     #[test]
     fn a_node_that_is_left_alone_needs_no_answer() {
         let mut five = Five::start();

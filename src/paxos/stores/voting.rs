@@ -5,8 +5,8 @@
 //! store of each peer. A node that learns of a newer store records it, and drops all votes of the
 //! older store. A replaced store thus never forms a quorum with a node that knows its replacement.
 //!
-//! A node that may not vote sends no promises, votes, echoes or pre-votes, but still learns and
-//! serves decided values. Once gained, the right to vote lasts until the node stops for good.
+//! A node without the right to vote sends no promises, votes, echoes or pre-votes, but still learns
+//! and serves decided values. Once gained, the right to vote lasts until the node stops for good.
 
 use std::collections::BTreeMap;
 
@@ -40,9 +40,9 @@ pub(crate) enum VotingState {
     RollbackCheck(RollbackCheck),
     /// The node's store replaces a lost one, and collects recovery responses.
     Rejoining(Rejoining),
-    /// The node has formatted its store automatically, and waits for all other founding members.
+    /// The node has formatted its store automatically, and waits for all other initial members.
     Founding(Founding),
-    /// The node has stopped for good: its store lost records or was replaced, or it was removed.
+    /// The node has stopped for good: it was removed, or its store lost records or was replaced.
     Stopped,
 }
 
@@ -134,7 +134,7 @@ impl Replica {
         matches!(self.voting, VotingState::Full) && self.has_entered()
     }
 
-    /// Whether this node's store replaces a lost one and may not vote yet.
+    /// Whether this node's store replaces a lost one and must not vote yet.
     #[must_use]
     pub fn is_rejoining(&self) -> bool {
         matches!(self.voting, VotingState::Rejoining(_))
@@ -227,7 +227,7 @@ impl Replica {
     }
 }
 
-/// Whether a message is ignored by nodes that may not vote.
+/// Whether only voting nodes handle this message.
 pub(crate) fn is_for_voters(message: &Message) -> bool {
     match message {
         Message::Prepare(_)

@@ -1,6 +1,6 @@
 //! A typed client for the room of an `all` cluster.
 //!
-//! Like those of [`Client`], the calls wait until a majority answers; the caller adds a timeout. To
+//! Each call waits until a majority answers, as with [`Client`]. The caller adds a timeout. To
 //! pipeline commands in order, submit [`Command::encode`] on the client and pass each result to
 //! [`reply`]. To follow the room, subscribe on the client and use
 //! [`Event::decode`](super::Event::decode).
@@ -29,7 +29,7 @@ pub(crate) enum Error {
     Unreadable,
 }
 
-/// A session with the room. Clones share the session, and it serves any number of actors.
+/// A session with the room. Clones share the session, which serves any number of actors.
 #[derive(Clone, Debug)]
 pub(crate) struct RoomClient(pub(crate) Client);
 
@@ -88,9 +88,9 @@ impl RoomClient {
         Ok(page.lines.pop().filter(|(found, _)| *found == slot).map(|(_, line)| line))
     }
 
-    /// Returns the last lines below a slot, or the newest; with a term, only matching lines. An
-    /// empty page is retried further back a bounded number of times, so the result may still be
-    /// short or empty: see [`Lines`].
+    /// Returns the last lines below a slot, or the newest lines. A term selects only matching
+    /// lines. After an empty page the search continues further back, but only a few times, so the
+    /// result may still be short or empty: see [`Lines`].
     pub(crate) async fn before(
         &self,
         before: Option<Slot>,

@@ -12,7 +12,7 @@ use super::messages::NAME_BYTES_MAX;
 /// Returns the form in which names are compared. Names have the same form if they differ only in
 /// case, blanks, Unicode composition, compatibility forms or invisible characters.
 ///
-/// An overlong result is truncated above the length limit, so it cannot equal a claimed name.
+/// An overlong result is truncated, but stays above the length limit and so matches no claim.
 pub(crate) fn fold_name(name: &[u8]) -> Bytes {
     if name.is_ascii() {
         let visible = name.iter().filter(|byte| byte.is_ascii_graphic());

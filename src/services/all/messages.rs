@@ -42,7 +42,7 @@ pub(crate) const KEY_TTL_MS: u64 = 10 * 60 * 1000;
 /// The maximum number of open polls. Moderators may exceed it by 25%.
 pub(crate) const OPEN_POLLS_MAX: usize = 64;
 
-/// The maximum number of open polls of one name, unless a moderator uses it.
+/// The maximum number of open polls of one name. Moderators are exempt.
 pub(crate) const OPEN_POLLS_PER_NAME_MAX: usize = 16;
 
 /// The maximum number of votes in all open polls together.
@@ -85,7 +85,7 @@ pub(crate) enum Proof {
     None,
     /// The secret of a browser. Works only after a [`Command::Claim`] with the same secret.
     Secret(SecretHash),
-    /// A trusted proxy has authenticated the name. The first use claims it, overriding a browser.
+    /// A trusted proxy has authenticated the name. First use claims it, even from a browser.
     Login,
     /// The name is that of an API token. The first use claims it, if it is free.
     Token,
@@ -97,7 +97,7 @@ pub(crate) struct Actor {
     pub(crate) name: Name,
     pub(crate) proof: Proof,
     /// Whether the gateway has verified the moderator secret. A moderator may hide, free, block and
-    /// close under any name, even an empty one, but has no extra rights to write or vote.
+    /// close under any name, even an empty name. Writing and voting follow the usual rules.
     pub(crate) is_moderator: bool,
 }
 
@@ -126,8 +126,8 @@ pub(crate) enum Command {
     /// Claims a name, or confirms a claim: [`Reply::Member`]. A secret may own several names.
     Claim { by: Actor },
     /// Like `Claim`, but never creates a claim for a secret: [`Reply::Member`]. A reconnecting page
-    /// sends this command, so that it does not reclaim a name that a moderator has freed. It is not
-    /// a query because the reply reveals votes, and nodes check rights only for commands.
+    /// sends this command, so that it does not reclaim a name that a moderator has freed. A query
+    /// would not do: the reply reveals votes, and nodes check rights only for commands.
     Identify { by: Actor },
     /// Frees a name, and lifts its block: [`Reply::Done`]. For its owner, or a moderator.
     Free { by: Actor, name: Name },
@@ -142,7 +142,7 @@ pub(crate) enum Command {
     /// Votes: [`Reply::Voted`]. Choices count from 0. Only the owner of a claim can repeat a vote
     /// and learn the first choice; anybody else gets [`Refusal::NameHasVoted`].
     Vote { by: Actor, poll: PollId, choice: u8 },
-    /// Closes a poll, unless it is closed: [`Reply::Done`]. For its asker, or a moderator.
+    /// Closes a poll if it is open: [`Reply::Done`]. For its asker, or a moderator.
     Close { by: Actor, poll: PollId },
 }
 
@@ -280,9 +280,9 @@ pub(crate) enum Answer {
 
 /// A page of history: all matching lines in the slots `first..next`.
 ///
-/// The work of a query is bounded, so a page may have fewer lines than its limit, or none, although
-/// more exist. Continue backwards with `before: first` unless `first` is 0, and forwards with
-/// `from: next` while `next < end`.
+/// The work of a query is bounded, so a page may be short or empty although more lines exist.
+/// Continue backwards with `before: first` unless `first` is 0, and forwards with `from: next`
+/// while `next < end`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lines {
     /// The lines with their slots, ascending.
@@ -335,7 +335,7 @@ impl Name {
 }
 
 impl Actor {
-    /// Creates an actor who is no moderator.
+    /// Creates an actor who is not a moderator.
     pub(crate) fn new(name: impl AsRef<[u8]>, proof: Proof) -> Actor {
         Actor { name: Name::new(name), proof, is_moderator: false }
     }

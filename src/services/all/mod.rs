@@ -27,8 +27,8 @@
 //! # Hiding
 //!
 //! Hiding does not change the archive. The state holds the slots of hidden lines, and a node
-//! removes their text from query answers and, through [`shown`](crate::StateMachine::shown), from
-//! subscriptions. [`Event::Hidden`] informs readers that already have the line.
+//! removes their text from query answers and subscriptions ([`shown`](crate::StateMachine::shown)).
+//! [`Event::Hidden`] informs readers that already have the line.
 //!
 //! # Polls
 //!

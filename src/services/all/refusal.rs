@@ -87,7 +87,7 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    /// Returns the refusal in the reply to a command of the room or the chat, if it is one.
+    /// Decodes the reply to a room or chat command as a refusal; `None` for any other reply.
     pub(crate) fn of_reply(reply: &[u8]) -> Option<Refusal> {
         match Reply::decode(Slot(0), reply)? {
             Reply::Refused(refusal) => Some(refusal),

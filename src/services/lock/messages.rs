@@ -180,7 +180,7 @@ pub enum Said {
     },
     /// Some lock is not available now. The session got none of the locks.
     Busy {
-        /// The first requested name that is held, or the first that is reserved if none is held.
+        /// The first requested name that is held. If none is held, the first reserved name.
         name: Bytes,
         /// The session that holds or reserves the lock.
         by: By,
@@ -208,7 +208,7 @@ pub enum Said {
     },
     /// The session's waiting request was removed.
     Cancelled,
-    /// The session had no waiting request. It may just have been granted: see [`Question::Mine`].
+    /// The session had no waiting request. It may just have got its locks: see [`Question::Mine`].
     Idle,
     /// The lock was taken away from its holder.
     Broken,

@@ -17,29 +17,29 @@
 //!
 //! # Fencing tokens
 //!
-//! A lock cannot guarantee that a former holder knows of its loss. A process that was stopped,
-//! swapped out or cut off may still believe that it holds a lock that now belongs to another
-//! session, and may find out only after its next write. No lock on a network can prevent that. So
-//! each grant has a *fencing token*: the slot of the grant. Later grants of the same name have
-//! higher tokens. The guarded resource must keep the highest token it has seen and refuse requests
-//! with a lower token. A resource that cannot store a number can ask whether a token is current
-//! ([`Question::Check`]), but then a write may still be in progress while the lock moves on.
+//! A former holder does not always know that it has lost a lock. A stopped, swapped-out or
+//! disconnected process may write again after its lock has passed to another session. No lock on a
+//! network can prevent that. So each grant has a *fencing token*: the slot of the grant. Later
+//! grants of the same name have higher tokens. The guarded resource must keep the highest token it
+//! has seen and refuse requests with a lower token. A resource that cannot store a number can ask
+//! whether a token is current ([`Question::Check`]), but then a write may still be in progress
+//! while the lock moves on.
 //!
 //! The lock service does not authenticate. A client can act for another client by sending the
 //! other's session and token, and anybody can query both.
 //!
 //! # When a request is granted
 //!
-//! A request asks for all its names or none. The request is granted if all names are free or
-//! already its own, and if no earlier queued request wants one of the names. So two requests for
-//! one name are granted in order, and requests for few names cannot starve a request for many. As
-//! an exception, a request overtakes an earlier request that waits for the requester, since both
-//! would otherwise wait for ever (see `machine::graph`). A request that would close a cycle of
-//! sessions waiting for *held* locks is refused as a deadlock, and the refusal lists the cycle.
+//! A request asks for all its names or none. The request is granted if no other session holds one
+//! of the names, and no earlier queued request wants one. So two requests for one name are granted
+//! in order, and requests for few names cannot starve a request for many. As an exception, a
+//! request overtakes an earlier request that waits for the requester, since both would otherwise
+//! wait for ever (see `machine::graph`). A request that would close a cycle of sessions waiting for
+//! *held* locks is refused as a deadlock, and the refusal lists the cycle.
 //!
 //! A session has at most one waiting request, but may send further requests with `Mode::Now`. While
-//! the session is queued, such a request overtakes nobody, because its grant could turn a soft edge
-//! of the wait-for graph into a hard edge and cause an undetected deadlock.
+//! the session is queued, such a request overtakes nobody. Otherwise the grant could turn a soft
+//! edge of the wait-for graph into a hard edge, and cause an undetected deadlock.
 //!
 //! # Cost
 //!

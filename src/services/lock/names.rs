@@ -64,8 +64,8 @@ mod tests {
         assert_eq!(cut("\u{a0}d\u{3000}".as_bytes()), b"d");
     }
 
-    /// Fails if a new lock can have a blank around its name, if such a lock of an earlier release
-    /// cannot be unlocked, or if any other command is changed.
+    /// Fails if a new lock's name keeps its outer blanks, or if an old lock with such blanks cannot
+    /// be unlocked. Also fails if any other command is changed.
     #[test]
     fn no_new_name_has_blanks_around_it() {
         let name = |name: &'static str| Bytes::from_static(name.as_bytes());

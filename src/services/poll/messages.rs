@@ -22,7 +22,7 @@ pub const NAMES_MAX: usize = 256;
 /// The maximum length of a question, in bytes. The minimum is one byte.
 pub const QUESTION_BYTES_MAX: usize = 1024;
 
-/// The maximum number of polls that are open, or closed while an earlier poll is open.
+/// The maximum number of unarchived polls: open polls, and closed polls after an open one.
 pub const UNSETTLED_MAX: usize = 256;
 
 /// The maximum duration of a poll, in milliseconds: 30 days.
@@ -37,7 +37,7 @@ pub const ENTRY_BYTES_MAX: usize = 64 << 10;
 /// A command to the poll service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask {
-    /// Joins under a name: the session answers polls for this name, instead of any former session.
+    /// Joins under a name. This session replaces any former session of the name.
     Join {
         /// The name that the client gives itself.
         name: Bytes,
@@ -70,7 +70,7 @@ pub enum Ask {
         /// The last poll whose result is on the client's disk.
         up_to: PollId,
     },
-    /// Records the replica that leads as the primary.
+    /// Records the leading replica as the primary.
     Preside {
         /// The new primary.
         server: Server,
@@ -204,7 +204,7 @@ pub enum Question {
         /// Lists only polls after this one.
         after: PollId,
     },
-    /// Asks for the results of polls that asked a name, up to the first one that is still open.
+    /// Asks for the results of the polls in which a name may vote, up to the first open poll.
     Results {
         /// The name of the client.
         name: Bytes,

@@ -14,10 +14,10 @@
 //! # Guarantees of a poll
 //!
 //! Poll ids are assigned in the log: 1, 2, 3, ... A poll asks the names that are joined when it
-//! opens. Each name counts once: its first answer in the log before the close is final. A poll
-//! closes when all have answered, when its time is up, or by hand. The result never changes, and
-//! `yes + no + abstained` equals the number of names asked. Every replica keeps all results in its
-//! archive.
+//! opens. Only a name's first answer counts, and only if it is logged before the poll closes. A
+//! poll closes when all have answered, when its time is up, or by hand. The result never changes,
+//! and `yes + no + abstained` equals the number of names asked. Every replica keeps all results in
+//! its archive.
 //!
 //! # Names and sessions
 //!
@@ -29,8 +29,8 @@
 //!
 //! The poll service reads no clock. A command in the log reports the time and closes the polls
 //! whose deadline has passed ([`wake`](crate::StateMachine::wake)); answers before that command
-//! count. The duration starts on the clock of the node that received the poll. If the clocks of the
-//! nodes differ, a poll is that much longer or shorter.
+//! count. The duration starts on the clock of the node that received the poll. Clock skew between
+//! the nodes lengthens or shortens a poll.
 //!
 //! # How results reach clients
 //!
@@ -48,8 +48,8 @@
 //!   Confirm ann up to 3 ---->
 //! ```
 //!
-//! Notices may be lost or repeated. So a client that stores results queries the results after its
-//! last one ([`Question::Results`]). Results come in the order of their ids. A result is held back
+//! Notices may be lost or repeated. A client therefore queries the results after its last stored
+//! result ([`Question::Results`]). Results come in the order of their ids. A result is held back
 //! while an earlier poll that asks the same name is open, so the last stored id is enough to
 //! continue. The archive has the same order for the same reason.
 //!
@@ -66,11 +66,11 @@
 //! fails.
 //!
 //! The log also records the current primary and backups, and clients are notified of each change:
-//! see [`roles`]. The [`supervisor`] adds and removes backups. A client
-//! sends each answer to the primary and all backups, so the link to one of them may fail; the
-//! answer counts once per name. A new primary notifies the joined clients of all open polls, and of
-//! closed polls that wait for an earlier poll. For older results that a client has not confirmed,
-//! the notice of the new primary is the signal to query them.
+//! see [`roles`]. The [`supervisor`] adds and removes backups. A client sends each answer to the
+//! primary and all backups, so the link to one of them may fail; the answer counts once per name. A
+//! new primary notifies the joined clients of all open polls, and of closed polls that wait for an
+//! earlier poll. When notified of a new primary, a client queries any older results that it has not
+//! confirmed.
 //!
 //! ```text
 //! client            primary             backup              witness

@@ -68,7 +68,7 @@ pub struct Poll {
     pub closed: Option<Closed>,
 }
 
-/// An archive entry with closed polls that have no open poll before them. The ids are consecutive,
+/// An archive entry with closed polls. No earlier poll is still open. The ids are consecutive,
 /// within an entry and from one entry to the next.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settled(pub Vec<Poll>);

@@ -1,7 +1,7 @@
 //! The ballast: reserved disk space, to be freed when the disk is full.
 //!
 //! sled writes during recovery, so it cannot even be opened on a full disk. The ballast is a file
-//! of allocated blocks. An operator deletes the file to free space, or a node does on a full disk.
+//! of allocated blocks. On a full disk, the node or an operator deletes the file to free space.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -60,7 +60,7 @@ mod tests {
 
     use super::*;
 
-    /// Fails if the last part is not written, or is written in full.
+    /// Fails if the last, partial chunk is omitted or is rounded up to a whole chunk.
     #[test]
     fn the_fallback_writes_the_exact_size() {
         let file = tempfile::tempfile().expect("a file");

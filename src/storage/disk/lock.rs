@@ -62,7 +62,7 @@ impl Lock {
         Ok(Some(Lock { _file: file }))
     }
 
-    /// Whether the lock can be taken now. Creates no file, and makes no other process fail to lock.
+    /// Whether the lock can be taken now. Creates no file, and never locks another process out.
     ///
     /// # Errors
     ///

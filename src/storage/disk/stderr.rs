@@ -6,7 +6,7 @@
 //! counted. The count is written as soon as writing works again.
 //!
 //! The crate `tracing-appender` is unsuitable, because it limits the number of lines but not their
-//! bytes, and never reports how many lines were dropped. If its queue is full at exit, that crate
+//! bytes, and never reports how many lines were dropped. If the queue is full at exit, that crate
 //! prints to standard output, which may block as well.
 
 use std::io::{self, ErrorKind, Write};

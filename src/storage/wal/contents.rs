@@ -68,7 +68,7 @@ impl Contents {
         self.recovery
     }
 
-    /// The records, each with the sequence number of the first log value of its commit.
+    /// The records, each with the sequence number at which its commit begins.
     #[must_use]
     pub fn records(&self) -> &[(u64, Record)] {
         &self.records

@@ -19,7 +19,7 @@ use super::journal::Step;
 use crate::storage::disk::sync;
 
 /// The unit in which a disk writes. A crash during a write may destroy each block that the write
-/// touches, including the bytes that it does not change.
+/// touches, even the unchanged bytes.
 pub(super) const BLOCK_BYTES: usize = 4 << 10;
 
 /// The size of one area of the tail file's ring. Tests use small areas, so that the ring wraps.

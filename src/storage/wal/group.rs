@@ -1,4 +1,4 @@
-//! Encodes a commit as a group of values, each small enough that sled stores it in its own log.
+//! Encodes a commit as a group of values. Each value is small enough to stay in sled's own log.
 //!
 //! Each value has a sequence number, which is its key; the numbers have no gaps. An incomplete
 //! group is ignored: if its last value is missing, the commit was never acknowledged. (A run of
@@ -24,7 +24,7 @@ use crate::paxos::{Command, Record};
 use crate::wire::codec;
 use crate::wire::protocol::{self, Since};
 
-/// The version of values that release 0.1.0 reads, and the oldest that this program reads.
+/// The oldest supported version of values, which release 0.1.0 also reads.
 const OLDEST_VERSION: u8 = 2;
 
 /// The version of a signpost (see `journal`), and of commits with a command that release 0.1.0 does
@@ -196,8 +196,8 @@ pub(super) fn verify(value: &[u8], number: u64, fingerprint: u32) -> Result<Part
 }
 
 /// Skips the leading values that belong to an incomplete group. A trim deletes values in ascending
-/// order, and a crash can stop it within a group. The caller checks against the trim record that
-/// the skipped values may be missing.
+/// order, and a crash can stop it within a group. The caller checks that the trim record covers the
+/// skipped values.
 pub(super) fn skip_partial_group<V: AsRef<[u8]>>(
     values: &[(u64, V)],
     fingerprint: u32,
@@ -241,7 +241,7 @@ mod tests {
         }
     }
 
-    /// Fails if all commits have the same version. Release 0.1.0 could then open no store, or would
+    /// Fails if all commits have the same version. Release 0.1.0 would then refuse all stores, or
     /// open a store that it cannot read.
     #[test]
     fn only_a_commit_with_something_new_has_the_new_version() {

@@ -4,14 +4,14 @@
 //! an area. Shortly before an area is reused, a thread moves its fill to sled, in one [`Step`].
 //! Most values are trimmed by then, and are not moved. Reuse waits until that step is on disk.
 //!
-//! A *signpost* is a value in sled that points to the oldest fill in the tail. Its key is the
-//! number of the tail's first value, and all higher keys in sled are ignored. A step writes the
-//! next signpost first, and then its values in descending order. The last write overwrites the
-//! current signpost, which makes the whole step valid. sled preserves the order of writes, so a
-//! step can be interrupted anywhere.
+//! A *signpost* is a value in sled that points to the oldest fill in the tail. The signpost's key
+//! is the number of the tail's first value. All higher keys in sled are ignored. A step writes the
+//! next signpost, and then the values in descending order. The last write overwrites the current
+//! signpost, which makes the whole step valid. sled preserves the order of writes, so a step can be
+//! interrupted anywhere.
 //!
-//! With `--commit sled`, the journal bypasses the tail. Each commit is then one step, with its
-//! values in ascending order and no signpost, and is acknowledged when that step is on disk.
+//! With `--commit sled`, the journal bypasses the tail. Each commit is then one step, with
+//! ascending values and no signpost. The commit is acknowledged when the step is on disk.
 //!
 //! Release 0.1.0 reports a signpost as a value of a later version, and refuses the store. A clean
 //! stop moves all values to sled and removes the signpost, so release 0.1.0 can open the store.
@@ -216,8 +216,8 @@ impl Journal {
         self.fills.clear();
     }
 
-    /// Whether the disk has room to move all values to sled, which writes each value up to three
-    /// times. A full disk during a write to sled ends the process.
+    /// Whether the disk has room to move all values to sled. sled writes each up to three times. A
+    /// full disk during a write to sled ends the process.
     fn has_room(&self) -> bool {
         let bytes: usize = self.in_tail.values().map(ValueLocation::len).sum();
         self.device.free_bytes() > (3 * bytes + 2 * SEGMENT_BYTES) as u64
@@ -477,8 +477,8 @@ mod tests {
         case.check(&path, "the end");
     }
 
-    /// Fails if the ring grows for sparse commits or not for long ones, if growth moves a fill to
-    /// another area, or if the enlarged ring overwrites values before they are in sled.
+    /// Fails if sparse commits enlarge the ring, or if long commits do not. Also fails if growth
+    /// moves a fill to another area, or if values are overwritten before they are in sled.
     #[test]
     fn the_ring_grows_for_long_values() {
         let is_long = |case: &TestJournal| case.journal.fills[0].1.long_from.is_some();

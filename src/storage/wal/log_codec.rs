@@ -46,8 +46,8 @@ pub(crate) struct LogEncoder {
     mark: Mark,
     /// The summary of all earlier commits, which the next commit will contain.
     before: Summary,
-    /// The commits in the log: the number of the first value of each, and the slot after the
-    /// highest slot that the commit mentions.
+    /// For each commit in the log: the number of its first value, and the slot after its highest
+    /// slot.
     commits: VecDeque<(u64, Slot)>,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct DecodedLog {
     pub(crate) torn: Range<u64>,
     /// The values that an interrupted trim should have removed.
     pub(crate) left: Range<u64>,
-    /// The damaged or missing values that are safe to lose, since their slots are decided.
+    /// The damaged or missing values. Losing them is safe, since their slots are decided.
     pub(crate) lost: Vec<Range<u64>>,
 }
 

@@ -1,7 +1,7 @@
 //! Tolerates damage in the middle of a log, if the intact commits prove that the loss is safe.
 //!
-//! Each commit contains a summary of all earlier commits ([`Summary`]): their highest slot, their
-//! number of commitments (promises and votes), their highest accepted ballot, and their number of
+//! Each commit contains a [`Summary`] of all earlier commits. The summary has the highest slot and
+//! the highest accepted ballot, and counts the commitments (promises and votes) and the
 //! irreplaceable records. The summaries before and after a damaged commit therefore bound its
 //! content. The loss of a commit is safe under two conditions:
 //!
@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::log_codec::{Fault, Group, Mark};
 use crate::paxos::{AcceptorState, Ballot, Record, Slot};
 
-/// The summary of all earlier commits that each commit contains.
+/// A summary of all earlier commits. Each commit contains one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Summary {
     /// The slot after the highest slot that the commits mention.

@@ -1,4 +1,4 @@
-//! The file `service-name`: the service of a store, if the cluster's identity does not name it.
+//! The file `service-name`: names a store's service if the cluster's identity does not.
 //!
 //! The identity of a cluster distinguishes only chat, locks and polls, so a custom service looks
 //! like chat. This file names the custom service, so that other state machines are refused.

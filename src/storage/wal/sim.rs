@@ -261,8 +261,8 @@ mod tests {
     use super::*;
     use crate::test_counts::count;
 
-    /// Fails if a record shares a block with an earlier one, if committer and checkpointer share a
-    /// file descriptor, or if a commit ignores an error of the checkpointer.
+    /// Fails if two records share a block, if committer and checkpointer share a file descriptor,
+    /// or if a commit ignores an error of the checkpointer.
     #[test]
     fn no_acknowledged_commit_is_lost() {
         let mut total = Counts::default();

@@ -3,7 +3,7 @@
 //! The source of sled 0.34.7 has these problems, each with its countermeasure here:
 //!
 //! - `flush` ends in `sync_file_range`, which does not reach the disk. `disk::hook` replaces that
-//!   by a counted `fdatasync`. Each flush must raise the count, or opening the log fails.
+//!   by a counted `fdatasync`. Opening the log fails if a flush does not raise the count.
 //! - A page above a quarter of a segment goes to `blobs/`, which is never synced. Values are
 //!   therefore small (`group::VALUE_BYTES_MAX`), and a file in `blobs/` counts as damage.
 //! - A flush ends within a block, and the next flush rewrites that block. If a crash tears the
@@ -11,8 +11,8 @@
 //!   padding ([`PADDING`]), which may safely be lost.
 //! - A kill during the start can leave `snap.*.generating`, and then sled cannot open the log any
 //!   more. Such files are removed first, under the store's lock.
-//! - On damage, sled panics or drops the newest values. `Corruption` while opening, or an
-//!   unexplained panic, means *damaged*, never *empty*. The high-water file reveals dropped values.
+//! - On damage, sled panics or drops the newest values. After `Corruption` or an unexplained panic,
+//!   the log counts as *damaged*, never as *empty*. The high-water file reveals dropped values.
 //!   sled also panics on system errors such as too little memory; these are not reported as damage
 //!   ([`external_cause`]).
 //! - sled treats an unreadable segment as torn, and overwrites it. The file is therefore read once
@@ -163,7 +163,7 @@ impl SledLog {
         })
     }
 
-    /// Writes the padding, and has sled flush it with all earlier changes.
+    /// Writes the padding, and flushes it together with all earlier changes.
     fn pad_and_flush(&self) -> Result<(), Error> {
         // The value must differ each time, because sled skips writes that change nothing.
         let mut padding = vec![0; BLOCK_BYTES];
@@ -220,7 +220,7 @@ fn from_sled(folder: &Path, error: sled::Error) -> Error {
     }
 }
 
-/// The error for a log that sled cannot read: damage, unless sled's message shows another cause.
+/// The error for an unreadable log. Reports damage, unless sled's message shows another cause.
 fn open_error(folder: &Path, what: &str, message: &str) -> Error {
     match external_cause(message) {
         Some(error) => Error::io(folder, error),
@@ -370,8 +370,7 @@ mod tests {
         assert!(message.is_err_and(|message| message.contains("as sled does")));
     }
 
-    /// Fails if a panic because of missing memory, file descriptors or permissions counts as
-    /// damage, or if damage counts as one of these.
+    /// Fails if a lack of memory, file descriptors or permissions counts as damage, or the reverse.
     #[test]
     fn system_errors_are_not_reported_as_damage() {
         let folder = Path::new("/s/log");

@@ -14,8 +14,8 @@
 //! | 8 | number of the first value |
 //! | .. | the values, each after its length (4 bytes) |
 //!
-//! The areas form a ring of 16 MiB. If much of an area is still untrimmed when it must be reused,
-//! the ring grows to 64 MiB, until the next clean stop. Otherwise sled would write long values
+//! The areas form a ring of 16 MiB. The ring grows to 64 MiB if an area is due for reuse but much
+//! of it is untrimmed. A clean stop shrinks it. Without growth, sled would write long values
 //! several times, just before they are trimmed. The signpost (`journal`) records the ring size.
 //!
 //! Each record begins at a block boundary and is padded with zeros to whole blocks, so no write
@@ -183,7 +183,7 @@ impl Tail {
         Ok(value)
     }
 
-    /// Returns the area of the next fill if that area was never used and must be zeroed first.
+    /// Returns the next fill's area if it was never used, and so must be zeroed first.
     pub(super) fn next_preallocation(&mut self) -> Option<Preallocation> {
         let area = Fill { count: self.fill.count + 1, ..self.fill }.area();
         (area == self.areas).then(|| {
@@ -305,8 +305,7 @@ mod tests {
 
     use super::*;
 
-    /// This test fails if records of earlier fills are accepted, if an incomplete record is, or if
-    /// a fill overwrites the fill before it.
+    /// Fails if an old or incomplete record is accepted, or if a fill overwrites the previous fill.
     #[test]
     fn only_complete_records_of_these_fills_count() {
         let folder = tempfile::tempdir().expect("a folder");

@@ -143,7 +143,7 @@ fn an_unfinished_snapshot_of_sled_is_removed() {
     }
 }
 
-/// Fails if the maximum value exceeds a sixteenth of the blob limit: pages would leave the log.
+/// Fails if a value can exceed a sixteenth of the blob limit: pages would leave sled's log.
 #[test]
 fn values_at_the_limit_stay_in_the_log() {
     let limit = group::VALUE_BYTES_MAX;

@@ -128,8 +128,8 @@ impl Merge<'_, '_> {
         Ok(bodies)
     }
 
-    /// Checks that a majority holds each acknowledged line below a slot, or all remaining lines for
-    /// `None`. `bodies` are the archive entries of the slot just before, if it has any.
+    /// Checks that a majority holds each acknowledged line below `below`; `None` checks all
+    /// remaining lines. `bodies` are the archive entries of the slot before `below`, if any.
     fn check_acks(&mut self, below: Option<Slot>, bodies: &[Option<Bytes>]) -> Result<(), Refuted> {
         while let Some((first, rest)) = self.unchecked.split_first()
             && below.is_none_or(|below| first.slot < below)
@@ -138,7 +138,7 @@ impl Merge<'_, '_> {
             let holders = self.configurations.holders(first.slot);
             let books = self.books.iter().enumerate().filter(|(at, _)| holders.has(*at));
             let (on, others): (Vec<_>, Vec<_>) = books.partition(holds_line);
-            // A replacement store may still be fetching the line, so it may count as holding it.
+            // A replacement store counts as a holder, since it may still be fetching the line.
             let lost = others.iter().filter(|(_, book)| {
                 book.applied <= first.slot && first.slot < book.ledger.lost_below()
             });
@@ -151,7 +151,7 @@ impl Merge<'_, '_> {
         Ok(())
     }
 
-    /// Whether a store has an acknowledged line in its archive or, if not yet applied, in its log.
+    /// Whether a store holds an acknowledged line: in the archive, or in the log if unapplied.
     fn holds(
         &self,
         at: usize,

@@ -66,13 +66,13 @@ pub enum Failed {
         store: String,
         /// The node of the replaced store.
         node: NodeId,
-        /// The name of the store that records the newer one.
+        /// The name of the store whose log records the replacement.
         by: String,
     },
 }
 
-/// Compares the stores of a cluster with each other, and with the acknowledgements of clients. The
-/// cluster had `members` members before any of them changed.
+/// Compares the stores of a cluster with each other, and with the acknowledgements of clients.
+/// `members` is the initial size of the cluster.
 ///
 /// # Errors
 ///

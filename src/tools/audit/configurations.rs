@@ -69,8 +69,8 @@ impl Configurations {
         &self.all[self.place(slot)]
     }
 
-    /// The configuration of which a majority must hold a decided slot. That is the slot's own
-    /// configuration, or the last one that has had a leader, if later.
+    /// The configuration in which a majority must hold a decided slot. This is the later of two:
+    /// the slot's own configuration, and the last configuration that has had a leader.
     pub(super) fn holders(&self, slot: Slot) -> &Configuration {
         &self.all[self.place(slot).max(self.led)]
     }

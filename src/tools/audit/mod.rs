@@ -1,4 +1,4 @@
-//! The audit: proves offline that the contents of several stores are consistent, or refutes it.
+//! The audit: checks offline whether the contents of several stores are consistent.
 //!
 //! The audit contacts no node. The audit reads each store's log record by record ([`StoreLog`]),
 //! and compares all stores with each other and with the acknowledgements of clients
@@ -51,7 +51,7 @@ pub enum Invariant {
     A1,
     /// PMMC A2 in each store: nothing is accepted below the promise.
     A2,
-    /// PMMC A3 in each store: a trim drops only decided slots, no promise or recovery response.
+    /// PMMC A3 in each store: a trim keeps undecided slots, promises and recovery responses.
     A3,
     /// PMMC A4 over all stores: a ballot has one value for each slot.
     A4,

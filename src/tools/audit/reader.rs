@@ -20,7 +20,7 @@ pub(super) struct Reader<'a> {
     /// Whether the end of the chain of runs is known; its start may be unknown.
     knows_chain: bool,
     knows_mark: bool,
-    /// The state before the current trim, until the trim's commit has restated the store's status.
+    /// The state before the current trim. Cleared once the trim has restated the store's status.
     pub(super) before_trim: Option<BeforeTrim>,
 }
 
@@ -239,8 +239,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Checks that every slot from `before` to the decided mark holds a value. Exempts slots that
-    /// may have been damaged and then trimmed, since the node may not have fetched their values
-    /// again yet.
+    /// may have been damaged and then trimmed, since the node may still be fetching them.
     fn check_no_gap(&self, at: usize, before: Slot) -> Result<(), Refuted> {
         if !self.is_whole {
             return Ok(());

@@ -16,13 +16,13 @@ use crate::paxos::{Ballot, ClientId, Command, PValue, Record, RequestNumber, Slo
 pub struct Slots {
     /// The number of slots below the highest decided mark.
     pub decided: u64,
-    /// The number of slots that a majority accepted in one ballot, by the records.
+    /// The number of slots for which the records show a majority in one ballot.
     pub proved: u64,
     /// The number of slots without a recorded majority, where missing records could complete one.
     pub undecided: u64,
     /// The number of undecided slots that are trimmed from some log.
     pub trimmed: u64,
-    /// The number of undecided slots that may lack a lost vote, from a lost store or a damaged log.
+    /// The number of undecided slots whose votes may have been in a lost store or a damaged log.
     pub lost: u64,
     /// The number of undecided slots for which the store of some member is absent from the audit.
     pub absent: u64,
@@ -215,7 +215,7 @@ impl<'l> Sweep<'l, '_> {
         Ok(first)
     }
 
-    /// Checks that a majority's value is the decided value (R1), and that of later ballots (A5).
+    /// Checks that a majority's value equals the decided value (R1) and all later votes (A5).
     fn check_chosen_value(
         &self,
         slot: Slot,

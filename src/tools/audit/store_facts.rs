@@ -7,7 +7,7 @@ use super::refuted::Refuted;
 use crate::paxos::{Ballot, Incarnation, NodeId, Record};
 
 impl Reader<'_> {
-    /// Checks that the store may vote. The record at `at` is one that only a voting store writes.
+    /// Checks that the store may vote. Only a voting store can write the record at `at`.
     pub(super) fn check_may_vote(&self, at: usize) -> Result<(), Refuted> {
         if self.log.state.is_fit() {
             return Ok(());
@@ -46,8 +46,8 @@ impl Reader<'_> {
         member.is_some_and(|member| member.votes && member.store == log.incarnation())
     }
 
-    /// Checks that the number of commitments does not fall, and that a store gains the right to
-    /// vote only by importing recovery responses, or as the first store of a new member.
+    /// Checks that the number of commitments never falls. Also checks that a store votes only after
+    /// importing recovery responses, unless it is the first store of a new member.
     pub(super) fn on_status(&mut self, at: usize, count: u64, votes: bool) -> Result<(), Refuted> {
         let state = &self.log.state;
         let is_birth = at == 0 && self.is_whole;

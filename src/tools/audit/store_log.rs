@@ -43,8 +43,8 @@ impl Read {
 }
 
 impl<'a> StoreLog<'a> {
-    /// Reads the log of a node's store. `records` are in order, each with the sequence number of
-    /// its commit's first value. If the first number is not 0, the log was trimmed.
+    /// Reads the log of a node's store. `records` are in order, each with the sequence number at
+    /// which its commit begins. If the first number is not 0, the log was trimmed.
     ///
     /// # Errors
     ///

@@ -194,7 +194,7 @@ fn valid_stores_are_proved() {
     assert_eq!((proof.read, proof.stores, proof.states), (read, 3, 0));
 }
 
-/// Fails if the audit assumes that an absent or trimmed store has voted, or that it has not.
+/// Fails if the audit assumes anything about the votes of an absent or trimmed store.
 #[test]
 fn slots_without_evidence_count_as_undecided() {
     let two = audit(3, &clean()[..1], &[]).expect("the others may have voted");
@@ -223,9 +223,8 @@ fn slots_without_evidence_count_as_undecided() {
     assert_eq!(refuted.invariant, Invariant::Majority, "{refuted}");
 }
 
-/// Fails if the audit assumes that a lost store has not voted. Also fails if it ignores the records
-/// that the new store wrote afterwards, or takes values that this store got from others for its own
-/// votes.
+/// Fails if the audit assumes that a lost store has not voted. Also fails if the audit ignores the
+/// new store's records, or counts imported values as that store's votes.
 #[test]
 fn a_lost_store_may_have_voted_below_what_the_new_one_took_over() {
     let led = [run(0, 0, 0, 0, &[1]), decided(1)];
@@ -254,8 +253,8 @@ fn a_lost_store_may_have_voted_below_what_the_new_one_took_over() {
 
 /// Audits a cluster of three whose second slot is a reconfiguration that removes node 2.
 ///
-/// Fails if a slot is counted with the members before or after its own, or if the store of a member
-/// that has left counts.
+/// Fails if a slot's majority is counted in the wrong configuration, or if the store of a removed
+/// member counts.
 #[test]
 fn each_slot_needs_a_majority_of_its_own_members() {
     let member = |id| MemberEntry {

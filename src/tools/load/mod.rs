@@ -5,8 +5,8 @@
 //! a total number of messages, or after a time. Latency runs from the call of the client library to
 //! the reply, and includes reconnections and leader changes.
 //!
-//! [`storm`] is a light load for demonstrations and tests. It measures no rate, never gives up, and
-//! records each acknowledgement for a later comparison with the stores.
+//! [`storm`] sends a steady, light load for demonstrations and tests. It measures no rate, never
+//! gives up, and records each acknowledgement for a later comparison with the stores.
 
 pub mod storm;
 
@@ -243,7 +243,7 @@ impl ClientLoop {
     }
 
     /// Builds a message of `size` bytes. The text begins with `number`, which reveals duplicates in
-    /// the log. The client's index and `sequence` follow, which reveal reordering. A small `size`
+    /// the log. The client's index and `sequence` follow, and reveal reordering. A small `size`
     /// truncates the text.
     fn message(&self, number: u64, sequence: u64, size: usize) -> Bytes {
         let mut text = format!("{number} client {} seq {sequence} ", self.index).into_bytes();

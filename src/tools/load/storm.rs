@@ -1,4 +1,4 @@
-//! Clients that keep sending while servers are killed, and record every acknowledgement.
+//! Background load: clients that keep sending during faults, and record every acknowledgement.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -44,7 +44,7 @@ struct Shared {
     acknowledged: Vec<Acknowledgement>,
     sent: u64,
     last: Option<Instant>,
-    /// The latest time at which an acknowledged message was sent.
+    /// The send time of the newest acknowledged message.
     last_sent: Option<Instant>,
     /// The longest time from sending a message to its acknowledgement, since `take_longest`.
     longest: Duration,

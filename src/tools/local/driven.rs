@@ -53,7 +53,7 @@ pub enum Driving {
 /// The progress of a driven client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    /// The number of messages that the client was ordered to send and that have no reply yet.
+    /// The number of `Send` orders whose message has no reply yet.
     pub pending: u64,
     /// The client has received every decided message below this slot.
     pub seen: Slot,
@@ -142,7 +142,7 @@ impl Driven {
         self.ask(Drive::PrintLog).await.map(drop)
     }
 
-    /// Returns the next piece of the log requested last, and whether this piece is the last.
+    /// Returns the next piece of the latest requested log, and whether it is the final piece.
     ///
     /// # Errors
     ///

@@ -23,11 +23,11 @@ pub struct RunFolder {
 const PREFIX: &str = "run-";
 const LOCK: &str = "lock";
 
-/// The age below which a folder without a lock file may belong to a run that is just starting.
+/// The minimum age of a leftover without a lock file. A newer folder may belong to a starting run.
 const UNLOCKED_AGE: Duration = Duration::from_secs(60);
 
 /// The maximum number of attempts to create a folder. An attempt fails if another run removes the
-/// folder as a leftover between its creation and its lock.
+/// new folder as a leftover before it is locked.
 const ATTEMPTS_MAX: usize = 16;
 
 impl RunFolder {

@@ -24,7 +24,7 @@ pub enum Verdict {
     Busy(&'static str),
 }
 
-/// The progress of a cluster's start: the most nodes seen answering, voting and following.
+/// The progress of a cluster's start: the highest counts of answering, voting and following nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Started {
     answering: usize,
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn a_quiet_cluster_is_idle() {
         assert_eq!(verdict_after(|_| ()), Verdict::Idle(Slot(7)));
-        // A follower needs no promise to learn of a leader, so it may have a lower one, or none.
+        // A follower learns of a leader without a promise, so its ballot may be lower or missing.
         assert_eq!(verdict_after(|nodes| nodes[1].ballot = None), Verdict::Idle(Slot(7)));
         // A value accepted from a dead leader may stay above the log's end for ever.
         assert_eq!(verdict_after(|nodes| nodes[2].end = Slot(9)), Verdict::Idle(Slot(7)));

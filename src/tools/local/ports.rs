@@ -3,7 +3,7 @@
 //! A port must stay reserved while its node is dead, or the restarted node could not use it again.
 //! A cluster therefore takes a whole block of ports outside the kernel's ephemeral range. An
 //! abstract unix socket named after the block marks it as reserved. Other local clusters see that
-//! socket, and the kernel removes it when its process ends in any way. Other programs ignore the
+//! socket, and the kernel removes the socket however the process ends. Other programs ignore the
 //! reservation, so each port is first tested with a bind.
 
 use std::fs;
@@ -89,8 +89,8 @@ fn is_free(port: u16) -> bool {
     try_port().is_ok()
 }
 
-/// Returns the first port of each block outside the ephemeral range. If that range covers all
-/// blocks, returns all of them.
+/// Returns the first port of each block outside the ephemeral range. If no block is outside that
+/// range, returns all blocks.
 fn blocks(ephemeral: &Range<u32>) -> Vec<u16> {
     let starts = || (LOWEST..=u16::MAX - BLOCK).step_by(usize::from(BLOCK));
     let outside = |first: &u16| {

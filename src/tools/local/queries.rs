@@ -1,4 +1,4 @@
-//! Queries and orders to the nodes of a local cluster, and waits for the cluster to become ready.
+//! Sends queries and orders to the nodes of a local cluster, and waits until the cluster is ready.
 //!
 //! Each connection is reused for the next query, because a wait polls the nodes often.
 
@@ -69,8 +69,8 @@ impl LocalCluster {
         idle::leader(&answers).map(|leader| leader.node)
     }
 
-    /// Sends an order, such as a fault injection, to a node. If the node refuses, the error is its
-    /// reason. An order that kills the node gets no answer.
+    /// Sends an order, such as a fault injection, to a node. If the node refuses, the error holds
+    /// the reason. An order that kills the node gets no answer.
     ///
     /// # Errors
     ///

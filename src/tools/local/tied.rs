@@ -1,9 +1,9 @@
 //! Makes a child process exit when its parent ends, however the parent ends.
 //!
-//! The child uses two mechanisms, because neither is sufficient alone. The kernel's death signal is
-//! tied to the *thread* that started the child, and is not sent if the parent dies before the child
-//! requests it. The end of standard input is noticed only while the child runs, not while it is
-//! stopped. A parent killed with SIGKILL triggers both mechanisms.
+//! The child uses two mechanisms, because neither is sufficient alone. The kernel's death signal
+//! depends on the *thread* that started the child. Also, no signal is sent if the parent dies
+//! before the child has asked for one. The end of standard input is noticed only while the child
+//! runs, not while it is stopped. A parent killed with SIGKILL triggers both mechanisms.
 
 use std::io::{self, Read};
 use std::thread;

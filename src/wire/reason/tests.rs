@@ -81,8 +81,7 @@ const RELEASED: [(Reason, &[&str], &str); REASONS.len()] = [
     ),
 ];
 
-/// Fails if a text changes, which released programs would not recognize, or if it parses as another
-/// reason.
+/// Fails if a text parses as another reason, or changes: released programs would not recognize it.
 #[test]
 fn each_reason_has_its_released_text() {
     for ((reason, fields, sentence), (defined, ..)) in RELEASED.into_iter().zip(REASONS) {
@@ -101,7 +100,7 @@ fn each_reason_has_its_released_text() {
     }
 }
 
-/// Fails if a reason is in another kind than the words by which release 0.2.0 classifies it.
+/// Fails if a reason's kind differs from the kind that release 0.2.0 derives from the text.
 #[test]
 fn each_reason_has_its_released_kind() {
     for (reason, _, sentence) in RELEASED {

@@ -159,7 +159,7 @@ impl PageBuilder {
     }
 }
 
-/// Reads all entries in `first..end`. That takes one page, unless an entry is larger than a block.
+/// Reads all entries in `first..end`. One page suffices, unless an entry is larger than a block.
 fn read(archive: &Archive, mut first: Slot, end: Slot) -> Vec<(Slot, Bytes)> {
     let mut entries = Vec::new();
     while first < end {
@@ -171,7 +171,7 @@ fn read(archive: &Archive, mut first: Slot, end: Slot) -> Vec<(Slot, Bytes)> {
     entries
 }
 
-/// Whether a line is not hidden, and its text or its sender contains a folded term.
+/// Whether a visible line has a folded term in its text or sender. Hidden lines never match.
 fn matches(line: &Line, term: &str) -> bool {
     let has_term = |text: &Bytes| fold_text(text).contains(term);
     line.text.as_ref().is_some_and(|text| has_term(text) || has_term(&line.sender))

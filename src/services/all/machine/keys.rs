@@ -37,9 +37,9 @@ struct Record {
 pub(super) struct Keys {
     /// The records, oldest first.
     records: VecDeque<Record>,
-    /// The position of each record since the table was created; subtract `removed` for its index.
+    /// The number of records that were removed since the table was created.
     removed: usize,
-    /// The position of each record, plus `removed`.
+    /// The index of each record in `records`, plus `removed`.
     positions: BTreeMap<(IdempotencyKey, u64), usize>,
     /// The number of records of each name. No count is 0.
     counts: BTreeMap<u64, usize>,

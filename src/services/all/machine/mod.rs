@@ -38,8 +38,8 @@ pub(crate) struct All {
     room: Room,
     locks: Wrapped<Locks, LOCK>,
     polls: Wrapped<Polls, POLL>,
-    /// The number of consecutive wake-ups in which the room's due polls could not close, because
-    /// the poll service used the slot's only archive entry. Each such wake-up delays the room's
+    /// The number of consecutive wake-ups in which the poll service used the slot's only archive
+    /// entry, so that the room's polls could not close. Each such wake-up delays the room's
     /// deadline by a millisecond, because a leader proposes only one wake-up per deadline.
     postponed: u64,
 }

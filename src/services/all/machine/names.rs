@@ -69,7 +69,7 @@ impl Names {
         let claim = record.claim.ok_or(Refusal::NameBlocked)?;
         match (claim.proof, by.proof) {
             (owner, proof) if owner == proof => Ok(Some(claim.id)),
-            // A proxy login overrides a browser's claim, which was only first come, first served.
+            // A proxy login overrides a browser's claim, since anybody could have made that claim.
             (Proof::Secret(_), Proof::Login) => Ok(None),
             (Proof::Token, _) => Err(Refusal::NameOfToken),
             _ => Err(Refusal::NameTaken),

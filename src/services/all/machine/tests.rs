@@ -101,7 +101,7 @@ impl AllHarness {
         self.send(&Command::Block { by: by.clone(), name: Name::new(name) }).map(drop)
     }
 
-    /// Hides a line with the claim that it has, as the client does.
+    /// Hides a line, and passes the line's own claim as the client does.
     fn hide(&mut self, by: &Actor, line: Slot) -> Result<(), Refusal> {
         let claim = self.line(line).and_then(|line| line.claim);
         self.send(&Command::Hide { by: by.clone(), line, claim }).map(drop)
@@ -137,7 +137,7 @@ impl AllHarness {
         polls
     }
 
-    /// Returns the line that the archive itself has in a slot.
+    /// Returns the line in a slot, read directly from the archive.
     fn line(&self, slot: Slot) -> Option<Line> {
         let (_, entry) = self.archive.page(slot, 0).pop().filter(|(found, _)| *found == slot)?;
         Event::decode(&entry)?.into_line()
@@ -148,7 +148,7 @@ impl AllHarness {
         Event::decode(&self.archive.page(Slot(self.next.0 - 1), 0).pop()?.1)
     }
 
-    /// Replaces the machine with one that is restored from its snapshot, and has the same hash.
+    /// Restores the machine from its snapshot, and checks that the hash is unchanged.
     fn restart(&mut self) {
         let mut restored = All::default();
         restored.try_restore(&self.all.snapshot()).expect("its own snapshot");

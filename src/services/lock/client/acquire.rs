@@ -46,7 +46,7 @@ pub enum Outcome {
     Refused(Refusal),
 }
 
-/// The first and the largest upper bound of the random wait between requests.
+/// The limit of the random wait between requests: its initial value and its maximum.
 const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
 /// The interval at which a queued session polls for its grant, in case the notice is lost.
@@ -185,8 +185,8 @@ fn settled(said: Said) -> Result<Outcome, Error> {
 mod tests {
     use super::*;
 
-    /// Fails if a notice of an earlier grant or of only some of the locks is accepted, or if a
-    /// notice is ignored because the session already held one of the locks.
+    /// Fails if a notice counts although it is stale or names only some of the locks. Also fails if
+    /// a notice is ignored because the session already held one of the locks.
     #[test]
     fn a_late_notice_grants_nothing() {
         let [a, b] = [Bytes::from_static(b"a"), Bytes::from_static(b"b")];

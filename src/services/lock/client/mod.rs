@@ -1,7 +1,7 @@
 //! A session with the lock service for programs: request locks, wait, hold and release them.
 //!
-//! A [`LockClient`] is a client with a lease. A request without an answer in time may still be
-//! decided later. Ending the session undoes such a request.
+//! A [`LockClient`] is a client with a lease. A request that times out may still be decided later.
+//! Ending the session undoes such a request.
 //!
 //! The module `acquire` waits for locks, by repeated requests or in the queue.
 
@@ -145,7 +145,7 @@ impl LockClient {
         Questions(self.session.clone())
     }
 
-    /// Returns the remaining time of a session if no more messages come from its client.
+    /// Returns the time until a session expires, assuming that its client stays silent.
     ///
     /// # Errors
     ///
@@ -154,7 +154,7 @@ impl LockClient {
         self.session.in_time(self.session.client().left(session)).await
     }
 
-    /// Reports each request with the node to which it is first sent. Call this before any request.
+    /// Reports each request, and the first node that it is sent to. Call this before any request.
     #[cfg(feature = "cli")]
     pub(crate) fn routes(
         &self,

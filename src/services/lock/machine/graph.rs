@@ -17,8 +17,8 @@
 //!
 //! Reordering the queue resolves a cycle with a soft edge: if C is ahead of B but waits for B, then
 //! B may overtake C. A cycle of hard edges never resolves, so the request that would close the
-//! cycle is refused. A request with `Mode::Now` may close a cycle, but only through a retrying
-//! session, whose next retry is then refused.
+//! cycle is refused. A request with `Mode::Now` can close a cycle only through a retrying session.
+//! That session's next retry is refused.
 //!
 //! Queued sessions therefore never deadlock. A deadlock would need a cycle of blocking edges. Soft
 //! edges in a cycle do not block, and a cycle of only hard edges is refused.
@@ -49,8 +49,8 @@ impl<'a> Graph<'a> {
     /// Returns a lock that blocks the request, with the session that holds or reserves it. Only
     /// queued requests from before slot `before` can reserve a lock.
     ///
-    /// A request is grantable if each of its locks is free or its own, and not reserved. It may
-    /// overtake queued sessions that wait for the requester, unless `stays` is set.
+    /// A request is grantable if no other session holds or reserves any of its locks. Unless
+    /// `stays` is set, the request may overtake queued sessions that wait for the requester.
     pub(super) fn blocker(
         &self,
         request: &LockRequest,
@@ -164,8 +164,8 @@ impl<'a> Graph<'a> {
     /// Returns the sessions in `line` whose requests may succeed after these names were freed, or
     /// after a session stopped waiting for them.
     ///
-    /// For each name, the candidates are the first queued session and the sessions that it waits
-    /// for, since no other session may overtake it. The rest of the queue is not visited.
+    /// The candidates for a name are the first queued session and the sessions that it waits for.
+    /// No other session may overtake the first. The rest of the queue is not visited.
     pub(super) fn next_for<'b>(
         &self,
         line: Line,

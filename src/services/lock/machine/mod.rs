@@ -119,8 +119,8 @@ impl Locks {
         }
     }
 
-    /// Grants a request at once or not at all. A waiting request of the same session keeps waiting,
-    /// unless it is a retrying request whose locks the session now holds.
+    /// Grants a request at once or not at all. The session's waiting request stays, unless that
+    /// request is retrying and the session now holds all its locks.
     fn take(&mut self, context: &mut Context<'_>, request: &LockRequest) -> Said {
         let waits = self.waiting.line(request.session);
         let stays = waits == Some(Line::Queued);
@@ -255,8 +255,8 @@ impl Locks {
 
     /// Grants these queued requests in order, as far as possible.
     ///
-    /// One pass is enough: a grant takes names and removes all edges of its session, so it never
-    /// makes another request grantable.
+    /// One pass is enough, because a grant never makes another request grantable: the grant only
+    /// takes names and removes the edges of its session.
     fn grant_in_order(&mut self, context: &mut Context<'_>, queued: &InOrder) {
         for (slot, session) in queued {
             let Some(entry) = self.waiting.entry(*session) else { continue };

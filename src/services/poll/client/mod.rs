@@ -1,7 +1,7 @@
 //! A session with the poll service for programs, and the file that keeps the results.
 //!
-//! A [`PollClient`] is a client with a lease. A request without an answer in time may still be
-//! decided later. Repeating a request is harmless, except for the opening of a poll.
+//! A [`PollClient`] is a client with a lease. A request that times out may still be decided later.
+//! Repeating a request is harmless, except for the opening of a poll.
 //!
 //! A poll client's only durable state is its [`Results`] file.
 
@@ -128,8 +128,8 @@ impl PollClient {
         }
     }
 
-    /// Returns a page of results of the polls after `after` that asked this name, up to the first
-    /// open poll. If more pages follow, also returns the `after` for the next call.
+    /// Returns a page of results for this name, from the poll after `after` to the first open poll.
+    /// If more pages follow, also returns the `after` for the next call.
     ///
     /// # Errors
     ///
@@ -252,7 +252,7 @@ impl PollClient {
         }
     }
 
-    /// Sends each new request to the primary and all backups from now on, whichever of them leads.
+    /// From now on, sends each new request to the primary and to all backups.
     ///
     /// # Errors
     ///

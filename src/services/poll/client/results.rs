@@ -2,11 +2,11 @@
 //!
 //! The file is a client's only durable state: its last line determines which results to fetch next.
 //! Each line is synced before the client writes another line or contacts the cluster. A crash can
-//! therefore tear only the last line, which then lacks its line end or, after a power cut, contains
-//! zeros. A torn line is completed when its result is fetched again.
+//! therefore tear only the last line, which then lacks its line end, or contains zeros after a
+//! power cut. A torn line is completed when its result is fetched again.
 //!
-//! The client never writes to a file that does not hold results. The client accepts files that an
-//! editor has saved, with a byte order mark, CR LF, or without the last line end.
+//! The client never writes to a file that does not hold results. The client tolerates an editor's
+//! changes: a byte order mark, CR LF, or a missing last line end.
 //!
 //! A lock on a second file, `NAME.lock`, excludes other processes. That file is never removed.
 
@@ -162,7 +162,7 @@ impl Results {
     ///
     /// # Errors
     ///
-    /// Fails if the disk fails, and then the file must not be used again. Also fails if the file
+    /// Fails on a disk error, after which the file must not be used again. Also fails if the file
     /// holds only the beginning of a different result.
     pub fn append(&mut self, tally: &Tally) -> Result<(), ResultError> {
         if tally.poll <= self.last() {
@@ -318,7 +318,7 @@ mod tests {
         String::from_utf8(std::fs::read(path).expect("it is there")).expect("text")
     }
 
-    /// Fails if a torn line counts or damages another, if zeros remain, or if a line is doubled.
+    /// Fails if a torn line is accepted or damages the next, if zeros remain, or if a line repeats.
     #[test]
     fn a_torn_last_line_is_completed() {
         let folder = tempfile::tempdir().expect("a folder");

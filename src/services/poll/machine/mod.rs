@@ -228,8 +228,8 @@ impl Polls {
         Said::Office(self.roles.clone())
     }
 
-    /// Repeats the notice of a poll. An open poll is announced to the names it asks; the result of
-    /// a closed poll goes to all members that have not confirmed it.
+    /// Repeats the notice of a poll. An open poll is announced to its voters. The result of a
+    /// closed poll goes to all members that have not confirmed it.
     fn notify_again(&self, context: &mut Context<'_>, poll: &Poll) {
         let notice = poll.tally().map_or_else(|| poll.asked_of_all(), Told::Result).encode();
         for (name, member) in &self.joined {

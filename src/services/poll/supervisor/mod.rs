@@ -1,4 +1,4 @@
-//! A task beside each replica of the poll service that records the primary and backups in the log.
+//! The supervisor: a task beside each poll replica that records the primary and backups in the log.
 //!
 //! The supervisor runs in the node's process and is a client of the cluster. At each heartbeat it
 //! asks its own node for its status, and writes changes of primary and backups to the log.
@@ -9,9 +9,9 @@
 //! | follows, and has caught up | to the log: this node is backup (the join entry) |
 //! | has missed a leader for five heartbeats | to the operator: suspended, no quorum since hh:mm |
 //!
-//! The supervisor uses the protocol's heartbeats, so both agree on which nodes are alive. A report
-//! is ignored outside the view that it names. A late or repeated report is therefore harmless, and
-//! no client ever sees two primaries at once.
+//! The supervisor uses the protocol's heartbeats, and so suspects the same nodes as the protocol. A
+//! report is ignored outside the view that it names. A late or repeated report is therefore
+//! harmless, and no client ever sees two primaries at once.
 //!
 //! A cluster of all services may never use its polls. Its supervisors log nothing until a client
 //! has joined or a poll exists.
@@ -103,7 +103,7 @@ struct Supervisor {
     own: Option<Probe>,
     /// The time at which the supervisor's node began to lead.
     leads_since: Option<Instant>,
-    /// The slot below which the node must have applied everything before it becomes a backup.
+    /// The node must apply all slots below this one before it becomes a backup.
     goal: Option<Slot>,
     logged: Logged,
     /// The time of the last check that found the poll service unused; `None` once it is in use.
@@ -236,9 +236,9 @@ impl Supervisor {
         failed.map(|(node, _)| *node).collect()
     }
 
-    /// Records the supervisor's node as backup. First the node must have applied everything that
-    /// the primary had decided at the first attempt, and the primary must receive the node's
-    /// messages. Otherwise a node that only receives would be removed and join again for ever.
+    /// Records the supervisor's node as backup. Two conditions apply: the node has applied all that
+    /// the primary had decided at the first attempt, and the primary receives the node's messages.
+    /// Otherwise a node that only receives would leave and rejoin for ever.
     async fn act_as_backup(&mut self, status: &NodeStatus) -> Result<(), Error> {
         let roles = self.polls.office().await?;
         let (id, address) = (self.options.node.0, Bytes::from(self.options.address.clone()));

@@ -3,12 +3,12 @@
 //! The primary starts the same program on the backup's own store, but never creates a store. Five
 //! conditions must hold first:
 //!
-//! - The backup has missed five heartbeats, and since then both the configured delay and two
-//!   election timeouts have passed.
+//! - The backup has missed five heartbeats. Since then, both the configured delay and two election
+//!   timeouts have passed.
 //! - At least one other member answers, and no answering member has received a message from the
 //!   backup for two election timeouts. If only the link between primary and backup is cut, the
 //!   other members still receive the backup's pre-vote requests.
-//! - The backup was not stopped on purpose, which [`write_stop_marker`] would record in its store.
+//! - The backup was not stopped on purpose: its store has no marker from [`write_stop_marker`].
 //! - No process holds the lock of the backup's store. A held lock means that the link is cut or the
 //!   process is paused, not that it is dead.
 //! - No process that this primary started for the backup is still running.
@@ -57,7 +57,7 @@ pub struct Revival {
 }
 
 impl Revival {
-    /// Creates a policy that restarts each of these members after it has been failed for `delay`.
+    /// Creates a policy that restarts each of these members `delay` after its failure.
     #[must_use]
     pub fn new(delay: Duration, launches: BTreeMap<NodeId, Launch>) -> Revival {
         Revival { delay, launches, ..Revival::default() }
@@ -151,7 +151,7 @@ pub fn clear_stop_marker(store: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns the longest time for which a live member without a primary sends no message.
+/// Returns the longest possible silence of a live member that has no primary.
 fn failure_timeout(cluster: &Cluster) -> Duration {
     cluster.election * 2
 }

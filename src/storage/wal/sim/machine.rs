@@ -102,7 +102,7 @@ impl Machine {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives the checkpointer a chance to run its step, and a chance to report the outcome.
+    /// Randomly lets the checkpointer run its step, and randomly lets it report the outcome.
     pub(super) fn schedule(&self) {
         for _ in 0..2 {
             if self.state().rng.u8(..3) == 0 {

@@ -33,8 +33,8 @@ fn what_an_interrupted_format_left_is_made_anew() {
     }
 }
 
-/// Fails if a replacement has no first commit, or gets it only after the marker is removed. Also
-/// fails if `format` turns an unfinished replacement into a store that votes.
+/// Fails if a replacement's first commit is missing, or is written after the marker is removed.
+/// Also fails if `format` turns an unfinished replacement into a store that votes.
 #[test]
 fn a_replacement_does_not_vote_whenever_its_making_was_interrupted() {
     let options = Options { ballast_bytes: 0 };

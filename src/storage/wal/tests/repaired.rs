@@ -132,7 +132,7 @@ fn an_older_vote_does_not_stand_in_for_a_lost_one() {
     assert_eq!((found.vote(Slot(5)), found.known(), found.mark()), (None, Slot(5), Slot(6)));
 }
 
-/// Checks that a repaired log continues, is repaired again at the next start, and healed by a trim.
+/// Checks that a repaired log accepts commits, and is repaired at each start until a trim heals it.
 #[test]
 fn a_repaired_log_goes_on() {
     let case = damaged(&decided(0..20), &[3]);

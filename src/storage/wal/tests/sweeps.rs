@@ -51,8 +51,8 @@ fn a_flipped_bit_is_refused_or_harmless() {
     assert_eq!(store.load().expect("loads"), expected);
 }
 
-/// Cuts the end of the log. Commits below the high-water mark must be present or the store is
-/// refused; later commits must be present up to some commit.
+/// Cuts the end of the log. The store must be refused, or hold all commits below the high-water
+/// mark and some prefix of the later commits.
 #[test]
 fn a_torn_tail_is_cut_or_refused() {
     let lengths: u64 = count(15, 60);

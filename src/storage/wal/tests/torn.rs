@@ -9,7 +9,7 @@ use crate::paxos::Wal;
 use crate::storage::wal::device::BLOCK_BYTES;
 use crate::storage::wal::{CommitMode, Error};
 
-/// Fills the first block in which two files differ with garbage, in the earlier file.
+/// Overwrites one block of `earlier` with garbage: the first block that differs from `later`.
 fn tear(earlier: &Path, later: &Path) {
     let (old, new) = (fs::read(earlier).expect("read"), fs::read(later).expect("read"));
     let same = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
@@ -36,7 +36,7 @@ fn a_torn_commit_in_sled_takes_no_earlier_one_along() {
     }
 }
 
-/// sled's first write after a start continues a block that its new snapshot refers to. Fails if
+/// After a start, sled's first write extends a block that sled's new snapshot refers to. Fails if
 /// the store opens with less than it has acknowledged.
 #[test]
 fn a_torn_first_write_after_a_start_is_refused_or_harmless() {

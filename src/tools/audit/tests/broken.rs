@@ -170,7 +170,7 @@ fn logs_that_contradict_each_other_are_refuted() {
     }
 }
 
-/// Fails if the audit omits a comparison: of archives, archives and logs, snapshots, or states.
+/// Fails if the audit does not compare archives, snapshots, states, or archives with logs.
 #[test]
 fn archives_snapshots_and_states_are_compared() {
     use Invariant::{R1, R3};

@@ -143,7 +143,7 @@ fn an_invalid_trace_is_refuted() {
 }
 
 /// Checks the restart of a node that died with unsynced records, which may be present or missing.
-/// Fails if the replay requires them, or assumes that they are present.
+/// Fails if the replay requires these records, or assumes that they are present.
 #[test]
 fn what_was_not_synced_may_be_lost() {
     use Observed::{Recorded, Sent};

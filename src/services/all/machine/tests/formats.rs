@@ -12,8 +12,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.chunks(44).map(line).collect::<Vec<_>>().join("\n         ")
 }
 
-/// Stored logs, archives and snapshots must open later, and replicas of two releases must reply
-/// alike and have the same hash. Fails if a variant moves, or a field or the hash function changes.
+/// Later releases must read stored logs, archives and snapshots, and must compute the same replies
+/// and hash. Fails if a variant moves, or a field or the hash function changes.
 #[test]
 fn stored_bytes_never_change() {
     let (ann, key) = (browser("Ann", 0xaa), Some(IdempotencyKey(9)));
@@ -53,7 +53,7 @@ fn stored_bytes_never_change() {
     assert_eq!(service_tag::split_line(&line), Some((1000, 1, &message[..])));
 }
 
-/// Fails if a later version, or the state of another service, is taken for an empty room.
+/// Fails if a snapshot of a later version or of another service is restored as an empty room.
 #[test]
 fn a_foreign_snapshot_is_refused() {
     let own = All::default().snapshot();

@@ -84,7 +84,7 @@ pub(super) fn forwards(node: &AllHarness, limit: u32) -> Vec<(Slot, Line)> {
     }
 }
 
-/// Fails if a page counts slots: the newest lines would be none.
+/// Fails if a page counts slots instead of lines: the newest page would be empty.
 #[test]
 fn the_newest_lines_are_found_behind_many_lock_commands() {
     let mut node = AllHarness::new();
@@ -154,7 +154,7 @@ fn a_search_ignores_case_and_composition() {
     assert_eq!((found("CAFE"), found("coffee")), (vec![Slot(2)], vec![]));
 }
 
-/// Fails if one way of reading forgets the filter, or if hiding changes the archive.
+/// Fails if any read path shows a hidden line, or if hiding changes the archive.
 #[test]
 fn hidden_text_reaches_no_reader() {
     let mut node = AllHarness::new();

@@ -38,8 +38,8 @@ fn a_key_adds_its_line_once() {
     }
 }
 
-/// Fails if a full table evicts a key, if expired keys still count, if one command removes them
-/// all, or if the table outgrows the size that `StateMachine::snapshot` advises.
+/// Fails if a full table evicts a key, if expired keys still count, if one command removes all
+/// expired keys, or if the table outgrows the size that `StateMachine::snapshot` advises.
 #[test]
 fn a_full_table_of_keys_refuses_and_never_evicts() {
     let names = ["a", "b", "c", "d", "e"].map(Name::new);
@@ -62,7 +62,7 @@ fn a_full_table_of_keys_refuses_and_never_evicts() {
     assert_eq!(keys.check(key_use(0, 1000), KEY_TTL_MS + 1), Ok(None));
 }
 
-/// Fails if a full room takes another name, drops one, or locks its moderators out.
+/// Fails if a full room accepts a new name, evicts a name, or locks its moderators out.
 #[test]
 fn names_have_a_limit_and_a_reserve() {
     let mut node = AllHarness::new();

@@ -27,7 +27,7 @@ fn names_that_look_the_same_are_the_same() {
     }
 }
 
-/// Fails if a wrong proof is accepted, writing claims a name, or a login takes a token's name.
+/// Fails if a wrong proof works, if writing claims a name, or if a login takes a token's name.
 #[test]
 fn a_name_needs_the_proof_of_its_owner() {
     use Refusal::{NameOfToken, NameTaken, NotClaimed};
@@ -74,7 +74,7 @@ fn the_admitting_node_folds_names() {
     assert_eq!(node.last_event(), Some(Event::Line(line)));
 }
 
-/// Fails if an invisible or long name can be claimed, or if a long name counts as its beginning.
+/// Fails if an invisible or long name can be claimed, or if a long name matches its prefix.
 #[test]
 fn a_claimed_name_is_visible_and_short() {
     let mut node = AllHarness::new();
@@ -88,7 +88,7 @@ fn a_claimed_name_is_visible_and_short() {
     }
 }
 
-/// Fails if anybody may free or block, a blocked name works, or a reconnect reclaims a freed name.
+/// Fails if anybody can free or block, if a blocked name works, or if a reconnect reclaims a name.
 #[test]
 fn a_moderator_frees_and_blocks_names() {
     let (mut node, ann, bob) = (AllHarness::new(), browser("Ann", 1), browser("bob", 2));

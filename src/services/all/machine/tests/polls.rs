@@ -49,7 +49,7 @@ fn only_the_voter_learns_a_vote() {
     assert_eq!(node.vote(&namesake, poll, 0), Err(Refusal::NameHasVoted));
 }
 
-/// Fails if anybody may close a poll, also a later owner of the asker's name.
+/// Fails if a stranger can close a poll, or if a later owner of the asker's name can.
 #[test]
 fn the_asker_or_a_moderator_closes_a_poll() {
     let (mut node, ann, namesake) = (AllHarness::new(), browser("ann", 1), browser("ann", 2));
@@ -95,7 +95,7 @@ fn a_malformed_poll_is_refused() {
     assert_eq!(node.open(&token("ci"), new_poll(&nine[..8], Some(FOR_MS_MAX))), Ok(PollId(1)));
 }
 
-/// Fails if a poll is lost that closed out of order, or in one slot with others.
+/// Fails if a poll is lost after closing out of order, or in the same slot as other polls.
 #[test]
 fn all_polls_are_listed_in_pages() {
     let mut node = AllHarness::new();

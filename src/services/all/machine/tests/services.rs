@@ -74,8 +74,8 @@ fn locks_and_polls_find_their_entries_among_lines() {
     assert_eq!((log.len(), &log[2][..]), (40 * 7, "3 ann: between"));
 }
 
-/// Fails if one of the two results is dropped, or if the second keeps the deadline for which the
-/// leader has proposed its one wake-up.
+/// Fails if one of the two results is dropped. Also fails if the second poll's deadline does not
+/// move, since the leader proposes only one wake-up per deadline.
 #[test]
 fn polls_of_both_kinds_close_at_the_same_time() {
     let mut node = AllHarness::new();
@@ -95,7 +95,7 @@ fn polls_of_both_kinds_close_at_the_same_time() {
     assert!(matches!(shown, poll::Answer::Show(Some(poll)) if poll.closed.is_some()));
 }
 
-/// Fails if the end of a session misses a service, or if a hash is kept after a step.
+/// Fails if a service misses the end of a session, or if a cached hash survives a step.
 #[test]
 fn the_end_of_a_session_frees_its_locks_and_its_name() {
     for command in [take("door"), join("ann")] {

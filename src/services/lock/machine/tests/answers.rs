@@ -26,7 +26,7 @@ fn waiter(letter: char, line: Line, since: u64) -> Waiter {
 }
 
 /// Fails if a lock's waiters are incomplete or out of order, if `Check` ignores the token, or if a
-/// hold has the time of its request or another session's time to live.
+/// hold shows the request's time instead of the grant's, or another session's time to live.
 #[test]
 fn a_lock_is_shown_with_all_who_wait() {
     let mut service = LockHarness::default();

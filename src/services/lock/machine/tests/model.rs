@@ -181,7 +181,7 @@ impl Model {
         })
     }
 
-    /// Grants queued requests until none is grantable, from the front again after each grant.
+    /// Grants queued requests until none is grantable. Restarts at the front after each grant.
     fn settle(&mut self, at: Slot, told: &mut Vec<(ClientId, Told)>) {
         'again: loop {
             for entry in self.entries.clone() {

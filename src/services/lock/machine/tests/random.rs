@@ -16,8 +16,8 @@ use crate::services::lock::{Ask, Edge, Line, Locks, Mode, Question, Said, Servic
 #[derive(Clone, Debug)]
 enum Step {
     Lock(usize, Vec<usize>, Mode),
-    /// Unlocks a lock with its current token, or with a token that is the given number of grants
-    /// old. The last field selects the asker's own session instead of the holder's.
+    /// Unlocks a lock. The fields are the session, the lock, the token's age in grants, and whether
+    /// the command names the asker's session instead of the holder's.
     Unlock(usize, usize, usize, bool),
     Break(usize, usize, usize),
     Cancel(usize),

@@ -1,7 +1,7 @@
 //! Scripted scenarios. Each line has a session's command, the reply, and the notices to others.
 //!
 //! Sessions are capital letters, and locks are small letters. `a@3` is lock a with the token of
-//! slot 3. The first step of a story is in slot 0.
+//! slot 3. The first step of a scenario is in slot 0.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use super::{Applied, LockHarness, lock, session};
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::{Ask, By, Mode, Said, Told};
 
-/// Plays a story. Each line is `STEP = EXPECTED RESULT`.
+/// Runs a scenario. Each line is `STEP = EXPECTED RESULT`.
 fn play(story: &str) {
     let mut service = LockHarness::default();
     for line in story.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -240,7 +240,7 @@ fn two_that_try_for_each_others_lock() {
 }
 
 /// Fails if a retrying request stays in the graph after its replacement or grant. Also fails if a
-/// session is not notified, or is notified before its locks are free and the queue was served.
+/// notice is missing, or comes before the locks are free and the queue is served.
 #[test]
 fn a_retrying_session_is_notified_when_its_locks_are_free() {
     play(
@@ -260,9 +260,8 @@ fn a_retrying_session_is_notified_when_its_locks_are_free() {
     );
 }
 
-/// Fails if a request waits for an earlier queued session that itself waits for the asker, or if a
-/// request overtakes any other session. Also fails if a new edge does not trigger another look at
-/// the requests that may now overtake.
+/// Fails if a request does not overtake a queued session that waits for the asker, or overtakes any
+/// other session. Also fails if the queue is not checked again after a new edge.
 #[test]
 fn one_that_could_not_go_on_before_is_overtaken() {
     play(
@@ -288,7 +287,7 @@ fn one_that_could_not_go_on_before_is_overtaken() {
          F end = over; A has f@5
          A end = over; B has a@6 b@6",
     );
-    // The same story with a retrying session: it is notified instead of granted.
+    // The same scenario with a retrying session: it is notified instead of granted.
     play(
         "A now a = has a@0
          F now f = has f@1
@@ -297,7 +296,7 @@ fn one_that_could_not_go_on_before_is_overtaken() {
          A queue f = queued behind 0; F may 1
          F retry b = has b@5",
     );
-    // Here a retrying session gets a lock that another session retries, which adds edges.
+    // Here a retrying session gets a lock that another retrying session wants, which adds edges.
     play(
         "S now a = has a@0
          Z now b = has b@1

@@ -246,8 +246,8 @@ impl Pair {
     }
 }
 
-/// Compares a reply with the expected one, which has no tally if the poll was archived before the
-/// command: commands do not read the archive.
+/// Compares a reply with the expected reply. A poll that was archived before the command has no
+/// tally, because commands do not read the archive.
 fn compare(actual: Applied, mut due: Applied, settled: usize) {
     if let Said::Closed { poll, tally } = &mut due.0
         && poll.0 <= settled as u64

@@ -26,8 +26,8 @@ fn three() -> PollHarness {
     service
 }
 
-/// Fails if a second answer or an answer after the close counts, if a name that was not asked can
-/// vote, or if a poll closes before all have answered.
+/// Fails if a second answer, a late answer, or the answer of a name that was not asked counts. Also
+/// fails if a poll closes before all have answered.
 #[test]
 fn each_counts_once() {
     let mut service = three();
@@ -58,7 +58,7 @@ fn each_counts_once() {
 }
 
 /// Fails if a poll closes without a wake-up, or if a closed poll still has a deadline. Also fails
-/// if a late wake-up closes a poll twice, or if an early one closes it at all.
+/// if a late wake-up closes a poll twice, or if an early wake-up closes a poll.
 #[test]
 fn time_is_up_when_the_log_says_so() {
     let mut service = three();
@@ -178,8 +178,8 @@ fn what_breaks_a_rule_changes_nothing() {
     assert_eq!(service.ask(session('x'), &open(None)).0, full);
 }
 
-/// Fails if an archive entry exceeds its size limit, if the polls that did not fit are missing from
-/// answers or never archived, or if a page hides that more follow.
+/// Fails if an archive entry exceeds its size limit, or if a page hides that more pages follow.
+/// Also fails if the polls that did not fit are missing from answers or are never archived.
 #[test]
 fn what_does_not_fit_an_entry_waits() {
     let mut service = three();
