@@ -57,7 +57,7 @@ impl Options {
     }
 
     /// Returns the default options of a member on the store with this incarnation. A server refuses
-    /// options that contradict its store: [`Options::of`] takes both from there.
+    /// options that contradict its store. [`Options::of`] reads id and incarnation from the store.
     #[must_use]
     pub fn new(node: NodeId, incarnation: Incarnation) -> Options {
         Options {
@@ -138,8 +138,8 @@ impl<'c> Server<'c> {
         Server { meter, ..self }
     }
 
-    /// Encrypts connections with this certificate, and accepts only members and clients that have
-    /// one of the same cluster. Clients in this process need it, too: see
+    /// Encrypts connections with this certificate. Members and clients must then present a
+    /// certificate of the same cluster. Clients in this process also need a certificate: see
     /// [`install`](crate::net::tls::install).
     #[must_use]
     pub fn tls(self, tls: Option<Tls>) -> Server<'c> {
@@ -266,7 +266,7 @@ fn open_to_all(own: SocketAddr, tls: Option<&Tls>) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// Fails if a node that is open to other machines does not warn, or if every node warns.
+    /// Fails if a node open to other machines gives no warning, or if a loopback node warns.
     #[test]
     fn a_node_that_others_reach_without_a_certificate_warns() {
         let warning = |own: &str| open_to_all(own.parse().expect("an address"), None);

@@ -1,9 +1,9 @@
 //! The limits on simultaneous connections, in total and from one address.
 //!
-//! Three kinds of connections have separate pools, so that no kind can starve another: unidentified
-//! ones, unidentified ones from a member's address, and clients. The pools together leave enough
-//! file descriptors for the node's own files. Otherwise the node would fail to open its archive and
-//! exit, and its clients would overload the next node.
+//! There are three separate pools, so that no kind of caller can starve another: unidentified
+//! callers, unidentified callers from a member's address, and clients. The pools together leave
+//! enough file descriptors for the node's own files. Otherwise the node would fail to open its
+//! archive and exit, and its clients would overload the next node.
 //!
 //! Callers from the same machine have no limit per address, because benches, demonstrations and
 //! whole clusters run there.
@@ -62,7 +62,7 @@ struct Taken {
     by_address: BTreeMap<IpAddr, usize>,
 }
 
-/// A permit for one connection. Dropping it returns it to its pool.
+/// A permit for one connection. Dropping the permit returns it to its pool.
 #[derive(Debug)]
 pub(crate) struct Permit {
     pool: Arc<Pool>,
@@ -189,7 +189,7 @@ mod tests {
         ConnectionLimits::of(Sizes { unidentified: 100, members: 40, clients: 10 }, 3)
     }
 
-    /// Takes places until one is refused.
+    /// Takes permits until the pool refuses.
     fn fill(enter: impl Fn() -> Option<Permit>) -> Vec<Permit> {
         std::iter::from_fn(enter).collect()
     }

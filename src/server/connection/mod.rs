@@ -1,9 +1,9 @@
 //! Incoming connections: accepts and authenticates them, enforces their limits, and serves clients.
 //!
-//! `accept` takes each connection within the `limits`, `authentication` checks its certificate, and
-//! `refusals` counts and logs those that fail. `client` serves one client, which `registry` lists.
-//! Replies are sent through a `reply_queue`, in large batches by the `bulk_sender`. `subscription`
-//! streams the archive to one client, and `shared_pages` caches pages for all subscribers.
+//! `accept` takes each connection within the `limits`, and `authentication` checks its certificate.
+//! `refusals` counts and logs refused connections. `client` serves one client, and `registry` lists
+//! all clients. Replies go through a `reply_queue`; the `bulk_sender` writes large batches.
+//! `subscription` streams the archive to one client, and `shared_pages` caches pages for all.
 
 pub(super) mod accept;
 pub(super) mod authentication;

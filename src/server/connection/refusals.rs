@@ -28,8 +28,8 @@ pub(crate) struct Refusals {
 }
 
 impl Refusals {
-    /// Logs why a caller was refused, or why its connection ended. A new refusal is a warning,
-    /// and a repeated one a debug message.
+    /// Logs why a caller was refused, or why its connection ended. A new refusal is logged as a
+    /// warning. Repeats are logged at debug level.
     pub(crate) fn log(&self, address: IpAddr, reason: &str) {
         if self.should_warn(address, reason, Instant::now()) {
             tracing::warn!(target: LOG_TARGET, %address, "connection ended: {reason}");

@@ -46,7 +46,7 @@ impl Drop for Registration {
 mod tests {
     use super::*;
 
-    /// Fails if a client disappears with the first of its two connections, or stays after the last.
+    /// Fails unless a client is listed exactly as long as one of its two connections is open.
     #[test]
     fn a_client_is_there_for_as_long_as_any_connection() {
         let connections = Connections::default();

@@ -3,10 +3,10 @@
 //! The event loop adds replies and writes them to the socket (`FrameQueue`) without blocking. If
 //! the socket buffer is full, the connection's task writes the rest.
 //!
-//! The connection stops reading while queued and expected replies exceed a byte window. Each
-//! unanswered query counts with the size of recent answers. If answers are much longer than
-//! expected, those past a hard limit are dropped, and the client retries. A connection is closed
-//! only if its socket stays unwritable for `WRITE_TIMEOUT`.
+//! The connection stops reading while queued and expected replies exceed a byte window. An
+//! unanswered query is assumed to need as many bytes as recent answers. If answers are much longer
+//! than expected, those past a hard limit are dropped, and the client retries. A connection is
+//! closed only if its socket stays unwritable for `WRITE_TIMEOUT`.
 //!
 //! A message that exceeds the frame limit is replaced just before sending (`substitutes`). The
 //! replicated state keeps the whole reply, so that state is the same on nodes of all releases.
@@ -27,10 +27,10 @@ use crate::wire::protocol::Since;
 
 const LOG_TARGET: &str = "indelible::server::reply_queue";
 
-/// The size of waiting and expected answers in bytes above which a client's messages are not read.
+/// The connection stops reading while queued and expected answers exceed this many bytes.
 const WINDOW_BYTES: usize = 4 << 20;
 
-/// The size of waiting answers in bytes above which further ones are dropped.
+/// Further answers are dropped while the queued answers exceed this many bytes.
 const ANSWERS_BYTES_MAX: usize = 4 * WINDOW_BYTES;
 
 /// The expected size of the first answer to a query: a full page.
@@ -329,8 +329,8 @@ pub(crate) mod tests {
         assert!(!replies.send(&long) && replies.is_closed());
     }
 
-    /// Fails if unanswered queries do not count, if a refused one counts for ever, or if queries
-    /// with short answers get no larger window than those with pages.
+    /// Fails if unanswered queries do not count, if a refused query counts for ever, or if short
+    /// answers do not allow more queries in flight than full pages do.
     #[tokio::test]
     async fn the_window_of_queries_follows_the_size_of_their_answers() {
         let (_client, replies) = client().await;

@@ -18,7 +18,7 @@ use crate::server::event_loop::jobs::{JobQueue, PageFilter};
 use crate::wire::client::{Entry, FromNode};
 use crate::wire::frame;
 
-/// The round time that each reader adds: several times the cost of waking that reader.
+/// The delay that each reader adds to a round: several times the cost of waking that reader.
 const ROUND_PER_READER: Duration = Duration::from_micros(750);
 
 /// The maximum delay between the starts of two rounds, however many readers there are.
@@ -114,8 +114,8 @@ mod tests {
     use super::*;
     use crate::server::event_loop::jobs::{Job, queue};
 
-    /// Returns the pages of a node that has an entry in each slot, and the sender of its progress.
-    /// The node is always one slot further than it has published.
+    /// Returns the page cache of a mock node with an entry in each slot, and the sender of the
+    /// node's applied slot. The node is always one slot ahead of the published slot.
     fn node() -> (SharedPages, watch::Sender<Slot>) {
         let ((jobs, _, mut inbox), (publish, applied)) = (queue(false), watch::channel(Slot(1)));
         let published = applied.clone();

@@ -40,8 +40,8 @@ impl Subscription {
     }
 
     /// Moves to the page that begins at this slot. A repeated request for the same page keeps the
-    /// pending fetch: clients repeat late requests, and on a busy node a new fetch would be late
-    /// too.
+    /// pending fetch. Clients retry when a page is late, and on a busy node a new fetch would only
+    /// be late again.
     pub(crate) fn seek(&mut self, (from, filter): (Slot, PageFilter)) {
         if (self.next, self.filter) != (Some(from), filter) {
             (self.next, self.filter) = (Some(from), filter);

@@ -1,8 +1,8 @@
 //! Stops a node whose peers refuse its connections and have another store on record for its id.
 //!
 //! Normally an empty store learns through the protocol that its member had an earlier store. A
-//! failed handshake prevents that, for two possible reasons. An empty store lacks the initial state
-//! of a restored cluster; or its incarnation, taken from the clock, is below the lost store's.
+//! failed handshake prevents that. The handshake fails if the empty store lacks the initial state
+//! of a restored cluster, or if its clock-based incarnation is below that of the lost store.
 
 use tokio::sync::oneshot;
 
@@ -12,7 +12,7 @@ use crate::server::Shared;
 use crate::server::event_loop::jobs::Job;
 
 /// Waits until a peer reports another store of this node, and returns the fatal error. `is_first`
-/// is false for a replacement or a learner, for which peers may know an earlier store.
+/// is false for a replacement or a learner, because peers may rightly know an earlier store then.
 pub(in crate::server) async fn error<E>(shared: &Shared, is_first: bool) -> node::Error<E> {
     let (node, by) = (shared.identity.node, shared.book.knows_other_store().await);
     if is_first && let Some(members) = members_if_empty(shared).await {

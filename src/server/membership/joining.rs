@@ -4,8 +4,8 @@
 //! knows the members, and the node can start on it at any time. A learner's server keeps requesting
 //! promotion to voter, which the leader refuses until the learner has caught up.
 //!
-//! All functions ask the members in the cluster file first, and then the members that those report.
-//! One reachable member is enough.
+//! All functions ask the members in the cluster file first, and then any further members that the
+//! answers name. One reachable member is enough.
 
 #[cfg(feature = "cli")]
 pub(crate) mod callback;
@@ -301,7 +301,7 @@ mod tests {
     use super::*;
     use crate::paxos::{Config, Timing};
 
-    /// Fails if a repeated request is refused, or if a new store passes for a lost one.
+    /// Fails if a repeated change is refused, or if two stores of one learner are confused.
     #[test]
     fn a_change_that_was_made_is_known_again() {
         let member = |id, votes, store| MemberEntry {

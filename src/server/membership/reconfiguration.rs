@@ -17,7 +17,7 @@ type Done = oneshot::Sender<Result<(Slot, Members), NoChange>>;
 pub(crate) struct Reconfigurations(Option<(Members, Done)>);
 
 impl Reconfigurations {
-    /// Returns the event that begins a change, or answers with the reason why there is none.
+    /// Returns the event that begins a membership change, or sends the refusal to `done`.
     pub(crate) fn begin<W: Wal, M: StateMachine>(
         &mut self,
         node: &Node<W, M>,

@@ -22,16 +22,16 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// different incarnations to two stores that are created at the same time.
 const INCREMENT_RANGE: u64 = 1 << 32;
 
-/// Creates and opens the store that replaces a member's lost one. The member starts on it as usual,
-/// and votes as soon as it cannot break any promise of the lost store.
+/// Creates and opens a replacement for a member's lost store. The member starts on the new store as
+/// usual, and votes as soon as voting cannot break any promise of the lost store.
 ///
 /// Waits until a majority of the cluster, without this member, is running and voting. The function
 /// therefore never returns in a cluster of one or two members.
 ///
 /// # Errors
 ///
-/// If a store exists already, or the disk has no room for one. An empty store that `node --init` or
-/// [`open_or_format`](crate::Storage::open_or_format) has made for this member is overwritten.
+/// If a store exists already, or the disk has no room. Exception: this member's empty store from
+/// `node --init` or [`open_or_format`](crate::Storage::open_or_format) is overwritten.
 pub async fn format_replacement(
     path: &Path,
     cluster: &Cluster,
@@ -41,8 +41,8 @@ pub async fn format_replacement(
     format_checked(path, cluster, node, options, |_| Ok(())).await
 }
 
-/// Like [`format_replacement`]. If the member is no witness, `check` sees each replica that
-/// answers, and may refuse it before anything is written.
+/// Like [`format_replacement`], but passes each answering replica to `check`, which can abort
+/// before anything is written. A witness skips this check.
 pub(crate) async fn format_checked<E: From<wal::Error>>(
     path: &Path,
     cluster: &Cluster,
@@ -55,7 +55,7 @@ pub(crate) async fn format_checked<E: From<wal::Error>>(
         return Err(wal::Error::Exists(path.to_owned()).into());
     }
     let (newest, facts) = newest(cluster, node, check).await?;
-    // Peers take a member's address from its highest incarnation, so exceed the empty store's too.
+    // Exceed the empty store's incarnation too: peers use the address of the highest incarnation.
     let newest = founding.map_or(newest, |it| it.incarnation.max(newest));
     let identity = Identity::new(&cluster.identity(), node, above(newest));
     Ok(Store::format_in_place_of_lost(&facts, path, &identity, options)?)

@@ -7,8 +7,8 @@
 //! The program serves the port on a thread of its own, which never touches the disk. So probes get
 //! an answer while the store opens, and while the disk hangs.
 //!
-//! This file has the routes. `metrics` and `process` fill the metrics page, `health` has the
-//! checks, and `systemd` the notifications.
+//! This file has the routes. `metrics` and `process` fill the metrics page. `health` has the
+//! checks, and `systemd` sends the notifications.
 
 mod health;
 mod metrics;

@@ -2,16 +2,16 @@
 //!
 //! The file is only a copy of the store, and recovery never depends on it, so it is never synced.
 //! At each start, its lines are compared with the log, and only the missing lines are appended. A
-//! file that contradicts the log belongs to another cluster, or was edited: it is refused and stays
-//! unchanged. The file is never changed before it is recognised as this node's, because a mistyped
-//! path may name any file of the user.
+//! file that contradicts the log was edited or belongs to another cluster. Such a file is refused
+//! and stays unchanged. The node changes a file only after recognising it as its own, because a
+//! mistyped path may name any file of the user.
 //!
 //! The file may have changed between two starts. The node handles these cases:
 //!
 //! - A crash tore the last line: the torn part is cut off.
-//! - A power cut left a [hole](holes): the file from that line on is kept aside, and written again.
-//!   The lines before the hole show that the file is this node's. If the hole is in the first line,
-//!   the first whole line after it must show that, and the whole log is written again.
+//! - A power cut left a [hole](holes): the node saves a copy of the rest, and rewrites that part.
+//!   The lines before the hole prove that the file is this node's. If the hole is in the first
+//!   line, the next whole line serves as proof, and the whole log is rewritten.
 //! - The file is ahead of a restarted node: the node learns the missing decisions again, and
 //!   compares each of them with the file.
 //! - The file was rotated, by moving it away or by copying and truncating it. If its first line
@@ -73,7 +73,7 @@ pub(crate) struct LogFile {
     path: PathBuf,
     file: File,
     line_of: LineOf,
-    /// The lines that the file held at the start and that are not compared yet.
+    /// The file's lines from before this start that still await comparison.
     held: Option<UncheckedLines>,
     /// The bytes after the file's last newline, until they are checked and truncated.
     torn: Option<Range<u64>>,
@@ -237,8 +237,8 @@ impl LogFile {
         Ok(true)
     }
 
-    /// Returns whether this line equals the next one that the file held at the start. Returns false
-    /// if no such line is left, also after a hole.
+    /// Returns whether this line equals the file's next unchecked line. Returns false if no
+    /// unchecked line is left, or after a hole.
     fn is_held(&mut self, line: &str) -> Result<bool, Error> {
         let Some(held) = &mut self.held else { return Ok(false) };
         let failed = |error| Error::Io { path: self.path.clone(), error };
@@ -303,7 +303,7 @@ impl LogFile {
         let damaged = length(&self.file).map_err(failed)?.saturating_sub(from);
         let saved = match damaged_part::save_copy(&self.file, &self.path, from) {
             Ok((copy, bytes)) => format!("{} keeps {bytes} of them", copy.display()),
-            // The file may not be this node's, so it must not be truncated without a copy.
+            // The file might belong to somebody else, so never truncate it without a copy.
             Err(error) if self.lost_start == Some(LostStart::Fragment) => {
                 let why = format!("its damaged start cannot be kept ({error}): move the file away");
                 return Err(failed(io::Error::other(why)));
@@ -331,7 +331,7 @@ pub(crate) fn may_be_log(path: &Path) -> io::Result<bool> {
     Ok(is_torn || has_slot(&start) || holes::lost_start(&file, has_slot)?.is_some())
 }
 
-/// Whether a line begins with a slot number and a blank.
+/// Whether a line begins with a slot number and a space.
 fn has_slot(line: &[u8]) -> bool {
     let digits = line.iter().take_while(|byte| byte.is_ascii_digit()).count();
     digits > 0 && line.get(digits) == Some(&b' ')
@@ -399,8 +399,8 @@ fn slot_at(file: &File, at: u64) -> io::Result<Slot> {
     Ok(Slot(number.unwrap_or(0)))
 }
 
-/// Returns whether this part of the file is a torn version of the line: its beginning, followed by
-/// zeros where data did not reach the disk.
+/// Returns whether this part of the file is a torn version of the line. A torn line is a prefix of
+/// the line, followed by zeros where data did not reach the disk.
 fn is_beginning(file: &File, part: &Range<u64>, line: &[u8]) -> io::Result<bool> {
     let mut at = part.start;
     let mut rest = line;

@@ -75,7 +75,7 @@ impl LogWriter {
     pub(crate) async fn finish(mut self) {
         self.last.cancel();
         if let Some(ended) = self.ended.take() {
-            // The next start writes the lines that are missing after a timeout.
+            // After a timeout, the next start writes the missing lines.
             let _ = timeout(DRAIN_TIMEOUT, ended).await;
         }
     }

@@ -1,8 +1,8 @@
 //! The output of a node: its executed log, its trace, and log lines about its state.
 //!
-//! `log_file` is the executed log, which the thread in `log_writer` appends to. `trace_file` is the
-//! trace for an audit. `status_log`, `recovery_log` and `slow_snapshots` write log lines.
-//! `damaged_part` saves a copy of the part of the log file that a power cut has damaged.
+//! `log_file` is the executed log, and `log_writer` is the thread that appends to it. `trace_file`
+//! is the trace for an audit. `status_log`, `recovery_log` and `slow_snapshots` write log lines.
+//! `damaged_part` saves a copy of the log file's damaged part after a power cut.
 
 mod damaged_part;
 pub(super) mod log_file;

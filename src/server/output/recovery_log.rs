@@ -18,7 +18,7 @@ const LOG_TARGET: &str = "indelible::server::recovery_log";
 /// The interval at which an unchanged state is logged again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time before a founding node first logs that it waits. Its peers usually start within it.
+/// The delay before a founding node first logs that it waits. Its peers usually start sooner.
 const FOUNDING_LOG_DELAY: Duration = Duration::from_secs(1);
 
 /// Logs the progress of a node that cannot vote yet.
@@ -45,7 +45,7 @@ impl RecoveryLog {
         }
     }
 
-    /// Logs the promotion of this node from learner to voter, if the new configuration makes it.
+    /// Logs it if the new configuration promotes this node from learner to voter.
     pub(crate) fn enter(&mut self, config: &Config, since: Slot) {
         let was_learner = std::mem::replace(&mut self.is_learner, config.is_learner(config.node));
         if was_learner && config.is_member(config.node) {
@@ -57,7 +57,7 @@ impl RecoveryLog {
         }
     }
 
-    /// Logs the progress of a node that cannot vote yet, if it is new or was not logged recently.
+    /// Logs the progress of a node that cannot vote yet, after a change or at regular intervals.
     pub(crate) fn log<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>, book: &AddressBook) {
         let config = node.replica().config();
         if let Some(awaited) = node.replica().awaited_founders() {

@@ -33,7 +33,7 @@ impl SlowSnapshots {
         SlowSnapshots { election, times: Mutex::default() }
     }
 
-    /// Whether a snapshot that took this long and ends now gets a warning.
+    /// Whether to warn now about a snapshot that took this long.
     fn is_due(&self, took: Duration, bytes: usize, now: Instant) -> bool {
         let warned = &mut self.times().warned;
         let is_slow = took >= self.election / 4;
@@ -77,8 +77,8 @@ impl SnapshotTimer for SlowSnapshots {
 mod tests {
     use super::*;
 
-    /// Fails if the threshold moves, if warnings are not limited, or if a quick or a suppressed
-    /// snapshot delays the next warning.
+    /// Fails if the threshold changes, or if warnings are not rate-limited. Also fails if a
+    /// snapshot without a warning delays the next warning.
     #[test]
     fn a_slow_snapshot_warns_once_a_minute() {
         let (slow, start) = (SlowSnapshots::new(Duration::from_millis(400)), Instant::now());

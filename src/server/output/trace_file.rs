@@ -1,14 +1,14 @@
 //! The trace file: a record of the node's actions as JSON lines, for `indelible audit`.
 //!
 //! The event loop only appends to a buffer in memory, so the trace's disk delays no commit. Another
-//! thread writes the buffer to the file when it is large, ten times a second, and at a clean stop.
-//! A kill may lose the last tenth of a second, and a power cut more, because the file is never
-//! synced. The next start truncates an incomplete last line, and appends a start marker. A
-//! [hole](holes) stays in the file, because its lines cannot be reconstructed. A file that does not
-//! begin like a trace is refused and stays unchanged.
+//! thread writes the buffer to the file: ten times a second, whenever the buffer is large, and at a
+//! clean stop. A kill may lose the last tenth of a second. A power cut may lose more, because the
+//! file is never synced. The next start truncates an incomplete last line, and appends a start
+//! marker. A [hole](holes) stays in the file, because its lines cannot be reconstructed. A file
+//! that does not begin like a trace is refused and stays unchanged.
 //!
-//! If the trace cannot be written, it ends there: the node logs this once and goes on. The same
-//! happens if the trace's disk is too slow, because a trace with a gap would prove nothing.
+//! After a write error, the trace ends: the node logs the error once and goes on. The trace also
+//! ends if its disk is too slow, because a trace with a gap would prove nothing.
 //!
 //! `demo live` kills its nodes and shows their last actions, so those nodes write each line
 //! unbuffered ([`write_at_once`]). Written lines survive a kill without a sync.
@@ -290,7 +290,7 @@ mod tests {
         (is_opened, fs::read(&path).expect("reads"))
     }
 
-    /// Fails if a line waits for the next one, or if a trace does not begin with a start.
+    /// Fails if a line is written only when the next line comes, or if the start marker is missing.
     #[test]
     fn a_trace_that_is_written_at_once_has_each_line() {
         let folder = tempfile::tempdir().expect("a folder");

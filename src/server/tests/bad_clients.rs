@@ -160,7 +160,7 @@ async fn what_a_client_sends_right_behind_its_hello_is_answered() {
     servers.stop().await;
 }
 
-/// Fails if a busy client also gets messages that its answered requests are queued.
+/// Fails if a busy client gets a "queued" message for a request that is already answered.
 #[tokio::test]
 async fn an_answered_request_gets_no_queued_message() {
     let servers = TestServers::start(3);

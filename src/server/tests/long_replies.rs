@@ -16,7 +16,7 @@ use crate::wire::frame::ANSWER_BYTES_MAX;
 const LONGEST: usize = ANSWER_BYTES_MAX - 41;
 
 /// Counts its commands. `reply N`, `notice N` and `entry N` produce N bytes of that kind. The query
-/// `count` returns the count, `page` a quarter of a frame, and any other too much.
+/// `count` returns the count, and `page` returns a quarter frame. Other answers are oversized.
 #[derive(Default)]
 struct Inflating(u8);
 
@@ -101,8 +101,8 @@ async fn a_long_entry_ends_a_subscription_right_before_it() {
     servers.stop().await;
 }
 
-/// Fails if a long message of any kind ends the connection, or if a client of release 0.2.0 gets a
-/// message that it does not know or does not learn that its request is applied.
+/// Fails if a long message of any kind ends the connection. Also fails if a client of release 0.2.0
+/// gets an unknown message, or never learns that its request was applied.
 #[tokio::test]
 async fn a_client_of_protocol_4_keeps_its_connection() {
     let servers = TestServers::of(1, Inflating::default);
@@ -156,7 +156,7 @@ async fn queries_that_arrive_together_are_all_answered() {
     servers.stop().await;
 }
 
-/// Fails if a reply that the full queue has dropped never comes, or if a retry is applied again.
+/// Fails if a reply is lost for good when the queue is full, or if a retry is applied again.
 #[tokio::test]
 async fn long_replies_that_exceed_the_queue_together_all_arrive() {
     let servers = TestServers::of(1, Inflating::default);

@@ -210,7 +210,7 @@ async fn a_leader_that_stops_hands_over_first() {
         ticket.reply().await.expect("answered")
     };
     send().await;
-    // By then all have answered a heartbeat.
+    // After this pause, all members have answered a heartbeat.
     tokio::time::sleep(Duration::from_millis(150)).await;
     let leader = client.status().borrow().leader.expect("it has answered");
     let before =

@@ -1,4 +1,4 @@
-//! Tests of a server with certificates: each caller without the right one is refused.
+//! Tests that a server with TLS refuses every caller that lacks the right certificate.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -189,9 +189,9 @@ fn trusting(folder: &Path) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     config.with_root_certificates(roots)
 }
 
-/// Fails if a client accepts a member under the name of another, or a server that shows the
-/// certificate of a client, or if the error does not name the certificate. Fails if a client with
-/// an old `ca.crt` reports that the node refuses it.
+/// Fails if a client accepts a server with the certificate of another member or of a client, or if
+/// the error does not name the certificate. Also fails if a client with an old `ca.crt` reports
+/// that the node refuses it.
 #[tokio::test]
 async fn a_client_refuses_those_who_are_no_members() {
     let ca = TestAuthority::of("vault");
@@ -220,8 +220,8 @@ async fn a_client_refuses_those_who_are_no_members() {
     servers.stop().await;
 }
 
-/// Fails if a client without the right can give orders or make a backup, if the file is read only
-/// once, or if a client that loses its right or is denied later may stay.
+/// Fails if a non-admin can give orders or make a backup, or if the rights are never reloaded. Also
+/// fails if a client stays connected after it loses its rights or is denied.
 #[tokio::test]
 async fn rights_follow_the_cluster_file() {
     let ca = TestAuthority::of("court");
@@ -261,8 +261,8 @@ async fn until_closed(probe: &mut Probe) {
     timeout(TEST_TIMEOUT, ended).await.expect("the connection ends");
 }
 
-/// Fails if a node or a client keeps a connection after it has dropped the authority of the other
-/// end, or ends one after a reload that changes nothing for it.
+/// Fails if a node or client keeps a connection after it stops trusting the other end's CA. Also
+/// fails if a reload closes a connection that the reload does not affect.
 #[tokio::test]
 async fn a_dropped_authority_ends_open_connections() {
     let (ca, second) = (TestAuthority::of("guild"), TestAuthority::of("guild"));
@@ -293,8 +293,8 @@ async fn a_dropped_authority_ends_open_connections() {
     servers.stop().await;
 }
 
-/// Fails if a half that is dropped or shut down sends no close_notify: rustls then reports an
-/// unexpected end.
+/// Fails if dropping or shutting down a stream half sends no close_notify. rustls would then report
+/// an unexpected end.
 #[tokio::test]
 async fn connections_end_with_close_notify() {
     let ca = TestAuthority::of("farewell");

@@ -1,9 +1,9 @@
 //! TCP connections between processes: identification, order of messages, and limits.
 //!
 //! Each node opens a connection to every other node for its own messages, so two nodes share two
-//! connections, one for each direction. Messages between two nodes arrive in the order sent, or the
-//! connection breaks, after which the protocol core retransmits what is needed. Safety does not
-//! depend on this module.
+//! connections, one for each direction. Messages between two nodes arrive in the order sent, unless
+//! the connection breaks. After a break, the protocol core retransmits what is needed. Safety does
+//! not depend on this module.
 //!
 //! The address book holds the addresses of the members. The book begins with the cluster file, and
 //! hellos and greetings keep it up to date.

@@ -356,7 +356,7 @@ pub(crate) enum Answer {
     Conflict(String),
 }
 
-/// Connects to a peer. If an older release refuses our protocol, connects again with its own.
+/// Connects to a peer. If the peer refuses our protocol version, retries with the peer's version.
 pub(crate) async fn dial(
     peer: Member,
     me: Identity,

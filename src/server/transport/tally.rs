@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The number of open connections, and of the encrypted ones among them.
+/// The number of open connections, and how many of them are encrypted.
 #[derive(Debug, Default)]
 pub struct Tally {
     all: AtomicU32,
@@ -24,7 +24,7 @@ impl Tally {
         Counted { tally: self, is_encrypted }
     }
 
-    /// Returns the number of all and of encrypted connections.
+    /// Returns the number of open connections, and how many of them are encrypted.
     #[must_use]
     pub fn get(&self) -> (u32, u32) {
         (self.all.load(Ordering::Relaxed), self.encrypted.load(Ordering::Relaxed))

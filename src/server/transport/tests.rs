@@ -194,7 +194,7 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_then_its_connection(
         Envelope { from: NodeId(0), to: NodeId(1), message }
     };
     let most = QUEUE_BYTES_MAX / body.len();
-    // The peer still holds the old connection when the new one arrives: the sender gave it up.
+    // The sender has abandoned the old connection, but the peer still holds it open.
     let (sink, mut events) = mpsc::unbounded_channel();
     let reading = async {
         let frames = answer(&listener).await;
@@ -314,8 +314,8 @@ async fn a_peer_that_has_moved_is_dialled_where_it_is() {
     assert!(within(before.next()).await.is_none(), "the old connection is over");
 }
 
-/// Fails if a replaced store is accepted, if it is refused without the reason, or if a store is
-/// refused because an older one is on record.
+/// Fails if a replaced store is accepted, or is refused without the reason. Also fails if a new
+/// store is refused because an older store is on record.
 #[tokio::test]
 async fn a_replaced_store_is_refused_with_the_reason() {
     let (listener, peer) = port().await;
@@ -357,8 +357,8 @@ async fn a_store_that_is_replaced_while_connected_is_disconnected() {
     assert_eq!(ended, Ok(()));
 }
 
-/// Fails if only the reported address of a peer is tried, never the listed one. The report may be
-/// old, or the peer may have returned.
+/// Fails if a node tries only a peer's reported address, never the address in the cluster file. The
+/// report may be old, or the peer may have moved back.
 #[tokio::test]
 async fn a_peer_that_is_not_where_it_is_said_to_be_is_sought_where_it_is_listed() {
     let (listener, peer) = port().await;

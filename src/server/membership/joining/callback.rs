@@ -1,9 +1,9 @@
 //! Checks that the members reach a new node at its address, before the members change.
 //!
 //! The new node cannot test its own address: a proxy or NAT may block it from reaching itself, and
-//! a loopback address works only for itself. But a member connects back to every node of its
-//! cluster that is connected to it, without persisting anything. The new node therefore connects to
-//! all members, and waits for their connections. This also tests the certificates both ways.
+//! a loopback address would pass wrongly. But when a node of the cluster connects to a member, the
+//! member connects back, without persisting anything. The new node therefore connects to all
+//! members, and waits for their connections. This also tests the certificates both ways.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const LOG_TARGET: &str = "indelible::server::joining::callback";
 /// The time within which the leader and a majority must connect.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The extra time that the remaining members get to connect, after a majority has.
+/// The extra time for the remaining members to connect, once a majority has connected.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The error for a new node that too few members can reach.
@@ -63,8 +63,8 @@ struct Check {
     contacts: watch::Sender<Contacts>,
 }
 
-/// Waits until a majority of the members has connected to `listener` through the address of the new
-/// node, and the leader too, unless it is down.
+/// Waits until a majority of the members has connected to `listener` through the new node's
+/// address. The leader must be among them, unless the leader is down.
 ///
 /// # Errors
 ///
@@ -85,7 +85,7 @@ pub(crate) async fn check(
     let me = Identity {
         cluster: cluster.identity(),
         node: *node,
-        // A learner that joins again uses its recorded incarnation, because lower ones are refused.
+        // A learner that joins again uses its recorded incarnation, since lower values are refused.
         incarnation: answer.members.member(*node).map_or(Incarnation::NONE, |member| member.store),
         members: cluster.members(),
         address: address.clone(),
@@ -246,8 +246,8 @@ impl Check {
 mod tests {
     use super::*;
 
-    /// Fails if a node joins that the leader or a majority cannot reach, or if a member that is
-    /// down prevents a join.
+    /// Fails if a node can join although the leader or a majority cannot reach it, or if one dead
+    /// member prevents a join.
     #[test]
     fn the_leader_and_a_majority_must_reach_the_node() {
         use Contact::{Awaited, Reached};

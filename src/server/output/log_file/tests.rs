@@ -1,4 +1,4 @@
-//! Tests of the log file with what crashes, power cuts, rotations and people leave in it.
+//! Tests the log file after crashes, power cuts, rotations and manual edits.
 
 use bytes::Bytes;
 
@@ -51,7 +51,7 @@ impl Place {
     }
 }
 
-/// Fails if lines are not compared, if a torn end stays, or if the last whole line is cut off.
+/// Fails if a restart does not turn a torn log file into exactly the complete log.
 #[test]
 fn whatever_a_crash_left_ends_as_the_whole_log() {
     let torn = (0..=WHOLE.len()).map(|end| WHOLE.as_bytes()[..end].to_vec());
@@ -87,8 +87,8 @@ fn a_file_that_contradicts_the_log_is_refused_and_stays() {
     }
 }
 
-/// Fails if the part behind the last line end is cut off before it is compared, or if only its
-/// first bytes are compared.
+/// Fails if an incomplete last line is cut off without a comparison, or if only its first bytes are
+/// compared.
 #[test]
 fn a_file_of_somebody_else_stays_byte_for_byte() {
     let others: [&[u8]; 6] = [
@@ -107,8 +107,8 @@ fn a_file_of_somebody_else_stays_byte_for_byte() {
     }
 }
 
-/// Fails if the comparison always begins at slot 0, or if the first slot comes from the file
-/// without a comparison.
+/// Fails if the comparison always begins at slot 0, or if the file's first line is trusted without
+/// a comparison.
 #[test]
 fn a_file_that_was_rotated_is_continued() {
     for (held, whole) in [
@@ -250,7 +250,7 @@ fn holes_in_a_rotated_file_and_beyond_the_log_are_repaired() {
     }
 }
 
-/// Fails if a hole alone makes a file pass for this node's.
+/// Fails if a foreign file is accepted merely because it has a hole.
 #[test]
 fn a_foreign_file_with_a_hole_stays() {
     let (entries, whole) = long_log(0..300, 20, "ab");
@@ -272,8 +272,8 @@ fn a_foreign_file_with_a_hole_stays() {
     }
 }
 
-/// Fails if a copy overwrites an earlier one, if their number has no limit, or if the limit
-/// prevents the node from starting.
+/// Fails if a copy overwrites an earlier copy, if the number of copies has no limit, or if the
+/// limit prevents the node from starting.
 #[test]
 fn copies_are_limited_and_never_overwritten() {
     let ((entries, whole), place) = (long_log(0..100, 20, "ab"), Place::holding(b""));

@@ -138,8 +138,8 @@ mod tests {
         assert_eq!([lines(Duration::ZERO), lines(Duration::from_secs(3600))], [2, 1]);
     }
 
-    /// Fails if joined slots hide a slot that is left out, applied twice or applied too early, or
-    /// if they move behind a later event.
+    /// Fails if merging hides a slot that is skipped, applied twice or applied too early. Also
+    /// fails if the merged line is written after a later event.
     #[test]
     fn only_slots_in_turn_are_joined() {
         use Observed::{Applied, Decided, Synced};

@@ -23,8 +23,8 @@ async fn answer_like_0_1_0(listener: &TcpListener) -> Result<Frames, u16> {
     if hello.protocol == 3 { Ok(frames) } else { Err(hello.protocol) }
 }
 
-/// Fails if a node gives up on a peer that refuses the newest protocol, sends an introduction that
-/// this peer takes for a message, or tries the newest protocol again each time.
+/// A peer refuses the newest protocol. Fails if the node gives up on that peer, sends it an
+/// introduction (which it would misread as a message), or retries the newest protocol each time.
 #[tokio::test]
 async fn a_node_of_an_earlier_release_is_called_with_its_protocol() {
     let (listener, peer) = port().await;
