@@ -15,7 +15,7 @@ use crate::services::chat::{History, HistoryAsk, Message};
 use crate::services::poll::{self, Ask, PollId, Question, Said, ServiceMessage};
 use crate::wire::{client::Entry, codec};
 
-/// The maximum number of queries per call that skip archive entries other than chat lines.
+/// The maximum number of queries that one call spends on skipping entries other than chat lines.
 const QUERIES_MAX: usize = 16;
 
 type Call<'a, T> = BoxFuture<'a, Result<T, Error>>;

@@ -59,7 +59,7 @@ impl FromRequestParts<Arc<Gateway>> for HookCaller {
 }
 
 impl Caller {
-    /// Looks the caller up by its secret. Without a tokens file, the parameter `name` names it.
+    /// Looks the caller up by its secret. Without a tokens file, uses the parameter `name` instead.
     fn of(gateway: &Gateway, parts: &Parts, secret: Option<&str>) -> Result<Caller, Error> {
         let given = input::field(parts.uri.query().unwrap_or_default(), "name")?;
         let Some(tokens) = &gateway.tokens else {

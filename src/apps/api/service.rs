@@ -24,11 +24,11 @@ use crate::wire::codec;
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of pages in flight. A page has about 256 KiB, and nodes before release 0.4.0
-/// close a connection on which 4 MiB wait.
+/// close a connection that has a backlog of 4 MiB.
 const PAGES_MAX: usize = 12;
 
 /// The minimum timeout of a page query once it has its permit. After an outage, queued calls have
-/// used up their time, so without this minimum every query would fail while the queue is full.
+/// no time left. Without this minimum, every query would fail while the queue is full.
 const PAGE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// The time to live of the command session, so that the session of a dead gateway expires.

@@ -1,8 +1,8 @@
 //! Streams of lines as server-sent events. The id of an event is the slot after its line.
 //!
 //! The gateway has one subscription, the [`Feed`], and encodes its events once for all streams. A
-//! stream that lags behind the feed queries pages instead, each after its client has received the
-//! previous one. Streams therefore cost the nodes little, and a stalled client uses little memory.
+//! stream that lags behind the feed queries pages instead, one at a time as its client reads them.
+//! Streams therefore cost the nodes little, and a stalled client uses little memory.
 //!
 //! A subscription cannot distinguish an idle room from a lost majority. The feed therefore also
 //! sends periodic queries, and streams report `unavailable` when those time out.
@@ -179,7 +179,7 @@ impl Stream<'_> {
     /// Reads and sends pages until the cursor reaches `target`, below which all slots are decided.
     async fn catch_up(&self, cursor: &mut Slot, target: Slot) -> Option<()> {
         while *cursor < target {
-            // Wait for channel capacity, but release it: `report` may need it during the read.
+            // Wait for room in the channel without holding it, since `report` may need that room.
             drop(self.output.reserve().await.ok()?);
             let permit = self.gateway.feed.reads.acquire().await.ok()?;
             let page = self.backend.page(*cursor, lines::LIMIT_DEFAULT).await;
@@ -241,8 +241,8 @@ impl Feed {
         (chunks.subscribe(), *next)
     }
 
-    /// Runs the subscription until no stream is left or the nodes refuse it permanently, as they do
-    /// after a restore from backup.
+    /// Runs the subscription until no stream is left, or until the nodes refuse the gateway
+    /// permanently. That happens after a restore from backup.
     async fn run(&self, gateway: &Gateway, from: Slot) -> Option<()> {
         let backend = gateway.lines().ok()?;
         let client = backend.service().open(client::new_id(), Duration::ZERO);

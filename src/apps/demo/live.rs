@@ -41,7 +41,7 @@ const CLIENTS: usize = 4;
 /// Interval between reads of the nodes' trace files.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Microseconds after which a traced event is assumed to be in its file.
+/// The delay, in microseconds, after which an event is assumed to be in its trace file.
 const TRACE_DELAY_US: u64 = 5_000;
 
 /// Maximum animation steps per refresh. Above this limit, the page gets one summary instead.
@@ -326,7 +326,7 @@ impl<'o> Live<'o> {
         self.storm.set_rate(rate);
     }
 
-    /// Orders a fault at the leader's next proposal, and keeps the load on so that one follows.
+    /// Orders a fault at the leader's next proposal. Keeps the load on, so that a proposal follows.
     async fn order_leader(&mut self, order: Order) -> Option<NodeId> {
         let leader = self.recorder.leader().filter(|leader| !self.paused.contains(leader))?;
         self.set_rate(self.rate.max(1));

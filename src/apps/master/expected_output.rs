@@ -8,7 +8,7 @@ use std::fmt::Write;
 pub(crate) enum OutputMatch {
     /// The same bytes, except for the newline of the last line.
     Equal,
-    /// The same set of lines, ignoring order and surrounding blanks. The grader accepts this.
+    /// The same set of lines, ignoring order and surrounding whitespace. The grader accepts this.
     SameLines,
     /// The sets of lines differ.
     Wrong,
@@ -60,7 +60,7 @@ pub(crate) fn diff(expected: &[u8], answer: &[u8]) -> String {
 fn lines(text: &[u8]) -> Vec<&[u8]> {
     let body = text.strip_suffix(b"\n").unwrap_or(text);
     if body.is_empty() && text.len() <= 1 {
-        // Empty text has no lines, while a lone newline is one blank line.
+        // Empty text has no lines, while a lone newline is one empty line.
         return vec![&b""[..]; text.len()];
     }
     body.split(|byte| *byte == b'\n').collect()

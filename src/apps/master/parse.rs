@@ -1,8 +1,8 @@
 //! The commands of the master program, and their parser.
 //!
-//! The parser is lenient: lines may have trailing blanks, the last newline may be missing, and
+//! The parser is lenient: lines may have trailing whitespace, the last newline may be missing, and
 //! messages need not be UTF-8. The module [`text`](crate::text) handles the encoding of the whole
-//! script. A line that is not a command is ignored, not an error.
+//! script. A line that is not a command is ignored without an error.
 
 /// A command of the master program.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl<'l> Words<'l> {
         self.number()?.try_into().ok()
     }
 
-    /// Returns the rest of the line after exactly one blank.
+    /// Returns the rest of the line after exactly one whitespace character.
     fn rest(&self) -> &'l [u8] {
         self.0.get(1..).unwrap_or_default()
     }

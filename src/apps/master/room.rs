@@ -30,7 +30,7 @@ const SERVERS_PER_TIMEOUT: u16 = 16;
 /// The time within which a node must answer after its start.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Interval at which the master repeats its order that the leader fill the holes in the log.
+/// Interval at which the master orders the leader again to fill the holes in the log.
 const HEAL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Maximum wait for the leader to exit after `timeBombLeader 0`.
@@ -43,7 +43,7 @@ const NO_LEADER: &str = "no server leads";
 #[derive(Debug)]
 pub(super) struct Room {
     clients: Vec<Driven>,
-    /// The client whose last message may not be in the leader's queue yet.
+    /// The client whose last message might still be on its way to the leader's queue.
     handing_over: Option<usize>,
     cluster: LocalCluster,
 }
@@ -98,8 +98,8 @@ impl Room {
         Ok(Some(room))
     }
 
-    /// Executes a command, or ignores it if it does not apply. Returns the reason for ignoring it
-    /// if that reason is the state of the servers, which the script does not show.
+    /// Executes a command, or ignores it if it does not apply. If the servers' state prevents the
+    /// command, returns the reason, because the script alone does not show that state.
     pub(super) async fn apply(&mut self, command: Command) -> Result<Option<&'static str>, Error> {
         if !matches!(&command, Command::Send { client, .. } if Some(*client) == self.handing_over) {
             self.hand_over().await?;

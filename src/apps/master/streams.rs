@@ -15,7 +15,7 @@ use crate::tools::local::driven::TEXT_BYTES_MAX;
 /// The maximum number of lines read ahead of the current command.
 const LINES_MAX: usize = 64;
 
-/// The maximum length of a line in bytes: `sendMessage`, a client, the longest text, blanks.
+/// The maximum length of a line in bytes: enough for `sendMessage` with the longest text.
 const LINE_BYTES_MAX: usize = TEXT_BYTES_MAX + 1024;
 
 /// Interval between checks whether standard output still has a reader.

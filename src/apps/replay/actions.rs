@@ -1,4 +1,4 @@
-//! The actions of a node, and messages in one form for all sources.
+//! The actions of a node, and a message format common to scenes, simulations and traces.
 //!
 //! Scenes and the simulator have whole messages, but a trace lacks the commands and some numbers.
 //! Those values are optional here.

@@ -316,7 +316,7 @@ impl SceneCluster {
         self.disks.len() / 2 + 1
     }
 
-    /// Refuses a scene that would use up the memory: `hold` and `replay` double the messages.
+    /// Refuses a scene that would exhaust memory, as `hold` and `replay` double the messages.
     pub(super) fn check_size(&self) -> Result<(), String> {
         const MOMENTS_MAX: usize = 100_000;
         if self.timeline.moments() + self.in_flight.len() + self.held.len() > MOMENTS_MAX {

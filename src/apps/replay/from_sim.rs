@@ -146,7 +146,7 @@ impl SimRecorder {
     }
 
     /// Begins a turn of a node. The turn joins the current step, unless the node has already acted
-    /// in that step, or receives a message that was sent in it.
+    /// in that step, or now receives a message from that step.
     fn begin(&mut self, at_ms: u64, node: NodeId, packets: &[Packet]) {
         let is_cause = |(id, _): &Packet| *id >= self.first_packet;
         let is_late = at_ms > self.began_ms + STEP_MS;
@@ -304,7 +304,7 @@ fn end(line: &Line) -> Option<&'static str> {
     }
 }
 
-/// Returns a sentence for a fault that no moment shows.
+/// Returns a sentence for a fault that the page does not otherwise show.
 fn fault(node: NodeId, Line { what, note, .. }: &Line) -> Option<String> {
     let name = narration::nodes(&[node]);
     Some(match *what {

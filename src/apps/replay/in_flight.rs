@@ -4,9 +4,9 @@
 //! inferred from the receiver's next actions:
 //!
 //! - A message has arrived if its receiver has acted since. A message to a dead node never arrives.
-//! - A proposal has arrived if its receiver votes for it, or asks for an earlier one. It is lost if
-//!   the receiver does other things and the leader repeats the proposal, or if the receiver learns
-//!   the decision without a vote.
+//! - A proposal has arrived if its receiver votes for it, or asks for an earlier proposal.
+//! - A proposal is lost if the leader repeats it although the receiver has been active. It is also
+//!   lost if the receiver learns the decision without a vote.
 
 use super::moment::What;
 use crate::paxos::{NodeId, Slot};
@@ -14,7 +14,7 @@ use crate::paxos::{NodeId, Slot};
 /// The shortest and the longest time that a message takes, in microseconds.
 const FLIGHT_US: (u64, u64) = (20, 200);
 
-/// The time after which a proposal is lost if its receiver runs and does not vote.
+/// A proposal counts as lost if its running receiver has not voted within this time.
 const VOTE_TIMEOUT_US: u64 = 1_000_000;
 
 #[derive(Debug, Default)]

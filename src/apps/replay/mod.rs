@@ -1,8 +1,8 @@
 //! The replay of the protocol: turns what nodes do into [`Moment`]s, which a web page plays.
 //!
 //! There are three sources: scenes, runs of the simulator, and the traces of real nodes. A scene is
-//! a text file in `tests/golden/scripts`. It has commands for a cluster in memory, what the nodes
-//! did, and comments that explain it. `tests/golden` runs all scenes and compares the transcripts.
+//! a text file in `tests/golden/scripts`. It holds commands for a cluster in memory, their
+//! transcript, and comments. `tests/golden` runs all scenes and compares the transcripts.
 //!
 //! | source | file | job |
 //! |---|---|---|

@@ -241,7 +241,7 @@ pub(super) fn action(action: &Action) -> Vec<Phrase> {
 }
 
 /// Returns phrases for the messages that a node sends. Receivers of the same message are listed
-/// together. Of several votes for one leader only the last counts, as it covers the others.
+/// together. Only the last vote for each leader is described, since it covers the earlier votes.
 pub(super) fn sent(messages: &[Envelope]) -> Vec<Phrase> {
     let mut groups: Vec<(MessageSummary, Vec<NodeId>)> = Vec::new();
     for envelope in messages {

@@ -66,8 +66,8 @@ struct SentDecide {
 
 /// Recording of events.
 impl Recorder {
-    /// Creates a recorder with each node's initial role: [`DOWN`], or the reason why the node has
-    /// no trace.
+    /// Creates a recorder. Each node's initial role is [`DOWN`], or else a text that says why the
+    /// node has no trace.
     #[must_use]
     pub fn new(roles: &[&'static str]) -> Recorder {
         let node = |role: &&'static str| TracedNode {
@@ -324,7 +324,7 @@ impl Recorder {
         moments
     }
 
-    /// Replaces all steps that were not taken by one step, which shows the state of all nodes.
+    /// Replaces all pending steps by one summary step, which shows the state of all nodes.
     pub fn sum_up(&mut self, us: u64, sentence: String) -> Vec<Moment> {
         self.steps.drop_all();
         self.in_flight.clear();
@@ -368,7 +368,7 @@ impl Recorder {
         t
     }
 
-    /// Continues a node's turn, or begins one and delivers its messages. Returns the step.
+    /// Continues a node's turn, or begins a new turn and delivers its messages. Returns the step.
     fn begin_turn(&mut self, us: u64, node: NodeId) -> u64 {
         if let Some(turn) = &mut self.nodes[usize::from(node.0)].turn
             && us <= turn.last_us + TURN_GAP_MAX_US

@@ -70,8 +70,8 @@ impl Recording {
 mod tests {
     use super::*;
 
-    /// Fails if a long run is kept whole, if it does not begin with a frame, or if steps that sum
-    /// up others push the rest out.
+    /// Fails if a long run is never trimmed, if the recording does not begin with a frame, or if
+    /// summary steps evict the other steps.
     #[test]
     fn the_newest_steps_stay() {
         let frame = |t| Moment { t, n: None, what: What::Frame(Vec::new()) };

@@ -190,7 +190,7 @@ impl Timeline {
         }
     }
 
-    /// Returns the phrases about a node in this step. Those of a brief command are never shown.
+    /// Returns the phrases about a node in this step. A brief command's phrases are never shown.
     fn phrases_of(&mut self, node: NodeId) -> &mut Vec<Phrase> {
         let t = if self.brief.is_some() { u64::MAX } else { self.now };
         if self.brief.is_none() {

@@ -28,7 +28,7 @@ pub(super) struct TracedDisk {
     /// The marks after these records, and the slots that they change.
     next: Marks,
     changed: Vec<(Slot, Option<Ballot>)>,
-    /// Whether the page has been sent the unsynced records, and the marks that it was last sent.
+    /// Whether the page has received the unsynced records; and the marks last sent to the page.
     is_shown: bool,
     shown: Marks,
 }

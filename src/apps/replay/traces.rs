@@ -38,8 +38,8 @@ pub enum Error {
 /// The maximum number of members. The page shows a row for each.
 const MEMBERS_MAX: u16 = 64;
 
-/// The maximum number of events of a node with the same time, and of records without a sync. The
-/// recorder holds these in memory.
+/// The maximum number of a node's events with one timestamp, and of its unsynced records. The
+/// recorder holds both in memory.
 const PENDING_MAX: u32 = 50_000;
 
 /// A node counts as stopped if its trace ends this long before another trace. A running node traces
@@ -200,7 +200,7 @@ impl TraceFile {
         Ok(())
     }
 
-    /// Counts a line. Returns an error message if the trace exceeds a limit that no real node does.
+    /// Counts a line. Returns an error message if the count is implausibly high for a real node.
     fn past_limit(&mut self, line: &Line) -> Option<String> {
         self.simultaneous += 1;
         match line {

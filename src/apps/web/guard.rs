@@ -44,8 +44,8 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Returns a guard that allows IP addresses, `localhost` and these DNS names. `others` are
-    /// other gateways, as `HOST:PORT`, to and from which cross-origin connections are allowed.
+    /// Returns a guard that allows IP addresses, `localhost` and these DNS names. `others` lists
+    /// other gateways as `HOST:PORT`. Cross-origin connections to and from them are allowed.
     #[must_use]
     pub fn new(names: &[String], others: &[uri::Authority]) -> Guard {
         let others: Vec<String> = others.iter().map(ToString::to_string).collect();

@@ -14,8 +14,8 @@ pub trait Ground {
     fn rig(&mut self, options: local::Options) -> Result<LocalCluster, local::Error>;
 
     /// Makes the network drop `share` of all messages among the latest cluster's replicas and
-    /// clients. Returns the share that the processes must drop themselves because the network
-    /// cannot.
+    /// clients. If the network cannot drop messages, returns the share that the processes must drop
+    /// themselves.
     ///
     /// # Errors
     ///

@@ -24,8 +24,8 @@ pub(super) struct Setting {
     pub(super) share: f64,
 }
 
-/// An election timeout long enough that even a busy machine has no spurious view changes. The demo
-/// is no slower for it, because closed connections reveal a killed primary at once.
+/// An election timeout long enough that even a busy machine has no spurious view changes. This does
+/// not slow the demo down, because closed connections reveal a killed primary at once.
 const LONG_ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Setting {

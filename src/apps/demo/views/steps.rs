@@ -20,7 +20,7 @@ const SKIPPED: u64 = 10;
 /// The slots after the skipped slot, which hold one blocked message per client.
 const BLOCKED_SLOTS: Range<u64> = SKIPPED + 1..SKIPPED + 1 + CLIENTS as u64;
 
-/// Time to check that the skipped slot stays empty. Filling the slot would take less time.
+/// How long the demo checks that the skipped slot stays empty. Filling it would take less time.
 const HOLE_CHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// The two loss rates: a low rate, and a rate at which most requests need a retry.

@@ -46,8 +46,8 @@ fn step_with(moments: &[Moment], text: &str) -> Option<u64> {
     moments.iter().find(is_it).map(|moment| moment.t)
 }
 
-/// Fails if a vote counts as on disk before the disk confirms it, if a message arrives in the step
-/// of its sending, or if a node that starts again has what its disk has lost.
+/// Fails if a vote counts as durable before its sync, if a message arrives in the step in which it
+/// was sent, or if a restarted node shows data that its disk has lost.
 #[test]
 fn a_vote_is_on_disk_only_after_its_sync() {
     let chain = format!(r#"{{"ballot":{BALLOT},"from":0,"end":1}}"#);
@@ -91,8 +91,8 @@ fn votes_are_counted_before_the_report() {
     }
 }
 
-/// Fails if a proposal seems to arrive that its receiver never got, or if one seems lost while its
-/// receiver waits for a disk.
+/// Fails if a lost proposal is shown as arriving, or if a proposal is shown as lost while its
+/// receiver waits for the disk.
 #[test]
 fn a_proposal_is_lost_if_the_leader_repeats_it_to_a_node_that_acts() {
     for is_lost in [true, false] {
@@ -115,7 +115,7 @@ fn a_proposal_is_lost_if_the_leader_repeats_it_to_a_node_that_acts() {
     }
 }
 
-/// Fails if a vote or a decision that its sender has lost on purpose seems to arrive.
+/// Fails if a vote or a decision is shown as arriving although its sender dropped it.
 #[test]
 fn a_message_that_its_sender_loses_does_not_arrive() {
     let mut nodes = TestRecorder::new();
@@ -131,7 +131,7 @@ fn a_message_that_its_sender_loses_does_not_arrive() {
     }
 }
 
-/// Fails if a node seems to have got a proposal whose slots it had to learn from a peer.
+/// Fails if a proposal is shown as arriving although the node learned its slots by catch-up.
 #[test]
 fn a_proposal_is_lost_if_its_receiver_learns_the_decision_without_a_vote() {
     let mut nodes = TestRecorder::new();
@@ -141,8 +141,8 @@ fn a_proposal_is_lost_if_its_receiver_learns_the_decision_without_a_vote() {
     assert!(step(&moments, 1, |it| *it == What::Lost(0)).is_some(), "{moments:?}");
 }
 
-/// Fails if the page does not know a decided mark that was on disk before a crash, because the node
-/// was writing a vote.
+/// A node crashes while it writes a vote. Fails if the page misses the decided mark that was
+/// already on disk.
 #[test]
 fn a_vote_in_progress_hides_no_decided_mark() {
     let mut nodes = TestRecorder::new();
@@ -162,7 +162,7 @@ fn a_vote_in_progress_hides_no_decided_mark() {
     assert_eq!(marks, [Some(0), None, Some(1), None, Some(1)], "{moments:?}");
 }
 
-/// Fails if a message reaches a node that was dead already, but whose end is noticed later.
+/// Fails if a message reaches a dead node whose death is noticed only later.
 #[test]
 fn nothing_reaches_a_dead_node() {
     let mut nodes = TestRecorder::new();

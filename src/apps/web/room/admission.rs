@@ -1,9 +1,9 @@
 //! Admission to the room: the join code, the moderator secret, and names from a trusted proxy.
 //!
-//! Secrets are checked one at a time, and a wrong secret delays the next check. Client addresses
-//! are served round-robin, and each address first in, first out. This limits the rate of guesses
-//! for any number of connections. A guesser delays other users, but no address is ever banned. An
-//! admitted page gets a *pass*, a token with which it skips the queue when it reconnects.
+//! Secrets are checked one at a time, and a wrong secret delays the next check. Each client address
+//! has a FIFO queue, and the queues are served round-robin. This limits the rate of guesses for any
+//! number of connections. A guesser delays other users, but no address is ever banned. An admitted
+//! page gets a *pass*, a token with which it skips the queue when it reconnects.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -164,7 +164,7 @@ impl Admission {
                  `web` with --trusted-proxy {peer}."
             ));
         }
-        // With two values, the proxy has added its own to one from the browser.
+        // Two values mean that the browser sent the header too, beside the proxy's value.
         let [value] = headers.get_all(header).iter().collect::<Vec<_>>()[..] else {
             return Err(format!(
                 "The proxy must set the header {header} once, to the user's name."
@@ -266,7 +266,7 @@ mod tests {
         assert_eq!(throttle.check(ip("fd00::2"), true).await, None);
     }
 
-    /// Fails if a header is believed that a trusted proxy did not set itself.
+    /// Fails if the gateway accepts a header that no trusted proxy has set.
     #[test]
     fn only_trusted_proxies_report_names_and_addresses() {
         let admission = Admission::new(Rules {

@@ -22,7 +22,7 @@ type Read<'a> = BoxFuture<'a, Option<Span>>;
 
 /// The cluster behind the room's lines and names. A hub chooses it once, when it opens.
 pub(super) trait Backend: Send + Sync {
-    /// Returns the service and the id of a page's session, from that id as text and as a number.
+    /// Returns the service and session id for a page's id, which is given as text and as a number.
     fn session(&self, text: &str, id: ClientId) -> (&'static str, ClientId);
     /// Validates the text of a line, and encodes the command that appends it.
     fn say(&self, name: String, proof: Proof, text: String) -> Result<Bytes, String>;

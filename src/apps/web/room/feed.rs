@@ -28,7 +28,7 @@ const BURST_LINES: usize = PAGE_LINES as usize;
 /// The number of lines per batch that are sent to pages while writes are too fast to read.
 const OVERLOAD_LINES: usize = 50;
 
-/// The minimum and maximum delay between reads. A line from a tab ends the delay at the minimum.
+/// The minimum and maximum delay between reads. A line from a tab cuts the delay to the minimum.
 const READ_DELAY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(100));
 
 /// The delay after a read that returned more than [`QUIET_LINES`] lines.

@@ -4,8 +4,8 @@
 //! ever added, and a page ignores those that it does not know. Times are milliseconds since 1970.
 //! `src/apps/web/page/session.js` has the rules that deliver each line exactly once.
 //!
-//! A connection begins with [`Hello`]. The gateway answers with `locked` and closes, or with `room`
-//! and then everything that the page shows. It sends `"alive"` every 2 s, also before `room`.
+//! A connection begins with [`Hello`]. A refused page gets `locked`, and is disconnected. An
+//! admitted page gets `room`, and then its content. The gateway always sends `"alive"` every 2 s.
 //!
 //! A browser hides from scripts why a WebSocket was refused, so the page asks with `POST socket`.
 //! The response has the cause and the remedy as text. Its status is 403 for a refused page, 503 for
@@ -109,8 +109,8 @@ pub(super) struct Hello {
     pub(super) code: Option<String>,
     /// The pass from the last `room` message. The page also sends the join code.
     pub(super) pass: Option<String>,
-    /// Whether the page has received `elsewhere` and no `here` since. If so, this tab does not take
-    /// the name back until the other window closes.
+    /// Whether the page has received `elsewhere`, and no `here` afterwards. Such a tab does not
+    /// take the name back until the other window closes.
     #[serde(default)]
     pub(super) elsewhere: bool,
 }
@@ -272,8 +272,8 @@ pub(super) struct OpenPoll {
     pub(super) why: Option<&'static str>,
     /// Whether the name of this person has voted.
     pub(super) answered: bool,
-    /// The index of this user's choice. It is null despite `answered` unless the gateway knows that
-    /// the vote came from this browser.
+    /// The index of this user's choice. Even with `answered`, it is null unless the gateway knows
+    /// that the vote came from this browser.
     pub(super) choice: Option<u8>,
     /// This user's choice as a boolean, for a yes/no poll.
     pub(super) answer: Option<bool>,

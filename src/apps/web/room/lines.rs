@@ -118,7 +118,7 @@ impl LineCache {
     }
 
     /// Streams lines and hide events to a page, from slot `shown` or else the newest `bytes_max`.
-    /// Both share a queue, so a line never follows its hide event. Returns if an event was missed.
+    /// One shared queue keeps each line ahead of its hide event. Returns if an event was missed.
     pub(super) async fn send(
         &self,
         (mut shown, bytes_max): (Option<u64>, usize),

@@ -70,8 +70,8 @@ const BUFFER_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of searches that the nodes work on for this gateway at a time.
 const SEARCHES_MAX: usize = 2;
 
-/// The maximum number of pages of history that this gateway has in flight. A page has about
-/// 256 KiB, and nodes before release 0.4.0 close a connection on which 4 MiB wait.
+/// The maximum number of pages of history that this gateway has in flight. A page has about 256
+/// KiB, and nodes before release 0.4.0 close a connection that has a backlog of 4 MiB.
 const READS_MAX: usize = 8;
 
 const NOT_FOUND: &str = "The room has no such page. If a proxy shows the room under a path, it \

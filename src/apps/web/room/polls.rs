@@ -1,8 +1,8 @@
 //! Fetches the polls and the joined names, on behalf of all tabs.
 //!
-//! There are two kinds of polls. In a poll of the poll service, only names that were joined at its
-//! start can vote. In a poll of the room, on `all` clusters, anybody can vote. Both kinds number
-//! their polls from 1, so on `all` clusters pages see the poll service's ids with an offset.
+//! There are two kinds of polls. In the poll service, only names that had joined when a poll opened
+//! can vote. In the room's polls, on `all` clusters, anybody can vote. Both kinds number their
+//! polls from 1, so on `all` clusters pages see the poll service's ids with an offset.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

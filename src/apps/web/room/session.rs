@@ -38,7 +38,7 @@ impl Session {
 
     pub(super) async fn submit(&mut self, room: &Cluster, line: Bytes) -> Option<Ticket> {
         let client = self.client.get_or_insert_with(|| match self.after {
-            // The nodes may later forget only a session that no other gateway has used.
+            // The nodes are allowed to forget a session only if no other gateway has used it.
             None => Client::open_service(self.service, room, self.id, Options::default()),
             Some(after) => Client::resume(self.service, room, self.id, after),
         });
@@ -55,7 +55,7 @@ impl Session {
     }
 }
 
-/// Sends an action's command as the only request of a session derived from the action's id. The
+/// Sends an action's command in a session of its own, whose id derives from the action's id. The
 /// command is therefore applied once, even if it is retried later or at another gateway.
 pub(super) async fn once(
     (service, cluster): (&'static str, &Cluster),

@@ -275,7 +275,7 @@ impl AdmittedPage<'_> {
             }
             let person = person.borrow_and_update().clone();
             let (open, past) = hub.polls.seen_by(&person);
-            // A page of an earlier release does not show why a poll has no buttons.
+            // Pages of earlier releases cannot explain why a poll has no buttons.
             let late = open.iter().rev().find(|poll| !poll.mine && poll.id > explained);
             let late = late.filter(|_| self.visitor.key.is_none() && person.name.is_some());
             if let Some((id, why)) = late.and_then(|poll| Some((poll.id, poll.why?))) {
