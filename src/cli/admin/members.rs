@@ -141,7 +141,7 @@ mod tests {
     use super::*;
     use crate::paxos::{Config, Incarnation, MemberEntry, NodeId, Slot, Timing};
 
-    /// A cluster whose file lists nodes 0 to 2, after node 0 has left and two have joined.
+    /// A cluster whose file lists nodes 0 to 2. Node 0 has since left, and two nodes have joined.
     fn present(file: &Path) -> Present {
         let addresses = ["a:1", "b:1", "c:1"].map(str::to_owned);
         let listed = Cluster::from_addresses("room", &addresses).expect("a cluster");

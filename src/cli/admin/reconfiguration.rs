@@ -118,7 +118,7 @@ mod tests {
     use crate::cluster::LOST_MAJORITY;
     use crate::node::{Obstacle, Unchanged};
 
-    /// Fails if the text of a refusal changes, so that it gets no advice or the wrong one.
+    /// Fails if a reworded refusal gets no advice, or the wrong advice.
     #[test]
     fn a_refusal_says_what_helps() {
         let [one, two] = [NodeId(1), NodeId(2)];
@@ -150,7 +150,7 @@ mod tests {
         }
     }
 
-    /// Fails if a refused connection is reported as a lost majority, or a timeout is not.
+    /// Fails if a refused connection is blamed on a lost majority, or if a timeout is not.
     #[test]
     fn a_missing_answer_has_the_status_of_its_cause() {
         let failure = |cause: &str| Failure::from(ChangeError::NoAnswer(cause.to_owned()));

@@ -1,8 +1,8 @@
 //! `indelible grade`: runs test cases like the assignment's grader, with details on failures.
 //!
 //! A case is a pair of files: `NAME.test` (or `NAME.TEST`) with the commands, and `NAME.sol` with
-//! the expected output. Like the grader, `grade` strips trailing blanks, sends no final newline,
-//! and waits until no process has the output pipe open. On a timeout, `grade` kills only the shell.
+//! the expected output. Like the grader, `grade` strips trailing whitespace, sends no final
+//! newline, and waits until no process has the output pipe open. A timeout kills only the shell.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -185,7 +185,7 @@ fn unreadable(path: &Path, error: &text::Unreadable) -> Failure {
     Failure::new(Status::Usage, format!("{}: {error}", path.display()))
 }
 
-/// Returns the lines without trailing blanks and without a last newline.
+/// Returns the lines without trailing whitespace and without a last newline.
 fn as_sent(file: &[u8]) -> Vec<u8> {
     let body = file.strip_suffix(b"\n").unwrap_or(file);
     let lines: Vec<&[u8]> = body.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end).collect();
@@ -333,8 +333,8 @@ mod tests {
         assert!(failure.to_string().contains("c.test: line 2: half a character"), "{failure}");
     }
 
-    /// Fails if the folder `solutions` is not found from `tests` or from their parent, or if it
-    /// overrides a solution beside its case.
+    /// Fails if the folder `solutions` is not found from `tests` or from the parent folder. Also
+    /// fails if that folder overrides a solution that lies beside its case.
     #[test]
     fn solutions_may_have_a_folder_of_their_own() {
         let root = tempfile::tempdir().expect("a folder");

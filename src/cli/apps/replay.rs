@@ -74,7 +74,7 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
         let line = format!("the page is for a browser. Write it to a file: `{way}`");
         return Err(Failure::new(Status::Usage, line));
     }
-    // Silence the panic hook: the page reports a failing run, and the error a failing script.
+    // Silence the panic hook. The page reports a failing run; an error reports a failing script.
     std::panic::set_hook(Box::new(|_| ()));
     let lines = std::panic::catch_unwind(|| lines(args));
     drop(std::panic::take_hook());

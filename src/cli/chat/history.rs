@@ -1,8 +1,8 @@
 //! Finds the end of the chat log, and the slot at which its last lines begin.
 //!
-//! Linearizable reads find the end, so every line acknowledged earlier lies below it. All releases
-//! answer these reads. A read returns the lines after a slot, so the search starts near the last
-//! slot that a member reports as applied. A wrong report only makes the search slower.
+//! Linearizable reads find the end, so all previously acknowledged lines lie below that end. All
+//! releases answer these reads. A read returns the lines after a slot, so the search starts near
+//! the last slot that a member reports as applied. A wrong report only makes the search slower.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -115,8 +115,8 @@ impl Terminal {
         let mut ended = self.ended;
         // Without line editing there is nothing to restore, and the reader ends with the process.
         while self.is_edited && timeout(WAKE_INTERVAL, &mut ended).await.is_err() {
-            // SIGINT interrupts rustyline's read. At any other time, this process's handler ignores
-            // it.
+            // SIGINT interrupts rustyline's read. Outside a read, this process's handler ignores
+            // the signal.
             let _ = kill_process(getpid(), Signal::INT);
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! A cluster is described either by a cluster file, or by flags with its name and member addresses.
 //! A file and addresses exclude each other, so that a forgotten flag cannot select another cluster.
-//! Flags override environment variables, even a variable that names a file when the flags give
-//! addresses, or the reverse.
+//! Flags override environment variables, even across the two forms: address flags override a
+//! variable that names a file, and the file flag overrides variables with addresses.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -283,8 +283,8 @@ mod tests {
         }
     }
 
-    /// Fails if `--cluster` is always a name or always a path, if `--f` is not checked or only a
-    /// minimum, or if an empty list of replicas counts as a list.
+    /// Fails if `--cluster` does not accept both names and paths, or if `--f` does not demand an
+    /// exact cluster size. Also fails if an empty list of replicas counts as given.
     #[test]
     fn a_cluster_is_known_by_its_file_or_by_flags_alone() {
         let folder = tempfile::tempdir().expect("a folder");

@@ -57,7 +57,7 @@ fn filter_env(command: Command, given: &ArgMatches) -> Command {
     }
 }
 
-/// Whether the variable of an argument is set, and no given flag makes it redundant.
+/// Whether an argument's environment variable is set, and no given flag overrides it.
 fn counts(command: &Command, arg: &Arg, name: &OsStr, given: &ArgMatches) -> bool {
     let Some(value) = std::env::var_os(name) else { return false };
     let is_no = || matches!(BoolishValueParser::new().parse_ref(command, None, &value), Ok(false));

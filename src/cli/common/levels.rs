@@ -64,7 +64,7 @@ fn level(word: &str) -> Option<&'static str> {
 mod tests {
     use super::*;
 
-    /// Fails if a level is missing, if blanks matter, or if a target is refused or taken for a
+    /// Fails if a level is missing, if spaces matter, or if a target is refused or mistaken for a
     /// level.
     #[test]
     fn levels_are_what_people_call_them() {

@@ -116,8 +116,8 @@ mod tests {
     use super::*;
     use crate::rsm::Caller;
 
-    /// Fails if a known cause is reported as a missing quorum, or if the exit status suggests to
-    /// wait where that does not help.
+    /// Fails if a known cause is reported as a missing quorum, or if the exit status suggests a
+    /// retry although the error is permanent.
     #[test]
     fn the_cause_that_a_member_gave_comes_first() {
         let cause = "a:1 refuses: this is cluster \"hall\", not \"room\"".to_owned();
@@ -133,8 +133,8 @@ mod tests {
         assert_eq!(both.to_string(), "a:1 refuses: it is full\\u{1b}: 0 of 2");
     }
 
-    /// Fails if a configuration or permission error exits as "no quorum", or a transient error does
-    /// not.
+    /// Fails unless transient errors exit as "no quorum", and configuration and permission errors
+    /// do not.
     #[test]
     fn the_status_follows_from_the_reason() {
         let ann = Caller { name: "ann", is_member: false, admins: &Default::default() };

@@ -212,7 +212,7 @@ pub(crate) fn run_ls(args: &LsArgs) -> Result<(), Failure> {
     })
 }
 
-/// Prints the held locks with this prefix. Internal marker locks need the marker prefix to appear.
+/// Prints the held locks with this prefix. Lists marker locks only if the prefix selects them.
 pub(super) async fn list(
     client: &LockClient,
     output: Output,
@@ -271,8 +271,8 @@ async fn list_breaks(client: &LockClient, output: Output) -> Result<Result<(), F
     }
 }
 
-/// Trims blanks from a lock name, unless a lock with the untrimmed name is held. Release 0.1.0 did
-/// not trim names.
+/// Trims whitespace from a lock name, unless a lock with the untrimmed name is held. Release 0.1.0
+/// did not trim names.
 async fn resolve(client: &LockClient, given: &OsStr) -> Result<Bytes, Error> {
     let exact = Bytes::copy_from_slice(given.as_bytes());
     let name = Bytes::copy_from_slice(names::cut(&exact));

@@ -33,7 +33,7 @@ pub(super) fn adopt_orphans() -> std::io::Result<()> {
     Ok(process::set_child_subreaper(Some(process::getpid()))?)
 }
 
-/// Sends a signal to all descendants. Returns the processes that this user may not signal.
+/// Sends a signal to all descendants. Returns the processes that this user cannot signal.
 pub(super) fn send_to_all(signal: Signal) -> Vec<Running> {
     let mut out_of_reach = running();
     // A process that has ended just now needs no signal.
@@ -51,8 +51,8 @@ pub(super) fn is_stopped(pid: Pid) -> bool {
     Stat::read(&format!("/proc/{}", pid.as_raw_nonzero())).is_some_and(|stat| stat.state == "T")
 }
 
-/// Whether a process is a session leader. Reads `/proc`, because in a container a session whose
-/// leader is outside has no id.
+/// Whether a process is a session leader. Reads `/proc`, because inside a container a session has
+/// no id if its leader is outside.
 pub(super) fn leads_a_session(pid: u32) -> bool {
     Stat::read(&format!("/proc/{pid}"))
         .is_some_and(|stat| stat.session == stat.process.pid.as_raw_nonzero().get())
@@ -85,7 +85,7 @@ impl Stat {
         Stat::parse(&String::from_utf8_lossy(&stat))
     }
 
-    /// Reads `4711 (name) S parent group session ...`; a name may hold blanks and brackets.
+    /// Parses `4711 (name) S parent group session ...`. A name may hold spaces and brackets.
     fn parse(stat: &str) -> Option<Stat> {
         let (pid, rest) = stat.split_once(" (")?;
         let (name, rest) = rest.rsplit_once(") ")?;

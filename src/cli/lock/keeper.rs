@@ -1,8 +1,8 @@
 //! The *keeper* process of `lock -- COMMAND`, which owns the lock session and starts the command.
 //!
 //! No process of the command outlives the lock. The lock is lost if no quorum renews the session,
-//! if somebody breaks the lock, or if only the front process (see `front`) is killed or stopped.
-//! The command's processes then get SIGTERM, and get SIGKILL before the servers can grant the lock
+//! if somebody breaks the lock, or if the front process (see `front`) alone is killed or stopped.
+//! The command's processes then get SIGTERM. SIGKILL follows before the servers can grant the lock
 //! to another session. The keeper releases the lock once all those processes have exited.
 //!
 //! Printing can block, so the keeper sends signals first and prints from another thread.
@@ -128,8 +128,8 @@ fn start(
     Ok(Pid::from_child(&child))
 }
 
-/// Waits until `at`, and checks that all tokens are still current. An unanswered check counts as
-/// held, because lease expiry handles a lost quorum.
+/// Waits until `at`, and checks that all tokens are still current. Without an answer, the locks
+/// count as held, because lease expiry handles a lost quorum.
 async fn is_held(client: &LockClient, tokens: &[(Bytes, Slot)], at: Instant) -> bool {
     sleep_until(at).await;
     for (name, token) in tokens {

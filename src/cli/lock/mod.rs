@@ -465,8 +465,8 @@ mod tests {
         }
     }
 
-    /// Fails if a lock with the name of a command can no longer be held, or if a word of the locked
-    /// command is taken for a command of `lock`.
+    /// Fails if a lock cannot be named like a subcommand, or if a word of the user's command is
+    /// mistaken for a subcommand of `lock`.
     #[test]
     fn a_lock_may_have_the_name_of_a_command() {
         let cases = [

@@ -151,7 +151,7 @@ impl Output {
         }
     }
 
-    /// Returns the deadlock failure for requesting a lock that an enclosing `lock` command holds.
+    /// Returns the deadlock failure when an enclosing `lock` command holds the requested lock.
     pub(super) fn own_wait(self, name: &[u8], hold: &Hold, own: ClientId, by: bool) -> Failure {
         let edge = Edge {
             session: own,
@@ -236,7 +236,7 @@ impl Output {
     }
 }
 
-/// Prints when locks taken without a command expire, and the `unlock` commands for them.
+/// For `lock` without a command: prints when the locks expire, and how to unlock them.
 pub(super) fn explain_lease(
     tokens: &[(bytes::Bytes, Slot)],
     session: ClientId,
@@ -282,7 +282,7 @@ pub(super) fn print_stderr(line: &str) {
     logging::print(line);
 }
 
-/// Describes processes that this user may not signal, and how to end them.
+/// Describes processes that this user cannot signal, and how to end them.
 pub(super) fn out_of_reach(processes: &[Running]) -> String {
     let pid = |it: &Running| it.pid.as_raw_nonzero().get().to_string();
     let names: Vec<String> = processes

@@ -237,8 +237,8 @@ fn in_words(said: &Said) -> Option<(&'static str, String, serde_json::Value)> {
 mod tests {
     use super::*;
 
-    /// Fails if a blank becomes part of a name, if a file from another editor is refused, or if a
-    /// wrong line is skipped.
+    /// Fails if whitespace becomes part of a name, if a file from another editor is refused, or if
+    /// an invalid line is skipped.
     #[test]
     fn a_script_is_an_order_a_line() {
         let script = b"\xef\xbb\xbflock x\n\n # no order\nunlock  a b \r\n lock\t\xff";

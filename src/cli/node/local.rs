@@ -162,7 +162,7 @@ fn introduce(
     let client = table::of(cluster).example.replace("FILE", &file.to_string_lossy());
     write_line(&format!("In another terminal, type: {client}"))?;
     gateway.lines().try_for_each(|line| write_line(&line))?;
-    // Gateway flags (such as the join code) and fault flags are not saved, so must be repeated.
+    // Gateway flags (such as the join code) and fault flags are not saved: users must repeat them.
     let has_flags = args.restart_delay.is_some() || args.faults.to_flags().next().is_some();
     let again = match gateway.is_on() || has_flags {
         true => "The same command".to_owned(),

@@ -132,8 +132,8 @@ fn ignores(status: &str, signal: i32) -> bool {
 mod tests {
     use super::*;
 
-    /// Fails if a node without a terminal ends at a hangup, or if a node that outlived its terminal
-    /// ends at the next rotation of the logs.
+    /// Fails if SIGHUP ends a node without a terminal, or if log rotation ends a node that has
+    /// outlived its terminal.
     #[tokio::test]
     async fn a_terminal_is_lost_for_a_short_time_only() {
         let now = Instant::now();

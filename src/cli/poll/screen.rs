@@ -34,7 +34,7 @@ impl Screen {
         if self.is_terminal { Ok(()) } else { self.print(line) }
     }
 
-    /// Redraws the status line from an open poll and the user's not yet recorded answer.
+    /// Redraws the status line from an open poll and the user's pending answer.
     pub(super) fn draw(&self, poll: Option<(&Row, Option<bool>)>) -> Result<(), Failure> {
         if !self.is_terminal {
             return Ok(());

@@ -62,7 +62,7 @@ fn parse(list: impl Read) -> io::Result<Result<(Vec<Acknowledged>, bool), u64>> 
 mod tests {
     use super::*;
 
-    /// Fails if an incomplete or blank line counts, or if the line numbers start at 0 or skip blank
+    /// Fails if an incomplete or empty line counts, or if the line numbers start at 0 or skip empty
     /// lines.
     #[test]
     fn whole_lines_that_begin_with_a_slot() {

@@ -19,7 +19,7 @@ struct CheckedTrace {
     replayed: Replayed,
     /// Length of an unfinished last line in bytes.
     torn: usize,
-    /// Lines left unchecked between a power cut's hole in the file and the node's next start.
+    /// The number of unchecked lines between a hole (from a power cut) and the node's next start.
     skipped: u64,
     /// The violated rule, and the trace line that violates it.
     broken: Option<(Broken, String)>,

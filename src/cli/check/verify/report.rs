@@ -166,8 +166,8 @@ mod tests {
     use super::*;
     use crate::tools::verify::compare_texts;
 
-    /// Fails if a log that begins later is compared with the first lines of the others, or if it
-    /// hides a difference.
+    /// One log begins later than the others. Fails if it is compared with their first lines, or if
+    /// its late start hides a difference.
     #[test]
     fn a_log_that_begins_later_is_compared_from_there() {
         let cases: [(&[&str], &str); 5] = [
