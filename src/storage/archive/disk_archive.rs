@@ -12,10 +12,13 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 
 use super::file_system::{FileSystem, Os};
+use super::large_snapshot::SpoolFile;
 use super::segments::Segments;
-use super::snapshots::Snapshots;
+use super::snapshots::{Folder, Snapshots};
 use crate::paxos::Slot;
-use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
+use crate::rsm::{
+    ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore, Spool, WriteSnapshot,
+};
 use crate::storage::disk::failure::FirstFailure;
 use crate::storage::disk::sync;
 
@@ -32,6 +35,9 @@ struct Shared {
     path: PathBuf,
     segments: Mutex<Segments>,
     snapshots: Mutex<Snapshots>,
+    snapshot_folder: Folder,
+    /// The lock that admits one new snapshot at a time.
+    writer: Mutex<()>,
     failure: FirstFailure,
 }
 
@@ -118,14 +124,19 @@ impl DiskArchive {
                 return Err(ArchiveError::damaged(folder, "the folder is gone"));
             }
         }
-        let mut snapshots = Snapshots::new(Arc::clone(&files), &snapshots, fingerprint);
+        // A snapshot that is longer than a segment is not held in memory.
+        let snapshot_folder =
+            Folder::new(Arc::clone(&files), &snapshots, fingerprint, segment_bytes);
+        let mut snapshots = Snapshots::new(snapshot_folder.clone());
         let mut segments = Segments::new(files, &archive, fingerprint, segment_bytes);
-        seek_newest(&mut segments, &snapshots)?;
+        seek_newest(&mut segments, &mut snapshots)?;
         snapshots.cut(segments.extent());
         let shared = Shared {
             path: store.to_owned(),
             segments: Mutex::new(segments),
             snapshots: Mutex::new(snapshots),
+            snapshot_folder,
+            writer: Mutex::default(),
             failure: FirstFailure::default(),
         };
         Ok(DiskArchive { shared: Arc::new(shared) })
@@ -169,7 +180,7 @@ fn is_folder(files: &dyn FileSystem, path: &Path) -> Result<bool, ArchiveError> 
 
 /// Moves the end of the archive to the newest snapshot with complete entries. Falling back to the
 /// older snapshot is safe, because the log is trimmed only below that snapshot.
-fn seek_newest(segments: &mut Segments, snapshots: &Snapshots) -> Result<(), ArchiveError> {
+fn seek_newest(segments: &mut Segments, snapshots: &mut Snapshots) -> Result<(), ArchiveError> {
     let mut first = None;
     for snapshot in snapshots.intact()? {
         match segments.seek_to(snapshot.archive) {
@@ -223,6 +234,20 @@ impl ArchiveStore for DiskArchive {
         self.write(|| self.segments().regain())
     }
 
+    fn spool(&self, length: u64) -> Result<Spool, ArchiveError> {
+        let Folder { files, path, small_bytes, .. } = &self.shared.snapshot_folder;
+        if length <= *small_bytes {
+            return Ok(Spool::default());
+        }
+        let file =
+            self.write(|| files.create_unnamed(path).map_err(|it| ArchiveError::io(path, it)))?;
+        Ok(Spool::in_file(Arc::new(SpoolFile {
+            folder: path.clone(),
+            file,
+            failure: self.failure(),
+        })))
+    }
+
     fn clone_box(&self) -> Box<dyn ArchiveStore> {
         Box::new(self.clone())
     }
@@ -230,15 +255,35 @@ impl ArchiveStore for DiskArchive {
 
 impl SnapshotStore for DiskArchive {
     fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ArchiveError> {
-        self.write(|| {
-            let mut snapshots = self.snapshots();
-            let unsynced = self.segments().unsynced(archive);
-            unsynced.sync()?;
-            snapshots.store(slot, archive, snapshot)
-        })
+        self.store_from(slot, archive, snapshot.len() as u64, &mut |out| out.write_all(snapshot))
     }
 
     fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
+        let whole = |(slot, state): (_, SnapshotBytes)| match state.read(0, usize::MAX) {
+            Err(ArchiveError::Damaged { .. }) => None,
+            read => Some(read.map(|bytes| (slot, bytes))),
+        };
+        self.stored()?.into_iter().filter_map(whole).collect()
+    }
+
+    fn store_from(
+        &mut self,
+        slot: Slot,
+        archive: Extent,
+        length: u64,
+        write: &mut WriteSnapshot<'_>,
+    ) -> Result<(), ArchiveError> {
+        self.write(|| {
+            let _writer = self.shared.writer.lock().expect(POISONED);
+            let prepared = self.shared.snapshot_folder.prepare(slot, archive, length, write)?;
+            let mut snapshots = self.snapshots();
+            let unsynced = self.segments().unsynced(archive);
+            unsynced.sync()?;
+            snapshots.store(slot, archive, prepared)
+        })
+    }
+
+    fn stored(&self) -> Result<Vec<(Slot, SnapshotBytes)>, ArchiveError> {
         let held = self.snapshots().valid()?;
         Ok(held.into_iter().map(|snapshot| (snapshot.slot, snapshot.state)).collect())
     }

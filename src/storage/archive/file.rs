@@ -46,22 +46,32 @@ impl FileKind {
     }
 
     pub(super) fn seal(&self, content: &[u8]) -> Vec<u8> {
-        let mut sealed = self.magic.to_vec();
-        sealed.push(VERSION);
-        sealed.extend_from_slice(&crc32fast::hash(content).to_le_bytes());
-        sealed.extend_from_slice(content);
-        sealed
+        [&self.seal_of(crc32fast::hash(content)), content].concat()
+    }
+
+    /// Returns the header for content with this checksum.
+    pub(super) fn seal_of(&self, checksum: u32) -> Vec<u8> {
+        [&self.magic[..], &[VERSION], &checksum.to_le_bytes()].concat()
     }
 
     /// Checks the header and returns the content, or a description of the damage.
     pub(super) fn unseal<'a>(&self, sealed: &'a [u8]) -> Result<&'a [u8], String> {
+        self.unseal_with(sealed, crc32fast::hash)
+    }
+
+    /// Like [`unseal`](FileKind::unseal), with a function that gives the content's checksum.
+    pub(super) fn unseal_with<'a>(
+        &self,
+        sealed: &'a [u8],
+        checksum_of: impl FnOnce(&[u8]) -> u32,
+    ) -> Result<&'a [u8], String> {
         let rest = sealed.strip_prefix(&self.magic).ok_or("its first bytes are not ours")?;
         let (version, rest) = rest.split_first().ok_or("it is cut short")?;
         if *version != VERSION {
             return Err(format!("of version {version}, but this program knows {VERSION}"));
         }
         let (checksum, content) = rest.split_first_chunk::<4>().ok_or("it is cut short")?;
-        if u32::from_le_bytes(*checksum) != crc32fast::hash(content) {
+        if u32::from_le_bytes(*checksum) != checksum_of(content) {
             return Err("its checksum does not match".to_owned());
         }
         Ok(content)

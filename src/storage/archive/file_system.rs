@@ -5,8 +5,11 @@ use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use bytes::Bytes;
+use tempfile::NamedTempFile;
 
 use crate::storage::disk::sync;
 
@@ -25,6 +28,17 @@ pub(super) trait FileSystem: Debug + Send + Sync {
     /// Opens a file for writing. With `is_new`, creates the file, which must not exist yet.
     fn open(&self, path: &Path, is_new: bool) -> io::Result<Arc<dyn OpenFile>>;
 
+    /// Opens a large file for reading.
+    fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>>;
+
+    /// Creates a large file beside `path`, with a name that begins with `.tmp`.
+    fn create_temporary(&self, path: &Path) -> io::Result<(PathBuf, Arc<dyn OpenFile>)>;
+
+    /// Creates a large file without a name, on the disk of a folder.
+    fn create_unnamed(&self, folder: &Path) -> io::Result<Arc<dyn OpenFile>>;
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Replaces a file atomically and durably, like [`sync::replace`].
@@ -36,8 +50,10 @@ pub(super) trait FileSystem: Debug + Send + Sync {
     fn sync_folder(&self, folder: &Path) -> io::Result<()>;
 }
 
-/// A file that is open for writing.
+/// An open file.
 pub(super) trait OpenFile: Debug + Send + Sync {
+    fn read(&self, offset: u64, length: usize) -> io::Result<Bytes>;
+
     fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     fn truncate(&self, length: u64) -> io::Result<()>;
@@ -48,6 +64,11 @@ pub(super) trait OpenFile: Debug + Send + Sync {
 /// The file system of the operating system.
 #[derive(Debug)]
 pub(super) struct Os;
+
+/// A file that is closed on a thread of its own. Closing a removed file frees its blocks, which
+/// takes too long for the event loop.
+#[derive(Debug)]
+struct LargeFile(Option<File>);
 
 impl FileSystem for Os {
     fn is_folder(&self, path: &Path) -> io::Result<bool> {
@@ -74,6 +95,23 @@ impl FileSystem for Os {
         Ok(Arc::new(OpenOptions::new().write(true).create_new(is_new).open(path)?))
     }
 
+    fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
+        Ok(Arc::new(LargeFile(Some(File::open(path)?))))
+    }
+
+    fn create_temporary(&self, path: &Path) -> io::Result<(PathBuf, Arc<dyn OpenFile>)> {
+        let (file, path) = NamedTempFile::new_in(sync::parent(path))?.keep()?;
+        Ok((path, Arc::new(LargeFile(Some(file)))))
+    }
+
+    fn create_unnamed(&self, folder: &Path) -> io::Result<Arc<dyn OpenFile>> {
+        Ok(Arc::new(LargeFile(Some(tempfile::tempfile_in(folder)?))))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to)
+    }
+
     fn remove(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
     }
@@ -92,6 +130,12 @@ impl FileSystem for Os {
 }
 
 impl OpenFile for File {
+    fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+        let mut bytes = vec![0; length];
+        self.read_exact_at(&mut bytes, offset)?;
+        Ok(bytes.into())
+    }
+
     fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.write_all_at(bytes, offset)
     }
@@ -102,5 +146,37 @@ impl OpenFile for File {
 
     fn sync(&self) -> io::Result<()> {
         sync::data(self)
+    }
+}
+
+impl LargeFile {
+    fn file(&self) -> &dyn OpenFile {
+        self.0.as_ref().expect("only a drop takes the file")
+    }
+}
+
+impl OpenFile for LargeFile {
+    fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+        self.file().read(offset, length)
+    }
+
+    fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.file().write(bytes, offset)
+    }
+
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        self.file().truncate(length)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.file().sync()
+    }
+}
+
+impl Drop for LargeFile {
+    fn drop(&mut self) {
+        let file = self.0.take();
+        // If no thread can be started, this thread closes the file.
+        let _ = std::thread::Builder::new().name("close".to_owned()).spawn(move || drop(file));
     }
 }

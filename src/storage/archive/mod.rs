@@ -39,6 +39,7 @@
 mod disk_archive;
 mod file;
 mod file_system;
+mod large_snapshot;
 mod read_only;
 mod segment;
 mod segments;

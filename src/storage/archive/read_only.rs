@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::disk_archive::{DiskArchive, SEGMENT_BYTES};
 use super::file_system::{FileSystem, Os};
 use crate::paxos::Slot;
-use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
+use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore};
 
 /// A read-only view of an archive store. All clones share the same view.
 #[derive(Clone, Debug)]
@@ -153,5 +153,9 @@ impl SnapshotStore for ReadOnlyArchive {
 
     fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         self.layers().on_disk.as_ref().map_or(Ok(Vec::new()), SnapshotStore::kept)
+    }
+
+    fn stored(&self) -> Result<Vec<(Slot, SnapshotBytes)>, ArchiveError> {
+        self.layers().on_disk.as_ref().map_or(Ok(Vec::new()), SnapshotStore::stored)
     }
 }

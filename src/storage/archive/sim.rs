@@ -7,11 +7,13 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bytes::Bytes;
 use fastrand::Rng;
 
+use super::file::SEAL_BYTES;
 use super::file_system::{FileSystem, OpenFile};
 use super::{DiskArchive, ReadOnlyArchive};
 use crate::rsm::ArchiveError;
@@ -209,14 +211,30 @@ impl FileSystem for SimFiles {
         self.change(vec![(key(path).to_owned(), None)])
     }
 
-    fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
+    fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn OpenFile>> {
+        self.open(path, false)
+    }
+
+    fn create_temporary(&self, path: &Path) -> io::Result<(PathBuf, Arc<dyn OpenFile>)> {
         lock(&self.0).temporaries += 1;
         let temporary = path.with_file_name(format!(".tmp{}", lock(&self.0).temporaries));
-        let file = self.open(&temporary, true)?;
+        self.open(&temporary, true).map(|file| (temporary, file))
+    }
+
+    fn create_unnamed(&self, _folder: &Path) -> io::Result<Arc<dyn OpenFile>> {
+        Ok(Arc::new(Descriptor { files: self.clone(), inode: Arc::default() }))
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let renamed = (key(to).to_owned(), Some(self.inode(from)?));
+        self.change(vec![(key(from).to_owned(), None), renamed])
+    }
+
+    fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
+        let (temporary, file) = self.create_temporary(path)?;
         file.write(content, 0)?;
         file.sync()?;
-        let renamed = (key(path).to_owned(), Some(self.inode(&temporary)?));
-        self.change(vec![(key(&temporary).to_owned(), None), renamed])?;
+        self.rename(&temporary, path)?;
         self.sync_folder(path.parent().unwrap_or(path))
     }
 
@@ -235,12 +253,23 @@ impl FileSystem for SimFiles {
 }
 
 impl OpenFile for Descriptor {
+    fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+        let inode = lock(&self.inode);
+        let bytes = inode.bytes.get(offset as usize..offset as usize + length);
+        bytes.map(Bytes::copy_from_slice).ok_or_else(|| ErrorKind::UnexpectedEof.into())
+    }
+
     fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         if bytes.is_empty() {
             return Ok(());
         }
         self.files.count_operation()?;
         let mut inode = lock(&self.inode);
+        if offset == 0 && inode.bytes.starts_with(&[0; SEAL_BYTES]) && bytes.len() == SEAL_BYTES {
+            // A large snapshot gets its seal last.
+            inode.modify()[..SEAL_BYTES].copy_from_slice(bytes);
+            return Ok(());
+        }
         assert_eq!(offset, inode.bytes.len() as u64, "the archive only appends to a file");
         inode.modify().extend_from_slice(bytes);
         Ok(())

@@ -1,7 +1,9 @@
 //! Snapshot files, each written under a temporary name and renamed. The two newest are retained.
 //!
 //! Each file has a checksummed header, the node's fingerprint, the slot, the extent and the state.
+//! A small file is read whole, each time. A large one is left to `large_snapshot`.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,29 +13,58 @@ use serde::{Deserialize, Serialize};
 
 use super::file::SNAPSHOT;
 use super::file_system::FileSystem;
+use super::large_snapshot::{self, STATE_OFFSET};
 use crate::paxos::Slot;
-use crate::rsm::{ArchiveError, Extent};
+use crate::rsm::{ArchiveError, Extent, SnapshotBytes, WriteSnapshot};
 use crate::wire::codec;
 
 const LOG_TARGET: &str = "indelible::shelf::snapshots";
 
-/// The content of a snapshot file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Snapshot {
+/// The fields of a snapshot file that precede the state.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Header {
     fingerprint: u32,
+    slot: Slot,
+    archive: Extent,
+    /// The length of the state.
+    length: u64,
+}
+
+/// The content of a snapshot file.
+#[derive(Clone, Debug)]
+pub(super) struct Snapshot {
     /// The first slot that the state does not include.
     pub(super) slot: Slot,
     /// The extent of the archive at the time of the snapshot.
     pub(super) archive: Extent,
-    /// The state, as encoded by the state machine.
-    pub(super) state: Bytes,
+    /// The state, as encoded by the node.
+    pub(super) state: SnapshotBytes,
+}
+
+/// The folder of the snapshots. Writing a new file there needs no lock.
+#[derive(Clone, Debug)]
+pub(super) struct Folder {
+    pub(super) files: Arc<dyn FileSystem>,
+    pub(super) path: PathBuf,
+    fingerprint: u32,
+    /// The maximum length of a state that is held in memory.
+    pub(super) small_bytes: u64,
+}
+
+/// A snapshot that is ready to get its name.
+#[derive(Debug)]
+pub(super) enum Prepared {
+    /// The bytes of the whole file.
+    Small(Vec<u8>),
+    /// A synced temporary file, and its state.
+    Large(PathBuf, SnapshotBytes),
 }
 
 #[derive(Debug)]
 pub(super) struct Snapshots {
-    files: Arc<dyn FileSystem>,
-    folder: PathBuf,
-    fingerprint: u32,
+    folder: Folder,
+    /// The content or the damage of each large file that was verified.
+    large: BTreeMap<Slot, Result<Snapshot, String>>,
     /// The maximum number of archive entries for a valid snapshot. A snapshot with more entries
     /// belongs to a discarded history.
     entries: u64,
@@ -42,15 +73,77 @@ pub(super) struct Snapshots {
 /// The number of retained snapshots. If the newer snapshot is damaged, the older one is used.
 const SNAPSHOTS_MAX: usize = 2;
 
+impl Folder {
+    pub(super) fn new(
+        files: Arc<dyn FileSystem>,
+        path: &Path,
+        fingerprint: u32,
+        small_bytes: u64,
+    ) -> Folder {
+        Folder { files, path: path.to_owned(), fingerprint, small_bytes }
+    }
+
+    /// Removes leftover temporary files, and collects the `length` bytes of a new snapshot.
+    pub(super) fn prepare(
+        &self,
+        slot: Slot,
+        archive: Extent,
+        length: u64,
+        state: &mut WriteSnapshot<'_>,
+    ) -> Result<Prepared, ArchiveError> {
+        self.remove_temporaries().map_err(|error| ArchiveError::io(&self.path, error))?;
+        let path = SNAPSHOT.path(&self.path, slot);
+        let failed = |error| ArchiveError::io(&path, error);
+        let mut content =
+            codec::encode(&Header { fingerprint: self.fingerprint, slot, archive, length });
+        if length > self.small_bytes {
+            let written = large_snapshot::write(&*self.files, &path, (&content, length), state);
+            return written
+                .map(|(temporary, state)| Prepared::Large(temporary, state))
+                .map_err(failed);
+        }
+        let header_bytes = content.len();
+        state(&mut content).map_err(failed)?;
+        large_snapshot::check_length((content.len() - header_bytes) as u64, length)
+            .map_err(failed)?;
+        Ok(Prepared::Small(SNAPSHOT.seal(&content)))
+    }
+
+    /// Checks the header of a file whose checksum is right.
+    fn check(&self, slot: Slot, header: &[u8], state: SnapshotBytes) -> Result<Snapshot, String> {
+        let header: Header = codec::decode_prefix(header).map_err(|error| error.to_string())?;
+        if header.length != state.length() {
+            return Err(format!("its state has {} bytes, not {}", state.length(), header.length));
+        }
+        if header.fingerprint != self.fingerprint {
+            return Err("it is another node's".to_owned());
+        }
+        if header.slot != slot {
+            return Err(format!("it is of slot {}, which its name does not say", header.slot.0));
+        }
+        Ok(Snapshot { slot, archive: header.archive, state })
+    }
+
+    /// Removes leftover temporary files, recognised by the name prefix that `tempfile` uses.
+    fn remove_temporaries(&self) -> io::Result<()> {
+        for name in self.files.names(&self.path)? {
+            if name.to_string_lossy().starts_with(".tmp") {
+                self.files.remove(&self.path.join(name))?;
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Snapshots {
-    pub(super) fn new(files: Arc<dyn FileSystem>, folder: &Path, fingerprint: u32) -> Snapshots {
-        Snapshots { files, folder: folder.to_owned(), fingerprint, entries: u64::MAX }
+    pub(super) fn new(folder: Folder) -> Snapshots {
+        Snapshots { folder, large: BTreeMap::new(), entries: u64::MAX }
     }
 
     /// Syncs the snapshot folder. An earlier process may have crashed between the rename of a
     /// snapshot and the sync, and this process will rely on that snapshot to trim the log.
     pub(super) fn sync_inherited(&self) -> Result<(), ArchiveError> {
-        self.files.sync_folder(&self.folder).map_err(|error| self.error(error))
+        self.folder.files.sync_folder(&self.folder.path).map_err(|error| self.error(error))
     }
 
     /// Invalidates the snapshots above `to`, after the archive was truncated to that extent.
@@ -67,44 +160,49 @@ impl Snapshots {
         self.remove(&cut.collect::<Vec<_>>()).map_err(|error| self.error(error))
     }
 
-    /// Stores a snapshot durably. Retains the newest valid older snapshot, and removes all other
-    /// snapshots and leftover temporary files.
+    /// Stores a snapshot durably. Retains the newest valid older snapshot, and removes all others.
     pub(super) fn store(
         &mut self,
         slot: Slot,
         archive: Extent,
-        state: &[u8],
+        prepared: Prepared,
     ) -> Result<(), ArchiveError> {
         let older = self.valid()?.into_iter().map(|older| older.slot).find(|older| *older < slot);
-        self.remove_temporaries().map_err(|error| self.error(error))?;
-        let fingerprint = self.fingerprint;
-        let state = Bytes::copy_from_slice(state);
-        let content = codec::encode(&Snapshot { fingerprint, slot, archive, state });
-        let path = SNAPSHOT.path(&self.folder, slot);
-        self.files
-            .replace(&path, &SNAPSHOT.seal(&content))
-            .map_err(|error| ArchiveError::io(&path, error))?;
+        let (files, path) = (&self.folder.files, SNAPSHOT.path(&self.folder.path, slot));
+        let failed = |error| ArchiveError::io(&path, error);
+        match prepared {
+            Prepared::Small(sealed) => {
+                files.replace(&path, &sealed).map_err(failed)?;
+                self.large.remove(&slot);
+            }
+            Prepared::Large(temporary, state) => {
+                files.rename(&temporary, &path).map_err(failed)?;
+                files.sync_folder(&self.folder.path).map_err(failed)?;
+                self.large.insert(slot, Ok(Snapshot { slot, archive, state }));
+            }
+        }
         self.entries = archive.entries;
         self.remove_all_but([Some(slot), older]).map_err(|error| self.error(error))
     }
 
-    fn remove_all_but(&self, retained: [Option<Slot>; SNAPSHOTS_MAX]) -> io::Result<()> {
-        let mut others = SNAPSHOT.list(&*self.files, &self.folder)?;
+    fn remove_all_but(&mut self, retained: [Option<Slot>; SNAPSHOTS_MAX]) -> io::Result<()> {
+        let mut others = SNAPSHOT.list(&*self.folder.files, &self.folder.path)?;
         others.retain(|slot| !retained.contains(&Some(*slot)));
         self.remove(&others)
     }
 
     /// Removes these snapshots and syncs the folder, so that a snapshot of a discarded history
     /// cannot reappear after a crash.
-    fn remove(&self, slots: &[Slot]) -> io::Result<()> {
+    fn remove(&mut self, slots: &[Slot]) -> io::Result<()> {
         for slot in slots {
-            self.files.remove(&SNAPSHOT.path(&self.folder, *slot))?;
+            self.folder.files.remove(&SNAPSHOT.path(&self.folder.path, *slot))?;
+            self.large.remove(slot);
         }
-        if slots.is_empty() { Ok(()) } else { self.files.sync_folder(&self.folder) }
+        if slots.is_empty() { Ok(()) } else { self.folder.files.sync_folder(&self.folder.path) }
     }
 
     /// The two newest valid snapshots of the current history, newest first.
-    pub(super) fn valid(&self) -> Result<Vec<Snapshot>, ArchiveError> {
+    pub(super) fn valid(&mut self) -> Result<Vec<Snapshot>, ArchiveError> {
         let mut held = self.intact()?;
         held.retain(|snapshot| snapshot.archive.entries <= self.entries);
         held.truncate(SNAPSHOTS_MAX);
@@ -112,13 +210,14 @@ impl Snapshots {
     }
 
     /// All undamaged snapshots, newest first. Logs a warning for each damaged snapshot.
-    pub(super) fn intact(&self) -> Result<Vec<Snapshot>, ArchiveError> {
-        let slots = SNAPSHOT.list(&*self.files, &self.folder).map_err(|error| self.error(error))?;
+    pub(super) fn intact(&mut self) -> Result<Vec<Snapshot>, ArchiveError> {
+        let slots = SNAPSHOT
+            .list(&*self.folder.files, &self.folder.path)
+            .map_err(|error| self.error(error))?;
         let mut whole = Vec::new();
         for slot in slots.into_iter().rev() {
-            let path = SNAPSHOT.path(&self.folder, slot);
-            let sealed = self.files.read(&path).map_err(|error| ArchiveError::io(&path, error))?;
-            match self.read(slot, &sealed) {
+            let path = SNAPSHOT.path(&self.folder.path, slot);
+            match self.read(slot, &path).map_err(|error| ArchiveError::io(&path, error))? {
                 Ok(snapshot) => whole.push(snapshot),
                 Err(what) => tracing::warn!(
                     target: LOG_TARGET,
@@ -130,29 +229,24 @@ impl Snapshots {
         Ok(whole)
     }
 
-    fn read(&self, slot: Slot, sealed: &[u8]) -> Result<Snapshot, String> {
-        let content = SNAPSHOT.unseal(sealed)?;
-        let snapshot: Snapshot = codec::decode(content).map_err(|error| error.to_string())?;
-        if snapshot.fingerprint != self.fingerprint {
-            return Err("it is another node's".to_owned());
+    /// Returns the content of a file, or a description of its damage.
+    fn read(&mut self, slot: Slot, path: &Path) -> io::Result<Result<Snapshot, String>> {
+        if let Some(verified) = self.large.get(&slot) {
+            return Ok(verified.clone());
         }
-        if snapshot.slot != slot {
-            return Err(format!("it is of slot {}, which its name does not say", snapshot.slot.0));
+        let folder = &self.folder;
+        let file_bytes = folder.files.length(path)?;
+        if file_bytes > STATE_OFFSET + folder.small_bytes {
+            let verified = large_snapshot::verify(&*folder.files, path, file_bytes)?
+                .and_then(|(header, state)| folder.check(slot, &header, state));
+            return Ok(self.large.entry(slot).or_insert(verified).clone());
         }
-        Ok(snapshot)
+        let sealed = Bytes::from(folder.files.read(path)?);
+        let state = sealed.slice(sealed.len().min(STATE_OFFSET as usize)..);
+        Ok(SNAPSHOT.unseal(&sealed).and_then(|header| folder.check(slot, header, state.into())))
     }
 
     fn error(&self, error: io::Error) -> ArchiveError {
-        ArchiveError::io(&self.folder, error)
-    }
-
-    /// Removes leftover temporary files, recognised by the name prefix that `tempfile` uses.
-    fn remove_temporaries(&self) -> io::Result<()> {
-        for name in self.files.names(&self.folder)? {
-            if name.to_string_lossy().starts_with(".tmp") {
-                self.files.remove(&self.folder.join(name))?;
-            }
-        }
-        Ok(())
+        ArchiveError::io(&self.folder.path, error)
     }
 }
