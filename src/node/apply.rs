@@ -23,6 +23,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             self.schedule.deferred.push((slot, command));
             return Ok(());
         }
+        self.executor.check_version(&command)?;
         self.drop_transfer()?;
         self.apply_slot(slot, &command, outputs);
         self.schedule.applied_bytes += command.weight() as u64;
@@ -42,7 +43,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                     self.leasing.on_request(client, ttl_ms);
                 }
                 let (slot, outcome) = match outcome {
-                    Outcome::Applied(slot, reply) => (slot, client::Outcome::Applied(reply)),
+                    Outcome::Applied(slot, reply) => {
+                        let body = command.request().map_or(&[][..], |request| &request.body);
+                        (slot, client::Outcome::Applied(self.reply_to(body, slot, reply)))
+                    }
                     Outcome::Forgotten => (slot, client::Outcome::Forgotten),
                     Outcome::Unknown => (slot, client::Outcome::UnknownSession),
                 };

@@ -1,5 +1,5 @@
-//! Records when each member last sent a message. Operators and failure reports use these times; the
-//! protocol does not depend on them.
+//! Records when each member last sent a message. Operators, failure reports and the activation of
+//! versions use these times; consensus does not depend on them.
 
 use std::collections::BTreeMap;
 

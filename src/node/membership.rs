@@ -166,7 +166,7 @@ fn no_majority(voters: &[NodeId], silent: &[NodeId]) -> String {
     format!("nothing has changed: {voters} would be the members, and {node} {silent} {answers}")
 }
 
-fn list(nodes: &[NodeId]) -> String {
+pub(super) fn list(nodes: &[NodeId]) -> String {
     let all: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
     match all.split_last() {
         Some((last, rest)) if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),

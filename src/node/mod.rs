@@ -16,6 +16,7 @@
 //! | `leases`, `leasing`, `deadlines` | time: expiry of sessions, wake-ups of the state machine |
 //! | `membership`, `handover` | checks before a reconfiguration or a leadership transfer |
 //! | `peer_versions`, `last_contact` | each peer's protocol version and last message |
+//! | `versions` | activation of a new version of the service |
 //! | `forwarding` | reads and leases at a follower |
 //! | `witness` | a member without a state machine |
 //!
@@ -44,6 +45,7 @@ mod storage;
 #[doc(hidden)]
 pub mod trace;
 mod transfer;
+mod versions;
 mod witness;
 
 use std::collections::BTreeMap;
@@ -67,6 +69,7 @@ use peer_versions::PeerVersions;
 use recovery::{check_missing, recover};
 use snapshots::SnapshotSchedule;
 use transfer::Offered;
+use versions::Versions;
 use witness::recover_copy;
 
 pub(crate) use handover::grouped;
@@ -105,6 +108,7 @@ pub struct Node<W, M> {
     deadlines: Deadlines,
     last_contact: LastContact,
     peer_versions: PeerVersions,
+    versions: Versions,
     /// Inputs for the core that precede the next batch of events. For example, the core must know
     /// of an installed snapshot before it can decide any slot below that snapshot.
     first: Vec<Input>,
@@ -176,10 +180,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             deadlines: Deadlines::default(),
             last_contact: LastContact::default(),
             peer_versions: PeerVersions::default(),
+            versions: Versions::default(),
             first,
             observer: Listener::default(),
         };
         node.count_log();
+        if node.executor.sessions().activations.has_any() {
+            node.persister.mark_versioned();
+        }
         Ok(node)
     }
 
@@ -264,7 +272,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let sessions = self.executor.sessions();
         match sessions.outcome(client, number) {
             Outcome::Applied(slot, reply) => {
-                let outcome = client::Outcome::Applied(reply);
+                let outcome = client::Outcome::Applied(self.reply_to(&request.body, slot, reply));
                 outputs.push(Output::Reply { client, number, slot, outcome });
                 None
             }
@@ -352,6 +360,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.replica.record_applied(self.executor.applied(), passed);
         inputs.extend(self.expire_leases());
         inputs.extend(self.propose_due_wakeup());
+        inputs.extend(self.propose_activation());
         // Forwarded requests come last, because the commands applied above may include them.
         for request in posted {
             inputs.extend(self.admit_request(request, outputs));

@@ -96,12 +96,14 @@ pub enum Error<E> {
     /// The state of this node differs from that of a majority after the same slots.
     #[error(
         "this node stops, because a majority has another state ({0}). Its answers since then may \
-         be wrong: compare the executed logs with `indelible verify -f FILE`. Start the node \
+         be wrong: compare the executed logs with `indelible verify -f FILE`. If the members run \
+         different programs, one has probably changed the service's snapshot or commands without \
+         a new version (docs/service.md): run the majority's program here. Start the node \
          again: it rebuilds its state from its snapshot and its log. If it stops again, keep its \
          folder. If the others lack acknowledged writes, they have begun a second history on empty \
          stores: stop them, and start them on their earlier ones. If not, the snapshot is wrong, \
-         too: replace the node, in another folder. Then the cause is bad memory or a bug: please \
-         report it"
+         too: replace the node, in another folder. With equal programs, the cause is bad memory \
+         or a bug: please report it"
     )]
     Differs(Box<Difference>),
 }
@@ -195,6 +197,7 @@ pub(super) fn recover<M: StateMachine, E>(
         if slot != executor.applied() {
             break;
         }
+        executor.check_version(&vote.command).map_err(Arc::new)?;
         executor.apply(slot, &vote.command);
     }
     executor.archive_mut().flush()?;

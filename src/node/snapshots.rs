@@ -235,6 +235,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             arrived.take_if(|it| it.snapshot.applied == slot)
         {
             self.observer.hear(Observed::Installed(snapshot.applied));
+            if snapshot.sessions.activations.has_any() {
+                self.persister.mark_versioned();
+            }
             if !self.is_witness() {
                 self.executor.try_restore(&snapshot)?;
                 self.schedule.log_limit.restart();

@@ -52,6 +52,8 @@ pub enum Command {
     RequestAfter(Vec<ClientId>, Request),
     /// A reconfiguration: these members decide all later slots.
     Members(Members),
+    /// Activates this version of the service for all later slots.
+    Activate(u32),
 }
 
 impl Command {
@@ -60,7 +62,11 @@ impl Command {
     pub fn request(&self) -> Option<&Request> {
         match self {
             Command::Request(request) | Command::RequestAfter(_, request) => Some(request),
-            Command::Noop | Command::End(_) | Command::Wake(_) | Command::Members(_) => None,
+            Command::Noop
+            | Command::End(_)
+            | Command::Wake(_)
+            | Command::Members(_)
+            | Command::Activate(_) => None,
         }
     }
 
@@ -76,7 +82,9 @@ impl Command {
         /// An upper bound for the fixed part of an encoded command.
         const FIXED_BYTES: usize = 96;
         match self {
-            Command::Noop | Command::End(_) | Command::Wake(_) => FIXED_BYTES,
+            Command::Noop | Command::End(_) | Command::Wake(_) | Command::Activate(_) => {
+                FIXED_BYTES
+            }
             Command::Request(request) => FIXED_BYTES + request.body.len(),
             Command::RequestAfter(left, request) => {
                 FIXED_BYTES + size_of_val(left.as_slice()) + request.body.len()
@@ -121,6 +129,7 @@ impl fmt::Display for Command {
                 write!(f, "{client}#{number} after {} left", left.len())
             }
             Command::Members(members) => write!(f, "members {members}"),
+            Command::Activate(version) => write!(f, "activate version {version}"),
         }
     }
 }

@@ -337,6 +337,17 @@ pub trait Wal {
         Ok(())
     }
 
+    /// Durably marks the store as one that earlier releases must refuse, because it holds the state
+    /// of a later version of the service. Repeated calls must be cheap. A wrapper around a log must
+    /// forward this method.
+    ///
+    /// # Errors
+    ///
+    /// If the write fails, as for [`commit`](Wal::commit).
+    fn mark_versioned(&mut self) -> Result<(), Self::Error> {
+        Ok(())
+    }
+
     /// Checks that the log still exists. The node calls this method before each commit, and before
     /// it releases messages while no commit is in flight.
     ///

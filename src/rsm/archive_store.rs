@@ -246,7 +246,13 @@ impl ArchiveError {
         ArchiveError::of_snapshot(io::Error::new(io::ErrorKind::InvalidData, line))
     }
 
-    /// Whether this error is about an intact snapshot that the service cannot read.
+    /// Makes the error for an activation in the log that this program cannot follow.
+    pub(crate) fn outdated(slot: Slot, why: &str) -> ArchiveError {
+        let line = format!("in slot {slot}, {why}: upgrade it. The store is intact");
+        ArchiveError::io(Path::new("log"), io::Error::new(io::ErrorKind::InvalidData, line))
+    }
+
+    /// Whether this error is about an intact snapshot or log that the service cannot read.
     pub(crate) fn is_unreadable(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::InvalidData)
     }

@@ -6,6 +6,8 @@
 //! snapshots at random slots. A difference in the second replica is nondeterminism. A difference in
 //! only the third is a snapshot bug.
 
+mod upgrade;
+
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -20,6 +22,8 @@ use super::frozen::{self, FrozenState, Read};
 use super::machine::StateMachine;
 use super::sessions::Outcome;
 use crate::paxos::{ClientId, Command, Request, RequestNumber, Slot};
+
+pub use upgrade::check_upgrade;
 
 /// The pause after the first replica's run, long enough to expose a clock that counts seconds.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -63,6 +67,9 @@ pub enum Flaw {
     StateHash,
     /// A method panicked.
     Panic,
+    /// The new program differs from the old one before its version is active, or a command has an
+    /// effect although it is refused. Only [`check_upgrade`] finds this flaw.
+    Version,
 }
 
 /// Tests that replicas of a state machine stay equal. `make` returns a new, empty machine.
@@ -72,7 +79,7 @@ pub enum Flaw {
 /// `commands` may include queries. After each slot, replicas must agree on the reply, the notices,
 /// the archive, the answer to the query, the snapshot, the deadline and the state hash. The same
 /// `seed` gives the same log. A frozen view must write the snapshot of its slot, also after later
-/// commands.
+/// commands. All of this repeats for each version that the machine knows.
 ///
 /// The check sleeps for one second, to expose use of a clock, and keeps a snapshot of each slot in
 /// memory. A flaw is found only if these commands make it visible in a compared value.
@@ -88,15 +95,24 @@ pub fn check<M: StateMachine>(
     let mut rng = Rng::with_seed(seed);
     let commands: Vec<Bytes> = commands.into_iter().map(Into::into).collect();
     let log = record(make(), &commands, &mut rng)?;
+    replay(make, &log, &mut rng)
+}
+
+/// Compares the other replicas with the recorded log.
+fn replay<M: StateMachine>(
+    make: impl Fn() -> M,
+    log: &[Step],
+    rng: &mut Rng,
+) -> Result<(), CheckError> {
     std::thread::sleep(PAUSE);
     let mut replica = Executor::new(make());
-    for step in &log {
+    for step in log {
         let shown = step.input.catch(|| step.input.apply(&mut replica))?;
         step.compare(&shown, None)?;
     }
-    replay_with_restores(&make, &log, &mut rng)?;
-    check_views(make(), &log)?;
-    check_hash_changes(&log)
+    replay_with_restores(&make, log, rng)?;
+    check_views(make(), log)?;
+    check_hash_changes(log)
 }
 
 /// A slot of the generated log.
@@ -118,6 +134,9 @@ type Value = (&'static str, Bytes);
 
 const SNAPSHOT: &str = "the snapshot";
 const STATE_HASH: &str = "the state hash";
+const EXTENT: &str = "the archive's extent";
+const VIEW_SIZE: &str = "the size of the frozen view";
+const ANSWER: &str = "the answer to the same bytes as a query";
 
 /// Generates the log, and applies it to the first replica.
 fn record<M: StateMachine>(
@@ -134,10 +153,15 @@ fn record<M: StateMachine>(
     }
     let (mut replica, mut log) = (Executor::new(machine), Vec::new());
     let mut generator = Generator { rng, time_ms: START_MS, sessions: [1, 2, 3] };
-    for (at, sent) in bodies.into_iter().enumerate() {
-        if at >= commands.len()
-            && let Some(command) = generator.event(&replica)
-        {
+    let versions = 1..=replica.newest_version();
+    let rounds =
+        versions.flat_map(|version| (0..).zip(bodies.clone()).map(move |it| (version, it)));
+    for (version, (at, sent)) in rounds {
+        let event = match version > replica.version() {
+            true => Some(Command::Activate(version)),
+            false => (at >= commands.len()).then(|| generator.event(&replica)).flatten(),
+        };
+        if let Some(command) = event {
             let input = Input { slot: replica.applied(), command, sent: Bytes::new() };
             log.push(Step { shown: input.catch(|| input.apply(&mut replica))?, input });
         }
@@ -286,7 +310,9 @@ fn check_views<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckErr
 fn check_hash_changes(log: &[Step]) -> Result<(), CheckError> {
     for (before, after) in log.iter().zip(log.iter().skip(1)) {
         let stays = |name| before.value(name) == after.value(name);
-        if !stays(SNAPSHOT) && stays(STATE_HASH) && after.value(STATE_HASH) != "None" {
+        // An activation may change the layout of the snapshot alone.
+        let is_changed = !stays(SNAPSHOT) && !matches!(after.input.command, Command::Activate(_));
+        if is_changed && stays(STATE_HASH) && after.value(STATE_HASH) != "None" {
             let what = "the snapshot has changed, but the state hash has not";
             return Err(after.input.error(Flaw::StateHash, what));
         }
@@ -310,7 +336,7 @@ impl Input {
             ("the reply", reply),
             ("the list of notices", notices.collect()),
             ("the archive entry", entry.unwrap_or_default()),
-            ("the archive's extent", replica.archive().extent().to_string().into()),
+            (EXTENT, replica.archive().extent().to_string().into()),
         ];
         shown.extend(self.state(replica));
         shown
@@ -321,8 +347,8 @@ impl Input {
     fn state<M: StateMachine>(&self, replica: &Executor<M>) -> Vec<Value> {
         vec![
             (SNAPSHOT, replica.snapshot().machine),
-            ("the size of the frozen view", format!("{:?}", view_size(replica)).into()),
-            ("the answer to the same bytes as a query", replica.query(&self.sent)),
+            (VIEW_SIZE, format!("{:?}", view_size(replica)).into()),
+            (ANSWER, replica.query(&self.sent)),
             ("the deadline", format!("{:?}", replica.deadline()).into()),
             (STATE_HASH, format!("{:?}", replica.state_hash()).into()),
         ]
@@ -338,6 +364,7 @@ impl Input {
         let input = match &self.command {
             Command::End(session) => format!("the end of session {session}"),
             Command::Wake(_) => "a wake-up".to_owned(),
+            Command::Activate(version) => format!("the activation of version {version}"),
             _ => format!("the command {}", excerpt(&self.sent, 0)),
         };
         CheckError { flaw, slot: self.slot, detail: format!("{what}. The slot holds {input}") }
@@ -352,19 +379,22 @@ impl Step {
 
     /// Compares another replica's values with this step's. `restored_at` is its last restore.
     fn compare(&self, shown: &[Value], restored_at: Option<Slot>) -> Result<(), CheckError> {
-        let Some((name, found)) = shown.iter().find(|(name, found)| self.value(name) != found)
-        else {
-            return Ok(());
-        };
         let (flaw, whom) = match restored_at {
             None => (Flaw::Nondeterminism, "a second replica with the same log".to_owned()),
             Some(slot) => (Flaw::Snapshot, format!("a replica restored after slot {slot}")),
         };
+        let Some((name, what)) = self.difference(shown, &whom) else { return Ok(()) };
+        Err(self.input.error(if name == STATE_HASH { Flaw::StateHash } else { flaw }, &what))
+    }
+
+    /// Names and describes the first value in which the replica `whom` differs from this step.
+    fn difference(&self, shown: &[Value], whom: &str) -> Option<(&'static str, String)> {
+        let (name, found) = shown.iter().find(|(name, found)| self.value(name) != found)?;
         let expected = self.value(name);
         let at = expected.iter().zip(found).take_while(|(one, other)| one == other).count();
         let (expected, found) = (excerpt(expected, at), excerpt(found, at));
         let what = format!("{name} differs from byte {at} on: {expected}, but {found} on {whom}");
-        Err(self.input.error(if *name == STATE_HASH { Flaw::StateHash } else { flaw }, &what))
+        Some((name, what))
     }
 }
 

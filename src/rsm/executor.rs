@@ -21,6 +21,7 @@ use super::hash::Rolling;
 use super::machine::{Context, Notice, StateMachine};
 use super::sessions::{Outcome, Sessions};
 use super::snapshot::Snapshot;
+use super::versions;
 use crate::paxos::{ClientId, Command, Digest, Request, RequestNumber, Slot};
 
 /// A state machine with its sessions and its archive, and the number of slots applied.
@@ -137,7 +138,8 @@ impl<M: StateMachine> Executor<M> {
     ///
     /// # Panics
     ///
-    /// If `slot` is out of order or the state machine panics. The executor is then unusable.
+    /// If `slot` is out of order, if the command activates a version that the state machine does
+    /// not know, or if the state machine panics. The executor is then unusable.
     pub fn apply(&mut self, slot: Slot, command: &Command) -> Applied {
         assert_eq!(slot, self.applied, "R2: commands are applied in slot order, without a gap");
         let Executor { machine, archive, sessions, time_ms, hash, .. } = self;
@@ -164,6 +166,10 @@ impl<M: StateMachine> Executor<M> {
         }
         let effect = match command {
             Command::Noop | Command::Members(_) => SlotEffect::Nothing,
+            Command::Activate(version) => {
+                sessions.activations.apply(machine, slot, *version);
+                SlotEffect::Nothing
+            }
             Command::Request(request) | Command::RequestAfter(_, request) => {
                 let (client, number) = (request.client, request.number);
                 *time_ms = request.time_ms.max(*time_ms);
@@ -249,6 +255,8 @@ impl<M: StateMachine> Executor<M> {
         snapshot: &Snapshot,
         machine: &mut dyn Read,
     ) -> Result<(), String> {
+        let (from, to) = (self.version(), snapshot.sessions.activations.active());
+        versions::advance(&mut self.machine, from, to)?;
         let call = Call::of("try_restore").at(snapshot.applied);
         call.run(|| self.machine.restore_from(machine))?;
         self.sessions = snapshot.sessions.clone();
@@ -435,6 +443,7 @@ fn hash_head(hash: &mut Rolling, slot: Slot, command: &Command) {
         Command::End(client) => hash.mix(&client.0.to_le_bytes()),
         Command::Wake(at_ms) => hash.mix(&at_ms.to_le_bytes()),
         Command::Members(members) => hash.mix(&members.number.to_le_bytes()),
+        Command::Activate(version) => hash.mix(&version.to_le_bytes()),
         Command::RequestAfter(left, _) => {
             left.iter().for_each(|client| hash.mix(&client.0.to_le_bytes()));
         }

@@ -38,6 +38,22 @@ impl<M: StateMachine> StateMachine for Flipped<M> {
         self.machine.service()
     }
 
+    fn newest_version(&self) -> u32 {
+        self.machine.newest_version()
+    }
+
+    fn required_version(&self, command: &[u8]) -> u32 {
+        self.machine.required_version(command)
+    }
+
+    fn activate(&mut self, version: u32) {
+        self.machine.activate(version);
+    }
+
+    fn refusal(&self, command: &[u8], why: &str) -> Vec<u8> {
+        self.machine.refusal(command, why)
+    }
+
     fn admit(&self, command: &Bytes) -> Bytes {
         self.machine.admit(command)
     }

@@ -26,6 +26,35 @@ pub trait StateMachine {
         ""
     }
 
+    /// The newest version of the service that this program knows; it must know all earlier ones,
+    /// too. A cluster begins with version 1, and activates a version once every member knows it.
+    /// A new command, or a new field in the snapshot, needs a new version.
+    ///
+    /// Until [`activate`](StateMachine::activate) is called, the machine must behave exactly as the
+    /// old program does. [`check_upgrade`](super::check_upgrade) tests that. A state machine that
+    /// wraps another must forward this method and the next three.
+    fn newest_version(&self) -> u32 {
+        1
+    }
+
+    /// The version that introduced a command, which may consist of any bytes. If that version is
+    /// not active, [`apply`](StateMachine::apply) still gets the command, and must ignore it as the
+    /// old program does. The client then gets a [`refusal`](StateMachine::refusal) as its reply.
+    fn required_version(&self, _command: &[u8]) -> u32 {
+        1
+    }
+
+    /// Switches to the next version. The call comes at the same slot on every replica, and may
+    /// convert the state. It also comes before a snapshot of that version is restored, so a restore
+    /// must keep the version, and a snapshot need not record it.
+    fn activate(&mut self, _version: u32) {}
+
+    /// Encodes the reply to a command that came before its version. `why` is a sentence that names
+    /// the members to upgrade. The default replies with that text.
+    fn refusal(&self, _command: &[u8], why: &str) -> Vec<u8> {
+        why.into()
+    }
+
     /// Validates or rewrites a client's command before the node proposes it. Put new validation
     /// rules, such as length limits, here. [`apply`](StateMachine::apply) must never change how it
     /// treats a decided command, or replicas of two releases would diverge.

@@ -32,13 +32,14 @@ pub mod sessions;
 pub mod snapshot;
 #[allow(dead_code)]
 pub(crate) mod snapshot_bytes;
+pub(crate) mod versions;
 
 pub use archive::Archive;
 pub use archive_store::{
     ArchiveError, ArchiveStore, Extent, MemoryArchive, SnapshotStore, SnapshotToken,
 };
 pub use caller::{Caller, Guard};
-pub use check::{CheckError, Flaw, check};
+pub use check::{CheckError, Flaw, check, check_upgrade};
 pub use executor::Executor;
 #[doc(hidden)]
 pub use executor::{Applied, SlotEffect};

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::versions::{Activations, StoredTable};
 use crate::paxos::{ClientId, Request, RequestNumber, Slot};
 
 /// The maximum number of replies kept for one session. A client has fewer requests in flight.
@@ -31,17 +32,19 @@ pub struct Sessions {
     ended: BTreeMap<Slot, ClientId>,
     /// The slots in which sessions have ended, by client.
     ended_at: BTreeMap<ClientId, Slot>,
+    /// The versions under which the requests were applied. Snapshots store them with the sessions.
+    pub(crate) activations: Activations,
 }
 
 /// The form of the sessions in a snapshot, which lists each ended session once.
 #[derive(Serialize, Deserialize)]
 struct Stored {
-    table: BTreeMap<ClientId, Session>,
+    table: StoredTable,
     ended: BTreeMap<Slot, ClientId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Session {
+pub(super) struct Session {
     last: u64,
     /// The time of silence after which the session ends, in milliseconds; 0 means never.
     ttl_ms: u64,
@@ -177,13 +180,14 @@ impl Sessions {
 impl From<Stored> for Sessions {
     fn from(Stored { table, ended }: Stored) -> Sessions {
         let ended_at = ended.iter().map(|(slot, client)| (*client, *slot)).collect();
-        Sessions { table, ended, ended_at }
+        let StoredTable(activations, table) = table;
+        Sessions { table, ended, ended_at, activations }
     }
 }
 
 impl From<Sessions> for Stored {
-    fn from(Sessions { table, ended, .. }: Sessions) -> Stored {
-        Stored { table, ended }
+    fn from(Sessions { table, ended, activations, .. }: Sessions) -> Stored {
+        Stored { table: StoredTable(activations, table), ended }
     }
 }
 

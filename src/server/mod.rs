@@ -363,6 +363,7 @@ fn open_book<W: Wal, M: StateMachine>(
     let silence = cluster.election.clamp(ACK_TIMEOUT_RANGE.0, ACK_TIMEOUT_RANGE.1);
     let first = node.wal().first_members().map(Members);
     let book = AddressBook::new(&cluster.nodes).began_with(first).give_up_after(silence);
+    book.set_versions(node.service_versions());
     let state = node.replica().state();
     if let Some((_, members)) = state.members() {
         book.enter(members);

@@ -69,6 +69,22 @@ macro_rules! delegate {
                 $inner(self).service()
             }
 
+            fn newest_version(&self) -> u32 {
+                $inner(self).newest_version()
+            }
+
+            fn required_version(&self, command: &[u8]) -> u32 {
+                $inner(self).required_version(command)
+            }
+
+            fn activate(&mut self, version: u32) {
+                $inner_mut(self).activate(version);
+            }
+
+            fn refusal(&self, command: &[u8], why: &str) -> Vec<u8> {
+                $inner(self).refusal(command, why)
+            }
+
             fn admit(&self, command: &Bytes) -> Bytes {
                 $inner(self).admit(command)
             }

@@ -18,7 +18,7 @@ use super::client::{
 };
 use super::frame;
 use super::hello::{Caller, Greeting, Hello};
-use super::introduction::{Configuration, Introduction, Members, Place};
+use super::introduction::{Configuration, Introduction, Members, Place, ServiceVersions};
 use super::protocol::Since;
 use crate::paxos::*;
 
@@ -247,6 +247,7 @@ fn records(examples: &mut Examples) {
     let after = Command::RequestAfter(vec![request().client], request());
     examples.add_versioned("command request after", &after);
     examples.add_versioned("command members", &Command::Members(members()));
+    examples.add_versioned("command activate", &Command::Activate(2));
 }
 
 fn members() -> crate::paxos::Members {
@@ -304,6 +305,8 @@ fn hellos(examples: &mut Examples) {
     let (next_id, seats) = (NodeId(4), [(NODE, place)].into());
     introduction.configuration = Some(Configuration { number: 3, next_id, seats });
     examples.add("introduction after changes", &introduction);
+    introduction.versions = Some(ServiceVersions { active: 2, newest: 3 });
+    examples.add("introduction with versions", &introduction);
 }
 
 fn to_node(examples: &mut Examples) {

@@ -34,6 +34,23 @@ pub struct Introduction {
     pub restored: Option<Digest>,
     /// The current members, if the sender is a node and the cluster was ever reconfigured.
     pub configuration: Option<Configuration>,
+    /// The versions of the sender's service. Clients and earlier releases report none.
+    pub(crate) versions: Option<ServiceVersions>,
+}
+
+/// The versions of a node's service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ServiceVersions {
+    /// The active version, as far as the node has applied the log.
+    pub active: u32,
+    /// The newest version that the node's program knows. A witness reports [`u32::MAX`].
+    pub newest: u32,
+}
+
+impl ServiceVersions {
+    /// The versions of a node that reports none.
+    pub(crate) const FIRST: ServiceVersions = ServiceVersions { active: 1, newest: 1 };
 }
 
 /// The members after the last change, as one node knows them.
@@ -89,6 +106,7 @@ const STORES: u16 = 4;
 const CONNECTIONS: u16 = 5;
 const RESTORED: u16 = 6;
 const CONFIGURATION: u16 = 7;
+const VERSIONS: u16 = 8;
 
 impl Introduction {
     /// Creates this program's introduction. A node passes the cluster's initial members.
@@ -111,7 +129,13 @@ impl Introduction {
             connections: None,
             restored: None,
             configuration: None,
+            versions: None,
         }
+    }
+
+    /// The versions of the sender's service. An earlier release knows only the first.
+    pub(crate) fn service_versions(&self) -> ServiceVersions {
+        self.versions.unwrap_or(ServiceVersions::FIRST)
     }
 
     /// The release that the sender runs. Release 0.1.0 reports none, and 0.3.0 reports 0.2.0.
@@ -182,6 +206,7 @@ impl From<Introduction> for Parts {
             connections,
             restored,
             configuration,
+            versions,
         } = introduction;
         let mut parts = vec![
             (PROTOCOL, codec::encode(&protocol)),
@@ -193,6 +218,7 @@ impl From<Introduction> for Parts {
         parts.extend(connections.map(|connections| (CONNECTIONS, codec::encode(&connections))));
         parts.extend(restored.map(|restored| (RESTORED, codec::encode(&restored))));
         parts.extend(configuration.map(|it| (CONFIGURATION, codec::encode(&it))));
+        parts.extend(versions.map(|it| (VERSIONS, codec::encode(&it))));
         parts.into_iter().map(|(number, part)| (number, part.into())).collect()
     }
 }
@@ -212,6 +238,7 @@ impl TryFrom<Parts> for Introduction {
                 CONNECTIONS => introduction.connections = Some(codec::decode(&part)?),
                 RESTORED => introduction.restored = Some(codec::decode(&part)?),
                 CONFIGURATION => introduction.configuration = Some(codec::decode(&part)?),
+                VERSIONS => introduction.versions = Some(codec::decode(&part)?),
                 _ => (),
             }
         }

@@ -73,6 +73,9 @@ pub(crate) const FORWARDING: u16 = 6;
 /// The first protocol in which transfers and backups request byte ranges of the archive.
 pub(crate) const RANGES: u16 = 6;
 
+/// The first protocol in which a service has versions.
+pub(crate) const VERSIONS: u16 = 6;
+
 /// The newest protocol that this release supports. Protocols 3 to 5 are released and frozen.
 pub const NEWEST: u16 = 6;
 
@@ -150,6 +153,7 @@ impl Since for Command {
             Command::Noop | Command::Request(_) | Command::End(_) | Command::Wake(_) => OLDEST,
             Command::RequestAfter(..) => LEAVING,
             Command::Members(_) => CHANGING,
+            Command::Activate(_) => VERSIONS,
         }
     }
 }

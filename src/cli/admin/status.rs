@@ -13,13 +13,14 @@ use crate::cluster::{Cluster, Member};
 use crate::net::tls::{NOTICE, date};
 use crate::paxos::Slot;
 use crate::wire::client::{NodeStatus, Role};
-use crate::wire::introduction::{Connections, Introduction};
+use crate::wire::introduction::{Connections, Introduction, ServiceVersions};
 
 /// Show the state of each member of a cluster.
 ///
-/// Prints a row for each member. Lines below the table report that nobody leads, and the progress
-/// of snapshot transfers. If any member has a certificate, the last line counts the encrypted
-/// connections: the links between members, and the clients. Exit status 69 if no majority answered.
+/// Prints a row for each member. Lines below the table report that nobody leads, the version of a
+/// service that has several, and the progress of snapshot transfers. If any member has a
+/// certificate, the last line counts the encrypted connections: the links between members, and the
+/// clients. Exit status 69 if no majority answered.
 ///
 /// The table includes reconfigurations since the cluster file was written, as long as one member in
 /// the file still answers.
@@ -73,7 +74,11 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
         if args.json { to_json(&reports) } else { to_missing_table(&reports) }
     } else {
         let leaderless = leaderless.map(|line| format!("\n{line}")).unwrap_or_default();
-        to_table(&reports) + &leaderless + &transfers(&reports) + &encryption(&reports)
+        to_table(&reports)
+            + &leaderless
+            + &versions(&reports)
+            + &transfers(&reports)
+            + &encryption(&reports)
     };
     crate::cli::write_line(&text)?;
     if answers.len() < cluster.quorum() {
@@ -153,6 +158,34 @@ fn row(report: &MemberReport, status: &NodeStatus) -> [String; 12] {
         or_none(applies.then(|| format!("{:016x}", status.digest.hash))),
         or_none(introduction.as_ref().map(|it| it.release().to_owned())),
     ]
+}
+
+/// The service versions of a member that has answered, unless it is a witness.
+fn versions_of(report: &MemberReport) -> Option<ServiceVersions> {
+    let is_replica = report.status.as_ref().ok()?.role != Role::Witness;
+    report.introduction.as_ref().filter(|_| is_replica).map(Introduction::service_versions)
+}
+
+/// Returns a line with the active version of the service, and the members that a newer one waits
+/// for. Returns an empty string if no member knows more than one version.
+fn versions(reports: &[MemberReport]) -> String {
+    let highest = |of: fn(ServiceVersions) -> u32| {
+        reports.iter().filter_map(versions_of).map(of).fold(ServiceVersions::FIRST.active, u32::max)
+    };
+    let (active, newest) = (highest(|it| it.active), highest(|it| it.newest));
+    if newest == ServiceVersions::FIRST.newest {
+        return String::new();
+    }
+    let knows = |report: &MemberReport| {
+        report.introduction.as_ref().is_some_and(|it| it.service_versions().newest >= newest)
+    };
+    let awaited = reports.iter().filter(|report| active < newest && !knows(report));
+    let awaited: Vec<String> = awaited.map(|it| format!("node {}", it.member.id.0)).collect();
+    let line = format!("\nservice version {active} is active");
+    match awaited.is_empty() {
+        true => line,
+        false => format!("{line}; version {newest} waits for {}", awaited.join(", ")),
+    }
 }
 
 /// Returns a progress line for each member that is receiving a snapshot.
@@ -236,6 +269,8 @@ fn to_json(reports: &[MemberReport]) -> String {
                 "address": address,
                 "version": introduction.as_ref().map(Introduction::release),
                 "protocol": introduction.as_ref().map(|it| it.protocol),
+                "service_version": versions_of(report).map(|it| it.active),
+                "service_version_newest": versions_of(report).map(|it| it.newest),
                 "incarnation": it.incarnation.0,
                 "role": role(it),
                 "votes": it.votes,

@@ -212,6 +212,7 @@ fn describe(command: &Command) -> String {
         Command::End(client) => format!("end of session {client}"),
         Command::Wake(time_ms) => format!("wake at {time_ms} ms"),
         Command::Members(members) => format!("members {members}"),
+        Command::Activate(version) => format!("activate version {version}"),
         Command::Request(request) => {
             format!(
                 "request {} of {}, {} bytes",

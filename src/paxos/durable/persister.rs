@@ -34,6 +34,8 @@ pub struct Persister<W> {
     wal: Option<W>,
     next_step: u64,
     failed: bool,
+    /// Whether each commit calls [`Wal::mark_versioned`] first.
+    is_versioned: bool,
     /// The batches that are not durable yet, oldest first.
     queue: VecDeque<Batch>,
     /// The number of durable batches.
@@ -61,6 +63,7 @@ struct Batch {
 pub(crate) struct Commit<W> {
     wal: W,
     records: Vec<Record>,
+    is_versioned: bool,
 }
 
 /// The outcome of a commit, for [`Persister::finish`].
@@ -81,9 +84,10 @@ impl<W: Wal> Commit<W> {
     /// Writes the records, and waits until they are on disk.
     pub(crate) fn run(self) -> Committed<W> {
         let had_records = self.has_records();
-        let Commit { mut wal, records } = self;
+        let Commit { mut wal, records, is_versioned } = self;
+        let mark = |wal: &mut W| if is_versioned { wal.mark_versioned() } else { Ok(()) };
         let outcome = match had_records {
-            true => wal.check().and_then(|()| wal.commit(&records)),
+            true => wal.check().and_then(|()| mark(&mut wal)).and_then(|()| wal.commit(&records)),
             false => wal.settle(),
         };
         Committed { wal, had_records, outcome }
@@ -98,6 +102,7 @@ impl<W: Wal> Persister<W> {
             wal: Some(wal),
             next_step: 0,
             failed: false,
+            is_versioned: false,
             queue: VecDeque::new(),
             committed: 0,
             durable: Vec::new(),
@@ -191,7 +196,7 @@ impl<W: Wal> Persister<W> {
         let batch = self.queue.front_mut()?;
         let (wal, records) = (self.wal.take()?, mem::take(&mut batch.records));
         records.iter().for_each(|record| observer.hear(Observed::Recorded(record)));
-        Some(Commit { wal, records })
+        Some(Commit { wal, records, is_versioned: self.is_versioned })
     }
 
     /// Completes the commit in flight. After an error, the persister must not be used again.
@@ -267,6 +272,11 @@ impl<W: Wal> Persister<W> {
     /// If the log fails.
     pub fn settle(&mut self) -> Result<(), W::Error> {
         self.wal_mut().settle()
+    }
+
+    /// Marks the store as versioned before the next commit. The log may be busy with one now.
+    pub(crate) fn mark_versioned(&mut self) {
+        self.is_versioned = true;
     }
 
     pub(crate) fn end_founding(&mut self) -> Result<(), W::Error> {

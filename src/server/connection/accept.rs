@@ -14,6 +14,7 @@ use super::client;
 use super::limits::Permit;
 use crate::node::Event;
 use crate::server::Shared;
+use crate::server::event_loop::jobs::Job;
 use crate::server::transport::incoming::{Incoming, Refused, Sink, meet, read_peer};
 use crate::server::transport::{HELLO_TIMEOUT, prepare};
 use crate::wire::frame;
@@ -103,11 +104,14 @@ async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, pe
             let inbound = shared.peers.register_inbound(from);
             let _counted = book.links.enter(is_encrypted);
             inbound.outgoing.nudge();
+            let newest = introduction.service_versions().newest;
+            shared.peer_jobs.push(Job::Knows(from, newest), 0).await;
             shared.peer_jobs.take(Event::Speaks(from, introduction.protocol), 0).await;
             let mut revoked = None;
             let over = async {
                 tokio::select! {
                     () = shared.book.replaces(from, store) => (),
+                    () = shared.book.outdates(introduction.protocol) => (),
                     why = Principal::denied(principal) => revoked = Some(why),
                 }
             };

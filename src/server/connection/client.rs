@@ -167,7 +167,8 @@ impl Reader {
                 return self.replies.send(&FromNode::Guests { id, sessions }).then_some(());
             }
             ToNode::Snapshot { id, from } => {
-                let result = match self.must_be_admin_to("make a backup") {
+                let can_read = self.shared.book.check_release(self.replies.protocol());
+                let result = match self.must_be_admin_to("make a backup").and(can_read) {
                     Ok(()) => self.snapshot_part(from).await?,
                     Err(why) => Err(Refusal::Denied(why)),
                 };

@@ -32,6 +32,8 @@ pub(crate) enum Job {
     Event(Event),
     /// Part of a message from this peer has arrived, which shows that the peer is alive.
     Receiving(NodeId),
+    /// A peer has connected, and knows the service up to this version.
+    Knows(NodeId, u32),
     /// An event from a client, with the queue for the replies to that client.
     Client(Event, ReplyQueue),
     /// A request for a page of the archive from this slot on.

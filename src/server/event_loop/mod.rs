@@ -273,6 +273,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                     events.push(event);
                 }
                 Job::Receiving(from) => self.node.on_partial_message(from),
+                Job::Knows(peer, newest) => self.node.record_version(peer, newest),
                 Job::Client(event, reply) => {
                     let event = self.route(event, reply);
                     self.batcher.add(event, waiting.bytes);
@@ -550,6 +551,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         let is_beat = self.last_beat.elapsed() >= LIVENESS_INTERVAL;
         if is_beat {
             self.last_beat = Instant::now();
+            self.book.set_versions(self.node.service_versions());
             self.recorder.publish(&self.node, &self.network);
         }
         self.publisher.publish(self.node.applied(), self.leader(), is_beat);

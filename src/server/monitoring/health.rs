@@ -104,6 +104,7 @@ pub(super) mod tests {
             snapshot_pending: None,
             archive_bytes: 0,
             sessions: 0,
+            service_versions: None,
             waiting: (0, 0),
             sent: Vec::new(),
             counts: Counts::default(),

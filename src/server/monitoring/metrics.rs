@@ -179,6 +179,11 @@ fn requests(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     let (requests, bytes) = stats.waiting;
     page.gauge("indelible_queue_requests", "Requests that wait for a free slot.", requests as u64)?;
     page.gauge("indelible_queue_bytes", "Size of the requests that wait.", bytes as u64)?;
+    if let Some(versions) = stats.service_versions {
+        let (active, newest) = (u64::from(versions.active), u64::from(versions.newest));
+        page.gauge("indelible_service_version", "Active version of the service.", active)?;
+        page.gauge("indelible_service_version_newest", "Newest version that is known.", newest)?;
+    }
     page.gauge("indelible_sessions", "Sessions of clients.", stats.sessions as u64)
 }
 

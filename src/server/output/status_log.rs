@@ -6,6 +6,7 @@ use crate::client::View;
 use crate::node::Node;
 use crate::paxos::{Ballot, Config, Difference, Incarnation, NodeId, Replica, Tenure, Wal};
 use crate::rsm::StateMachine;
+use crate::rsm::versions::FIRST_VERSION;
 use step_down::Evidence;
 
 const LOG_TARGET: &str = "indelible::server::status_log";
@@ -23,6 +24,8 @@ pub(crate) struct StatusLog {
     transfer: Option<NodeId>,
     /// The number of handovers because of a slow disk.
     handovers: u64,
+    /// The active version of the service.
+    version: u32,
 }
 
 impl StatusLog {
@@ -38,6 +41,14 @@ impl StatusLog {
         }
         self.log_tenure(replica);
         self.log_transfer(node);
+        let version = node.executor().version();
+        if std::mem::replace(&mut self.version, version) < version && version > FIRST_VERSION {
+            tracing::info!(
+                target: LOG_TARGET,
+                version,
+                "version {version} of the service is active: older programs cannot be members"
+            );
+        }
     }
 
     /// Logs that this node has entered a view: it has promised to the view's primary, or has
@@ -131,7 +142,8 @@ pub(crate) fn log_difference(difference: &Difference) {
             from = difference.from.0,
             to = difference.to.0,
             "node {node} has another state than this node and a majority ({difference}). Its \
-             answers may be wrong. It should stop by itself"
+             answers may be wrong. It should stop by itself. If its program differs from this \
+             one, the service may have changed without a new version"
         );
     }
 }

@@ -19,6 +19,7 @@ use crate::client::View;
 use crate::paxos::{NodeId, Slot};
 use crate::server::transport::outgoing::Traffic;
 use crate::wire::client::NodeStatus;
+use crate::wire::introduction::ServiceVersions;
 
 /// The place where a server publishes its statistics. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -51,6 +52,8 @@ pub struct Stats {
     pub archive_bytes: u64,
     /// The number of sessions of clients.
     pub sessions: usize,
+    /// The active and the newest known version of the service; `None` for a witness.
+    pub service_versions: Option<ServiceVersions>,
     /// The number and total bytes of the requests that wait for room in the proposal window.
     pub waiting: (usize, usize),
     /// The traffic to each other member.

@@ -135,6 +135,7 @@ impl StatsRecorder {
             snapshot_pending: counters.snapshots.values().min().copied(),
             archive_bytes: node.executor().archive().extent().bytes,
             sessions: node.executor().sessions().len(),
+            service_versions: (!is_witness).then(|| node.service_versions()),
             waiting: replica.waiting(),
             sent: network.traffic().collect(),
             counts: counters.counts.clone(),

@@ -29,8 +29,10 @@ use super::tally::Tally;
 use crate::cluster::Member;
 use crate::net::tls::Tls;
 use crate::paxos::{self, Digest, Incarnation, NodeId};
-use crate::wire::introduction::{Configuration, Connections, Introduction, Members, Place, Stores};
-use crate::wire::protocol::NEWEST;
+use crate::wire::introduction::{
+    Configuration, Connections, Introduction, Members, Place, ServiceVersions, Stores,
+};
+use crate::wire::protocol::{NEWEST, VERSIONS};
 
 #[doc(hidden)]
 pub use crate::compat::address_book::*;
@@ -50,6 +52,7 @@ pub struct AddressBook {
     /// The TCP user timeout for connections to members.
     silence: Option<Duration>,
     service: &'static str,
+    versions: watch::Sender<ServiceVersions>,
     /// The state with which the cluster began, if it was restored from a backup.
     restored: Option<Digest>,
     /// The certificate of this node, if it has one.
@@ -112,6 +115,7 @@ impl AddressBook {
             disowned_by: watch::Sender::new(None),
             silence: None,
             service: "",
+            versions: watch::Sender::new(ServiceVersions::FIRST),
             restored: None,
             tls: None,
             links: Tally::default(),
@@ -303,6 +307,7 @@ impl AddressBook {
         introduction.service = self.service.to_owned();
         introduction.stores = Stores(stores.collect());
         introduction.restored = self.restored;
+        introduction.versions = Some(*self.versions.borrow());
         let ends = self.tls.as_ref().map(|tls| tls.ends().duration_since(UNIX_EPOCH));
         introduction.connections = Some(Connections {
             links: self.links.get(),
@@ -324,6 +329,30 @@ impl AddressBook {
         });
         let (number, next_id, places) = (members.number, members.next_id, places.collect());
         Some(Configuration { number, next_id, seats: places })
+    }
+
+    /// Sets the service versions that this node reports.
+    pub(crate) fn set_versions(&self, versions: ServiceVersions) {
+        self.versions.send_if_modified(|known| std::mem::replace(known, versions) != versions);
+    }
+
+    /// Refuses a program with this protocol if its release cannot run the active service version.
+    pub(crate) fn check_release(&self, protocol: u16) -> Result<(), String> {
+        let active = self.versions.borrow().active;
+        if protocol >= VERSIONS || active == ServiceVersions::FIRST.active {
+            return Ok(());
+        }
+        Err(format!(
+            "the cluster has activated version {active} of the service, which programs before \
+             release 0.4.0 do not know: upgrade the program that calls"
+        ))
+    }
+
+    /// Waits until [`check_release`](AddressBook::check_release) refuses this protocol.
+    pub(crate) async fn outdates(&self, protocol: u16) {
+        let mut versions = self.versions.subscribe();
+        // The sender lives as long as the book.
+        while self.check_release(protocol).is_ok() && versions.changed().await.is_ok() {}
     }
 
     /// Returns the protocol for the next connection to a member.

@@ -71,7 +71,8 @@ impl LockChecker {
                 | Command::RequestAfter(..)
                 | Command::Noop
                 | Command::Wake(_)
-                | Command::Members(_),
+                | Command::Members(_)
+                | Command::Activate(_),
                 _,
             ) => (),
         }

@@ -24,7 +24,7 @@ use std::path::Path;
 
 use super::error::Error;
 use super::high_water::HighWater;
-use super::identity::Identity;
+use super::identity::{Identity, IdentityFormat};
 use super::log_codec::LogEncoder;
 use super::members;
 use super::restored;
@@ -137,7 +137,13 @@ impl Store {
 
     /// The identity of the founding store in this folder; `None` if there is no such store.
     pub(crate) fn founding_identity(path: &Path) -> Option<Identity> {
-        read_identity(path).ok().and_then(|(identity, is_founding)| is_founding.then_some(identity))
+        let (identity, format) = read_identity(path).ok()?;
+        (format == IdentityFormat::Founding).then_some(identity)
+    }
+
+    /// Marks a store that is not open, like [`Wal::mark_versioned`](crate::paxos::Wal).
+    pub(crate) fn mark_versioned_at(path: &Path, identity: &Identity) -> Result<(), Error> {
+        identity.write(&path.join("identity"), IdentityFormat::Versioned)
     }
 
     /// Whether this folder has a finished store that was made to replace a lost one.
@@ -306,7 +312,9 @@ fn make<E: From<Error>>(
         HighWater::open(&high_water_path)?.raise(encoder.mark(), &high_water_path)?;
     }
     fill()?;
-    identity.write(&path.join("identity"), kind == StoreKind::Founding)?;
+    let is_founding = kind == StoreKind::Founding;
+    let format = if is_founding { IdentityFormat::Founding } else { IdentityFormat::Plain };
+    identity.write(&path.join("identity"), format)?;
     // Removing the marker completes the store, so it comes last. Opening syncs the folder again.
     if kind.marker() != StoreKind::First.marker() {
         remove_if_there(&path.join(StoreKind::First.marker())).map_err(io)?;
@@ -344,8 +352,8 @@ fn is_unfinished(path: &Path) -> bool {
     markers.iter().any(|marker| path.join(marker).exists())
 }
 
-/// Reads the identity of a store and its founding flag. Refuses an unfinished store.
-pub(super) fn read_identity(path: &Path) -> Result<(Identity, bool), Error> {
+/// Reads the identity of a store and its format. Refuses an unfinished store.
+pub(super) fn read_identity(path: &Path) -> Result<(Identity, IdentityFormat), Error> {
     if path.join(StoreKind::Replacement.marker()).exists() {
         return Err(Error::UnfinishedReplacement(path.to_owned()));
     }

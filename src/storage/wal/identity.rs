@@ -2,6 +2,9 @@
 //!
 //! Version 2 of the file flags a founding store (`paxos::stores::founding`). Older releases would
 //! let such a store vote too early, and refuse that version as a newer format.
+//!
+//! Version 3 flags a store that has seen the activation of a service version. Older releases would
+//! take its log or its snapshots for damaged, and refuse that version as well.
 
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -28,8 +31,19 @@ pub struct Identity {
 /// The file `identity`. Its format version covers the whole store, including sled's segment size.
 const FILE: SealedFile = SealedFile { magic: b"INDELSTO", format: 1, name: "identity" };
 
-/// The file `identity` of a founding store.
-const FOUNDING: SealedFile = SealedFile { format: 2, ..FILE };
+/// The formats of the file `identity`, which all hold the same value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IdentityFormat {
+    Plain = 1,
+    Founding = 2,
+    Versioned = 3,
+}
+
+impl IdentityFormat {
+    fn file(self) -> SealedFile {
+        SealedFile { format: self as u8, ..FILE }
+    }
+}
 
 impl Identity {
     /// Creates the identity of a new store.
@@ -92,22 +106,23 @@ impl Identity {
         crc32fast::hash(&codec::encode(self))
     }
 
-    pub(super) fn write(&self, path: &Path, is_founding: bool) -> Result<(), Error> {
-        if is_founding { FOUNDING.write(path, self) } else { FILE.write(path, self) }
+    pub(super) fn write(&self, path: &Path, format: IdentityFormat) -> Result<(), Error> {
+        format.file().write(path, self)
     }
 
-    /// Reads the identity and the founding flag.
-    pub(super) fn read(path: &Path) -> Result<(Identity, bool), Error> {
+    /// Reads the identity and its format.
+    pub(super) fn read(path: &Path) -> Result<(Identity, IdentityFormat), Error> {
         let folder = path.parent().unwrap_or(path);
         let missing = || Error::Missing(folder.to_owned());
         if folder.is_file() {
             return Err(missing());
         }
-        let (identity, is_founding) = match FILE.read(path) {
-            Err(Error::Newer { .. }) => (FOUNDING.read(path)?, true),
-            read => (read?, false),
+        let format = match FILE.read(path) {
+            Err(Error::Newer { found: 2, .. }) => IdentityFormat::Founding,
+            Err(Error::Newer { .. }) => IdentityFormat::Versioned,
+            read => return Ok((read?.ok_or_else(missing)?, IdentityFormat::Plain)),
         };
-        Ok((identity.ok_or_else(missing)?, is_founding))
+        Ok((format.file().read(path)?.ok_or_else(missing)?, format))
     }
 
     pub(super) fn describe(&self) -> String {
@@ -120,7 +135,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::paxos::Wal;
+    use crate::paxos::{Command, Record, Slot, Wal};
     use crate::storage::wal::{Options, Store};
 
     /// Fails if the founding flag changes its encoding, is lost when the store is opened, is
@@ -138,5 +153,24 @@ mod tests {
         Store::open(path).expect("opens again").end_founding().expect("written");
         assert!(!Store::open(path).expect("still opens").is_founding());
         assert_eq!(FILE.read(&file).expect("the format of the releases"), Some(identity));
+    }
+
+    /// Fails if an activation reaches the log of a store that releases open, if any other command
+    /// ends downgrades, or if the format changes its encoding.
+    #[test]
+    fn an_activation_marks_the_store() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (path, file) = (folder.path(), folder.path().join("identity"));
+        let identity = Identity::new("room", NodeId(1), Incarnation(7));
+        Store::format(path, &identity, Options { ballast_bytes: 0 }).expect("created");
+        let commands = [Command::Noop, Command::Activate(2), Command::Noop];
+        let formats = (0..).zip(commands).map(|(slot, command)| {
+            let learned = Record::Learned { first: Slot(slot), commands: vec![command] };
+            Store::open(path).expect("opens").commit(&[learned]).expect("written");
+            Identity::read(&file).expect("readable").1 as u8
+        });
+        assert_eq!(formats.collect::<Vec<_>>(), [1, 3, 3]);
+        let fixture = include_bytes!("../../../tests/fixtures/identity.v3");
+        assert_eq!(fs::read(&file).expect("written"), fixture);
     }
 }

@@ -37,14 +37,14 @@ use super::error::Error;
 use super::format::read_identity;
 use super::group;
 use super::high_water::HighWater;
-use super::identity::Identity;
+use super::identity::{Identity, IdentityFormat};
 use super::journal::{self, Journal};
 use super::log_codec::{self, DecodedLog, Fault, LogEncoder};
 use super::members;
 use super::restored;
 use super::service;
 use super::sled_log::{SEGMENT_BYTES, SledLog};
-use crate::paxos::{AcceptorState, Config, Digest, Members, NodeId, Record, Slot, Wal};
+use crate::paxos::{AcceptorState, Command, Config, Digest, Members, NodeId, Record, Slot, Wal};
 use crate::storage::disk::failure::FirstFailure;
 use crate::storage::disk::lock::{Lock, Refusal};
 use crate::storage::disk::presence::Presence;
@@ -91,7 +91,7 @@ pub struct Store {
     path: PathBuf,
     presence: Presence,
     identity: Identity,
-    is_founding: bool,
+    format: IdentityFormat,
     encoder: LogEncoder,
     log: Journal,
     high_water: HighWater,
@@ -144,7 +144,7 @@ impl Store {
         sled: Option<SledLog>,
     ) -> Result<Store, Error> {
         let began = Instant::now();
-        let (identity, is_founding) = read_identity(path)?;
+        let (identity, format) = read_identity(path)?;
         let high_water_path = path.join("high-water");
         let files = [high_water_path.clone(), path.join("log").join("db")];
         for file in &files {
@@ -177,7 +177,7 @@ impl Store {
             path: path.to_owned(),
             presence,
             identity,
-            is_founding,
+            format,
             encoder,
             log,
             high_water,
@@ -312,10 +312,24 @@ impl Store {
     }
 }
 
+impl Store {
+    /// Rewrites the file `identity` in the format `to`, if it has the format `from`.
+    fn change_format(&mut self, from: IdentityFormat, to: IdentityFormat) -> Result<(), Error> {
+        if self.format == from {
+            self.write(|store| store.identity.write(&store.path.join("identity"), to))?;
+            self.format = to;
+        }
+        Ok(())
+    }
+}
+
 impl Wal for Store {
     type Error = Error;
 
     fn commit(&mut self, records: &[Record]) -> Result<(), Error> {
+        if records.iter().any(has_activation) {
+            self.mark_versioned()?;
+        }
         self.write(|store| store.append(records))
     }
 
@@ -365,17 +379,31 @@ impl Wal for Store {
     }
 
     fn is_founding(&self) -> bool {
-        self.is_founding
+        self.format == IdentityFormat::Founding
     }
 
     fn end_founding(&mut self) -> Result<(), Error> {
-        self.write(|store| store.identity.write(&store.path.join("identity"), false))?;
-        self.is_founding = false;
-        Ok(())
+        self.change_format(IdentityFormat::Founding, IdentityFormat::Plain)
+    }
+
+    /// A founding store keeps its flag. Such a store neither votes nor learns.
+    fn mark_versioned(&mut self) -> Result<(), Error> {
+        self.change_format(IdentityFormat::Plain, IdentityFormat::Versioned)
     }
 
     fn settle(&mut self) -> Result<(), Error> {
         self.write(Store::raise)
+    }
+}
+
+/// Whether a record holds an activation, which earlier releases cannot decode.
+fn has_activation(record: &Record) -> bool {
+    let activates = |command: &Command| matches!(command, Command::Activate(_));
+    match record {
+        Record::Accepted(run) => run.commands.iter().any(activates),
+        Record::Learned { commands, .. } => commands.iter().any(activates),
+        Record::Imported { accepted, .. } => accepted.iter().any(|it| activates(&it.command)),
+        _ => false,
     }
 }
 

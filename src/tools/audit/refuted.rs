@@ -152,6 +152,7 @@ pub(super) fn value(slot: Slot, command: &Command) -> String {
         Command::End(client) => format!("the end of session {client}"),
         Command::Wake(time_ms) => format!("the wake at {time_ms} ms"),
         Command::Members(members) => format!("the members {members}"),
+        Command::Activate(version) => format!("the activation of version {version}"),
         Command::Request(request) | Command::RequestAfter(_, request) => {
             let (number, client) = (request.number, request.client);
             format!("request {number} of {client}, {}", body(slot, &request.body))

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::Error;
 use super::file::{ArchivePage, Header};
 use crate::cluster::{Cluster, Service};
+use crate::rsm::versions::Activations;
 use crate::rsm::{Extent, Snapshot};
 use crate::services::all::ChatImport;
 use crate::services::chat::Message;
@@ -39,10 +40,12 @@ impl Conversion {
     }
 
     /// Converts the snapshot, after all pages.
-    pub(super) fn snapshot(self, snapshot: Snapshot) -> Result<Snapshot, Error> {
+    pub(super) fn snapshot(self, mut snapshot: Snapshot) -> Result<Snapshot, Error> {
         if !snapshot.machine.is_empty() {
             return Err(foreign());
         }
+        // Each service numbers its own versions, and the import makes a state of the first.
+        snapshot.sessions.activations = Activations::default();
         Ok(Snapshot { archive: self.archive, machine: self.import.snapshot().into(), ..snapshot })
     }
 }

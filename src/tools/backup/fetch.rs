@@ -60,7 +60,7 @@ pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let listed = table::of(&cluster);
     let own = probe.service().and_then(|name| custom_service(listed, name));
-    file.add(&Header {
+    file.begin(&Header {
         cluster: cluster.short_name().to_owned(),
         service: own.unwrap_or(listed.name).to_owned(),
         made_ms: since.as_millis() as u64,

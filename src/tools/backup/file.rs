@@ -24,6 +24,10 @@ const MAGIC: [u8; 8] = *b"INDELBAK";
 
 const VERSION: u8 = 1;
 
+/// The version of a backup whose service has activated a version. The layout is the same, but
+/// earlier releases cannot decode the snapshot, and must not call it damaged.
+const VERSIONED: u8 = 2;
+
 /// The maximum size of the header, which holds the state of the cluster.
 const HEADER_BYTES_MAX: u32 = 256 << 20;
 
@@ -78,18 +82,25 @@ impl Writer {
         Ok(Writer { target, temporary, file, checksum: 0, bytes: 0 })
     }
 
-    /// Adds the header, or a page of the archive.
-    pub(super) fn add(&mut self, piece: &impl Serialize) -> Result<(), Error> {
-        let max = if self.bytes == 0 { HEADER_BYTES_MAX } else { PAGE_BYTES_MAX };
+    /// Begins the backup with its header.
+    pub(super) fn begin(&mut self, header: &Header) -> Result<(), Error> {
+        let is_versioned = header.snapshot.sessions.activations.has_any();
+        self.write(&MAGIC)?;
+        self.write(&[if is_versioned { VERSIONED } else { VERSION }])?;
+        self.add_piece(header, HEADER_BYTES_MAX)
+    }
+
+    /// Adds a page of the archive.
+    pub(super) fn add(&mut self, page: &impl Serialize) -> Result<(), Error> {
+        self.add_piece(page, PAGE_BYTES_MAX)
+    }
+
+    fn add_piece(&mut self, piece: &impl Serialize, max: u32) -> Result<(), Error> {
         let body = codec::encode(piece);
         let Some(length) = u32::try_from(body.len()).ok().filter(|length| *length <= max) else {
             let why = format!("a state or an entry of more than {} MiB has no backup", max >> 20);
             return Err(Error::io(&self.target, io::Error::other(why)));
         };
-        if self.bytes == 0 {
-            self.write(&MAGIC)?;
-            self.write(&[VERSION])?;
-        }
         self.checksum = checksum(self.checksum, length, &body);
         self.write(&self.checksum.to_le_bytes())?;
         self.write(&length.to_le_bytes())?;
@@ -178,9 +189,9 @@ impl Reader {
         let input = BufReader::new(input);
         let mut pieces = Pieces { path: path.to_owned(), input, at: 0, checksum: 0 };
         match pieces.read(MAGIC.len() as u32 + 1)?.strip_prefix(&MAGIC) {
-            Some([VERSION]) => (),
+            Some([VERSION | VERSIONED]) => (),
             Some(&[found]) => {
-                return Err(Error::Newer { path: path.to_owned(), found, known: VERSION });
+                return Err(Error::Newer { path: path.to_owned(), found, known: VERSIONED });
             }
             _ => return Err(Error::Foreign(path.to_owned())),
         }
@@ -305,7 +316,7 @@ pub(super) mod tests {
         };
         let mut file = Writer::create(target)?;
         let (cluster, service) = ("room".to_owned(), service.to_owned());
-        file.add(&Header { cluster, service, made_ms: 1_700_000_000_000, snapshot })?;
+        file.begin(&Header { cluster, service, made_ms: 1_700_000_000_000, snapshot })?;
         pages.iter().try_for_each(|page| file.add(page))?;
         file.finish()
     }

@@ -8,7 +8,7 @@ use super::file::{ArchivePage, Header, Reader};
 use super::{Error, custom_service};
 use crate::cluster::Cluster;
 use crate::paxos::{Digest, NodeId, Slot};
-use crate::rsm::{ArchiveStore, Rolling, Snapshot, SnapshotStore, StateMachine};
+use crate::rsm::{ArchiveStore, Executor, Rolling, Snapshot, SnapshotStore};
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::DiskArchive;
 use crate::storage::wal::{self, Identity, Store};
@@ -85,6 +85,9 @@ pub fn restore(
         }
         Ok::<(), Error>(archive.store(begin, snapshot.archive, &state)?)
     })?;
+    if snapshot.sessions.activations.has_any() {
+        Store::mark_versioned_at(store, &identity)?;
+    }
     Ok(begin)
 }
 
@@ -136,7 +139,8 @@ fn check_state(header: &Header, spec: &ServiceSpec) -> Result<(), Error> {
     if spec == table::DEFAULT {
         return Ok(());
     }
-    (spec.machine)().try_restore(&header.snapshot.machine).map_err(|why| {
+    let mut executor = Executor::new((spec.machine)());
+    executor.restore_state(&header.snapshot, &mut &header.snapshot.machine[..]).map_err(|why| {
         Error::Misfit(format!(
             "the {} service cannot read the state in the backup ({why}): use the program that \
              wrote it, or a later one",

@@ -246,7 +246,7 @@ impl Stores {
         let snapshot = executor.snapshot();
         let cluster = self.name().to_owned();
         // `restore` uses this time to estimate how many more slots the old cluster has decided.
-        file.add(&Header { cluster, service, made_ms: snapshot.time_ms, snapshot })?;
+        file.begin(&Header { cluster, service, made_ms: snapshot.time_ms, snapshot })?;
         copy(executor.archive_mut(), |page| file.add(page)).map_err(|failed| match failed {
             Failed::Archive(error) => {
                 Error::io(Path::new("archive"), io::Error::other(error)).into()
@@ -293,13 +293,13 @@ impl Stores {
         };
         let mut members = self.logs.members_at(executor.applied());
         for command in self.logs.decided(executor.applied())? {
-            executor.apply(executor.applied(), command);
+            apply(&mut executor, command)?;
             members = command.members().or(members);
         }
         let decided = executor.applied();
         let adopted = self.logs.adopt(decided, members.map_or(0, |members| members.number));
         for command in &adopted {
-            executor.apply(executor.applied(), command);
+            apply(&mut executor, command)?;
         }
         // An accepted reconfiguration may be decided, and the new members may have decided more.
         let incomplete = self
@@ -335,6 +335,13 @@ impl Stores {
             ),
         }
     }
+}
+
+/// Applies the next command, unless it activates a version that the state machine does not know.
+fn apply<M: StateMachine>(executor: &mut Executor<M>, command: &Command) -> Result<(), Failed> {
+    executor.check_version(command).map_err(|error| Failed::Archive(error.into()))?;
+    executor.apply(executor.applied(), command);
+    Ok(())
 }
 
 /// Returns each intact snapshot of a store with the archive.
