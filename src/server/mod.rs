@@ -1,9 +1,9 @@
 //! A node as a process: sockets, threads and the real clock around [`Node`].
 //!
 //! The main thread reads all sockets. The *event loop* owns the node, reads the clock for it, and
-//! writes to the sockets. Two threads named `node` take turns running that loop, so that one
-//! continues while the other waits for a slow commit. Further threads write large batches of
-//! replies, persist snapshots, and write the log file and the trace (`output`).
+//! writes to the sockets. Two threads named `node` take turns running that loop, so that the loop
+//! continues during a slow commit. Further threads write large batches of replies, persist
+//! snapshots, and write the log file and the trace (`output`).
 //!
 //! The threads share one bounded job queue, a queue to each peer and client, and the node's
 //! progress: the applied slot, the leader, and a liveness counter. That counter lets clients leave
@@ -23,7 +23,7 @@
 //! `node_thread` stops the event loop when the server's future is dropped.
 //!
 //! **Architecture invariant:** tasks that wait for IO never change the node's state. Only the event
-//! loop changes that state, and it blocks only on the disk, and only briefly.
+//! loop changes that state. The loop blocks only on the disk, and only briefly.
 
 mod connection;
 mod event_loop;
@@ -98,8 +98,8 @@ pub const CLIENTS_MAX: usize = 4096;
 /// from that of clients, so that neither kind can starve the other.
 pub const STRANGERS_MAX: usize = 512;
 
-/// The bounds of the TCP user timeout for connections to members. Within the bounds, it equals the
-/// election timeout, after which the other members suspect a silent member too.
+/// The bounds of the TCP user timeout for connections to members. Within these bounds, the user
+/// timeout equals the election timeout, after which a silent member is suspected anyway.
 const ACK_TIMEOUT_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(20));
 
 /// The reason why a server stopped.
@@ -327,8 +327,8 @@ fn panicked(who: &str, payload: &(dyn Any + Send)) -> std::io::Error {
     std::io::Error::other(format!("{who} panicked: {}", panic_message(payload)))
 }
 
-/// Accepts connections until the event loop ends or must end: its log fails, the log file
-/// contradicts the log, a peer knows another store of this node, or `stop` resolves.
+/// Accepts connections until `stop` resolves or a fatal error occurs: the log fails, the log file
+/// contradicts the log, or a peer knows another store of this node.
 async fn accept_until_end<E: std::error::Error>(
     listener: TcpListener,
     shared: &Shared,

@@ -50,8 +50,8 @@ pub(crate) async fn serve(
     let parts = frames.into_parts();
     limit_unsent(parts.io.socket(), UNSENT_BYTES_MAX);
     let (reading, writing) = parts.io.into_split();
-    // The buffer holds what the client sent right behind its hello, and is read first. `FramedRead`
-    // would not look at a given buffer before the socket has more data.
+    // Read the buffer first: it holds the bytes that followed the client's hello. `FramedRead`
+    // would ignore a given buffer until the socket has more data.
     let reading = Cursor::new(parts.read_buf.freeze()).chain(reading);
     let stream = FramedRead::new(reading, frame::codec(frame::REQUEST_BYTES_MAX));
     let replies = ReplyQueue::new(writing, protocol, shared.dropper());

@@ -25,7 +25,7 @@ use crate::net::tls::Tls;
 use crate::server::{Callers, Histogram, Stats};
 use crate::wire::client::Role;
 
-/// The time limit for reading the free disk space. After it, a scrape omits that metric.
+/// The time limit for reading the free disk space. After a timeout, the scrape omits that metric.
 const STATVFS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the free space on the disk of a store, or `None` if the file system does not answer.

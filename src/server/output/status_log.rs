@@ -51,8 +51,8 @@ impl StatusLog {
         }
     }
 
-    /// Logs that this node has entered a view: it has promised to the view's primary, or has
-    /// received messages from it as leader.
+    /// Logs that this node has entered a view. A node enters a view when it promises the view's
+    /// ballot, or receives messages from the view's leader.
     fn log_view(&mut self, ballot: Option<Ballot>, config: &Config) {
         if ballot == self.view {
             return;

@@ -3,7 +3,7 @@
 //! The event loop counts in private variables, and publishes all statistics together ten times a
 //! second. The loop therefore never waits for a reader, and each reading is consistent.
 //!
-//! This file has the published types, and `recorder` counts.
+//! This file has the published types, and `recorder` does the counting.
 
 pub(super) mod recorder;
 
@@ -25,7 +25,7 @@ use crate::wire::introduction::ServiceVersions;
 #[derive(Clone, Debug, Default)]
 pub struct Meter {
     stats: Arc<watch::Sender<Option<Arc<Stats>>>>,
-    /// The time at which the runtime that reads the sockets last received new statistics.
+    /// The last time at which the socket-reading runtime received new statistics.
     #[cfg(feature = "cli")]
     noticed: Arc<watch::Sender<Option<Instant>>>,
     callers: Arc<OnceLock<(Arc<ConnectionLimits>, Arc<Refusals>)>>,
@@ -45,7 +45,7 @@ pub struct Stats {
     pub missing_slots: u64,
     /// The slot of the newest durable snapshot.
     pub snapshot: Slot,
-    /// The time at which the oldest snapshot that is not durable yet was taken.
+    /// The time at which the oldest pending snapshot was taken.
     #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
     pub(crate) snapshot_pending: Option<Instant>,
     /// The size of the archive in bytes.

@@ -98,7 +98,7 @@ impl StatsRecorder {
                     counts.requests.add(arrived.elapsed());
                 }
             }
-            // The node buffers a request after a gap until the earlier request arrives.
+            // After a gap, the node buffers the request until the missing request arrives.
             Output::Rejected(_, _, Refusal::Gap(_)) => (),
             Output::Rejected(client, number, why) => {
                 let is_busy = *why == Refusal::Busy;

@@ -5,9 +5,9 @@
 //!
 //! The cluster file may be out of date, because a member may move when its store is replaced. The
 //! address in a member's own hello is always trusted. Addresses from this node's disk or from
-//! another member's greeting may be stale, so they apply only until the member reports its own. A
-//! wrong address does no lasting harm: the handshake checks the node id, and failed attempts
-//! alternate with the address in the cluster file.
+//! another member's greeting may be stale, so they apply only until the member reports its address.
+//! A wrong address does no lasting harm: the handshake checks the node id, and after a failure the
+//! node also tries the address in the cluster file.
 //!
 //! The book learns of replaced stores only from this node's durable state. Every node that has the
 //! newer store on record refuses the older one, even after a restart. An open connection from the
@@ -274,8 +274,8 @@ impl AddressBook {
         self.entries.borrow().get(&node)?.listed.clone()
     }
 
-    /// Returns the addresses of all members that reported their own, or that differ from the
-    /// cluster file. Other nodes have the remaining addresses in their own cluster files.
+    /// Returns the member addresses that were self-reported, or that differ from the cluster file.
+    /// Other nodes have the remaining addresses in their own cluster files.
     #[must_use]
     pub fn found(&self) -> Vec<(NodeId, String)> {
         let entries = self.entries.borrow();
@@ -366,8 +366,8 @@ impl AddressBook {
         self.change(node, |entry| entry.protocol = protocol.min(NEWEST));
     }
 
-    /// Records the protocol version in a member's hello, but never lowers the known version. The
-    /// member may only use an old version because this node refused a newer one before its upgrade.
+    /// Records the protocol version in a member's hello, but never lowers the known version. An old
+    /// version in the hello may just mean that this node refused a newer one earlier.
     pub fn raise_protocol(&self, node: NodeId, protocol: u16) {
         self.change(node, |entry| entry.protocol = entry.protocol.max(protocol.min(NEWEST)));
     }
@@ -381,8 +381,8 @@ impl AddressBook {
         let _ = entries.wait_for(is_newer).await;
     }
 
-    /// Returns the reason why this node and a peer with this introduction must not connect. Also
-    /// records if such a peer has a different store on record for this node.
+    /// Returns the reason, if any, why this node must not connect to a peer with this introduction.
+    /// Also records whether the conflicting peer knows a different store of this node.
     pub(super) fn conflict(
         &self,
         me: &Identity,
@@ -460,8 +460,8 @@ mod tests {
         assert_eq!((address(&book), book.found()), ("a:1".into(), vec![(NODE, "a:1".into())]));
     }
 
-    /// Fails if an earlier protocol is used for ever, or if two members each keep using it because
-    /// the other does.
+    /// Fails if an older protocol version is used for ever, for example because two members keep
+    /// copying each other's old version.
     #[tokio::test]
     async fn a_member_is_called_with_its_protocol_until_it_shows_a_newer_one() {
         let book = book();

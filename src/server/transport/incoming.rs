@@ -1,8 +1,8 @@
 //! Incoming connections: identifies each caller, and reads the messages of peers.
 //!
-//! Each peer has one active connection, the newest. The server finishes reading the previous
-//! connection and reports its reset before it reads the new one. Messages therefore stay in order,
-//! even if a peer reconnects before its old connection is known to be dead.
+//! Each peer has one active connection, the newest. Before the server reads a new connection, it
+//! finishes reading the previous connection and reports the reset. Messages therefore stay in
+//! order, even if a peer reconnects before its old connection is known to be dead.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -261,7 +261,7 @@ async fn read_messages(
     sink: &impl Sink,
 ) -> Result<(), String> {
     let mut has_skipped = false;
-    // When reads began to end in the middle of a frame, or when that was last reported.
+    // The time since which a partial frame is pending, or the time of its last report.
     let mut busy_since: Option<Instant> = None;
     loop {
         let read = poll_fn(|context| {

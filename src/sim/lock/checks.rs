@@ -5,7 +5,7 @@
 //! alone, and so is independent of the service's queues and wait-for graph.
 //!
 //! - *Mutual exclusion*, in slot order: no session is granted a lock that another holds. The parent
-//!   module checks the same in simulated time, against the clients' beliefs.
+//!   module checks the same in simulated time, against the locks that clients think they hold.
 //! - *Tokens* of a lock grow strictly, and each token is the slot of its grant.
 //! - *At most once*: a session that has ended applies no request and never begins again.
 //! - *No lost waiter*: a session that has ended holds nothing, blocks nobody and is granted
@@ -29,7 +29,7 @@ pub(crate) struct AppliedSlot {
     pub(crate) applied: Applied,
 }
 
-/// A decided change of a session, which is compared with its client's beliefs.
+/// A decided change of a session, to be compared with what its client knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     Applied(ClientId, RequestNumber),
