@@ -30,24 +30,30 @@ impl Storage<Store, DiskArchive> {
     /// If any member knows an earlier store of this node, [`server`](crate::server) fails with
     /// [`Error::Unadmitted`]. The loss of all stores of a cluster cannot be detected.
     ///
+    /// A store that [`join`](crate::server::join) has made opens even if `cluster` lacks its node.
+    ///
     /// # Errors
     ///
-    /// Fails if the cluster has no such member, and like [`open_as`](Storage::open_as).
+    /// Fails if there is no store and `cluster` has no such member, and like
+    /// [`open_as`](Storage::open_as).
     pub fn open_or_format(
         path: &Path,
         cluster: &Cluster,
         node: NodeId,
     ) -> Result<Self, Error<wal::Error>> {
         let name = cluster.identity();
-        if cluster.member(node).is_none() {
-            let (name, members) = (describe_identity(&name), cluster.members());
-            return Err(Error::Log(wal::Error::Foreign {
-                path: path.to_owned(),
-                found: format!("node {}", node.0),
-                expected: format!("a member of cluster {name}, which has {members}, from 0 on"),
-            }));
-        }
         if Store::is_vacant(path) {
+            if cluster.member(node).is_none() {
+                let (name, members) = (describe_identity(&name), cluster.members());
+                return Err(Error::Log(wal::Error::Foreign {
+                    path: path.to_owned(),
+                    found: format!("node {}", node.0),
+                    expected: format!(
+                        "a member of cluster {name}, which has {members}, from 0 on. A new member \
+                         gets its store from `server::join`"
+                    ),
+                }));
+            }
             let identity = Identity::of_first_store(&name, node);
             Store::format_founding(path, &identity, wal::Options::default()).map_err(Error::Log)?;
         }
