@@ -13,7 +13,7 @@ use super::output::log_file::LineOf;
 use super::stats::Meter;
 use super::{Error, serve};
 use crate::cluster::{Cluster, Member};
-use crate::net::tls::Tls;
+use crate::net::tls::{self, Tls};
 use crate::node::{Pace, Storage};
 use crate::paxos::{Incarnation, NodeId, Slot, Wal};
 use crate::rsm::{ArchiveStore, SnapshotStore, StateMachine};
@@ -85,6 +85,8 @@ pub struct Server<'c> {
     pub(super) listen: Option<String>,
     pub(super) meter: Option<Meter>,
     pub(super) tls: Option<Tls>,
+    /// Whether the caller has set `tls`. If not, the installed certificate applies.
+    is_tls_set: bool,
     pub(super) trace_at_once: bool,
     pub(super) configuration: u32,
     dns_timeout: Duration,
@@ -106,6 +108,7 @@ impl<'c> Server<'c> {
             listen: None,
             meter: None,
             tls: None,
+            is_tls_set: false,
             trace_at_once: false,
             configuration: 0,
             dns_timeout: Duration::ZERO,
@@ -138,12 +141,13 @@ impl<'c> Server<'c> {
         Server { meter, ..self }
     }
 
-    /// Encrypts connections with this certificate. Members and clients must then present a
-    /// certificate of the same cluster. Clients in this process also need a certificate: see
-    /// [`install`](crate::net::tls::install).
+    /// Encrypts connections with this certificate, and accepts only members and clients that have
+    /// one of the same cluster; `None` serves plaintext. The default is the certificate from
+    /// [`install`](tls::install), if there is one. Clients in this process always use the installed
+    /// certificate, and so does a learner that requests its vote.
     #[must_use]
     pub fn tls(self, tls: Option<Tls>) -> Server<'c> {
-        Server { tls, ..self }
+        Server { tls, is_tls_set: true, ..self }
     }
 
     /// Checks the log file each time that `reopen_log_file` is notified. If the file was moved
@@ -176,11 +180,15 @@ impl<'c> Server<'c> {
     /// Runs the member until `stop` resolves, or its log fails. If the member leads at the end, it
     /// first hands over to another, for at most an election timeout. Settles the log.
     ///
+    /// Dropping the future stops the member without a handover. The drop blocks until the store is
+    /// closed, for at most 5 seconds.
+    ///
     /// # Errors
     ///
-    /// If the member cannot listen or is not in the cluster, or if its log fails.
+    /// If the member cannot listen or is not in the cluster, if the installed certificate is not
+    /// its own, or if its log fails.
     pub async fn run<W, S, M>(
-        self,
+        mut self,
         storage: Storage<W, S>,
         machine: M,
         stop: impl Future<Output = ()>,
@@ -191,6 +199,9 @@ impl<'c> Server<'c> {
         M: StateMachine + Send + 'static,
     {
         tokio::pin!(stop);
+        if !self.is_tls_set {
+            self.tls = self.installed_tls()?;
+        }
         let own = super::own_address(self.cluster, &self.options, &storage.wal)?;
         let listener = tokio::select! {
             // A name server may take long to answer, or never answer.
@@ -212,6 +223,15 @@ impl<'c> Server<'c> {
             ended = serve(listener, self, storage, machine, stop) => ended,
             () = renewing => unreachable!("renewing never ends"),
         }
+    }
+
+    /// Returns the certificate that this process has installed, which must be the member's own.
+    fn installed_tls(&self) -> std::io::Result<Option<Tls>> {
+        let Some(tls) = tls::installed(&self.cluster.identity()) else { return Ok(None) };
+        tls.check_own(self.options.node).map_err(|error| {
+            std::io::Error::other(format!("{error} to `tls::install`, or use `Server::tls`"))
+        })?;
+        Ok(Some(tls))
     }
 
     /// Like [`Server::open_port`], and retries while the host name does not resolve.

@@ -8,8 +8,8 @@
 //! Only TLS 1.3 is supported, and sessions are never resumed, so every connection verifies
 //! certificates. Open connections are verified again after a reload of the certificate or rights.
 //!
-//! A server gets its certificate from its options. Clients are opened in many places, so they share
-//! one certificate per cluster, which the process sets with [`install`].
+//! Clients are opened in many places, so a process installs its certificate once for each cluster
+//! ([`install`]). A server uses the same one, unless its options name another.
 
 #[cfg(feature = "cli")]
 #[doc(hidden)]
@@ -230,7 +230,8 @@ impl fmt::Debug for Tls {
 /// The certificates of this process's clients, by the identity of the cluster.
 static INSTALLED: RwLock<BTreeMap<String, Tls>> = RwLock::new(BTreeMap::new());
 
-/// Sets the certificate for all clients that this process opens to a cluster from now on.
+/// Sets the certificate for all clients that this process opens to a cluster from now on, and for
+/// the members that it starts from now on without [`Server::tls`](crate::Server::tls).
 pub fn install(cluster: &Cluster, tls: Tls) {
     let mut installed = INSTALLED.write().unwrap_or_else(PoisonError::into_inner);
     installed.insert(cluster.identity(), tls);
