@@ -175,7 +175,7 @@ impl Effects {
         self.records.push(record);
     }
 
-    /// Sends a message after the records of this step and of all earlier steps are on disk.
+    /// Sends a message once this step's records and all earlier records are on disk.
     pub fn send(&mut self, to: NodeId, message: impl Into<Message>) {
         self.sealed.push(Envelope { from: self.me, to, message: message.into() });
     }
@@ -283,7 +283,7 @@ pub trait Wal {
     fn load(&mut self) -> Result<AcceptorState, Self::Error>;
 
     /// Checks the configured members against the log, at each start and before the node votes. A
-    /// log with votes refuses a different member list, because two lists could form disjoint
+    /// log that holds votes refuses a different member list, because two lists could form disjoint
     /// majorities.
     ///
     /// # Errors
@@ -321,9 +321,9 @@ pub trait Wal {
         None
     }
 
-    /// Whether the log belongs to a *founding* store, which the node formatted automatically. Such
-    /// a store might be a wiped volume, so it votes only after all other members have confirmed it.
-    /// A wrapper around a log must forward this method and [`end_founding`](Wal::end_founding).
+    /// Whether this is a *founding* store: a store that the node formatted automatically. Such a
+    /// store might be a wiped volume, so it votes only after all other members have confirmed it. A
+    /// wrapper around a log must forward this method and [`end_founding`](Wal::end_founding).
     fn is_founding(&self) -> bool {
         false
     }

@@ -174,7 +174,7 @@ mod tests {
         }
     }
 
-    /// Fails if a client may use another's name or operator rights, or lacks a common right.
+    /// Fails if a client can use another name or operator rights, or is denied an ordinary command.
     #[test]
     fn rights_depend_on_the_name_in_the_certificate() {
         let bytes = Bytes::from_static;

@@ -1,5 +1,4 @@
-//! Golden bytes: an example of every kind of message and record as sent or stored, so that no
-//! change of a format goes unnoticed.
+//! Golden bytes: an encoded example of every kind of message and record, to detect format changes.
 //!
 //! `golden.txt` holds the examples as frames in hexadecimal. A line must never change or disappear,
 //! because nodes of different releases work together and open each other's stores. A new variant
@@ -24,7 +23,7 @@ use crate::paxos::*;
 
 const GOLDEN: &str = include_str!("golden.txt");
 
-/// Examples by name, as frames in hexadecimal, and the number of examples that each protocol adds.
+/// The examples by name, as hexadecimal frames. Also counts the examples that each protocol adds.
 #[derive(Default)]
 struct Examples(BTreeMap<String, String>, BTreeMap<u16, usize>);
 
@@ -72,7 +71,7 @@ fn no_format_has_changed() {
     assert_eq!(found.lines().count(), GOLDEN.lines().count(), "every kind has its golden bytes");
 }
 
-/// Fails if a new message or command claims a released protocol, whose programs cannot read it.
+/// Fails if a new message or command names a released protocol: that release cannot decode it.
 #[test]
 fn the_released_protocols_are_closed() {
     let mut examples = Examples::default();

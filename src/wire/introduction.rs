@@ -75,7 +75,7 @@ pub struct Place {
     pub votes: bool,
 }
 
-/// A node's incoming connections, each kind as a pair of the total and the encrypted count.
+/// A node's incoming connections. Each field is a pair: all connections, and the encrypted ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connections {
     /// The connections from other nodes.
@@ -315,8 +315,8 @@ mod tests {
         assert_eq!(all.each_ref().map(Introduction::release), expected);
     }
 
-    /// Fails if a cluster with one replaced store is taken for another cluster, or a cluster whose
-    /// members do not know each other yet.
+    /// Fails if a cluster counts as foreign after one store was replaced, or before its members
+    /// know each other.
     #[test]
     fn stores_distinguish_clusters_with_one_name() {
         let stores = |all: &[(u16, u64)]| {
@@ -333,8 +333,8 @@ mod tests {
         assert!(!Stores::default().are_foreign_to(&known, 3), "a node of release 0.1.0");
     }
 
-    /// Fails if a restored node accepts a formatted one, one of another backup, or one of release
-    /// 0.1.0, which reports nothing and can only be formatted.
+    /// Fails if a restored node accepts a formatted node, or a node restored from another backup.
+    /// Release 0.1.0 reports nothing, and its nodes always count as formatted.
     #[test]
     fn nodes_that_began_differently_are_in_conflict() {
         let own = |restored| Introduction { restored, ..Introduction::own(Some(members(3, 9))) };
@@ -350,8 +350,8 @@ mod tests {
         assert_eq!(read.expect("read"), ours);
     }
 
-    /// Fails if lists of different length pass, if a witness passes for a replica, or if a client
-    /// is refused because it counts no members.
+    /// Fails if lists of different length match, or if a witness matches a replica. Also fails if a
+    /// client is refused because it reports no members.
     #[test]
     fn nodes_that_count_other_members_are_in_conflict() {
         let own = |members| Introduction::own(Some(members));

@@ -2,7 +2,7 @@
 //!
 //! Nodes and clients of different releases work together, so that a cluster can be upgraded node by
 //! node. A caller names the highest protocol that it supports ([`hello`](super::hello)), and both
-//! sides then use the lower of their two. A node of release 0.1.0 supports only protocol 3 and
+//! sides then use the highest that they share. A node of release 0.1.0 supports only protocol 3 and
 //! refuses any other. The caller then reconnects with protocol 3.
 //!
 //! # How to add something
@@ -14,9 +14,9 @@
 //!   not raised it yet. The message is silently dropped for peers with an earlier protocol, so a
 //!   sender that waits for an answer needs a timeout.
 //! - **A command** ([`Command`]): add a variant in the same way. Its `since` also applies to each
-//!   message that contains the command. Every replica must be able to apply it, so propose it only
-//!   while [`Node::all_speak`](crate::node::Node::all_speak) returns true. After its first use, no
-//!   node can return to the earlier release.
+//!   message that contains the command. Every replica must be able to apply the command, so propose
+//!   it only while [`Node::all_speak`](crate::node::Node::all_speak) returns true. After its first
+//!   use, no node can return to the earlier release.
 //! - **A record** ([`Record`](crate::paxos::Record)): add a variant at the end. An earlier release
 //!   cannot open a store with the new record, and must report the newer version rather than damage:
 //!   see `wal::group` for the version byte of a commit.
@@ -38,8 +38,8 @@ pub const LEAVING: u16 = 4;
 /// The first protocol in which a leader hands over to another member.
 pub const HANDOVER: u16 = 4;
 
-/// The first protocol in which a node denies a request for lack of permission. Clients of earlier
-/// protocols have no certificates, and so no names that permissions could depend on.
+/// The first protocol in which a node denies a request for lack of permission. Permissions depend
+/// on certificates, which clients of earlier protocols lack.
 pub const DENYING: u16 = 4;
 
 /// The first protocol with reconfiguration.
@@ -131,8 +131,8 @@ impl Since for Message {
     }
 }
 
-/// A node without reconfiguration support must not see a ballot of a later configuration, because
-/// it would vote in that ballot. Until its upgrade, the node acts as if it had missed the change.
+/// A node that predates reconfiguration would vote in a ballot of a later configuration, so it must
+/// not see one. Until its upgrade, the node acts as if it had missed the change.
 impl Since for Ballot {
     fn since(&self) -> u16 {
         if self.configuration() > 0 { CHANGING } else { OLDEST }
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
     use crate::paxos::Prepare;
 
-    /// Fails if a node of release 0.1.0 that was down during a change is asked for its promise.
+    /// Fails if a Prepare reaches a node of release 0.1.0 that has missed a reconfiguration.
     #[test]
     fn ballots_of_later_members_need_the_protocol_of_changes() {
         let prepare =

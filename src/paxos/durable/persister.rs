@@ -1,15 +1,15 @@
 //! The persister: queues the records of steps, and releases their messages once they are durable.
 //!
 //! A [`Commit`] owns the log while it runs, on any thread. At most one commit is therefore in
-//! flight, and commits complete in order. Only running a commit yields the [`Committed`] that
-//! releases its messages.
+//! flight, and commits complete in order. The messages are released only by the [`Committed`] that
+//! results from running the commit.
 //!
 //! A held message waits for all earlier commits, even if its own step wrote nothing. A leader's
-//! vote for its own proposal is such a message, so the vote counts only once it is durable.
+//! vote for its own proposal is held too, and so counts only once it is durable.
 //!
 //! Notices need not wait for ordinary commits, because a slot is decided by the durable votes of a
-//! quorum. Any other commit is a *barrier* ([`is_barrier`]): until it is durable, nothing is
-//! released and the node takes no input.
+//! quorum. The exception is a *barrier* ([`is_barrier`]): until such a commit is durable, nothing
+//! is released and the node takes no input.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -110,7 +110,7 @@ impl<W: Wal> Persister<W> {
         }
     }
 
-    /// Releases, before the commit, the messages that claim nothing about the disk.
+    /// Releases the messages that do not depend on the disk, without waiting for the commit.
     pub fn release_early(&self, effects: &mut Effects) -> Released {
         Released { messages: mem::take(&mut effects.early), notices: Vec::new() }
     }
@@ -419,7 +419,7 @@ mod tests {
         assert!(case.persister.is_blocked());
     }
 
-    /// Fails if the queue is unbounded, or if it merges into a commit too large for the tail file.
+    /// Fails if the queue is unbounded, or if a merged commit is too large for the tail file.
     #[test]
     fn the_queue_and_each_commit_are_bounded() {
         let mut case = Case::new();

@@ -1,21 +1,20 @@
-//! Creates stores, safely against a kill or a power failure at any point.
+//! Creates stores. A kill or a power failure at any point is harmless.
 //!
 //! The marker file `unfinished` is created first and removed last. While the marker exists, no node
 //! has voted from the store, so the store can be created again. Without the marker nothing is
 //! overwritten, not even a log without its identity file. Renaming a complete folder into place
 //! would be simpler, but the folder of a store may be a mount point.
 //!
-//! A store that replaces a lost store, or joins a running cluster, has its own marker. Its first
-//! commit records that the store does not vote, and is written before the marker is removed. An
-//! interruption therefore never leaves an empty store that votes, and `format` refuses to finish
-//! such a store.
+//! A store that replaces a lost store, or joins a running cluster, has its own marker. Before the
+//! marker is removed, a first commit records that the store does not vote. An interruption
+//! therefore never leaves an empty store that votes, and `format` refuses to finish such a store.
 //!
-//! A founding store is flagged in its identity file, so the store never exists without the flag. A
-//! founding store has never voted and holds no slot, so a replacement may overwrite it.
+//! A *founding* store is one that a node formats by itself. Its identity file has a flag from the
+//! start. Such a store has never voted and holds no slot, so a replacement may overwrite it.
 //!
 //! A store that is restored from a backup also has its own marker. The marker is removed only after
-//! the archive and the snapshot are durable, because the log begins above them. The folders for
-//! these two are deleted only if this marker exists: otherwise they may be somebody else's data.
+//! the archive and the snapshot are durable, because the log begins above them. Their folders are
+//! deleted only if this marker exists: otherwise they may hold somebody else's data.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -41,7 +40,7 @@ use crate::wire::introduction::Members;
 enum StoreKind {
     /// The first store of a member, which votes at once.
     First,
-    /// A store that a node creates by itself, which votes after all other members have answered.
+    /// A store that a node creates by itself. It votes after all other members have answered.
     Founding,
     /// A new store in a running cluster, which votes only after recovery from the other members.
     Replacement,
@@ -121,7 +120,7 @@ impl Store {
     /// # Errors
     ///
     /// Fails if a store exists already, or if the disk is full. An unfinished first store is
-    /// created again, but not an unfinished replacement.
+    /// created again; an unfinished replacement is refused.
     pub fn format(path: &Path, identity: &Identity, options: Options) -> Result<(), Error> {
         Store::format_first(path, identity, options, StoreKind::First)
     }
@@ -331,7 +330,7 @@ fn make<E: From<Error>>(
 /// The files and folders of a store, except the lock.
 const STORE_FILES: [&str; 4] = ["log", "high-water", "ballast", "identity"];
 
-/// The files and folders that only a restored store has before its first start.
+/// The extra files and folders that a restored store has before its first start.
 const RESTORED_FILES: [&str; 5] =
     ["archive", "snapshots", "members", "restored", service::FILE_NAME];
 

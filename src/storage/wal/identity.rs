@@ -1,7 +1,7 @@
 //! The identity of a store, which never changes.
 //!
-//! Version 2 of the file flags a founding store (`paxos::stores::founding`). Older releases would
-//! let such a store vote too early, and refuse that version as a newer format.
+//! Version 2 of the file marks an automatically formatted store (`paxos::stores::founding`). Older
+//! releases refuse version 2. That is intended, since they would let the store vote too early.
 //!
 //! Version 3 flags a store that has seen the activation of a service version. Older releases would
 //! take its log or its snapshots for damaged, and refuse that version as well.
@@ -138,8 +138,8 @@ mod tests {
     use crate::paxos::{Command, Record, Slot, Wal};
     use crate::storage::wal::{Options, Store};
 
-    /// Fails if the founding flag changes its encoding, is lost when the store is opened, is
-    /// accepted as the released format, or survives `end_founding`.
+    /// Fails if the founding flag changes its encoding, or is readable in the released format. Also
+    /// fails if opening the store clears the flag, or if `end_founding` does not.
     #[test]
     fn the_mark_of_a_founding_store_lasts_until_it_is_removed() {
         let folder = tempfile::tempdir().expect("a folder");

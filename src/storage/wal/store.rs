@@ -236,7 +236,7 @@ impl Store {
         self.identity.check_owner(&self.path, cluster, self.identity.node)
     }
 
-    /// The statistics about the log from when the store was opened.
+    /// Statistics about the log, collected while the store was opened.
     #[must_use]
     pub fn recovery(&self) -> Recovery {
         self.recovery
@@ -272,7 +272,7 @@ impl Store {
         self.write(|store| store.log.commit_to_sled(mode == CommitMode::Sled))
     }
 
-    /// Links the archive's error latch, so that a failed archive or snapshot write stops the log.
+    /// Shares the archive's first error, so that a failed archive or snapshot write stops the log.
     pub(crate) fn fail_with(&mut self, archive_failure: FirstFailure) {
         self.archive_failure = archive_failure;
     }
