@@ -7,22 +7,24 @@
 
 use std::error::Error;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use indelible::node::Pace;
 use indelible::paxos::Incarnation;
+use indelible::rsm::FrozenState;
 use indelible::storage::wal;
 use indelible::tools::local::tied;
 use indelible::wire::client::NodeStatus;
-use indelible::{Client, Cluster, NodeId, Storage, server};
+use indelible::{Archive, Client, Cluster, Context, NodeId, Slot, StateMachine, Storage, server};
 use libtest_mimic::{Failed, Trial};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use crate::releases::programs::kv_0_3 as released;
 use crate::support::{Child, TIMEOUT, TestCluster, command, scale, test, until};
 
 #[path = "../../../examples/kv.rs"]
@@ -36,6 +38,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("library::kv::acknowledged_writes_survive_kills", async || {
             timeout(3 * TIMEOUT, survive()).await?
         }),
+        Trial::test("library::kv::snapshots_are_those_of_the_release", released_snapshots),
         test("library::kv::a_lost_store_is_noticed_and_replaced", async || {
             timeout(3 * TIMEOUT, lose_a_store()).await?
         }),
@@ -75,6 +78,31 @@ async fn run_node(words: &[String]) -> Result<(), Box<dyn Error>> {
     let storage = Storage::open_or_format(Path::new(folder), &cluster, NodeId(id.parse()?))?;
     let options = server::Options { pace: PACE, ..server::Options::of(&storage) };
     Ok(server::run(&cluster, options, storage, Kv::default(), std::future::pending()).await?)
+}
+
+/// Fails if the example's replies or snapshots differ from those of release 0.3.0, if it cannot read
+/// them, or if a later command changes a frozen view.
+fn released_snapshots() -> Result<(), Failed> {
+    let (mut old, mut new) = (released::Kv::default(), Kv::default());
+    let mut archive = Archive::default();
+    let mut context = Context::new(Slot(0), &mut archive);
+    for command in [
+        r#"{"key": "é\n", "new": "\"quoted\""}"#,
+        r#"{"key": "a", "new": "1"}"#,
+        r#"{"key": "a", "old": "1", "new": "22"}"#,
+        r#"{"key": "absent", "old": "1", "new": "2"}"#,
+    ] {
+        let (before, view) = (old.snapshot(), new.freeze().ok_or("no view")?);
+        let reply = old.apply(&mut context, command.as_bytes());
+        assert_eq!(new.apply(&mut context, command.as_bytes()), reply);
+        let mut written = Vec::new();
+        view.write_to(&mut written)?;
+        assert_eq!((written, new.snapshot()), (before, old.snapshot()));
+    }
+    let mut restored = Kv::default();
+    restored.restore_from(&mut &old.snapshot()[..])?;
+    assert_eq!((restored.snapshot(), restored.size()), (old.snapshot(), new.size()));
+    Ok(())
 }
 
 /// Starts a cluster whose nodes format their own stores.
@@ -151,14 +179,18 @@ async fn lose_a_store() -> Result<(), Failed> {
         !spawn(&cluster, 1)?.ended().await?.success(),
         "a node refuses to vote from an empty store"
     );
-    let options = wal::Options { ballast_bytes: 0 };
-    server::format_replacement(&cluster.store(lost), cluster.cluster(), lost, options).await?;
+    replace(cluster.store(lost), cluster.cluster().clone(), lost).await?;
     nodes[1] = Some(spawn(&cluster, 1)?);
     until("it votes", async || Ok(cluster.status(lost).await.is_some_and(|it| it.votes))).await?;
     assert_eq!(write(&client, "colour", Some("blue"), "green").await?, "ok");
     // From here on nothing is decided without the replaced node.
     nodes[0] = None;
     assert_eq!(write(&client, "colour", Some("green"), "red").await?, "ok");
+    Ok(())
+}
+
+async fn replace(folder: PathBuf, cluster: Cluster, node: NodeId) -> Result<(), Failed> {
+    server::format_replacement(&folder, &cluster, node, wal::Options::default()).await?;
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Tests of compatibility with earlier releases: their stores, the programs written against them,
 //! and rolling upgrades.
 
-mod programs;
+pub(crate) mod programs;
 mod stores;
 mod upgrade;
 
