@@ -3,11 +3,12 @@
 
 mod admin_commands;
 pub(crate) mod kv;
+mod manual;
 pub(crate) mod state_machines;
 
 use libtest_mimic::Trial;
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let parts = [admin_commands::tests(), kv::tests(), state_machines::tests()];
+    let parts = [admin_commands::tests(), kv::tests(), manual::tests(), state_machines::tests()];
     parts.into_iter().flatten().collect()
 }
