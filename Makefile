@@ -18,8 +18,8 @@ DIST := indelible-$(VERSION)
 
 .PHONY: build run demo test all-tests test-build seeds cases lint lint-scripts tools quick check \
 	licenses soak sim api-schema bench-api bench-room \
-	sabotage bench bench-growth bench-transfer bench-waits bench-peers bench-check rivals man \
-	released released-all dist clean help
+	sabotage bench bench-growth bench-transfer bench-state bench-waits bench-peers \
+	bench-check rivals man released released-all dist clean help
 
 ## Builds the release program, target/release/indelible (the default).
 build:
@@ -138,6 +138,11 @@ ROUNDS ?= 4
 ## Measures how a state transfer slows the cluster down: MISSED=300000 ROUNDS=8.
 bench-transfer:
 	@$(BENCH) --bench transfer -- $(MISSED) $(ROUNDS)
+
+MB ?= 1000
+## Measures writes and recovery with a large state of examples/kv.rs: MB=200.
+bench-state:
+	@$(BENCH) --bench large_state -- $(MB)
 
 ## Measures how long clients wait during restarts, reconfigurations and partitions.
 # These are tests of tests/system, run one at a time. The partitions need root.
