@@ -5,10 +5,11 @@
 //! connections use them. An entry lasts as long as a client of its cluster is open. Clusters of the
 //! same name share an entry only if they have had a member at the same address.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use super::inquiry::SharedInquiry;
 use super::router::Hint;
 use crate::cluster::{Cluster, Member};
 use crate::paxos::NodeId;
@@ -30,6 +31,8 @@ struct Entry {
     file: Option<PathBuf>,
     /// The node that a new connection tries first.
     hint: Option<Hint>,
+    /// The shared state for each member that a client has suspected.
+    inquiries: BTreeMap<NodeId, Arc<SharedInquiry>>,
 }
 
 /// Returns the cluster with the newest members that any client of this process knows.
@@ -105,6 +108,10 @@ impl Directory {
         let other = entry.hint.filter(|hint| Some(*hint) != old);
         let is_direct = |other: &Hint| new.is_some_and(|new| new.leader == other.node);
         entry.hint = other.filter(is_direct).filter(|it| it.node == it.leader).or(new).or(other);
+    }
+
+    pub(super) fn inquiry(&self, suspect: NodeId) -> Arc<SharedInquiry> {
+        Arc::clone(lock(&self.0).inquiries.entry(suspect).or_default())
     }
 
     /// Drops the leader hint if it points to `node`, which has failed.

@@ -2,8 +2,6 @@
 //! and `router` chooses the node to send them to.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::attempt::{Attempt, Running};
 use super::cluster_identity::ClusterIdentity;
 use super::directory::Directory;
 use super::discovery::{introduced, with_members};
@@ -20,7 +19,7 @@ use super::questions::PendingQuery;
 use super::relay::Relay;
 use super::retry::{RETRY_TIMEOUT, backoff};
 use super::route::Route;
-use super::router::{CONNECT_TIMEOUT, Dial, Hint, Router};
+use super::router::{CONNECT_TIMEOUT, Dial, Hint, Inquiry, Router};
 use super::session::{Action, Awaited, Session, Unanswered};
 use super::{ClientStatus, Lease, Notice, Options, Page, Refused};
 use crate::cluster::{Cluster, Member};
@@ -97,7 +96,9 @@ pub(super) struct Driver {
     pub(super) is_backlogged: Arc<AtomicBool>,
     relay: Relay,
     router: Router,
-    dialer: Dialer,
+    /// The connection attempt in progress. The current connection stays open meanwhile.
+    dialer: Attempt<Dial, Result<Link, LinkError>>,
+    inquiry: Attempt<Inquiry, Option<NodeId>>,
     /// The leader hint that this client last shared with the other clients of its process.
     hint: Option<Hint>,
     requests: mpsc::Receiver<DriverRequest>,
@@ -124,32 +125,6 @@ enum End {
     Denied(String),
     /// The client switches to this new connection, to a better node.
     Moved(Box<Link>),
-}
-
-/// The connection attempt in progress, if any. The current connection stays open meanwhile.
-#[derive(Default)]
-struct Dialer(Option<(Dial, Dialing)>);
-
-type Dialing = Pin<Box<dyn Future<Output = Result<Link, LinkError>> + Send>>;
-
-impl fmt::Debug for Dialer {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.dial().fmt(formatter)
-    }
-}
-
-impl Dialer {
-    fn dial(&self) -> Option<Dial> {
-        self.0.as_ref().map(|(dial, _)| *dial)
-    }
-
-    /// Waits for the connection attempt to finish; for ever if there is none. Cancel safe.
-    async fn next(&mut self) -> (NodeId, Result<Link, LinkError>) {
-        let Some((dial, dialing)) = &mut self.0 else { return std::future::pending().await };
-        let outcome = (dial.node, dialing.await);
-        self.0 = None;
-        outcome
-    }
 }
 
 impl From<LinkError> for End {
@@ -191,7 +166,8 @@ impl Driver {
             is_backlogged: Arc::default(),
             relay,
             router,
-            dialer: Dialer::default(),
+            dialer: Attempt::new(None),
+            inquiry: Attempt::new(None),
             hint: None,
             requests,
             publish,
@@ -232,12 +208,18 @@ impl Driver {
         while !(self.requests.is_closed() && self.requests.is_empty()) {
             self.publish_status();
             self.sync_members();
-            if let Some(hint) = self.directory.hint().filter(|_| self.dialer.dial().is_none()) {
+            if let Some(hint) = self.directory.hint().filter(|_| self.dialer.key().is_none()) {
                 self.router.follow(hint, Instant::now());
             }
             self.update_dialer(Instant::now());
-            let (node, dialed) = self.dialer.next().await;
-            let link = self.on_dialed(node, dialed);
+            let (dial, dialed) = tokio::select! {
+                outcome = self.dialer.next() => outcome,
+                (_, leader) = self.inquiry.next() => {
+                    self.router.on_inquiry(leader, Instant::now());
+                    continue;
+                }
+            };
+            let link = self.on_dialed(dial.node, dialed);
             if link.is_some() || self.requests.is_closed() {
                 return link;
             }
@@ -282,11 +264,15 @@ impl Driver {
         self.publish_refusal.send_replace(cause.map(|cause| Refused { cause, is_final }));
     }
 
-    /// Starts or cancels a connection attempt as the router decides, and shares the leader hint.
+    /// Starts or cancels a dial and an inquiry as the router decides, and shares the leader hint.
     fn update_dialer(&mut self, now: Instant) {
         let dial = self.router.poll(self.session.awaited(), now);
-        if dial != self.dialer.dial() {
-            self.dialer.0 = dial.map(|dial| (dial, self.dial(dial)));
+        if dial != self.dialer.key() {
+            self.dialer = Attempt::new(dial.map(|dial| (dial, self.dial(dial))));
+        }
+        let inquiry = self.router.inquiry();
+        if inquiry != self.inquiry.key() {
+            self.inquiry = Attempt::new(inquiry.map(|inquiry| (inquiry, self.inquire(inquiry))));
         }
         let hint = self.router.hint();
         if hint != self.hint {
@@ -294,17 +280,27 @@ impl Driver {
         }
     }
 
-    fn dial(&mut self, Dial { node, at }: Dial) -> Dialing {
-        let listed = self.cluster.member(node).map(|member| &member.address);
-        // Attempts alternate between the reported address and the one in the cluster file, because
-        // the reported address may be stale.
-        let found = self.found.get(&node).filter(|_| !self.missed.remove(&node));
-        let address = found.or(listed).cloned().unwrap_or_default();
-        if found.is_some() {
-            self.missed.insert(node);
+    /// Attempts alternate between the reported address and the one in the cluster file, because the
+    /// reported address may be stale.
+    fn dial(&mut self, dial: Dial) -> Running<Result<Link, LinkError>> {
+        let dialing = self.dial_as(self.id, dial);
+        if self.found.contains_key(&dial.node) && !self.missed.remove(&dial.node) {
+            self.missed.insert(dial.node);
         }
-        let (protocol, name, id) =
-            (self.router.route.protocol(node, at), self.cluster.identity(), self.id);
+        dialing
+    }
+
+    /// An inquiry has a client id of its own, because the session may connect to the same node.
+    fn inquire(&self, inquiry: Inquiry) -> Running<Option<NodeId>> {
+        let dialing = self.dial_as(super::new_id(), Dial { node: inquiry.member, at: inquiry.at });
+        Box::pin(self.directory.inquiry(inquiry.suspect).run(inquiry, dialing))
+    }
+
+    fn dial_as(&self, id: ClientId, Dial { node, at }: Dial) -> Running<Result<Link, LinkError>> {
+        let listed = self.cluster.member(node).map(|member| &member.address);
+        let found = self.found.get(&node).filter(|_| !self.missed.contains(&node));
+        let address = found.or(listed).cloned().unwrap_or_default();
+        let (protocol, name) = (self.router.route.protocol(node, at), self.cluster.identity());
         Box::pin(async move {
             if at > Instant::now() {
                 sleep_until(at).await;
@@ -461,8 +457,14 @@ impl<'d> Connection<'d> {
                 count = self.driver.requests.recv_many(&mut batch, BATCH_MAX), if self.is_open => {
                     self.on_requests(count, &mut batch)
                 }
-                (node, dialed) = self.driver.dialer.next() => {
-                    self.driver.on_dialed(node, dialed).map(|link| End::Moved(Box::new(link)))
+                (dial, dialed) = self.driver.dialer.next() => {
+                    self.driver.on_dialed(dial.node, dialed).map(|link| End::Moved(Box::new(link)))
+                }
+                (_, leader) = self.driver.inquiry.next() => {
+                    let now = Instant::now();
+                    self.driver.router.on_inquiry(leader, now);
+                    self.update_route(now);
+                    None
                 }
                 written = self.link.writer.write(), if !is_written => written.err().map(End::from),
                 () = &mut tick => {

@@ -10,6 +10,7 @@
 //! - `session` tracks unanswered requests, `feed` a subscription, and `lease` the session's expiry.
 //! - `retry` computes retry timeouts, and `holdback` suppresses needless retries on a slow link.
 //! - `router` decides when to switch nodes, and `route` picks the next node.
+//! - `inquiry` asks another member for the successor of a silent leader.
 //! - `driver` owns the connection (`link`), and `relay` sends requests through other nodes.
 //! - [`Probe`] queries one node, `admin` queries all, and [`Present`] discovers the members.
 //! - `diagnosis` explains why a request waits.
@@ -26,6 +27,7 @@
 //! **Architecture invariant:** this module depends on no ballot, disk or service.
 
 pub(crate) mod admin;
+mod attempt;
 mod cluster_identity;
 mod diagnosis;
 mod directory;
@@ -33,6 +35,7 @@ mod discovery;
 mod driver;
 mod feed;
 mod holdback;
+mod inquiry;
 mod lease;
 pub mod leased;
 mod link;

@@ -34,6 +34,8 @@ pub(crate) struct Route {
     earlier: BTreeMap<NodeId, (u16, Instant)>,
     /// The round-robin index of the next member, in ascending order of ids.
     turn: usize,
+    /// The initial value of `turn`.
+    first: usize,
     named: Option<NodeId>,
     moved: Option<Instant>,
     failures: usize,
@@ -48,6 +50,7 @@ impl Route {
             avoided_until: members.into_iter().map(|member| (member, None)).collect(),
             earlier: BTreeMap::new(),
             turn: first,
+            first,
             named: None,
             moved: None,
             failures: 0,
@@ -84,6 +87,15 @@ impl Route {
         let picked = others.min_by_key(|index| self.is_avoided(members[*index], now))?;
         self.turn = picked + 1;
         Some((members[picked], self.wait()))
+    }
+
+    /// Returns all members but `node`, in an order that differs between clients.
+    pub(super) fn others(&self, node: NodeId) -> Vec<NodeId> {
+        let members = self.avoided_until.keys().copied();
+        let mut others: Vec<NodeId> = members.filter(|member| *member != node).collect();
+        let first = self.first.checked_rem(others.len()).unwrap_or(0);
+        others.rotate_left(first);
+        others
     }
 
     /// Returns the earliest time for a redirect to `node`; `None` if it is not a member.
@@ -130,6 +142,11 @@ impl Route {
         if let Some(until) = self.avoided_until.get_mut(&node) {
             *until = None;
         }
+    }
+
+    /// Whether any node has failed since the last handshake.
+    pub(super) fn has_failed(&self) -> bool {
+        self.failures > 0
     }
 
     /// Whether there were at least as many consecutive failures as there are members.

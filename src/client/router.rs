@@ -7,6 +7,9 @@
 //! - The client closes a silent connection. A client that waits for answers or entries also leaves
 //!   a non-leader that makes no progress, since that node may be partitioned from the majority. A
 //!   leader needs no such rule, because it steps down when it loses its majority.
+//! - The client *suspects* its node earlier: after a shorter silence, or when the node steps down
+//!   without a successor. It then asks another member (`inquiry`), and moves only if that member
+//!   names another leader. A leader that is merely slow thus keeps its clients and their requests.
 //!
 //! The client keeps a working connection until the next one is open. During an outage, the client
 //! therefore stays with the last live node, which can still serve the archive.
@@ -24,7 +27,10 @@ use crate::wire::client::{NodeStatus, ToNode};
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The timeout for closing a connection that receives nothing. Nodes ping ten times as often.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The minimum silence after which a node is suspected. A live node sends at least every 200 ms.
+const SUSPICION_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 
 /// The number of round trips added to a connection's timeouts, so that TCP can retransmit.
 const ROUND_TRIPS: u32 = 3;
@@ -44,6 +50,8 @@ const FORWARD_DELAY: Duration = Duration::from_millis(250);
 pub(crate) struct Router {
     pub(crate) route: Route,
     leaderless_timeout: Duration,
+    suspicion_timeout: Duration,
+    suspicion: Option<Suspicion>,
     peer: Option<Peer>,
     dial: Option<Dial>,
     awaited: Awaited,
@@ -55,6 +63,26 @@ pub(crate) struct Dial {
     pub(crate) node: NodeId,
     /// The time at which the attempt begins.
     pub(crate) at: Instant,
+}
+
+/// An attempt to learn from `member` which node leads in place of `suspect`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Inquiry {
+    pub(crate) suspect: NodeId,
+    pub(crate) member: NodeId,
+    /// The time at which the attempt begins.
+    pub(crate) at: Instant,
+}
+
+/// The state of the inquiries about one node.
+#[derive(Debug)]
+struct Suspicion {
+    suspect: NodeId,
+    since: Instant,
+    /// The members that remain to be asked, the last one first.
+    members: Vec<NodeId>,
+    /// The other leader that a member has named.
+    successor: Option<NodeId>,
 }
 
 /// The node that serves one session, which other sessions of the process try first.
@@ -71,6 +99,8 @@ struct Peer {
     node: NodeId,
     /// The leader that the node knows.
     leader: Option<NodeId>,
+    /// Whether the node was the leader before its last report.
+    has_stepped_down: bool,
     round_trip: Duration,
     received_at: Instant,
     /// The last time at which the node was leader, or delivered an awaited answer or entry.
@@ -95,8 +125,16 @@ impl Peer {
 impl Router {
     /// Creates a router for a cluster with this election timeout.
     pub(crate) fn new(route: Route, election: Duration) -> Router {
-        let leaderless_timeout = election.max(LEADERLESS_TIMEOUT);
-        Router { route, leaderless_timeout, peer: None, dial: None, awaited: Awaited::Nothing }
+        Router {
+            route,
+            leaderless_timeout: election.max(LEADERLESS_TIMEOUT),
+            // No successor exists before the election timeout. The rest is time for the handshake.
+            suspicion_timeout: (election * 3 / 4).max(SUSPICION_TIMEOUT_MIN),
+            suspicion: None,
+            peer: None,
+            dial: None,
+            awaited: Awaited::Nothing,
+        }
     }
 
     pub(crate) fn connected(&self) -> Option<NodeId> {
@@ -123,7 +161,9 @@ impl Router {
         }
         let (is_stalled, leader) =
             (self.is_stalled(now), self.peer.as_ref().and_then(Peer::follows));
-        let is_needed = |node| self.route.has(node) && (is_stalled || Some(node) == leader);
+        self.update_suspicion(now);
+        let named = leader.or(self.suspicion.as_ref().and_then(|it| it.successor));
+        let is_needed = |node| self.route.has(node) && (is_stalled || Some(node) == named);
         self.dial = self.dial.filter(|dial| is_needed(dial.node));
         if self.dial.is_none() {
             let is_due = |node: &NodeId| self.route.move_at(*node, now).is_some_and(|at| at <= now);
@@ -135,8 +175,57 @@ impl Router {
                 let picked = self.route.pick(self.connected(), now);
                 self.dial = picked.map(|(node, pause)| Dial { node, at: now + pause });
             }
+            self.update_suspicion(now);
         }
         self.dial
+    }
+
+    /// Returns the inquiry that should be running after a `poll`. The caller cancels any other.
+    pub(crate) fn inquiry(&self) -> Option<Inquiry> {
+        let Suspicion { suspect, since, members, .. } = self.suspicion.as_ref()?;
+        Some(Inquiry { suspect: *suspect, member: *members.last()?, at: *since })
+    }
+
+    /// Records the result of the inquiry: the leader that a member names, or `None` if the
+    /// connection to the member has failed.
+    pub(crate) fn on_inquiry(&mut self, leader: Option<NodeId>, now: Instant) {
+        let Some(suspicion) = &mut self.suspicion else { return };
+        let Some(leader) = leader.filter(|leader| self.route.has(*leader)) else {
+            suspicion.members.pop();
+            return;
+        };
+        if leader == suspicion.suspect {
+            return;
+        }
+        (suspicion.members, suspicion.successor) = (Vec::new(), Some(leader));
+        if self.peer.is_none() {
+            self.route.on_failed(suspicion.suspect, now);
+        }
+        let running = self.dial.filter(|dial| dial.node == leader);
+        self.dial = running.or(Some(Dial { node: leader, at: now }));
+    }
+
+    fn update_suspicion(&mut self, now: Instant) {
+        let old = self.suspicion.take();
+        self.suspicion = self.suspect(now).map(|(suspect, since)| {
+            old.filter(|old| old.suspect == suspect).unwrap_or_else(|| {
+                let members = self.route.others(suspect);
+                Suspicion { suspect, since, members, successor: None }
+            })
+        });
+    }
+
+    /// Returns the suspected node, and the time from which other members may be asked about it.
+    fn suspect(&self, now: Instant) -> Option<(NodeId, Instant)> {
+        let Some(peer) = &self.peer else {
+            // Only a first attempt is given up early. Otherwise a client would never connect to a
+            // distant follower while the leader is unreachable.
+            let dial = self.dial.filter(|_| !self.route.has_failed())?;
+            return Some((dial.node, dial.at + self.suspicion_timeout));
+        };
+        let is_quiet = now >= peer.received_at + self.suspicion_timeout;
+        let is_deposed = peer.has_stepped_down && self.awaited != Awaited::Nothing;
+        (peer.follows().is_none() && (is_quiet || is_deposed)).then_some((peer.node, now))
     }
 
     /// Whether the client is disconnected, or has waited too long for progress at its node.
@@ -178,10 +267,11 @@ impl Router {
         now: Instant,
     ) {
         self.route.on_connected(node, protocol, now);
-        self.dial = None;
+        (self.dial, self.suspicion) = (None, None);
         self.peer = Some(Peer {
             node,
             leader: None,
+            has_stepped_down: false,
             round_trip,
             received_at: now,
             progress_at: now,
@@ -206,6 +296,7 @@ impl Router {
         if peer.leads() {
             peer.progress_at = now;
         }
+        peer.has_stepped_down = peer.leads();
         (peer.leader, peer.has_served, peer.forward_at) = (leader, false, now);
         if leader.is_some() {
             self.dial = None;
@@ -292,6 +383,65 @@ mod tests {
         fn dials(&mut self, awaited: Awaited, ms: u64) -> Option<u16> {
             self.0.poll(awaited, self.at(ms)).map(|dial| dial.node.0)
         }
+
+        /// Returns the member that a client with a request asks about its node.
+        fn asks(&mut self, ms: u64) -> Option<u16> {
+            self.dials(Awaited::Answers, ms);
+            self.0.inquiry().filter(|it| it.at <= self.at(ms)).map(|it| it.member.0)
+        }
+
+        fn reports(&mut self, leader: Option<u16>, ms: u64) {
+            self.0.on_inquiry(leader.map(NodeId), self.at(ms));
+        }
+    }
+
+    /// Fails if a client waits for the silence timeout although another node leads, or if it leaves
+    /// a slow leader that the others still follow.
+    #[test]
+    fn a_quiet_leader_is_left_only_for_a_successor() {
+        let mut it = Harness::at_node_0(Some(0));
+        assert_eq!([249, 250].map(|ms| it.asks(ms)), [None, Some(2)]);
+        it.reports(Some(0), 260);
+        assert_eq!((it.dials(Awaited::Answers, 900), it.asks(900)), (None, Some(2)));
+        it.reports(Some(1), 900);
+        assert_eq!((it.dials(Awaited::Answers, 900), it.asks(900)), (Some(1), None));
+        assert!(it.0.is_open(it.at(900)), "the old connection stays until the new one is open");
+    }
+
+    /// Fails if a client dials dead members in a loop, or keeps asking about a live leader.
+    #[test]
+    fn each_member_is_asked_once_in_a_silence() {
+        let mut it = Harness::at_node_0(Some(0));
+        for member in [Some(2), Some(1), None] {
+            assert_eq!(it.asks(300), member);
+            it.reports(None, 300);
+        }
+        it.0.on_received(it.at(400));
+        assert_eq!([400, 650].map(|ms| it.asks(ms)), [None, Some(2)]);
+    }
+
+    /// Fails if a client waits for the leaderless timeout at a leader that has lost its quorum.
+    #[test]
+    fn a_leader_that_steps_down_is_suspected_at_once() {
+        let mut it = Harness::at_node_0(None);
+        assert_eq!(it.asks(0), None);
+        it.0.on_leader(Some(NodeId(0)), it.at(0));
+        it.0.on_leader(None, it.at(10));
+        assert_eq!(it.asks(10), Some(2));
+    }
+
+    /// Fails if a new client waits for the handshake of a silent node until the timeout, or if it
+    /// gives up one slow follower after another for a leader that it cannot reach.
+    #[test]
+    fn only_the_first_handshake_is_given_up_for_another_leader() {
+        let route = Route::new((0..3).map(NodeId), 0, 0);
+        let mut it = Harness(Router::new(route, Duration::ZERO), Instant::now());
+        assert_eq!(it.dials(Awaited::Answers, 0), Some(0));
+        assert_eq!([249, 250].map(|ms| it.asks(ms)), [None, Some(2)]);
+        it.reports(Some(2), 260);
+        assert_eq!(it.dials(Awaited::Answers, 260), Some(2));
+        it.0.on_dial_failed(it.at(1260));
+        assert_eq!((it.dials(Awaited::Answers, 1260), it.asks(2000)), (Some(1), None));
     }
 
     /// Fails if a subscriber leaves a leader in a quiet cluster, or stays with a deposed one.

@@ -11,7 +11,7 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use super::driver::RESEND_DELAY;
 use super::router::LEADERLESS_TIMEOUT;
 use super::*;
-use crate::cluster::{ELECTION_DEFAULT, Member, Service};
+use crate::cluster::{Member, Service};
 use crate::paxos::{self, Config, Incarnation, Timing};
 use crate::wire::client::{FromNode, NodeStatus, Outcome, Refusal, ToNode};
 use crate::wire::frame;
@@ -39,7 +39,8 @@ async fn mocks(count: u16) -> (Cluster, Vec<MockNode>) {
         mocks.push(MockNode { id, listener });
     }
     let (name, service) = ("room".to_owned(), Service::Chat);
-    (Cluster { name, service, election: ELECTION_DEFAULT, nodes }, mocks)
+    // Most scripted nodes send no pings, and a shorter timeout would cause inquiries.
+    (Cluster { name, service, election: LEADERLESS_TIMEOUT, nodes }, mocks)
 }
 
 impl MockNode {
@@ -332,6 +333,48 @@ async fn a_node_that_knows_no_leader_is_left_once_the_client_waits() {
     tokio::join!(leaves(false), leaves(true));
 }
 
+/// Fails if clients stay with a deposed leader until a timeout, if each of them asks for the
+/// successor over a connection of its own, or if they move before a successor is named.
+#[tokio::test]
+async fn the_clients_of_a_process_share_one_inquiry() {
+    const CLIENTS: usize = 20;
+    let (cluster, mocks) = mocks(2).await;
+    let cluster = Cluster { election: 100 * TEST_TIMEOUT, ..cluster };
+    let mut clients = vec![Client::connect(&cluster)];
+    let (conn, old, new) = tokio::select! {
+        conn = mocks[0].open(Some(0)) => (conn, &mocks[0], &mocks[1]),
+        conn = mocks[1].open(Some(1)) => (conn, &mocks[1], &mocks[0]),
+    };
+    within(clients[0].status().wait_for(|it| it.connected.is_some())).await.expect("lives");
+    let (mut conns, mut tickets) = (vec![conn], Vec::new());
+    while clients.len() < CLIENTS {
+        clients.push(Client::connect(&cluster));
+        conns.push(old.open(Some(old.id.0)).await);
+    }
+    for (client, mut conn) in clients.iter().zip(conns) {
+        tickets.push(client.submit(body("a")).await.expect("taken"));
+        assert_eq!(conn.request().await, 1);
+        conn.send(&FromNode::Leader(None)).await;
+        tokio::spawn(conn.send_pings());
+    }
+    let mut inquiry = new.open(Some(old.id.0)).await;
+    timeout(Duration::from_millis(200), new.listener.accept()).await.expect_err("one inquiry");
+    inquiry.send(&FromNode::Leader(Some(new.id))).await;
+    assert_eq!(inquiry.message().await, None, "an inquiry carries no request");
+    let mut served = Vec::new();
+    while served.len() < CLIENTS {
+        let mut conn = new.open(Some(new.id.0)).await;
+        // A client that begins to ask late opens another inquiry.
+        if conn.message().await.is_some() {
+            conn.apply(1, 0).await;
+            served.push(conn);
+        }
+    }
+    for ticket in tickets {
+        within(ticket.reply()).await.expect("applied");
+    }
+}
+
 /// Fails if the node's pings keep a client on a link that carries nothing to the node.
 #[tokio::test]
 async fn a_connection_that_works_in_one_direction_is_replaced() {
@@ -420,6 +463,8 @@ async fn a_silent_connection_is_reset_with_its_unsent_requests() {
 #[tokio::test]
 async fn a_node_that_neither_speaks_nor_reads_is_left() {
     let (cluster, mocks) = mocks(2).await;
+    // With this election timeout, the silence timeout ends before an inquiry begins.
+    let cluster = Cluster { election: TEST_TIMEOUT, ..cluster };
     let client = Client::open(&cluster, ClientId(1));
     let (zero, one) = (&mocks[0], &mocks[1]);
     // More data than the buffers of any socket can hold.

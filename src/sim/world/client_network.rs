@@ -245,6 +245,31 @@ mod tests {
         }
     }
 
+    /// Fails if clients wait for the silence timeout, 2.5 election timeouts, before they move.
+    #[test]
+    fn clients_follow_an_election_after_the_leader_falls_silent() {
+        for seed in 0..count(3, 30) {
+            let mut scenario = Scenario::calm(3, 64);
+            (scenario.load.clients, scenario.load.request_ticks) = (2, 2);
+            let (mut world, leader) = led(seed, scenario);
+            world.run_with_faults();
+            world.calm();
+            let are_at = |world: &World, node| {
+                world.clients.iter().all(|client| client.connection.target() == node)
+            };
+            while !are_at(&world, Some(leader)) {
+                world.next();
+            }
+            world.net.isolate(leader, u64::MAX);
+            world.client_cut = Some((leader, u64::MAX));
+            let end = world.now + 2 * 64;
+            while !world.leader().is_some_and(|it| it != leader && are_at(&world, Some(it))) {
+                world.next();
+                assert!(world.now < end, "seed {seed}: {}", world.status_report());
+            }
+        }
+    }
+
     /// Fails if a client that only subscribes stays with a leader that is cut off.
     #[test]
     fn a_subscriber_leaves_an_isolated_leader() {

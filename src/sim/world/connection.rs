@@ -215,6 +215,7 @@ impl Connection {
             Some(node) => self.connect(node, Some(node), context),
             None => {
                 self.watch(context);
+                self.inquire(context);
                 self.dial(context);
             }
         }
@@ -246,6 +247,19 @@ impl Connection {
         if view.is_down || is_refused || self.router.is_silent(now) {
             self.router.on_closed(now);
             self.stream = None;
+        }
+    }
+
+    /// Passes the leader that the asked member knows to the router, if the router has an inquiry.
+    fn inquire(&mut self, context: &TurnContext) {
+        let now = self.epoch.at(self.router_ms(context.now));
+        self.router.poll(self.session.awaited(), now);
+        let Some(inquiry) = self.router.inquiry().filter(|it| it.at <= now) else { return };
+        let view = context.nodes[usize::from(inquiry.member.0)];
+        if view.is_down {
+            self.router.on_inquiry(None, now);
+        } else if view.is_responsive && view.leader.is_some() {
+            self.router.on_inquiry(view.leader, now);
         }
     }
 
