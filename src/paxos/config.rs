@@ -76,7 +76,8 @@ pub struct Limits {
     pub queue_requests: usize,
     /// The maximum size of all waiting requests, in bytes.
     pub queue_bytes: usize,
-    /// The target size of a catch-up chunk, in bytes. The last command may exceed the size.
+    /// The target size of a catch-up chunk, in bytes. The last command may exceed the size, and
+    /// chunks grow to 1 MiB on a fast link.
     pub chunk_bytes: usize,
 }
 

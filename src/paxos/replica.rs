@@ -377,7 +377,8 @@ impl Replica {
         if ask.from > self.learner.decided() && !is_probe(ask.from) {
             self.learner.on_hint(from, ask.from);
         }
-        let chunk = self.learner.serve(&self.acceptor.state, ask.from, &self.config.limits);
+        let chunk =
+            self.learner.serve(&self.acceptor.state, (from, ask.from), &self.config, self.now);
         let known = chunk.first.plus(chunk.commands.len() as u64);
         fx.send_early(from, chunk);
         if !is_probe(ask.from) {

@@ -8,10 +8,11 @@
 //! log holds the decided value of every slot below `decided`.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use crate::paxos::ballot::{Ballot, NodeId, Slot};
 use crate::paxos::command::Command;
-use crate::paxos::config::{Config, Limits};
+use crate::paxos::config::Config;
 use crate::paxos::durable::{AcceptorState, Effects, Record};
 use crate::paxos::members::Members;
 use crate::paxos::message::{CatchUp, CatchUpAsk};
@@ -29,6 +30,21 @@ pub(crate) struct Learner {
     stranded: Option<(Slot, u64)>,
     /// The last peer that had trimmed the missing values. Equally advanced peers are asked first.
     trimmed_by: Option<NodeId>,
+    /// The last chunk for each peer that fetches a long stretch of the log from this node.
+    served: BTreeMap<NodeId, ServedChunk>,
+}
+
+/// The sizes of full catch-up chunks that adapt to the link. A smaller chunk says nothing about the
+/// bandwidth, and a larger one with its last command might not fit into a frame.
+const ADAPTIVE_CHUNK_BYTES: RangeInclusive<usize> = 64 << 10..=1 << 20;
+
+/// A full catch-up chunk that was sent to a peer.
+#[derive(Clone, Copy, Debug)]
+struct ServedChunk {
+    /// The slot after the chunk.
+    end: Slot,
+    bytes_max: usize,
+    sent_at: u64,
 }
 
 /// A catch-up request that is in flight.
@@ -45,13 +61,14 @@ impl Learner {
     /// Creates a learner for which all slots below `mark` are decided.
     pub(crate) fn new(mark: Slot) -> Learner {
         let (ahead, asked, stranded) = (BTreeMap::new(), None, None);
-        Learner { decided: mark, ahead, asked, stranded, trimmed_by: None }
+        Learner { decided: mark, ahead, asked, stranded, trimmed_by: None, served: BTreeMap::new() }
     }
 
     /// The learner's part of [`Replica::search_key`](crate::paxos::Replica::search_key).
     #[cfg(feature = "sim")]
     pub(crate) fn search_key(&self, now: u64) -> String {
-        let Learner { decided, ahead, asked, stranded, trimmed_by } = self;
+        // The commands of a search are too small for `served`.
+        let Learner { decided, ahead, asked, stranded, trimmed_by, served: _ } = self;
         let lately = asked.map(|asked| (asked.peer, asked.first, asked.contact_at == now));
         format!("{decided} {ahead:?} {lately:?} {stranded:?} {trimmed_by:?}")
     }
@@ -251,7 +268,14 @@ impl Learner {
     }
 
     /// Builds a catch-up chunk that starts at `from`. The chunk holds only decided values.
-    pub(crate) fn serve(&self, state: &AcceptorState, from: Slot, limits: &Limits) -> CatchUp {
+    pub(crate) fn serve(
+        &mut self,
+        state: &AcceptorState,
+        (peer, from): (NodeId, Slot),
+        config: &Config,
+        now: u64,
+    ) -> CatchUp {
+        let bytes_max = self.chunk_bytes(peer, from, config, now);
         let decided = self.decided;
         let trimmed = state.trimmed();
         let mut chunk = CatchUp { first: from, commands: Vec::new(), decided, trimmed };
@@ -261,7 +285,7 @@ impl Learner {
             return chunk;
         }
         for (slot, vote) in state.votes(from).take_while(|(slot, _)| *slot < decided) {
-            if slot != next || bytes >= limits.chunk_bytes.max(1) {
+            if slot != next || bytes >= bytes_max {
                 break;
             }
             bytes += vote.command.weight();
@@ -269,6 +293,21 @@ impl Learner {
             next = slot.next();
         }
         assert!(next <= decided.max(from), "catch-up serves only decided slots");
+        if bytes >= bytes_max && ADAPTIVE_CHUNK_BYTES.contains(&bytes_max) {
+            self.served.insert(peer, ServedChunk { end: next, bytes_max, sent_at: now });
+        }
         chunk
+    }
+
+    /// Returns the target size of a chunk for a peer. Each chunk costs a round trip, so the size
+    /// doubles while the peer asks for the next chunk within half an election timeout.
+    fn chunk_bytes(&self, peer: NodeId, from: Slot, config: &Config, now: u64) -> usize {
+        let is_prompt = |last: &&ServedChunk| {
+            last.end == from && now - last.sent_at < config.timing.election_ticks / 2
+        };
+        match self.served.get(&peer).filter(is_prompt) {
+            Some(last) => (2 * last.bytes_max).min(*ADAPTIVE_CHUNK_BYTES.end()),
+            None => config.limits.chunk_bytes.max(1),
+        }
     }
 }

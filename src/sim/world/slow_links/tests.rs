@@ -235,6 +235,15 @@ fn a_transfer_fills_a_fast_link_with_a_long_round_trip() {
     }
 }
 
+/// Fails if the chunks of the log do not grow on a fast link: 8 MB would take 31 round trips.
+#[test]
+fn a_follower_fetches_the_log_in_few_round_trips() {
+    let mut cluster = SlowLinkCluster::new((40_000, 80), Pace::NEVER, 0);
+    cluster.miss(8_000_000, 20_000);
+    cluster.run(1500);
+    assert!(cluster.has_caught_up(), "it lacks {}", cluster.lag());
+}
+
 /// Fails if a follower loses its leader while a large Accept holds up the heartbeats.
 #[test]
 fn a_follower_keeps_up_and_keeps_its_leader() {
