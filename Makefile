@@ -133,11 +133,10 @@ bench:
 bench-growth:
 	@$(BENCH) --bench growth -- $(SIZES)
 
-MISSED ?= 1000000
-ROUNDS ?= 4
-## Measures how a state transfer slows the cluster down: MISSED=300000 ROUNDS=8.
+MEGABYTES ?= 1000
+## Measures `replace` with a long history, idle and beside clients: MEGABYTES=300.
 bench-transfer:
-	@$(BENCH) --bench transfer -- $(MISSED) $(ROUNDS)
+	@$(BENCH) --bench transfer -- $(MEGABYTES)
 
 MB ?= 1000
 ## Measures writes and recovery with a large state of examples/kv.rs: MB=200.

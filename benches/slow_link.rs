@@ -8,10 +8,13 @@
 //!
 //! The follower's own messages do not pass the proxy, so the proxy adds the whole round trip.
 //!
-//! The rows `backup` fetch the same messages from a single node, with `backup::fetch`.
+//! The rows `backup` fetch the same messages from a single node, with `indelible backup`.
 //!
-//! `cargo bench --bench slow_link -- MEGABYTES` selects another size, and `INDELIBLE_BENCH_DIR` the
-//! folder.
+//! The rows of 40 MB/s fetch 400 MB; their goal is at most 1.43, or 0.7 of the link.
+//!
+//! `cargo bench --bench slow_link -- SLOW FAST` selects the megabytes for the slow links and for
+//! the fast one, and 0 skips these rows. `INDELIBLE_BENCH_DIR` selects the folder, and
+//! `INDELIBLE_PROGRAM` another program.
 
 #![allow(clippy::print_stdout, reason = "the table is what it is for")]
 
@@ -26,7 +29,7 @@ use bytes::Bytes;
 use indelible::client::{Client, Probe};
 use indelible::paxos::NodeId;
 use indelible::services::chat::Message;
-use indelible::tools::backup;
+
 use indelible::tools::local::LocalCluster;
 use indelible::tools::local::ports::Ports;
 use support::{Outcome, TIMEOUT};
@@ -34,6 +37,9 @@ use throttle::Throttle;
 
 const SLOW: NodeId = NodeId(2);
 const MESSAGE_BYTES: u64 = 20_000;
+
+/// The bandwidth of the fast link, whose nodes keep the default size of the log.
+const FAST: u64 = 40_000_000;
 
 /// The flags with which the others trim what the follower has missed.
 const SHORT_LOG: [&str; 2] = ["--snapshot-slots=50", "--margin-slots=0"];
@@ -48,40 +54,49 @@ struct Case {
 }
 
 fn main() -> Outcome<()> {
-    let megabytes = support::numbers()?.first().copied().unwrap_or(8);
+    let numbers = support::numbers()?;
+    let messages =
+        |at, default| numbers.get(at).copied().unwrap_or(default) * 1_000_000 / MESSAGE_BYTES;
+    let (slow, fast) = (messages(0, 8), messages(1, 400));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     println!(
         "| kB/s | round trip | from | writes | MB | MB carried | seconds | of the link's time |"
     );
     println!("|---:|---:|---|---:|---:|---:|---:|---:|");
-    for (bytes_per_second, round_trip_ms, is_snapshot, writes) in [
-        (1_000_000, 80, false, 0.0),
-        (1_000_000, 80, true, 0.0),
-        (125_000, 200, false, 0.0),
-        (125_000, 200, true, 0.0),
-        (125_000, 200, true, 0.45),
+    for (bytes_per_second, round_trip_ms, is_snapshot, writes, messages) in [
+        (FAST, 80, true, 0.0, fast),
+        (1_000_000, 80, false, 0.0, slow),
+        (1_000_000, 80, true, 0.0, slow),
+        (125_000, 200, false, 0.0, slow),
+        (125_000, 200, true, 0.0, slow),
+        (125_000, 200, true, 0.45, slow),
     ] {
         let case = Case { bytes_per_second, round_trip_ms, is_snapshot, writes };
-        runtime.block_on(measure(&case, megabytes * 1_000_000 / MESSAGE_BYTES))?;
+        if messages > 0 {
+            runtime.block_on(measure(&case, messages))?;
+        }
     }
-    for (bytes_per_second, round_trip_ms) in [(1_000_000, 80), (125_000, 200)] {
-        let messages = megabytes * 1_000_000 / MESSAGE_BYTES;
-        runtime.block_on(back_up(bytes_per_second, round_trip_ms, messages))?;
+    for (bytes_per_second, round_trip_ms, messages) in
+        [(FAST, 80, fast), (1_000_000, 80, slow), (125_000, 200, slow)]
+    {
+        if messages > 0 {
+            runtime.block_on(back_up(bytes_per_second, round_trip_ms, messages))?;
+        }
     }
     Ok(())
 }
 
 async fn back_up(bytes_per_second: u64, round_trip_ms: u64, messages: u64) -> Outcome<()> {
     let cluster = support::start(1, &[]).await?;
-    support::send(&cluster, 1, MESSAGE_BYTES as usize, messages).await?;
-    let mut via_link = cluster.cluster().clone();
-    let node: SocketAddr = via_link.nodes[0].address.parse()?;
+    support::send(&cluster, 8, MESSAGE_BYTES as usize, messages).await?;
+    let node: SocketAddr = cluster.cluster().nodes[0].address.parse()?;
     let delay = Duration::from_millis(round_trip_ms / 2);
     let link = Throttle::start(0, node.port(), bytes_per_second, delay)?;
-    via_link.nodes[0].address = link.address().to_string();
-    let began = Instant::now();
-    backup::fetch(&via_link, &cluster.folder().join("backup")).await?;
-    let (seconds, bytes) = (began.elapsed().as_secs_f64(), (messages * MESSAGE_BYTES) as f64);
+    let (listed, via_link) =
+        (std::fs::read_to_string(cluster.cluster_file())?, cluster.folder().join("link.toml"));
+    std::fs::write(&via_link, listed.replace(&node.to_string(), &link.address().to_string()))?;
+    let (seconds, bytes) =
+        (support::back_up(&cluster, &via_link)?, (messages * MESSAGE_BYTES) as f64);
     println!(
         "| {} | {round_trip_ms} ms | backup | 0% | {:.1} | {:.1} | {seconds:.1} | {:.2} |",
         bytes_per_second / 1000,
@@ -93,9 +108,13 @@ async fn back_up(bytes_per_second: u64, round_trip_ms: u64, messages: u64) -> Ou
 }
 
 async fn measure(case: &Case, missed: u64) -> Outcome<()> {
-    let mut cluster = support::start(3, if case.is_snapshot { &SHORT_LOG } else { &[] }).await?;
+    let mut cluster = support::start(
+        3,
+        if case.is_snapshot && case.bytes_per_second < FAST { &SHORT_LOG } else { &[] },
+    )
+    .await?;
     cluster.kill(SLOW);
-    support::send(&cluster, 1, MESSAGE_BYTES as usize, missed).await?;
+    support::send(&cluster, 8, MESSAGE_BYTES as usize, missed).await?;
     let listed: SocketAddr = cluster.cluster().nodes[usize::from(SLOW.0)].address.parse()?;
     let ports = Ports::reserve(1)?;
     let delay = Duration::from_millis(case.round_trip_ms);

@@ -3,8 +3,9 @@
 #![allow(dead_code, reason = "each bench uses a part")]
 
 use std::error::Error;
-use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant, SystemTime};
 
 use indelible::client::Client;
 use indelible::tools::load::{Amount, Load, Work};
@@ -18,6 +19,11 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(900);
 /// Returns the folder for stores: `INDELIBLE_BENCH_DIR`, or one below `target`.
 pub(crate) fn data() -> PathBuf {
     std::env::var_os("INDELIBLE_BENCH_DIR").map_or(env!("CARGO_TARGET_TMPDIR").into(), Into::into)
+}
+
+/// Returns the program to measure: `INDELIBLE_PROGRAM`, or the one that cargo has built.
+pub(crate) fn program() -> PathBuf {
+    std::env::var_os("INDELIBLE_PROGRAM").map_or(env!("CARGO_BIN_EXE_indelible").into(), Into::into)
 }
 
 /// Returns the numbers on the command line, without the flag that cargo adds.
@@ -42,7 +48,7 @@ pub(crate) async fn start(nodes: u16, flags: &[&str]) -> Outcome<LocalCluster> {
         nodes,
         data: data(),
         keep: false,
-        program: env!("CARGO_BIN_EXE_indelible").into(),
+        program: program(),
         allow_faults: false,
         log: "warn".to_owned(),
     })?;
@@ -70,4 +76,18 @@ pub(crate) async fn send(
         return Err(format!("{} of {count} messages were acknowledged", tally.acknowledged).into());
     }
     Ok(count as f64 / tally.took.as_secs_f64())
+}
+
+/// Runs `indelible backup` with this cluster file, and returns the seconds that it took.
+pub(crate) fn back_up(cluster: &LocalCluster, cluster_file: &Path) -> Outcome<f64> {
+    let (target, began) = (cluster.folder().join("backup"), Instant::now());
+    let mut command = Command::new(program());
+    let output =
+        command.args(["backup", "-f"]).arg(cluster_file).arg("--to").arg(&target).output()?;
+    let seconds = began.elapsed().as_secs_f64();
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into());
+    }
+    std::fs::remove_file(target)?;
+    Ok(seconds)
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The maximum size of one read, in bytes.
+/// The maximum size of one read, in bytes. A fast link reads what it carries in a millisecond.
 const PACKET_BYTES: usize = 4096;
 
 /// The time for which the proxy reads ahead, so that a late thread leaves the link busy.
@@ -97,7 +97,7 @@ impl Link {
 
     /// Reads at the rate of the link, and passes on each packet with the time of its arrival.
     fn read(&self, mut from: TcpStream, direction: usize, packets: &mpsc::SyncSender<Packet>) {
-        let mut buffer = [0; PACKET_BYTES];
+        let mut buffer = vec![0; PACKET_BYTES.max(self.bytes_per_second as usize / 1000)];
         while let Ok(length @ 1..) = from.read(&mut buffer) {
             let takes = Duration::from_secs_f64(length as f64 / self.bytes_per_second as f64);
             let sent_at = {
