@@ -211,6 +211,17 @@ pub trait SnapshotStore {
         self.store(slot, archive, &snapshot)
     }
 
+    /// Syncs a batch of archive entries ahead of the next snapshot, if many have piled up, as in a
+    /// state transfer. Returns whether there was such a batch.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails; such an error is final.
+    #[doc(hidden)]
+    fn sync_ahead(&mut self) -> Result<bool, ArchiveError> {
+        Ok(false)
+    }
+
     /// Like [`kept`](SnapshotStore::kept), but large snapshots may stay in their files.
     ///
     /// # Errors

@@ -46,6 +46,10 @@ struct Shared {
 /// each file needs a sync of its own.
 pub(super) const SEGMENT_BYTES: u64 = 1 << 20;
 
+/// The number of full segments that are synced together ahead of a snapshot. Snapshots of a small
+/// state come sooner than that.
+const EARLY_SYNC_SEGMENTS: usize = 16;
+
 const POISONED: &str = "nothing is written after a panic on the other thread";
 
 impl DiskArchive {
@@ -281,6 +285,13 @@ impl SnapshotStore for DiskArchive {
             unsynced.sync()?;
             snapshots.store(slot, archive, prepared)
         })
+    }
+
+    fn sync_ahead(&mut self) -> Result<bool, ArchiveError> {
+        // A snapshot must not overtake the sync of segments that it no longer finds unsynced.
+        let _writer = self.shared.writer.lock().expect(POISONED);
+        let Some(full) = self.segments().take_full(EARLY_SYNC_SEGMENTS) else { return Ok(false) };
+        self.write(|| full.sync()).map(|()| true)
     }
 
     fn stored(&self) -> Result<Vec<(Slot, SnapshotBytes)>, ArchiveError> {

@@ -306,6 +306,14 @@ impl Segments {
         Unsynced { files: Arc::clone(&self.files), folder: self.folder.clone(), written }
     }
 
+    /// Takes the oldest `count` files that await a sync, if there are that many besides the last
+    /// segment, which may still grow.
+    pub(super) fn take_full(&mut self, count: usize) -> Option<Unsynced> {
+        let written =
+            (self.unsynced.len() > count).then(|| self.unsynced.drain(..count))?.collect();
+        Some(Unsynced { files: Arc::clone(&self.files), folder: self.folder.clone(), written })
+    }
+
     fn list(&self) -> Result<Vec<Slot>, ArchiveError> {
         SEGMENT
             .list(&*self.files, &self.folder)
@@ -343,6 +351,20 @@ fn sync_folder(files: &dyn FileSystem, folder: &Path) -> Result<(), ArchiveError
 mod tests {
     use super::*;
     use crate::storage::archive::file_system::Os;
+
+    /// Fails if an early sync takes the segment that still grows, which the snapshot would then omit.
+    #[test]
+    fn an_early_sync_leaves_the_last_segment() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let mut segments = Segments::new(Arc::new(Os), folder.path(), 7, 100);
+        let entries: Vec<_> = (0..4).map(|slot| (Slot(slot), Bytes::from(vec![0; 60]))).collect();
+        let to = segments.extent().and_all(&entries);
+        segments.append(&entries, to).expect("appended");
+        let starts = |it: Unsynced| it.written.iter().map(|it| it.start.0).collect::<Vec<_>>();
+        assert_eq!(segments.take_full(2).map(starts), Some(vec![0, 1]));
+        assert_eq!(segments.take_full(2).map(starts), None);
+        assert_eq!(starts(segments.unsynced(to)), [2, 3]);
+    }
 
     /// Fails if a sync omits a full segment or the last segment. A snapshot would then count as
     /// durable without its archive entries.
