@@ -39,7 +39,7 @@ mod inquiry;
 mod lease;
 pub mod leased;
 mod link;
-mod probe;
+pub(crate) mod probe;
 mod questions;
 mod relay;
 mod retry;

@@ -1,9 +1,11 @@
 //! A connection to one specific node, for the status queries and admin commands of tools and tests.
 
+pub(crate) mod download;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -15,11 +17,10 @@ use super::{Page, Present, View};
 use crate::cluster::{ALL, Cluster, Member};
 use crate::net::tls;
 use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Slot};
-use crate::wire::client::{
-    FromNode, NoChange, NodeStatus, Order, Refusal, Role, SnapshotPart, ToNode,
-};
+use crate::wire::client::{FromNode, NoChange, NodeStatus, Order, Refusal, Role, ToNode};
 use crate::wire::introduction::{self, Connections};
-use crate::wire::protocol::{BACKUP, CHANGING, HANDOVER};
+use crate::wire::protocol::{CHANGING, HANDOVER};
+use download::Download;
 
 /// A connection to one specific node, for queries and admin commands.
 #[derive(Debug)]
@@ -220,32 +221,7 @@ impl Probe {
     ///
     /// Fails if the node runs an earlier release, or does not answer in time.
     pub async fn snapshot(&mut self) -> Result<Result<Bytes, Refusal>, LinkError> {
-        let broken = |why: &str| LinkError::Broken(self.address.clone(), why.to_owned());
-        if self.link.protocol() < BACKUP {
-            return Err(broken("an earlier release gives no snapshots"));
-        }
-        let incomplete = broken("the snapshot is incomplete");
-        let mut snapshot = BytesMut::new();
-        loop {
-            self.asked += 1;
-            let (asked, from) = (self.asked, snapshot.len() as u64);
-            // The request is not retried, because a retry would start another snapshot.
-            let answer = self.ask(ToNode::Snapshot { id: asked, from }, None, |answer| {
-                let FromNode::Snapshot { id, result } = answer else { return None };
-                (id == asked).then_some(result)
-            });
-            let SnapshotPart { total, bytes } = match answer.await? {
-                Ok(part) => part,
-                Err(why) => return Ok(Err(why)),
-            };
-            snapshot.extend_from_slice(&bytes);
-            if snapshot.len() as u64 == total {
-                return Ok(Ok(snapshot.freeze()));
-            }
-            if bytes.is_empty() || snapshot.len() as u64 > total {
-                return Err(incomplete);
-            }
-        }
+        self.download(Download::snapshot(self.timeout)).await
     }
 
     /// Returns the status of the node.
@@ -398,6 +374,11 @@ impl Probe {
     /// `from` yet. Also fails if that slot's entry does not fit into a frame. The probe cannot be
     /// used afterwards.
     pub async fn page(&mut self, from: Slot) -> Result<Page, LinkError> {
+        self.framed_page(from).await?.ok_or_else(|| self.entry_too_long(from))
+    }
+
+    /// Like [`Probe::page`], but returns `None` if the entry of that slot exceeds a frame.
+    async fn framed_page(&mut self, from: Slot) -> Result<Option<Page>, LinkError> {
         let question = match self.service() {
             Some(ALL) => ToNode::SubscribeRaw { from },
             Some(_) | None => ToNode::Subscribe { from },
@@ -408,17 +389,23 @@ impl Probe {
         let receiving =
             self.wait_for_answer(question, Some(self.timeout / 10), |message| match message {
                 FromNode::Entries { first, next, entries } if first == from && next > first => {
-                    Some(Ok(Page { first, next, entries }))
+                    Some(Ok(Some(Page { first, next, entries })))
                 }
-                FromNode::EntryTooLong { slot } if slot == from => {
-                    Some(Err(format!("the archive entry of slot {slot} does not fit into a frame")))
-                }
+                FromNode::EntryTooLong { slot } if slot == from => Some(Ok(None)),
                 FromNode::Done { id: 0, result: Err(why) } => Some(Err(why)),
                 _ => None,
             });
-        let page = receiving.await?.map_err(|why| LinkError::Broken(self.address.clone(), why))?;
-        self.due = Some(page.next);
+        let page = receiving.await?.map_err(|why| self.broken(&why))?;
+        self.due = page.as_ref().map(|page| page.next);
         Ok(page)
+    }
+
+    fn entry_too_long(&self, slot: Slot) -> LinkError {
+        self.broken(&format!("the archive entry of slot {slot} does not fit into a frame"))
+    }
+
+    fn broken(&self, why: &str) -> LinkError {
+        LinkError::Broken(self.address.clone(), why.to_owned())
     }
 
     async fn ask<T>(

@@ -102,6 +102,7 @@ impl MockConnection {
                 | ToNode::Handover { .. }
                 | ToNode::Snapshot { .. }
                 | ToNode::SubscribeRaw { .. }
+                | ToNode::Entry { .. }
                 | ToNode::Change { .. } => panic!("not from a client"),
                 ToNode::Leave => panic!("not while there is a next request"),
             }

@@ -20,6 +20,7 @@ use super::witness::WitnessLog;
 use super::{Node, Output};
 use crate::paxos::{Command, Envelope, Input, Message, NodeId, Observed, Observer, Slot, Wal};
 use crate::rsm::executor::{CHECKPOINT_SLOTS, SnapshotTimer};
+use crate::rsm::frozen::FrozenSnapshot;
 use crate::rsm::{ArchiveError, Extent, Snapshot, SnapshotToken, StateMachine};
 use crate::wire::client::{self, Refusal};
 use crate::wire::codec;
@@ -183,11 +184,17 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Refuses during an incoming snapshot transfer, because the archive is then ahead of the
     /// state. A witness always refuses: it has no state.
     pub fn backup(&self) -> Result<Snapshot, Refusal> {
+        self.check_has_state().map(|()| self.executor.snapshot())
+    }
+
+    /// Like [`backup`](Node::backup), but without a copy of a state that offers a frozen view.
+    pub(crate) fn freeze(&self) -> Result<FrozenSnapshot, Refusal> {
+        self.check_has_state().map(|()| self.executor.freeze())
+    }
+
+    fn check_has_state(&self) -> Result<(), Refusal> {
         let is_changing = self.schedule.transfer.is_some() || self.is_installing();
-        if is_changing || self.is_witness() {
-            return Err(Refusal::Busy);
-        }
-        Ok(self.executor.snapshot())
+        if is_changing || self.is_witness() { Err(Refusal::Busy) } else { Ok(()) }
     }
 
     /// Takes a snapshot, unless the previous one is still being written.

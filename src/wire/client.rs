@@ -103,6 +103,16 @@ pub enum ToNode {
         /// The first slot that the client wants.
         from: Slot,
     },
+    /// Asks for a part of an archive entry that does not fit into a frame. A request from byte 0
+    /// reads the entry, and later requests continue to read it. Answered by `Snapshot`.
+    Entry {
+        /// An identifier that the answer repeats.
+        id: u64,
+        /// The slot of the entry.
+        slot: Slot,
+        /// The first byte of the part.
+        from: u64,
+    },
 }
 
 impl ToNode {

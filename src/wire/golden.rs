@@ -329,6 +329,7 @@ fn to_node(examples: &mut Examples) {
         ToNode::Members { id: 12 },
         ToNode::Change { id: 13, seen: 2, change: Change::Remove(NODE) },
         ToNode::SubscribeRaw { from: Slot(9) },
+        ToNode::Entry { id: 14, slot: Slot(9), from: 5 },
     ];
     for message in others.into_iter().chain(orders) {
         let name = match &message {
@@ -352,6 +353,7 @@ fn to_node(examples: &mut Examples) {
             ToNode::Members { .. } => "members",
             ToNode::Change { .. } => "change",
             ToNode::SubscribeRaw { .. } => "subscribe raw",
+            ToNode::Entry { .. } => "entry",
         };
         examples.add_versioned(&format!("to node {name}"), &message);
     }

@@ -178,6 +178,7 @@ impl Since for ToNode {
             ToNode::Snapshot { .. } => BACKUP,
             ToNode::Members { .. } | ToNode::Change { .. } => CHANGING,
             ToNode::SubscribeRaw { .. } => RAW_ARCHIVE,
+            ToNode::Entry { .. } => RANGES,
         }
     }
 }

@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 use super::authentication::Principal;
+use super::download::Download;
 use super::reply_queue::ReplyQueue;
 use super::subscription::Subscription;
 use crate::net::dns::limit_unsent;
@@ -21,12 +22,12 @@ use crate::node::Event;
 use crate::paxos::{ClientId, NodeId, Slot};
 use crate::rsm::call::Call;
 use crate::server::Shared;
-use crate::server::event_loop::PAGE_BYTES;
+
 use crate::server::event_loop::jobs::{Job, PageFilter};
 use crate::server::event_loop::progress::Liveness;
 use crate::server::transport::Frames;
 use crate::wire::client::{FromNode, NoChange, Order, Refusal, SnapshotPart, ToNode};
-use crate::wire::{codec, frame};
+use crate::wire::frame;
 
 /// The maximum number of bytes that wait unsent in the socket of a client. By default, the kernel
 /// takes megabytes of pages, and on a slow link each answer would wait behind them.
@@ -67,9 +68,9 @@ pub(crate) async fn serve(
         beats: 0,
     };
     let denied = Principal::denied(principal.clone());
-    let snapshot = Bytes::new();
+    let download = Download::default();
     let reader =
-        Reader { client, principal, shared, replies: replies.clone(), subscribe, snapshot };
+        Reader { client, principal, shared, replies: replies.clone(), subscribe, download };
     let outcome = tokio::select! {
         why = denied => Err(why),
         outcome = reader.run(stream) => outcome,
@@ -90,8 +91,8 @@ struct Reader {
     shared: Shared,
     replies: ReplyQueue,
     subscribe: mpsc::Sender<(Slot, PageFilter)>,
-    /// The encoded snapshot that the client is reading.
-    snapshot: Bytes,
+    /// The snapshot or the long entry that the client is reading.
+    download: Download,
 }
 
 impl Reader {
@@ -174,6 +175,13 @@ impl Reader {
                 };
                 return self.replies.send(&FromNode::Snapshot { id, result }).then_some(());
             }
+            ToNode::Entry { id, slot, from } => {
+                let result = match self.must_be_admin_to("make a backup") {
+                    Ok(()) => Ok(self.entry_part(slot, from).await?),
+                    Err(why) => Err(Refusal::Denied(why)),
+                };
+                return self.replies.send(&FromNode::Snapshot { id, result }).then_some(());
+            }
             ToNode::Handover { id, to } => {
                 let result = match self.must_be_admin_to("hand over") {
                     Ok(()) => self.shared.hand_over(to).await?,
@@ -218,19 +226,22 @@ impl Reader {
         if from == 0 {
             let (answer, snapshot) = oneshot::channel();
             self.shared.jobs.push(Job::Snapshot(answer), 0).await?;
-            self.snapshot = match snapshot.await.ok()? {
-                Ok(snapshot) => codec::encode(&snapshot).into(),
+            self.download = match snapshot.await.ok()? {
+                Ok(snapshot) => Download::of_snapshot(snapshot),
                 Err(why) => return Some(Err(why)),
             };
         }
-        let total = self.snapshot.len();
-        let from = usize::try_from(from).unwrap_or(total).min(total);
-        let end = total.min(from + PAGE_BYTES);
-        let bytes = self.snapshot.slice(from..end);
-        if end == total {
-            self.snapshot = Bytes::new();
+        Some(Ok(self.download.part(from).await))
+    }
+
+    /// Returns the part of an archive entry from this byte on. Returns `None` if the node is
+    /// stopping, or has no such entry.
+    async fn entry_part(&mut self, slot: Slot, from: u64) -> Option<SnapshotPart> {
+        if from == 0 {
+            let (_, entries) = self.shared.jobs.page(slot, PageFilter::Raw).await?;
+            self.download = Download::Whole(entries.into_iter().find(|it| it.slot == slot)?.body);
         }
-        Some(Ok(SnapshotPart { total: total as u64, bytes }))
+        Some(self.download.part(from).await)
     }
 
     async fn order(&self, order: Order) -> Option<Result<(), String>> {

@@ -4,11 +4,13 @@
 //! `refusals` counts and logs refused connections. `client` serves one client, and `registry` lists
 //! all clients. Replies go through a `reply_queue`; the `bulk_sender` writes large batches.
 //! `subscription` streams the archive to one client, and `shared_pages` caches pages for all.
+//! `download` serves a snapshot or a long entry in parts.
 
 pub(super) mod accept;
 pub(super) mod authentication;
 pub(super) mod bulk_sender;
 pub(super) mod client;
+mod download;
 pub(super) mod limits;
 pub(super) mod refusals;
 pub(super) mod registry;

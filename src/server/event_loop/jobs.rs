@@ -11,7 +11,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::node::Event;
 use crate::paxos::{Change, ClientId, Members, NodeId, Slot};
-use crate::rsm::{ArchiveError, Snapshot};
+use crate::rsm::ArchiveError;
+use crate::rsm::frozen::FrozenSnapshot;
 use crate::server::connection::reply_queue::ReplyQueue;
 use crate::server::transport::incoming::Sink;
 use crate::wire::client::{Entry, NoChange, NodeStatus, Order, Refusal};
@@ -41,7 +42,7 @@ pub(crate) enum Job {
     /// A request for the node's status.
     Status(oneshot::Sender<NodeStatus>),
     /// A request for a snapshot of everything that is applied, for a backup.
-    Snapshot(oneshot::Sender<Result<Snapshot, Refusal>>),
+    Snapshot(oneshot::Sender<Result<FrozenSnapshot, Refusal>>),
     /// An order to inject a fault. The connection has already checked `--allow-faults`.
     Order(Order, oneshot::Sender<Result<(), String>>),
     /// A request to transfer leadership to the given member, or by default to the next eligible

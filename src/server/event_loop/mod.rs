@@ -405,7 +405,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 let _ = members.send((config.since(), config.present()));
             }
             Job::Snapshot(snapshot) => {
-                let _ = snapshot.send(self.node.backup());
+                let _ = snapshot.send(self.node.freeze());
             }
             Job::Order(order, done) => {
                 let _ = done.send(self.inject_fault(&order));

@@ -39,9 +39,9 @@ impl Conversion {
         page.into_iter().map(convert).collect()
     }
 
-    /// Converts the snapshot, after all pages.
-    pub(super) fn snapshot(self, mut snapshot: Snapshot) -> Result<Snapshot, Error> {
-        if !snapshot.machine.is_empty() {
+    /// Converts the snapshot, after all pages. `more` bytes of state follow it in the backup.
+    pub(super) fn snapshot(self, mut snapshot: Snapshot, more: u64) -> Result<Snapshot, Error> {
+        if !snapshot.machine.is_empty() || more > 0 {
             return Err(foreign());
         }
         // Each service numbers its own versions, and the import makes a state of the first.

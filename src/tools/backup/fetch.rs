@@ -11,17 +11,22 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::time::sleep;
 
 use super::file::{ArchivePage, Header, Writer};
+use super::state::SnapshotSink;
 use super::{Error, custom_service};
-use crate::client::{Present, Probe, admin};
+use crate::client::probe::download::Download;
+use crate::client::{LinkError, Present, Probe, admin};
 use crate::cluster::Cluster;
 use crate::paxos::{NodeId, Slot};
-use crate::rsm::{Extent, Snapshot};
+use crate::rsm::Extent;
 use crate::services::table;
 use crate::wire::client::{NodeStatus, Refusal, Role};
-use crate::wire::codec;
 
 /// The maximum time to wait for the next part of a member's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time for which a replica may be silent while it takes its snapshot. A state machine without a
+/// frozen view blocks its node for that time.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time without any progress after which a backup fails.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,25 +60,13 @@ pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
     let mut file = Writer::create(target)?;
     let mut cluster = admin::discover(cluster).await?.cluster;
     let frontier = frontier(&cluster).await?;
-    let (mut probe, from, snapshot) = snapshot(&cluster, frontier).await?;
-    let (below, archive) = (snapshot.applied, snapshot.archive);
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let listed = table::of(&cluster);
-    let own = probe.service().and_then(|name| custom_service(listed, name));
-    file.begin(&Header {
-        cluster: cluster.short_name().to_owned(),
-        service: own.unwrap_or(listed.name).to_owned(),
-        made_ms: since.as_millis() as u64,
-        snapshot,
-    })?;
+    let (mut probe, (below, archive)) = snapshot(&cluster, frontier, &mut file).await?;
+    let from = probe.node();
     let (mut extent, mut next, mut moved) = (Extent::default(), Slot(0), Instant::now());
     while extent != archive {
-        let page = match probe.page(next).await {
+        let page = match probe.page_of_any_size(next).await {
             Ok(page) => page,
-            Err(error) if moved.elapsed() > PROGRESS_TIMEOUT => {
-                let what = "no replica sends the rest of the history".to_owned();
-                return Err(Error::Unanswered { what, errors: vec![error] });
-            }
+            Err(error) if moved.elapsed() > PROGRESS_TIMEOUT => return Err(error.into()),
             Err(_) => {
                 // The members may have changed during a long backup.
                 cluster =
@@ -121,9 +114,14 @@ async fn frontier(cluster: &Cluster) -> Result<Slot, Error> {
     }
 }
 
-/// Returns the snapshot of a replica that has applied everything below this slot.
-async fn snapshot(cluster: &Cluster, below: Slot) -> Result<(Probe, NodeId, Snapshot), Error> {
-    let start = Instant::now();
+/// Writes the snapshot of a replica that has applied everything below this slot. Returns the
+/// connection to that replica, and the snapshot's slot and archive.
+async fn snapshot(
+    cluster: &Cluster,
+    below: Slot,
+    file: &mut Writer,
+) -> Result<(Probe, (Slot, Extent)), Error> {
+    let (start, mut failure) = (Instant::now(), None);
     loop {
         let replicas = replicas(cluster).await;
         let is_alone = replicas.len() == 1;
@@ -132,23 +130,56 @@ async fn snapshot(cluster: &Cluster, below: Slot) -> Result<(Probe, NodeId, Snap
             if replica.applied < below || is_spared {
                 continue;
             }
-            match replica.probe.snapshot().await {
-                Ok(Ok(bytes)) => match codec::decode::<Snapshot>(&bytes) {
-                    Ok(snapshot) if snapshot.applied >= below => {
-                        return Ok((replica.probe, replica.id, snapshot));
-                    }
-                    Ok(_) | Err(_) => (),
-                },
-                Ok(Err(Refusal::Denied(why))) => return Err(Error::Denied(why)),
+            match copy_snapshot(cluster, &mut replica.probe, file).await {
+                Ok(Some(head)) if head.0 >= below => return Ok((replica.probe, head)),
                 // Another replica may answer.
-                Ok(Err(_)) | Err(_) => (),
+                Ok(_) => (),
+                Err(Error::Refused(error)) => failure = Some(error),
+                Err(error) => return Err(error),
+            }
+            if !file.restart()? {
+                let why = "the snapshot is incomplete, and a stream cannot begin again: repeat the backup";
+                return Err(
+                    LinkError::Broken(replica.probe.address().to_owned(), why.to_owned()).into()
+                );
             }
         }
         if start.elapsed() > PROGRESS_TIMEOUT {
-            return Err(no_replica_error(below));
+            return Err(failure.map_or_else(|| no_replica_error(below), Error::Refused));
         }
         sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Writes the header and the state of the backup from one replica. Returns the snapshot's slot and
+/// archive, or `None` if the replica is busy with a state transfer.
+async fn copy_snapshot(
+    cluster: &Cluster,
+    probe: &mut Probe,
+    file: &mut Writer,
+) -> Result<Option<(Slot, Extent)>, Error> {
+    let listed = table::of(cluster);
+    let own = probe.service().and_then(|name| custom_service(listed, name));
+    let service = own.unwrap_or(listed.name).to_owned();
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let header = |snapshot| Header {
+        cluster: cluster.short_name().to_owned(),
+        service: service.clone(),
+        made_ms: since.as_millis() as u64,
+        snapshot,
+    };
+    let mut sink = SnapshotSink::new(file, &header);
+    let mut download = Download::snapshot(SNAPSHOT_TIMEOUT);
+    while !download.is_complete() {
+        match probe.next_parts(&mut download).await? {
+            Ok(parts) => parts.iter().try_for_each(|part| sink.add(part, download.total()))?,
+            Err(Refusal::Denied(why)) => return Err(Error::Denied(why)),
+            Err(_) => return Ok(None),
+        }
+    }
+    let why = "this program cannot read the snapshot: use the release of the node";
+    let unreadable = || LinkError::Broken(probe.address().to_owned(), why.to_owned());
+    Ok(Some(sink.finish().ok_or_else(unreadable)?))
 }
 
 /// Returns a connection to any replica that has applied everything below this slot.
@@ -174,7 +205,6 @@ fn no_replica_error(below: Slot) -> Error {
 
 /// A reachable replica, with its status and connection.
 struct Replica {
-    id: NodeId,
     leads: bool,
     applied: Slot,
     probe: Probe,
@@ -184,7 +214,7 @@ struct Replica {
 async fn replicas(cluster: &Cluster) -> Vec<Replica> {
     let replica = |(probe, status): (Probe, NodeStatus)| {
         let leads = status.role == Role::Leader;
-        let replica = Replica { id: probe.node(), leads, applied: status.applied, probe };
+        let replica = Replica { leads, applied: status.applied, probe };
         (status.role != Role::Witness).then_some(replica)
     };
     let answers = admin::ask_all(cluster, &cluster.nodes, ANSWER_TIMEOUT, admin::status).await;

@@ -1,4 +1,5 @@
-//! The backup file format: a header with the snapshot, and then the archive in pages.
+//! The backup file format: a header with the snapshot, and then the archive in pages. A large
+//! state is not part of the header, and follows it in pieces.
 //!
 //! The header and each page are *pieces* with chained checksums, which reveal a damaged, missing or
 //! reordered piece. The snapshot has the extent of the archive, so a reader also detects a
@@ -28,11 +29,14 @@ const VERSION: u8 = 1;
 /// earlier releases cannot decode the snapshot, and must not call it damaged.
 const VERSIONED: u8 = 2;
 
-/// The maximum size of the header, which holds the state of the cluster.
-const HEADER_BYTES_MAX: u32 = 256 << 20;
+/// The version of a backup whose state follows the header in pieces.
+const LARGE_STATE: u8 = 3;
 
-/// The maximum size of a page of the archive.
-const PAGE_BYTES_MAX: u32 = 32 << 20;
+/// The maximum size of the header, and of a page of the archive.
+const PIECE_BYTES_MAX: u32 = 256 << 20;
+
+/// The maximum size of a piece of a large state that this release writes.
+const STATE_PIECE_BYTES: usize = 1 << 20;
 
 /// The header of a backup, which includes the snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +49,8 @@ pub struct Header {
     /// The time of the backup, in milliseconds since 1970. For a backup from stopped stores, this
     /// is the log time of its last command.
     pub made_ms: u64,
-    /// The state of the cluster.
+    /// The state of the cluster. Above 32 MiB, the field `machine` is empty, and the service's state
+    /// follows the header in the file.
     pub snapshot: Snapshot,
 }
 
@@ -82,23 +87,41 @@ impl Writer {
         Ok(Writer { target, temporary, file, checksum: 0, bytes: 0 })
     }
 
-    /// Begins the backup with its header.
-    pub(super) fn begin(&mut self, header: &Header) -> Result<(), Error> {
-        let is_versioned = header.snapshot.sessions.activations.has_any();
+    /// Begins the backup with its header, which `state_bytes` bytes of state will follow.
+    pub(super) fn begin(&mut self, header: &Header, state_bytes: u64) -> Result<(), Error> {
         self.write(&MAGIC)?;
+        if state_bytes > 0 {
+            self.write(&[LARGE_STATE])?;
+            return self.add(&(header, state_bytes));
+        }
+        let is_versioned = header.snapshot.sessions.activations.has_any();
         self.write(&[if is_versioned { VERSIONED } else { VERSION }])?;
-        self.add_piece(header, HEADER_BYTES_MAX)
+        self.add(header)
     }
 
-    /// Adds a page of the archive.
-    pub(super) fn add(&mut self, page: &impl Serialize) -> Result<(), Error> {
-        self.add_piece(page, PAGE_BYTES_MAX)
+    /// Adds the next bytes of the state that follows the header.
+    pub(super) fn add_state(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        bytes
+            .chunks(STATE_PIECE_BYTES)
+            .try_for_each(|piece| self.add(&Bytes::copy_from_slice(piece)))
     }
 
-    fn add_piece(&mut self, piece: &impl Serialize, max: u32) -> Result<(), Error> {
+    /// Discards all that was written. Returns false if a stream has already received some of it.
+    pub(super) fn restart(&mut self) -> Result<bool, Error> {
+        if self.bytes > 0 && self.temporary.is_some() {
+            let emptied = self.file.rewind().and_then(|()| self.file.get_ref().set_len(0));
+            emptied.map_err(|error| Error::io(&self.target, error))?;
+            (self.checksum, self.bytes) = (0, 0);
+        }
+        Ok(self.bytes == 0)
+    }
+
+    /// Adds a piece, such as a page of the archive.
+    pub(super) fn add(&mut self, piece: &impl Serialize) -> Result<(), Error> {
+        let max = PIECE_BYTES_MAX;
         let body = codec::encode(piece);
         let Some(length) = u32::try_from(body.len()).ok().filter(|length| *length <= max) else {
-            let why = format!("a state or an entry of more than {} MiB has no backup", max >> 20);
+            let why = format!("an archive entry of more than {} MiB has no backup", max >> 20);
             return Err(Error::io(&self.target, io::Error::other(why)));
         };
         self.checksum = checksum(self.checksum, length, &body);
@@ -145,6 +168,9 @@ pub struct Reader {
     /// The size in bytes, unless the backup comes through a pipe.
     size: Option<u64>,
     header: Header,
+    /// The length of the state that follows the header, and that of its unread rest.
+    state_bytes: u64,
+    state_left: u64,
     /// The extent of all pages read.
     extent: Extent,
 }
@@ -171,9 +197,10 @@ impl Reader {
         Reader::begin(path, input)
     }
 
-    /// Returns to the start of the backup, after all of it was read.
+    /// Returns to the start of the backup. A pipe must have been read to its end once.
     pub(super) fn rewind(self) -> Result<Reader, Error> {
         let Pieces { path, input, at, .. } = self.pieces;
+        let at = at + input.buffer().len() as u64;
         let Input { file, copy } = input.into_inner();
         let mut file = copy.unwrap_or(file);
         let back = SeekFrom::Current(-at.cast_signed());
@@ -188,16 +215,24 @@ impl Reader {
         }
         let input = BufReader::new(input);
         let mut pieces = Pieces { path: path.to_owned(), input, at: 0, checksum: 0 };
-        match pieces.read(MAGIC.len() as u32 + 1)?.strip_prefix(&MAGIC) {
-            Some([VERSION | VERSIONED]) => (),
+        let (header, state_bytes) = match pieces.read(MAGIC.len() as u32 + 1)?.strip_prefix(&MAGIC)
+        {
+            Some([VERSION | VERSIONED]) => (pieces.next()?, 0),
+            Some([LARGE_STATE]) => pieces.next()?,
             Some(&[found]) => {
-                return Err(Error::Newer { path: path.to_owned(), found, known: VERSIONED });
+                return Err(Error::Newer { path: path.to_owned(), found, known: LARGE_STATE });
             }
             _ => return Err(Error::Foreign(path.to_owned())),
-        }
-        let header = pieces.next(HEADER_BYTES_MAX)?;
+        };
         let size = metadata.is_file().then_some(metadata.len());
-        Ok(Reader { pieces, size, header, extent: Extent::default() })
+        Ok(Reader {
+            pieces,
+            size,
+            header,
+            state_bytes,
+            state_left: state_bytes,
+            extent: Extent::default(),
+        })
     }
 
     /// The header of the backup.
@@ -212,12 +247,32 @@ impl Reader {
         self.size.unwrap_or(self.pieces.at)
     }
 
+    /// The length of the state that follows the header, in bytes.
+    pub(super) fn state_bytes(&self) -> u64 {
+        self.state_bytes
+    }
+
+    /// Returns the next piece of the state that follows the header, or `None` after the last.
+    pub(super) fn state(&mut self) -> Result<Option<Bytes>, Error> {
+        if self.state_left == 0 {
+            return Ok(None);
+        }
+        let begin = self.pieces.at;
+        let piece: Bytes = self.pieces.next()?;
+        if !(1..=self.state_left).contains(&(piece.len() as u64)) {
+            return Err(self.pieces.damaged(begin, "its state has the wrong length"));
+        }
+        self.state_left -= piece.len() as u64;
+        Ok(Some(piece))
+    }
+
     /// Returns the next page of the archive, or `None` at the end of the backup.
     ///
     /// # Errors
     ///
     /// If the file cannot be read, or the page is damaged.
     pub fn page(&mut self) -> Result<Option<Vec<(Slot, Bytes)>>, Error> {
+        while self.state()?.is_some() {}
         let (whole, begin) = (self.header.snapshot.archive, self.pieces.at);
         if self.extent == whole {
             return match self.pieces.read(1)?.is_empty() {
@@ -225,7 +280,7 @@ impl Reader {
                 false => Err(self.pieces.damaged(begin, "more follows than belongs to it")),
             };
         }
-        let page: ArchivePage = self.pieces.next(PAGE_BYTES_MAX)?;
+        let page: ArchivePage = self.pieces.next()?;
         for (slot, body) in &page {
             if *slot < self.extent.end || self.extent.entries == whole.entries {
                 return Err(self.pieces.damaged(begin, "its entries are out of order"));
@@ -248,9 +303,9 @@ struct Pieces {
 }
 
 impl Pieces {
-    /// Reads, verifies and decodes the next piece, of at most `max` bytes.
-    fn next<T: DeserializeOwned>(&mut self, max: u32) -> Result<T, Error> {
-        let begin = self.at;
+    /// Reads, verifies and decodes the next piece.
+    fn next<T: DeserializeOwned>(&mut self) -> Result<T, Error> {
+        let (begin, max) = (self.at, PIECE_BYTES_MAX);
         let head = self.read(8)?;
         let &[found, length] = head.as_chunks().0 else {
             return Err(self.damaged(begin, "it is cut short"));
@@ -295,6 +350,11 @@ pub(super) mod tests {
     /// Writes a backup of a cluster with three entries on two pages. Its state is before slot 9.
     /// The state of any service but the locks is empty, which the polls cannot read.
     pub(in crate::tools::backup) fn write(target: &Path, service: &str) -> Result<u64, Error> {
+        write_with(target, service, &[])
+    }
+
+    /// Like [`write`], with these pieces of state after the header.
+    fn write_with(target: &Path, service: &str, state: &[&[u8]]) -> Result<u64, Error> {
         let entry = |slot: u64| (Slot(slot), Bytes::from(slot.to_string().repeat(5)));
         let pages = [vec![entry(1), entry(4)], vec![entry(7)]];
         let archive = pages
@@ -316,7 +376,11 @@ pub(super) mod tests {
         };
         let mut file = Writer::create(target)?;
         let (cluster, service) = ("room".to_owned(), service.to_owned());
-        file.begin(&Header { cluster, service, made_ms: 1_700_000_000_000, snapshot })?;
+        file.begin(
+            &Header { cluster, service, made_ms: 1_700_000_000_000, snapshot },
+            state.concat().len() as u64,
+        )?;
+        state.iter().try_for_each(|piece| file.add_state(piece))?;
         pages.iter().try_for_each(|page| file.add(page))?;
         file.finish()
     }
@@ -333,9 +397,14 @@ pub(super) mod tests {
     /// Fails if a checksum leaves out a byte, or if a file may end early or late.
     #[test]
     fn damage_at_any_byte_is_found() {
+        find_damage(&[]);
+        find_damage(&[b"a large ", b"state"]);
+    }
+
+    fn find_damage(state: &[&[u8]]) {
         let folder = tempfile::tempdir().expect("a folder");
         let (whole, damaged) = (folder.path().join("whole"), folder.path().join("damaged"));
-        write(&whole, "chat").expect("written");
+        write_with(&whole, "chat", state).expect("written");
         assert_eq!(read(&whole).expect("whole"), 3);
         let bytes = fs::read(&whole).expect("reads");
         let refused = |bytes: &[u8], what: &str| {
@@ -359,6 +428,39 @@ pub(super) mod tests {
         let length = write(&path, "chat").expect("written");
         let bytes = fs::read(&path).expect("reads");
         assert_eq!((length, crc32fast::hash(&bytes)), (225, 0xb6f0_6a10));
+    }
+
+    /// Fails if the format of large states changes without a new version.
+    #[test]
+    fn a_state_in_pieces_is_as_it_was() {
+        let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/backup.v3");
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("backup");
+        write_with(&path, "kv", &[b"a large ", b"state"]).expect("written");
+        assert_eq!(fs::read(&path).expect("reads"), fs::read(&fixture).expect("reads"));
+        let mut reader = Reader::open(&fixture).expect("a backup");
+        let pieces: Vec<_> = std::iter::from_fn(|| reader.state().expect("intact")).collect();
+        assert_eq!(pieces.concat(), b"a large state");
+    }
+
+    /// Fails if the beginning of a failed attempt stays in the file, or in its checksums.
+    #[test]
+    fn a_file_can_begin_again() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (first, second) = (folder.path().join("first"), folder.path().join("second"));
+        write(&first, "chat").expect("written");
+        let mut reader = Reader::open(&first).expect("a backup");
+        let mut file = Writer::create(&second).expect("created");
+        file.begin(reader.header(), 99_999)
+            .and_then(|()| file.add_state(&[7; 9999]))
+            .expect("begun");
+        assert!(file.restart().expect("emptied"));
+        file.begin(reader.header(), 0).expect("written");
+        while let Some(page) = reader.page().expect("intact") {
+            file.add(&page).expect("written");
+        }
+        file.finish().expect("written");
+        assert_eq!(fs::read(&first).expect("reads"), fs::read(&second).expect("reads"));
     }
 
     /// Fails if a backup replaces a file, or leaves parts behind.

@@ -18,6 +18,7 @@ mod fetch;
 mod file;
 mod logs;
 mod restore;
+mod state;
 mod stores;
 pub(crate) mod stream;
 mod unfinished;
@@ -91,7 +92,7 @@ pub enum Error {
         /// The errors of the members that were asked.
         errors: Vec<LinkError>,
     },
-    /// The members do not accept this client.
+    /// The members do not accept this client, or do not send their data.
     #[error(transparent)]
     Refused(#[from] LinkError),
     /// The client lacks the right to make a backup.

@@ -1,18 +1,21 @@
 //! Creates the store of a member of a new cluster from a backup.
 
+use std::io::{self, Read, Write};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::conversion::Conversion;
 use super::file::{ArchivePage, Header, Reader};
+use super::state::read_state;
 use super::{Error, custom_service};
 use crate::cluster::Cluster;
+use crate::node::snapshot_codec::encode_head;
 use crate::paxos::{Digest, NodeId, Slot};
 use crate::rsm::{ArchiveStore, Executor, Rolling, Snapshot, SnapshotStore};
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::DiskArchive;
 use crate::storage::wal::{self, Identity, Store};
-use crate::wire::codec;
+
 use crate::wire::introduction::Members;
 
 /// An upper bound on the slots that a cluster decides per second. With a much higher bound, fencing
@@ -54,19 +57,27 @@ pub fn restore(
     if conversion.is_none() {
         check_service(&header.service, cluster, spec)?;
         check_name(&header, cluster)?;
-        check_state(&header, spec)?;
     }
     let begin = first_slot(&header, spec.has_fencing_tokens && conversion.is_none(), first)?;
     while next_page(&mut reader, conversion.as_mut())?.is_some() {}
+    // The backup of a custom service may be labelled with the name of the default service.
+    if conversion.is_none() && spec != table::DEFAULT {
+        reader = reader.rewind()?;
+        check_state(&header, &mut reader, spec)?;
+    }
 
-    let snapshot = Snapshot { applied: begin, ..header.snapshot };
+    let (snapshot, more) = (Snapshot { applied: begin, ..header.snapshot }, reader.state_bytes());
     let (snapshot, service) = match conversion {
-        Some(conversion) => (conversion.snapshot(snapshot)?, spec.name),
+        Some(conversion) => (conversion.snapshot(snapshot, more)?, spec.name),
         None => (snapshot, header.service.as_str()),
     };
-    let state = codec::encode(&snapshot);
+    let head = encode_head(&snapshot, more);
     let mut hash = Rolling::default();
-    hash.mix(&state);
+    hash.mix(&head);
+    reader = reader.rewind()?;
+    while let Some(piece) = reader.state()? {
+        hash.mix(&piece);
+    }
     let beginning = Digest { slot: begin, hash: hash.value() };
     let members = cluster.nodes.iter().map(|member| (member.id, member.witness)).collect();
     let identity = Identity::of_first_store(&cluster.identity(), node);
@@ -83,7 +94,13 @@ pub fn restore(
                 archive.sync()?;
             }
         }
-        Ok::<(), Error>(archive.store(begin, snapshot.archive, &state)?)
+        let stored = read_state(&mut reader.rewind()?, |state| {
+            let mut write = |out: &mut dyn Write| {
+                io::copy(&mut head.as_slice().chain(&mut *state), out).map(drop)
+            };
+            archive.store_from(begin, snapshot.archive, head.len() as u64 + more, &mut write)
+        });
+        Ok::<(), Error>(stored??)
     })?;
     if snapshot.sessions.activations.has_any() {
         Store::mark_versioned_at(store, &identity)?;
@@ -133,14 +150,13 @@ fn check_name(header: &Header, cluster: &Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses a snapshot that the service cannot read. The default service is not checked, because the
-/// backup of a custom service may be labelled with that name.
-fn check_state(header: &Header, spec: &ServiceSpec) -> Result<(), Error> {
-    if spec == table::DEFAULT {
-        return Ok(());
-    }
-    let mut executor = Executor::new((spec.machine)());
-    executor.restore_state(&header.snapshot, &mut &header.snapshot.machine[..]).map_err(|why| {
+/// Refuses a snapshot that the service cannot read.
+fn check_state(header: &Header, reader: &mut Reader, spec: &ServiceSpec) -> Result<(), Error> {
+    let (mut executor, snapshot) = (Executor::new((spec.machine)()), &header.snapshot);
+    let restored = read_state(reader, |state| {
+        executor.restore_state(snapshot, &mut snapshot.machine[..].chain(state))
+    });
+    restored?.map_err(|why| {
         Error::Misfit(format!(
             "the {} service cannot read the state in the backup ({why}): use the program that \
              wrote it, or a later one",

@@ -13,11 +13,14 @@ use std::sync::Arc;
 
 use super::file::{ArchivePage, Header, Writer};
 use super::logs::{Log, Logs};
+use super::state::SnapshotSink;
 use super::{Error, custom_service};
 use crate::cluster::{Cluster, Service, describe_identity};
+use crate::node::snapshot_codec::Encoder;
 use crate::node::{self, Pace, RecoveredFiles};
 use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
-use crate::rsm::{Archive, ArchiveError, Executor, Extent, SnapshotStore, StateMachine};
+use crate::rsm::frozen::{FrozenSnapshot, Pieces};
+use crate::rsm::{Archive, ArchiveError, Executor, Extent, Snapshot, SnapshotStore, StateMachine};
 use crate::services::chat::Message;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
@@ -243,10 +246,16 @@ impl Stores {
         let mut file = Writer::create(target)?;
         let service = self.service_of_backup(machine().service())?.to_owned();
         let (mut executor, recovered) = self.recover(machine)?;
-        let snapshot = executor.snapshot();
+
         let cluster = self.name().to_owned();
         // `restore` uses this time to estimate how many more slots the old cluster has decided.
-        file.begin(&Header { cluster, service, made_ms: snapshot.time_ms, snapshot })?;
+        let header = |snapshot: Snapshot| Header {
+            cluster: cluster.clone(),
+            service: service.clone(),
+            made_ms: snapshot.time_ms,
+            snapshot,
+        };
+        write_snapshot(executor.freeze(), SnapshotSink::new(&mut file, &header))?;
         copy(executor.archive_mut(), |page| file.add(page)).map_err(|failed| match failed {
             Failed::Archive(error) => {
                 Error::io(Path::new("archive"), io::Error::other(error)).into()
@@ -353,6 +362,18 @@ fn snapshots_in(
         snapshots: vec![snapshot],
         pace: Pace::NEVER,
     }))
+}
+
+/// Writes the header and the state of a backup.
+fn write_snapshot(snapshot: FrozenSnapshot, mut sink: SnapshotSink<'_>) -> Result<(), Error> {
+    let mut fault = None;
+    let written = Encoder::new(snapshot).and_then(|encoder| {
+        encoder.write_to(&mut Pieces(|piece: &[u8]| {
+            fault = sink.add(piece, encoder.length()).err();
+            fault.as_ref().map_or(Ok(()), |_| Err(io::ErrorKind::Other.into()))
+        }))
+    });
+    written.map_err(|error| fault.unwrap_or_else(|| Error::io(Path::new("snapshot"), error)))
 }
 
 /// Passes all pages of an archive to `add`, and checks them against its extent.
