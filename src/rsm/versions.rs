@@ -272,6 +272,7 @@ mod tests {
     #[test]
     fn the_active_version_survives_a_snapshot() {
         let bytes = codec::encode(&after(2, true).snapshot());
+        assert_eq!(bytes, include_bytes!("../../tests/fixtures/snapshot.versioned"));
         let snapshot: Snapshot = codec::decode(&bytes).expect("readable");
         let mut restored = Executor::new(Counter::knowing(2));
         restored.restore(&snapshot);
