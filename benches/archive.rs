@@ -20,6 +20,7 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use indelible::paxos::Slot;
 use indelible::rsm::{ArchiveStore, SnapshotStore};
 use indelible::storage::archive::DiskArchive;
+use indelible::storage::disk::hook;
 use redb::{Database, Durability, ReadableDatabase, TableDefinition};
 
 /// The total number of entries, and the number in one block. Each store syncs after a block.
@@ -61,21 +62,27 @@ impl Store for DiskArchive {
     }
 }
 
-impl Store for sled::Db {
+/// A database whose flushes are durable, like those of the log.
+struct Sled {
+    db: sled::Db,
+    _registration: hook::Registration,
+}
+
+impl Store for Sled {
     fn append(&mut self, entries: &[(Slot, Bytes)]) {
         let mut batch = sled::Batch::default();
         for (slot, body) in entries {
             batch.insert(&slot.0.to_be_bytes(), &body[..]);
         }
-        self.apply_batch(batch).expect("appended");
+        self.db.apply_batch(batch).expect("appended");
     }
 
     fn sync(&mut self) {
-        self.flush().expect("flushed");
+        self.db.flush().expect("flushed");
     }
 
     fn page(&self, from: Slot) -> usize {
-        let range = self.range(from.0.to_be_bytes()..).map(|entry| {
+        let range = self.db.range(from.0.to_be_bytes()..).map(|entry| {
             let (key, body) = entry.expect("read");
             let slot = u64::from_be_bytes(key[..].try_into().expect("a slot"));
             (Slot(slot), Bytes::copy_from_slice(&body))
@@ -182,7 +189,9 @@ fn candidates(folder: &Path) -> [Candidate; 3] {
     };
     let sled = |path: &Path| -> Box<dyn Store> {
         let config = sled::Config::new().path(path).flush_every_ms(None);
-        Box::new(config.open().expect("opens"))
+        let (db, file) = (config.open().expect("opens"), path.join("db"));
+        let registered = fs::File::open(&file).and_then(|open| hook::register(&file, open));
+        Box::new(Sled { db, _registration: registered.expect("opens") })
     };
     let redb = |path: &Path| -> Box<dyn Store> {
         Box::new(Database::create(path.join("archive.redb")).expect("opens"))
