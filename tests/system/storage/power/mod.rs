@@ -364,6 +364,10 @@ impl LoopDisk {
             }
             std::thread::sleep(Duration::from_millis(10));
         }
+        // Another test's `unshare --mount` may hold a copy of the mount, and a new mount would then
+        // share its shut-down file system. Removing the mount point detaches all such copies.
+        std::fs::remove_dir(&self.mount)?;
+        std::fs::create_dir(&self.mount)?;
         self.mount()
     }
 }
