@@ -130,6 +130,7 @@ fn run_role(name: &str, rest: &[String]) -> ExitCode {
         .chain(network::hosts::ROLES)
         .chain(library::kv::ROLES)
         .chain(library::state_machines::ROLES)
+        .chain(library::versions::ROLES)
         .chain(services::lock_command::ROLES)
         .chain(network::dns::ROLES)
         .chain(web::pages::ROLES)

@@ -5,10 +5,17 @@ mod admin_commands;
 pub(crate) mod kv;
 mod manual;
 pub(crate) mod state_machines;
+pub(crate) mod versions;
 
 use libtest_mimic::Trial;
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let parts = [admin_commands::tests(), kv::tests(), manual::tests(), state_machines::tests()];
+    let parts = [
+        admin_commands::tests(),
+        kv::tests(),
+        manual::tests(),
+        state_machines::tests(),
+        versions::tests(),
+    ];
     parts.into_iter().flatten().collect()
 }
