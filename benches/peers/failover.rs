@@ -10,9 +10,10 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::load::{Session, value};
-use super::servers::retry;
+use super::servers::{self, Layout, retry};
 use super::system::System;
-use super::{Outcome, etcd, zookeeper};
+use super::tables::Tables;
+use super::{Options, Outcome, etcd, nats, zookeeper};
 
 const CLIENTS: usize = 64;
 
@@ -22,12 +23,18 @@ const CATCH_UP: Duration = Duration::from_secs(3);
 /// The time for which answers that were sent before a fault may still arrive.
 const DRAIN_TIME: Duration = Duration::from_millis(200);
 
-/// The timeout after which a client of etcd or ZooKeeper leaves a silent server, as ours do.
+/// The timeout after which a client of a peer leaves a silent server. Ours do so at the latest.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Injects each fault `faults` times into each system, and prints the gaps.
-pub(crate) async fn run(systems: Vec<System>, faults: usize) -> Outcome<()> {
-    for mut system in systems {
+const FAULTS: [(Signal, &str); 2] = [
+    (Signal::KILL, "the leader's process is killed"),
+    (Signal::STOP, "the leader falls silent with open connections (SIGSTOP)"),
+];
+
+/// Injects each fault `--kills` times into each system, and prints the gaps.
+pub(crate) async fn run(options: &Options, tables: &mut Tables) -> Outcome<()> {
+    let (folder, faults) = (servers::folder()?, options.kills);
+    for mut system in System::start_all(folder.path(), Layout::THREE, options, false).await? {
         let watch = match &system {
             System::Indelible(ours) => {
                 Watch::start(try_join_all((0..CLIENTS).map(|_| ours.roaming())).await?)
@@ -36,18 +43,18 @@ pub(crate) async fn run(systems: Vec<System>, faults: usize) -> Outcome<()> {
             System::ZooKeeper(it) => {
                 Watch::start(Roaming::all(&it.ports, zookeeper::Caller::connect))
             }
+            System::Nats(it) => Watch::start(Roaming::all(&it.ports, nats::Caller::connect)),
             System::Echo(_) => continue,
         };
-        for (signal, effect) in [(Signal::KILL, "killed"), (Signal::STOP, "stopped")] {
+        for (signal, fault) in FAULTS {
             let mut gaps = Vec::new();
             for _ in 0..faults {
                 gaps.push(strike(&mut system, signal, &watch).await?);
             }
             gaps.sort_unstable();
             let (name, median, longest) = (system.name(), gaps[faults / 2], gaps[faults - 1]);
-            println!(
-                "{name:<10} {faults} leaders {effect}: gap {median:.2?}, at most {longest:.2?}"
-            );
+            println!("{name:<11} {fault}: gap {median:.2?}, at most {longest:.2?} in {faults}");
+            tables.add_gap(fault, name, median);
         }
     }
     Ok(())

@@ -1,12 +1,13 @@
-//! Indelible beside etcd and ZooKeeper, on this machine, in one run.
+//! Indelible beside etcd, ZooKeeper and NATS JetStream, on this machine, in one run.
 //!
 //! A closed loop drives each system over its own protocol: every client has a connection to the
-//! leader, and sends its next request when the answer is in. All servers of a part run from its
-//! start; the systems are measured in turn, round after round, after a warm-up that lets the JVM
-//! compile. A system that is not installed is reported and left out.
+//! leader, and sends its next request when the answer is in. The servers of all systems run
+//! together, and are measured in turn, round after round, after a warm-up that lets the JVM
+//! compile. A system that is not on the `PATH` is reported and left out. The run ends with the
+//! tables of docs/performance.md.
 //!
-//! `make bench-peers PART="long reads"` runs some of the [`PARTS`]. With `--against PROGRAM`,
-//! another build of Indelible takes the place of the peers.
+//! `make bench-peers PART="long reads"` runs some of the [`PARTS`]. `--peers` selects some of the
+//! [`PEERS`] or `none`, and `--against PROGRAM` adds another build of Indelible.
 
 #![allow(clippy::print_stdout, reason = "the table is what it is for")]
 
@@ -15,11 +16,13 @@ mod echo;
 mod etcd;
 mod failover;
 mod load;
+mod nats;
 mod ours;
 mod plot;
 mod report;
 mod servers;
 mod system;
+mod tables;
 #[expect(dead_code, reason = "tests count the bytes")]
 #[path = "../../tests/system/support/throttle.rs"]
 mod throttle;
@@ -32,7 +35,9 @@ use std::time::Duration;
 use load::{Case, Plan};
 use report::{Report, Row};
 use servers::Layout;
-use system::System;
+use system::{PEERS, System};
+use tables::Tables;
+use tempfile::TempDir;
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -51,7 +56,7 @@ const PARTS: [(&str, &str); 10] = [
 ];
 
 const USAGE: &str = "peers [PART..] [--rounds N] [--seconds S] [--clients N,N..] [--kills N] \
-                     [--plot FILE.svg] [--against PROGRAM]";
+                     [--plot FILE.svg] [--peers NAME,NAME..] [--against PROGRAM]";
 
 struct Options {
     parts: Vec<String>,
@@ -61,8 +66,16 @@ struct Options {
     /// The numbers of clients in the part `short`.
     clients: Vec<usize>,
     plot: Option<PathBuf>,
-    /// Another build of Indelible, which takes the place of the peers.
+    peers: Vec<&'static str>,
+    /// Another build of Indelible.
     against: Option<PathBuf>,
+}
+
+/// The running systems. Consecutive parts with the same layout share them.
+struct Running {
+    layout: Layout,
+    systems: Vec<System>,
+    folder: TempDir,
 }
 
 fn main() -> Outcome<()> {
@@ -73,12 +86,14 @@ fn main() -> Outcome<()> {
     let options = parse(args)?;
     // Several threads would wake each other on the cores that the servers need.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (mut running, mut tables) = (None, Tables::default());
     for (part, subject) in PARTS {
         if options.parts.is_empty() && part != "steady" || options.parts.contains(&part.into()) {
             println!("\n# {part}: {subject}");
-            runtime.block_on(run(part, &options))?;
+            runtime.block_on(run(part, &options, &mut running, &mut tables))?;
         }
     }
+    tables.print();
     Ok(())
 }
 
@@ -90,6 +105,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Outcome<Options> {
         plan: Plan { warm_up: Duration::from_millis(500), measure: Duration::from_secs(3) },
         clients: vec![1, 16, 64, 256, 1024],
         plot: None,
+        peers: PEERS.to_vec(),
         against: None,
     };
     while let Some(arg) = args.next() {
@@ -97,12 +113,21 @@ fn parse(mut args: impl Iterator<Item = String>) -> Outcome<Options> {
         match arg.as_str() {
             "--kills" => options.kills = value()?.parse()?,
             "--rounds" => options.rounds = value()?.parse()?,
-            "--seconds" => options.plan.measure = Duration::from_secs_f64(value()?.parse()?),
+            "--seconds" => {
+                let measure = Duration::from_secs_f64(value()?.parse()?);
+                options.plan = Plan { warm_up: options.plan.warm_up.min(measure / 4), measure };
+            }
             "--clients" => {
                 let counts: Result<_, _> = value()?.split(',').map(str::parse).collect();
                 options.clients = counts?;
             }
             "--plot" => options.plot = Some(value()?.into()),
+            "--peers" => {
+                let names = value()?;
+                let known = |name| PEERS.into_iter().find(|peer| *peer == name);
+                let peers = names.split(',').filter(|name| *name != "none").map(known);
+                options.peers = peers.collect::<Option<_>>().ok_or(format!("peers: {PEERS:?}"))?;
+            }
             "--against" => options.against = Some(value()?.into()),
             part if PARTS.iter().any(|(name, _)| *name == part) => options.parts.push(arg),
             _ => return Err(format!("{USAGE}; parts: {:?}", PARTS.map(|it| it.0)).into()),
@@ -111,7 +136,13 @@ fn parse(mut args: impl Iterator<Item = String>) -> Outcome<Options> {
     Ok(options)
 }
 
-async fn run(part: &str, options: &Options) -> Outcome<()> {
+async fn run(
+    part: &'static str,
+    options: &Options,
+    running: &mut Option<Running>,
+    tables: &mut Tables,
+) -> Outcome<()> {
+    let earlier = running.take();
     let writes = |clients: &[usize], bytes| -> Vec<Case> {
         clients.iter().map(|clients| Case { clients: *clients, bytes: Some(bytes) }).collect()
     };
@@ -124,31 +155,35 @@ async fn run(part: &str, options: &Options) -> Outcome<()> {
             let round_trip = Duration::from_millis(40);
             (Layout { round_trip, ..Layout::THREE }, writes(&[1, 256], 256))
         }
-        "failover" => (Layout::THREE, Vec::new()),
-        "disks" => return alone::slow_disks(options).await,
-        "depth" => return alone::depth(options).await,
-        "readers" => return alone::readers(options).await,
-        _ => return alone::steady().await,
+        _ => {
+            drop(earlier);
+            return match part {
+                "failover" => failover::run(options, tables).await,
+                "disks" => alone::slow_disks(options).await,
+                "depth" => alone::depth(options).await,
+                "readers" => alone::readers(options).await,
+                _ => alone::steady().await,
+            };
+        }
     };
-    let folder = servers::folder()?;
-    let mut systems = System::start_all(folder.path(), layout, options.against.as_deref()).await?;
-    if part == "failover" {
-        return failover::run(systems, options.kills).await;
-    }
-    // ZooKeeper has no linearizable reads.
-    systems.retain(|system| part != "reads" || !matches!(system, System::ZooKeeper(_)));
-    for system in &systems {
-        system.warm_up().await?;
-    }
-    if part == "short" {
-        systems.push(System::Echo(echo::start(folder.path()).await?));
-    }
+    let Running { systems, folder, .. } = match earlier.filter(|it| it.layout == layout) {
+        Some(earlier) => running.insert(earlier),
+        None => {
+            let folder = servers::folder()?;
+            let systems = System::start_all(folder.path(), layout, options, true).await?;
+            running.insert(Running { layout, systems, folder })
+        }
+    };
+    let echo = match part {
+        "short" => Some(System::Echo(echo::start(folder.path()).await?)),
+        _ => None,
+    };
     let mut report = Report::default();
     Row::print_heading();
     for round in 1..=options.rounds {
         println!("round {round}: one fdatasync takes {:?}", servers::sync_time(folder.path())?);
         for case in &cases {
-            for system in &systems {
+            for system in systems.iter().chain(&echo).filter(|it| it.supports(*case)) {
                 let row = Row::measure(system, *case, options.plan).await?;
                 println!("{row}");
                 report.add(row);
@@ -156,6 +191,7 @@ async fn run(part: &str, options: &Options) -> Outcome<()> {
         }
     }
     report.print();
+    tables.add(part, &report);
     if let Some(path) = options.plot.as_ref().filter(|_| part == "short") {
         std::fs::write(path, plot::draw(&report))?;
     }

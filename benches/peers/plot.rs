@@ -3,6 +3,7 @@
 
 use std::fmt::Write;
 
+use super::nats;
 use super::report::{Report, Row};
 
 const WIDTH: f64 = 760.0;
@@ -11,8 +12,14 @@ const HEIGHT: f64 = 460.0;
 const MARGIN: [f64; 4] = [64.0, 20.0, 100.0, 48.0];
 
 /// A colour for each system. Each has a contrast above 4.5 on white.
-const COLOURS: [(&str, &str); 4] =
-    [("indelible", "#1b4fbf"), ("etcd", "#b3261e"), ("zookeeper", "#8a5300"), ("echo", "#5f6368")];
+const COLOURS: [(&str, &str); 6] = [
+    ("indelible", "#1b4fbf"),
+    ("etcd", "#b3261e"),
+    ("zookeeper", "#8a5300"),
+    (nats::SYNCED, "#1e6b34"),
+    (nats::UNSYNCED, "#7b2fa3"),
+    ("echo", "#5f6368"),
+];
 
 /// Draws the medians of a report.
 pub(crate) fn draw(report: &Report) -> String {

@@ -1,4 +1,4 @@
-//! The results: a line for each measurement, then medians and ratios.
+//! The results: a line for each measurement, then medians.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -20,16 +20,18 @@ pub(crate) struct Row {
     /// Flushes of the disk for each write.
     flushes: f64,
     /// Processor time for each write, in microseconds: of all servers, and of all clients.
-    servers_us: f64,
+    pub(crate) servers_us: f64,
     clients_us: f64,
     /// Bytes that a server writes to the disk for each byte of payload.
-    amplification: f64,
+    pub(crate) amplification: f64,
     /// Memory of the largest server.
-    memory_mb: u64,
+    pub(crate) memory_mb: u64,
 }
 
 impl Row {
     pub(crate) async fn measure(system: &System, case: Case, plan: Plan) -> Outcome<Row> {
+        // Unsynced data of the previous system would slow down the syncs of this one.
+        rustix::fs::sync();
         let measured = system.measure(case, plan).await?;
         let (latency, usage) = (&measured.latency_us, measured.usage);
         let writes = latency.len().max(1) as f64;
@@ -50,7 +52,7 @@ impl Row {
 
     pub(crate) fn print_heading() {
         println!(
-            "{:<10} {:>7} {:>6} {:>9} {:>9} {:>9} {:>9} {:>11} {:>11} {:>8} {:>7}",
+            "{:<11} {:>7} {:>6} {:>9} {:>9} {:>9} {:>9} {:>11} {:>11} {:>8} {:>7}",
             "system",
             "clients",
             "bytes",
@@ -73,7 +75,7 @@ impl fmt::Display for Row {
         let (clients, bytes) = (case.clients, case.bytes.unwrap_or(0));
         write!(
             f,
-            "{system:<10} {clients:>7} {bytes:>6} {rate:>9.0} {p50_ms:>9.2} {p99_ms:>9.2} \
+            "{system:<11} {clients:>7} {bytes:>6} {rate:>9.0} {p50_ms:>9.2} {p99_ms:>9.2} \
              {flushes:>9.3} {servers_us:>11.0} {clients_us:>11.0} {amplification:>8.2} \
              {memory_mb:>7}"
         )
@@ -122,28 +124,12 @@ impl Report {
         cases.into_iter().filter_map(of).collect()
     }
 
-    /// Prints medians, and the ratio of Indelible's rate to the better peer's.
+    /// Prints the medians.
     pub(crate) fn print(&self) {
         println!("\nmedians");
         Row::print_heading();
         for system in self.systems() {
             self.medians(system).iter().for_each(|row| println!("{row}"));
-        }
-        println!(
-            "\n{:>7} {:>6} {:>16} {:>16}",
-            "clients", "bytes", "rate / peer's", "p99 / peer's"
-        );
-        for ours in self.medians("indelible") {
-            let mut peers = self.systems();
-            peers.retain(|system| !["indelible", "echo"].contains(system));
-            let peers = peers.into_iter().flat_map(|peer| self.medians(peer));
-            let peers: Vec<Row> = peers.filter(|peer| peer.case == ours.case).collect();
-            let Some(best) = peers.iter().max_by(|a, b| a.rate.total_cmp(&b.rate)) else {
-                continue;
-            };
-            let (rate, p99) = (ours.rate / best.rate, ours.p99_ms / best.p99_ms);
-            let (clients, bytes) = (ours.case.clients, ours.case.bytes.unwrap_or(0));
-            println!("{clients:>7} {bytes:>6} {rate:>16.2} {p99:>16.2}  ({})", best.system);
         }
     }
 }

@@ -30,7 +30,7 @@ pub(crate) fn free_ports(count: usize) -> Outcome<Vec<u16>> {
 }
 
 /// The number of nodes, and the network delay between them.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
     pub(crate) nodes: usize,
     pub(crate) round_trip: Duration,

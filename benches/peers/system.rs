@@ -3,48 +3,74 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::Outcome;
+use futures_util::future::join_all;
+
 use super::echo::Echo;
 use super::etcd::{self, Etcd};
 use super::load::{self, Case, Measured, Plan, Reading, Session};
+use super::nats::{self, Nats};
 use super::ours::{self, Ours};
 use super::servers::{self, Layout, Server, retry};
 use super::zookeeper::{self, ZooKeeper};
+use super::{Options, Outcome};
+
+/// The names of the systems that Indelible is compared with.
+pub(crate) const PEERS: [&str; 4] = ["etcd", "zookeeper", nats::SYNCED, nats::UNSYNCED];
 
 /// A system under test.
 pub(crate) enum System {
     Indelible(Box<Ours>),
     Etcd(Etcd),
     ZooKeeper(ZooKeeper),
+    Nats(Nats),
     /// An echo server, as a baseline without consensus or disk.
     Echo(Echo),
 }
 
 impl System {
-    /// Starts Indelible, and its peers or else the other build.
+    /// Starts Indelible, the other build and the peers.
     pub(crate) async fn start_all(
         folder: &Path,
         layout: Layout,
-        against: Option<&Path>,
+        options: &Options,
+        warms_up: bool,
     ) -> Outcome<Vec<System>> {
-        let start = async |name, program: &Path| {
+        let ours = async |name, program: &Path| {
             let ours = ours::start(name, program, folder, layout, |_, _| ()).await?;
             Outcome::Ok(System::Indelible(Box::new(ours)))
         };
-        let mut systems = vec![start("indelible", &ours::program()).await?];
-        if let Some(program) = against {
-            systems.push(start("other", program).await?);
-            return Ok(systems);
+        let mut systems = vec![ours("indelible", &ours::program()).await?];
+        if let Some(program) = &options.against {
+            systems.push(ours("other", program).await?);
         }
-        match etcd::start(folder, layout).await {
-            Ok(started) => systems.push(System::Etcd(started)),
-            Err(error) => println!("etcd is left out: {error}"),
+        let peer = async |name| {
+            let system = match name {
+                "etcd" => System::Etcd(etcd::start(folder, layout).await?),
+                "zookeeper" => System::ZooKeeper(zookeeper::start(folder, layout).await?),
+                _ => System::Nats(nats::start(name, folder, layout).await?),
+            };
+            // The JVM compiles under load, while NATS waits for its first election.
+            if warms_up && matches!(system, System::ZooKeeper(_)) {
+                system.warm_up(15).await?;
+            }
+            Outcome::Ok(system)
+        };
+        let peers = join_all(options.peers.iter().map(|name| peer(*name))).await;
+        for (name, started) in options.peers.iter().zip(peers) {
+            match started {
+                Ok(system) => systems.push(system),
+                Err(error) => println!("{name} is left out: {error}"),
+            }
         }
-        match zookeeper::start(folder, layout).await {
-            Ok(started) => systems.push(System::ZooKeeper(started)),
-            Err(error) => println!("ZooKeeper is left out: {error}"),
+        for system in systems.iter().filter(|_| warms_up) {
+            system.warm_up(1).await?;
         }
         Ok(systems)
+    }
+
+    /// Whether the system has the requests of this case. Only some have linearizable reads.
+    pub(crate) fn supports(&self, case: Case) -> bool {
+        case.bytes.is_some() || matches!(self, System::Indelible(_) | System::Etcd(_))
     }
 
     pub(crate) fn name(&self) -> &'static str {
@@ -52,6 +78,7 @@ impl System {
             System::Indelible(ours) => ours.name,
             System::Etcd(_) => "etcd",
             System::ZooKeeper(_) => "zookeeper",
+            System::Nats(nats) => nats.name,
             System::Echo(_) => "echo",
         }
     }
@@ -62,6 +89,7 @@ impl System {
             System::Indelible(ours) => &ours.servers,
             System::Etcd(etcd) => &etcd.servers,
             System::ZooKeeper(zookeeper) => &zookeeper.servers,
+            System::Nats(nats) => &nats.servers,
             System::Echo(echo) => &echo.servers,
         })
     }
@@ -71,6 +99,7 @@ impl System {
             System::Indelible(ours) => &mut ours.servers[index],
             System::Etcd(etcd) => &mut etcd.servers[index],
             System::ZooKeeper(zookeeper) => &mut zookeeper.servers[index],
+            System::Nats(nats) => &mut nats.servers[index],
             System::Echo(echo) => &mut echo.servers[index],
         }
     }
@@ -81,13 +110,13 @@ impl System {
             System::Indelible(ours) => retry(|| ours.leader()).await,
             System::Etcd(etcd) => retry(|| etcd.leader()).await,
             System::ZooKeeper(zookeeper) => retry(|| zookeeper.leader()).await,
+            System::Nats(nats) => retry(|| nats.leader()).await,
             System::Echo(_) => Ok(0),
         }
     }
 
-    /// Loads the system without measuring. The JVM compiles for a while.
-    pub(crate) async fn warm_up(&self) -> Outcome<()> {
-        let seconds = if matches!(self, System::ZooKeeper(_)) { 15 } else { 2 };
+    /// Loads the system without measuring.
+    async fn warm_up(&self, seconds: u64) -> Outcome<()> {
         let plan = Plan { warm_up: Duration::ZERO, measure: Duration::from_secs(seconds) };
         // A system that has just started may refuse writes for a moment.
         retry(|| self.measure(Case { clients: 64, bytes: Some(256) }, plan)).await.map(drop)
@@ -108,6 +137,7 @@ impl System {
                 run(load, async || etcd.session(leader).await.map(Reading)).await
             }
             (System::ZooKeeper(it), _) => run(load, async || it.session(leader).await).await,
+            (System::Nats(nats), _) => run(load, async || nats.session(leader).await).await,
             (System::Echo(echo), _) => run(load, async || echo.session().await).await,
         }
     }
