@@ -150,8 +150,8 @@ bench-waits: build
 	$(TEST) --test system -- --bench --format terse --skip services::all:: --skip web::gateway::
 	$(TEST) --test system -- --test-threads 1 network::hosts::cuts::
 
-## Compares Indelible with etcd and ZooKeeper (Debian: etcd-server, zookeeper).
-# Uses the build profile of the package, and takes a quarter of an hour. PART="long disks" selects
+## Compares Indelible with its peers (Debian 13: etcd-server, zookeeper, nats-server).
+# Uses the build profile of the package, and takes about half an hour. PART="long disks" selects
 # parts: see benches/peers/main.rs.
 bench-peers:
 	@$(BENCH) --profile packaged --bench peers -- $(PART)

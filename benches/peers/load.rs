@@ -76,11 +76,10 @@ pub(crate) async fn run<S: Session>(
                 if ends.load(Ordering::Relaxed) {
                     break;
                 }
-                let began = counts.load(Ordering::Relaxed).then(Instant::now);
+                let began = Instant::now();
                 session.write(value(index, number, bytes)).await?;
-                if let Some(began) = began
-                    && !ends.load(Ordering::Relaxed)
-                {
+                // A write that began in the warm-up counts too, or slow systems would lose more.
+                if counts.load(Ordering::Relaxed) && !ends.load(Ordering::Relaxed) {
                     latency.push(began.elapsed().as_micros() as u32);
                 }
             }
