@@ -5,8 +5,12 @@
 //! retained below the older snapshot, for lagging replicas. The rest leaves room for commands that
 //! are decided while a snapshot is written.
 //!
-//! Invariant: all replicas take snapshots at the same slots, so that a snapshot transfer can switch
-//! its source. The byte count therefore depends only on the log. The count restarts at each slot
+//! A node with a large state skips due snapshots until the log has grown by the size of its last
+//! snapshot, so that snapshots write no more than the log. The log spans two snapshots, so memory
+//! caps that interval: at the size limit plus a tenth of the state.
+//!
+//! Invariant: snapshots are due at the same slots on all replicas, so that stores can be compared.
+//! The byte count therefore depends only on the log. The count restarts at each slot
 //! where a snapshot is due, even if this node skips that snapshot. After a restart or a transfer,
 //! the count begins at the slot of the restored snapshot.
 
@@ -16,6 +20,9 @@ use crate::paxos::{AcceptorState, Command, Slot};
 /// The default maximum size of the commands in a log, in bytes.
 pub const LOG_BYTES: u64 = 32 << 20;
 
+/// The size up to which a snapshot is taken whenever it is due.
+const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
+
 /// Counts the applied commands until the next snapshot is due.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogLimit {
@@ -24,16 +31,21 @@ pub(super) struct LogLimit {
     log_bytes: u64,
     /// The size of all commands since a snapshot was last due, in bytes.
     counted: u64,
+    /// The size of all commands since a snapshot was last taken, in bytes.
+    uncovered: u64,
+    /// The size of the newest snapshot, or 0 if it is small.
+    large_bytes: u64,
 }
 
 impl LogLimit {
     pub(super) fn new(pace: Pace, log_bytes: u64) -> LogLimit {
-        LogLimit { slots: pace.snapshot_slots, log_bytes, counted: 0 }
+        LogLimit { slots: pace.snapshot_slots, log_bytes, counted: 0, uncovered: 0, large_bytes: 0 }
     }
 
     /// Counts an applied command. Returns whether a snapshot is due after its slot.
     pub(super) fn count(&mut self, slot: Slot, command: &Command) -> bool {
         self.counted += command.weight() as u64;
+        self.uncovered += command.weight() as u64;
         let is_due = slot.next().0.is_multiple_of(self.slots) || self.counted >= self.share();
         if is_due {
             self.counted = 0;
@@ -41,14 +53,45 @@ impl LogLimit {
         is_due
     }
 
-    /// Restarts the count after a snapshot from another node was installed.
+    /// Restarts the counts at the slot of a snapshot that this node takes or installs.
     pub(super) fn restart(&mut self) {
-        self.counted = 0;
+        (self.counted, self.uncovered) = (0, 0);
     }
 
-    /// The maximum size of the commands in the log, in bytes.
-    pub(super) fn log_bytes(&self) -> u64 {
-        self.log_bytes
+    /// Records the size of the newest snapshot.
+    pub(super) fn set_snapshot_bytes(&mut self, bytes: u64) {
+        self.large_bytes = if bytes > SMALL_SNAPSHOT_BYTES { bytes } else { 0 };
+    }
+
+    /// Whether the log has grown enough to take a snapshot that is due.
+    pub(super) fn has_grown(&self) -> bool {
+        self.uncovered >= self.interval()
+    }
+
+    /// Whether the log between two snapshots is too long to be freed at once.
+    pub(super) fn is_long(&self) -> bool {
+        self.interval() > self.share()
+    }
+
+    /// The size of the commands that the log retains for the receiver of a transfer, at most. A
+    /// transfer lasts longer with a larger state, and so needs more of the log.
+    pub(super) fn receiver_bytes(&self) -> u64 {
+        (self.log_bytes / 4 * 3).saturating_add(self.large_bytes)
+    }
+
+    /// The maximum size of the commands in a witness' log, which follows the replicas' snapshots.
+    pub(super) fn witness_bytes(&self) -> u64 {
+        self.log_bytes.saturating_add(3 * self.interval())
+    }
+
+    /// The number of slots that a witness' log may need, because the replicas skip snapshots.
+    pub(super) fn witness_slots(&self) -> u64 {
+        3 * self.interval() / Command::Noop.weight() as u64
+    }
+
+    /// The least size of the commands between two snapshots.
+    fn interval(&self) -> u64 {
+        self.large_bytes.min(self.log_bytes.saturating_add(self.large_bytes / 10))
     }
 
     /// Returns the first slot to retain when snapshots cover all slots below `held`. The log
@@ -109,6 +152,20 @@ mod tests {
         assert_eq!(snapshot_slots(limit, &[500; 9]), [2, 4, 6, 8]);
         assert_eq!(snapshot_slots(limit, &[100, 100, 100, 900, 200, 900, 100]), [4, 6]);
         assert_eq!(snapshot_slots(limit, &[100, 5000, 5000]), [2, 3]);
+    }
+
+    /// Fails if a large state is written more often than its size allows, if the log of a huge one
+    /// outgrows memory, or if a small one skips snapshots.
+    #[test]
+    fn snapshots_become_rarer_as_the_state_grows() {
+        let megabyte = command(1 << 20);
+        for (state, interval) in [(1, 8), (20, 24), (32, 32), (1000, 136)] {
+            let mut limit = LogLimit::new(Pace::NEVER, LOG_BYTES);
+            limit.set_snapshot_bytes(state << 20);
+            let mut is_taken =
+                |slot: &u64| limit.count(Slot(*slot), &megabyte) && limit.has_grown();
+            assert_eq!((1..1000).find(&mut is_taken), Some(interval), "{state} MiB");
+        }
     }
 
     /// Fails if the margin ignores the size of the commands, or is off by one slot.

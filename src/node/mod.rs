@@ -13,6 +13,7 @@
 //! | `apply` | applies decided commands, and produces the replies |
 //! | `storage`, `recovery` | opening a store, and recovery at the start |
 //! | `snapshots`, `log_limit`, `transfer` | log compaction and snapshot transfer |
+//! | `snapshot_job`, `snapshot_codec` | snapshots as streams, written on another thread |
 //! | `leases`, `leasing`, `deadlines` | time: expiry of sessions, wake-ups of the state machine |
 //! | `membership`, `handover` | checks before a reconfiguration or a leadership transfer |
 //! | `peer_versions`, `last_contact` | each peer's protocol version and last message |
@@ -37,8 +38,8 @@ mod membership;
 mod node_message;
 mod peer_versions;
 mod recovery;
-#[allow(dead_code)]
 pub(crate) mod snapshot_codec;
+mod snapshot_job;
 mod snapshots;
 mod status;
 mod storage;
@@ -73,6 +74,8 @@ use versions::Versions;
 use witness::recover_copy;
 
 pub(crate) use handover::grouped;
+pub(crate) use recovery::{StoredFiles, replay_stored};
+pub(crate) use snapshot_job::SnapshotJob;
 #[cfg(feature = "sim")]
 pub(crate) use {node_message::decode_transfer, transfer::TransferMessage};
 
@@ -138,8 +141,32 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Fails if the log or the archive is unreadable, or acknowledged data is missing or damaged.
     pub fn open(
         config: Config,
-        mut wal: W,
+        wal: W,
         files: RecoveredFiles,
+        machine: M,
+    ) -> Result<Node<W, M>, Error<W::Error>> {
+        Node::open_stored(config, wal, files.into(), machine)
+    }
+
+    /// Like [`open`](Node::open), for a node that never holds a large snapshot in memory. Each
+    /// [`Output::Draft`] comes without bytes: the caller runs its [job](Node::snapshot_job), and
+    /// the [frozen checkpoints](Node::take_frozen_checkpoint).
+    pub(crate) fn open_streaming(
+        config: Config,
+        wal: W,
+        files: StoredFiles,
+        machine: M,
+    ) -> Result<Node<W, M>, Error<W::Error>> {
+        let mut node = Node::open_stored(config, wal, files, machine)?;
+        node.schedule.is_streaming = true;
+        node.executor.defer_hashes();
+        Ok(node)
+    }
+
+    fn open_stored(
+        config: Config,
+        mut wal: W,
+        files: StoredFiles,
         machine: M,
     ) -> Result<Node<W, M>, Error<W::Error>> {
         let state = wal.load().map_err(Error::Log)?;

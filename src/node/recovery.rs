@@ -9,14 +9,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::snapshot_codec::Opened;
 use super::snapshots::Pace;
 use super::transfer::Offered;
 use crate::cluster::LOST_MAJORITY;
 use crate::paxos::{AcceptorState, Config, Difference, NodeId, Slot};
 use crate::rsm::{
-    Archive, ArchiveError, ArchiveStore, Executor, Extent, MemoryArchive, Snapshot, StateMachine,
+    Archive, ArchiveError, ArchiveStore, Executor, Extent, MemoryArchive, SnapshotBytes,
+    StateMachine,
 };
-use crate::wire::codec;
 
 /// The reason why a node stops or does not start. Every error is final.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -156,6 +157,35 @@ impl Default for RecoveredFiles {
     }
 }
 
+/// Like [`RecoveredFiles`], but large snapshots stay in their files.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredFiles {
+    pub(crate) archive: Box<dyn ArchiveStore>,
+    pub(crate) snapshots: Vec<(Slot, SnapshotBytes)>,
+    pub(crate) pace: Pace,
+}
+
+impl From<RecoveredFiles> for StoredFiles {
+    fn from(RecoveredFiles { shelf: archive, snapshots, pace }: RecoveredFiles) -> StoredFiles {
+        let snapshots = snapshots.into_iter().map(|(slot, bytes)| (slot, bytes.into())).collect();
+        StoredFiles { archive, snapshots, pace }
+    }
+}
+
+impl Default for StoredFiles {
+    fn default() -> StoredFiles {
+        RecoveredFiles::default().into()
+    }
+}
+
+impl StoredFiles {
+    /// Returns the newest snapshot that can be decoded.
+    pub(super) fn newest(&self) -> Result<Option<Opened>, Arc<ArchiveError>> {
+        let mut opened = self.snapshots.iter().map(|(_, bytes)| Opened::new(bytes.clone()));
+        Ok(opened.find_map(Result::transpose).transpose()?)
+    }
+}
+
 /// The state after recovery, and the snapshot that this node can offer to others.
 pub(super) type Recovered<M> = (Executor<M>, Option<Offered>);
 
@@ -169,24 +199,40 @@ pub fn replay<M: StateMachine, E>(
     files: RecoveredFiles,
     machine: M,
 ) -> Result<Executor<M>, Error<E>> {
-    recover(state, files, machine).map(|(executor, _)| executor)
+    replay_stored(state, files.into(), machine)
+}
+
+/// Like [`replay`], from snapshots that may stay in their files.
+pub(crate) fn replay_stored<M: StateMachine, E>(
+    state: &AcceptorState,
+    files: StoredFiles,
+    machine: M,
+) -> Result<Executor<M>, Error<E>> {
+    rebuild(state, files, machine).map(|(executor, _)| executor)
 }
 
 pub(super) fn recover<M: StateMachine, E>(
     state: &AcceptorState,
-    files: RecoveredFiles,
+    files: StoredFiles,
     machine: M,
 ) -> Result<Recovered<M>, Error<E>> {
-    let mut executor = Executor::on(machine, Archive::on(files.shelf))
+    let (executor, newest) = rebuild(state, files, machine)?;
+    Ok((executor, newest.map(Offered::new).transpose().map_err(Arc::new)?))
+}
+
+/// Like [`replay`], and also returns the snapshot that was restored.
+fn rebuild<M: StateMachine, E>(
+    state: &AcceptorState,
+    files: StoredFiles,
+    machine: M,
+) -> Result<(Executor<M>, Option<Opened>), Error<E>> {
+    let newest = files.newest()?.filter(|newest| newest.head.applied >= state.trimmed());
+    let mut executor = Executor::on(machine, Archive::on(files.archive))
         .with_checkpoints(files.pace.checkpoint_slots);
-    let newest = files.snapshots.into_iter().find_map(|(_, bytes)| {
-        let snapshot = codec::decode::<Snapshot>(&bytes).ok()?;
-        (snapshot.applied >= state.trimmed()).then_some((snapshot, bytes))
-    });
     match &newest {
-        Some((snapshot, _)) => {
+        Some(opened @ Opened { head: snapshot, .. }) => {
             executor.archive_mut().cut(snapshot.archive)?;
-            executor.try_restore(snapshot).map_err(Arc::new)?;
+            opened.restore(&mut executor).map_err(Arc::new)?;
         }
         None if state.trimmed() == Slot(0) => executor.archive_mut().cut(Extent::default())?,
         None => return Err(Error::NoSnapshot(state.trimmed())),
@@ -201,7 +247,7 @@ pub(super) fn recover<M: StateMachine, E>(
         executor.apply(slot, &vote.command);
     }
     executor.archive_mut().flush()?;
-    Ok((executor, newest.map(|(snapshot, bytes)| Offered::new(&snapshot, bytes))))
+    Ok((executor, newest))
 }
 
 /// Checks that decided slots missing from the local log can be fetched from another member.
@@ -227,9 +273,10 @@ mod tests {
     use super::*;
     use crate::node::Node;
     use crate::paxos::{Command, Digest, Incarnation, Record, Timing, Wal};
-    use crate::rsm::Sessions;
     use crate::rsm::machine::Stateless;
+    use crate::rsm::{Sessions, Snapshot};
     use crate::storage::wal::MemoryWal;
+    use crate::wire::codec;
 
     fn files(applied: u64) -> RecoveredFiles {
         let snapshot = Snapshot {

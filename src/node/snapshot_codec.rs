@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use bytes::Bytes;
 
 use crate::rsm::frozen::{self, FrozenSnapshot, Pieces};
-use crate::rsm::{ArchiveError, FrozenState, Snapshot, SnapshotBytes};
+use crate::rsm::{ArchiveError, Executor, FrozenState, Snapshot, SnapshotBytes, StateMachine};
 use crate::wire::codec;
 
 /// A snapshot that is ready to be written, with its exact length.
@@ -16,6 +16,15 @@ pub(crate) struct Encoder {
     head: Vec<u8>,
     state: Option<Box<dyn FrozenState>>,
     state_bytes: u64,
+}
+
+/// An encoded snapshot whose head is decoded.
+#[derive(Clone, Debug)]
+pub(super) struct Opened {
+    /// The snapshot, with an empty field `machine`.
+    pub(super) head: Snapshot,
+    pub(super) bytes: SnapshotBytes,
+    state_offset: u64,
 }
 
 /// The number of bytes that are first read to find the head. The sessions decide its length.
@@ -50,6 +59,24 @@ pub(crate) fn decode_head(bytes: &SnapshotBytes) -> Result<Option<(Snapshot, u64
             return Ok(None);
         }
         guess *= 4;
+    }
+}
+
+impl Opened {
+    /// Returns `None` if the bytes do not encode a snapshot.
+    pub(super) fn new(bytes: SnapshotBytes) -> Result<Option<Opened>, ArchiveError> {
+        Ok(decode_head(&bytes)?.map(|(head, state_offset)| Opened { head, bytes, state_offset }))
+    }
+
+    /// Replaces the executor's state. After an error, the executor must not be used any more.
+    pub(super) fn restore<M: StateMachine>(
+        &self,
+        executor: &mut Executor<M>,
+    ) -> Result<(), ArchiveError> {
+        let mut state = self.bytes.reader(self.state_offset);
+        let restored = executor.restore_state(&self.head, &mut state);
+        state.finish()?;
+        restored.map_err(|why| ArchiveError::unreadable(self.head.applied, &why))
     }
 }
 

@@ -14,16 +14,16 @@ use bytes::Bytes;
 
 use super::log_limit::{LOG_BYTES, LogLimit, weigh};
 use super::node_message::NodeMessage;
+use super::snapshot_job::{Content, SnapshotJob};
 use super::transfer::receivers::Receivers;
 use super::transfer::{self, Load, Offered, ReceivedSnapshot, Transfer, TransferMessage};
 use super::witness::WitnessLog;
 use super::{Node, Output};
 use crate::paxos::{Command, Envelope, Input, Message, NodeId, Observed, Observer, Slot, Wal};
 use crate::rsm::executor::{CHECKPOINT_SLOTS, SnapshotTimer};
-use crate::rsm::frozen::FrozenSnapshot;
+use crate::rsm::frozen::{FrozenCheckpoint, FrozenSnapshot};
 use crate::rsm::{ArchiveError, Extent, Snapshot, SnapshotToken, StateMachine};
 use crate::wire::client::{self, Refusal};
-use crate::wire::codec;
 use crate::wire::protocol::RANGES;
 
 /// A snapshot that is not durable yet.
@@ -63,10 +63,14 @@ pub(super) struct SnapshotSchedule {
     /// The newest durable snapshot, which other nodes can fetch.
     pub(super) offered: Option<Offered>,
     /// The snapshots that are being written to disk.
-    pending: Vec<Offered>,
+    pending: Vec<SnapshotJob>,
+    /// Whether the caller runs the jobs of the pending snapshots.
+    pub(super) is_streaming: bool,
     receivers: Receivers,
     /// The slot below which the log may be trimmed, unless a receiver needs earlier slots.
     trim_below: Slot,
+    /// The remaining steps of a long trim, the last one first, and the tick of the next step.
+    trim_steps: (Vec<Slot>, u64),
     pub(super) transfer: Option<Transfer>,
     /// A received snapshot that is being persisted. Decided commands wait in `deferred` meanwhile.
     arrived: Option<ReceivedSnapshot>,
@@ -76,6 +80,11 @@ pub(super) struct SnapshotSchedule {
     /// The number of ticks since the start.
     pub(super) now: u64,
 }
+
+/// The number of steps in which a long log is trimmed, and the ticks between them. A single step
+/// would block the node while it frees the memory.
+const TRIM_STEPS: u64 = 16;
+const TRIM_STEP_TICKS: u64 = 40;
 
 const CHUNK_BYTES: usize = 256 << 10;
 
@@ -122,6 +131,8 @@ impl SnapshotSchedule {
             pending: Vec::new(),
             receivers: Receivers::default(),
             trim_below: Slot(0),
+            trim_steps: (Vec::new(), 0),
+            is_streaming: false,
             transfer: None,
             arrived: None,
             deferred: Vec::new(),
@@ -152,8 +163,21 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.executor.time_snapshots(timer);
     }
 
+    /// Returns the job for an [`Output::Draft`] of a [streaming](Node::open_streaming) node.
+    pub(crate) fn snapshot_job(&self, snapshot: &PendingSnapshot) -> SnapshotJob {
+        let job = self.schedule.pending.iter().find(|job| job.slot() == snapshot.slot);
+        job.expect("a snapshot is pending until its job has run").clone()
+    }
+
+    /// Returns a checkpoint that the caller of a [streaming](Node::open_streaming) node must run.
+    pub(crate) fn take_frozen_checkpoint(&mut self) -> Option<FrozenCheckpoint> {
+        self.executor.take_frozen_checkpoint()
+    }
+
     /// Initializes the log's byte count with the commands applied since the newest snapshot.
     pub(super) fn count_log(&mut self) {
+        let bytes = self.schedule.offered.as_ref().map_or(0, Offered::length);
+        self.schedule.log_limit.set_snapshot_bytes(bytes);
         let (votes, applied) =
             (self.replica.state().votes(self.durable_slot()), self.executor.applied());
         for (slot, vote) in votes.take_while(|(slot, _)| *slot < applied) {
@@ -197,32 +221,34 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if is_changing || self.is_witness() { Err(Refusal::Busy) } else { Ok(()) }
     }
 
-    /// Takes a snapshot, unless the previous one is still being written.
+    /// Takes a snapshot that is due, unless the previous one is still being written, or the log
+    /// has grown too little for the size of the state.
     pub(super) fn take_snapshot(
         &mut self,
         outputs: &mut Vec<Output>,
     ) -> Result<(), Arc<ArchiveError>> {
-        if self.schedule.pending.is_empty() {
-            let snapshot = self.executor.snapshot();
-            let bytes = Bytes::from(codec::encode(&snapshot));
-            self.persist_snapshot(&snapshot, bytes, outputs)?;
+        if self.schedule.pending.is_empty() && self.schedule.log_limit.has_grown() {
+            self.schedule.log_limit.restart();
+            let (slot, archive) = (self.executor.applied(), self.executor.archive().extent());
+            let content = Content::Own(Box::new(self.executor.freeze()));
+            self.persist_snapshot(SnapshotJob::new(slot, archive, content), outputs)?;
         }
         Ok(())
     }
 
     fn persist_snapshot(
         &mut self,
-        snapshot: &Snapshot,
-        bytes: Bytes,
+        job: SnapshotJob,
         outputs: &mut Vec<Output>,
     ) -> Result<(), Arc<ArchiveError>> {
         self.executor.archive_mut().flush()?;
-        self.schedule.pending.push(Offered::new(snapshot, bytes.clone()));
+        let bytes = if self.schedule.is_streaming { Bytes::new() } else { job.run_in_memory()? };
         outputs.push(Output::Draft(PendingSnapshot {
-            slot: snapshot.applied,
-            archive: snapshot.archive,
+            slot: job.slot(),
+            archive: job.archive(),
             bytes,
         }));
+        self.schedule.pending.push(job);
         Ok(())
     }
 
@@ -235,18 +261,21 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ) -> Result<(), Arc<ArchiveError>> {
         let pending = &mut self.schedule.pending;
         if let Some(at) = pending.iter().position(|pending| pending.slot() == slot) {
-            self.schedule.offered = Some(pending.swap_remove(at));
+            let stored = pending.swap_remove(at).stored().expect("the job has run");
+            self.schedule.log_limit.set_snapshot_bytes(stored.length());
+            self.schedule.offered = Some(stored);
         }
         let arrived = &mut self.schedule.arrived;
-        if let Some(ReceivedSnapshot { snapshot, .. }) =
-            arrived.take_if(|it| it.snapshot.applied == slot)
+        if let Some(ReceivedSnapshot { opened, .. }) =
+            arrived.take_if(|it| it.opened.head.applied == slot)
         {
+            let snapshot = &opened.head;
             self.observer.hear(Observed::Installed(snapshot.applied));
             if snapshot.sessions.activations.has_any() {
                 self.persister.mark_versioned();
             }
             if !self.is_witness() {
-                self.executor.try_restore(&snapshot)?;
+                opened.restore(&mut self.executor)?;
                 self.schedule.log_limit.restart();
                 self.replica.on_state_replaced();
             }
@@ -269,14 +298,24 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Trims the log as far as the snapshots allow, retaining the slots that transfer receivers
-    /// need. Drops a receiver whose slots would fill over three quarters of the size limit.
+    /// need. Drops a receiver whose slots would exceed the limit for receivers.
     fn trim(&mut self) {
         let SnapshotSchedule { receivers, trim_below, log_limit, .. } = &mut self.schedule;
         let (state, decided) = (self.replica.state(), self.replica.decided());
-        let fits = |first| weigh(state, first, decided) <= log_limit.log_bytes() / 4 * 3;
+        let fits = |first| weigh(state, first, decided) <= log_limit.receiver_bytes();
         receivers.retain(|first| first >= *trim_below || fits(first));
         let needed = receivers.first_needed().unwrap_or(*trim_below);
-        self.first.push(Input::Trim(needed.min(*trim_below)));
+        let (from, below) = (state.trimmed(), needed.min(*trim_below));
+        let steps = if log_limit.is_long() && from < below { TRIM_STEPS } else { 1 };
+        let step = |left| Slot(below.0 - below.0.saturating_sub(from.0) / steps * left);
+        self.schedule.trim_steps.0 = (0..steps).map(step).collect();
+        self.step_trim();
+    }
+
+    fn step_trim(&mut self) {
+        let (steps, next_at) = &mut self.schedule.trim_steps;
+        self.first.extend(steps.pop().map(Input::Trim));
+        *next_at = self.schedule.now + TRIM_STEP_TICKS;
     }
 
     /// Restarts the timeouts for a peer, because a part of a long message from it has arrived.
@@ -295,6 +334,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.schedule.now += elapsed;
         if self.is_witness() {
             self.tick_witness();
+        }
+        if self.schedule.now >= self.schedule.trim_steps.1 {
+            self.step_trim();
         }
         let timing = self.replica.config().timing;
         let timeout = timing.election_ticks * RECEIVER_TIMEOUT_ELECTIONS;
@@ -383,7 +425,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         match ours.take(message, self.executor.archive_mut(), *now) {
             Ok(None) => self.flush_archive()?,
             Ok(Some(whole)) => {
-                self.persist_snapshot(&whole.snapshot, whole.bytes.clone(), outputs)?;
+                let (snapshot, bytes) = (&whole.opened.head, whole.opened.bytes.clone());
+                let content = Content::Received(bytes, whole.hash);
+                let job = SnapshotJob::new(snapshot.applied, snapshot.archive, content);
+                self.persist_snapshot(job, outputs)?;
                 self.schedule.transfer = None;
                 self.schedule.arrived = Some(whole);
             }

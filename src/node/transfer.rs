@@ -2,10 +2,10 @@
 //!
 //! The receiver requests each chunk. If the source dies, another peer continues at the same point,
 //! because the snapshots at a slot are identical on all nodes and archive entries never change.
-//! Archive chunks are appended to the existing archive. The snapshot stays in memory, since it is
-//! small. Once all data has arrived, the receiver verifies the archive against the snapshot's hash,
-//! and the snapshot against the offer. The snapshot replaces the log only after it is verified and
-//! durable.
+//! Archive chunks are appended to the existing archive. The snapshot is collected in a
+//! [`Spool`], which a restart loses. Once all data has arrived, the receiver verifies the archive
+//! against the snapshot's hash, and the snapshot against the offer. The snapshot replaces the log
+//! only after it is verified and durable.
 //!
 //! Received archive entries survive a restart: the receiver recovers the intact entries and
 //! continues from there. Entries are discarded permanently if the final verification fails, or if
@@ -29,10 +29,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::snapshot_codec::Opened;
 use crate::paxos::probe::Pending;
 use crate::paxos::{Members, NodeId, Slot};
-use crate::rsm::{Archive, Extent, Rolling, Snapshot};
-use crate::wire::{client, codec};
+use crate::rsm::{Archive, ArchiveError, Extent, Rolling, SnapshotBytes, Spool};
+use crate::wire::client;
 use entry_stream::{Decoder, Encoder};
 use pacer::Pacer;
 use window::Window;
@@ -91,7 +92,7 @@ pub(crate) struct Offer {
 #[derive(Clone, Debug)]
 pub(super) struct Offered {
     offer: Offer,
-    bytes: Bytes,
+    bytes: SnapshotBytes,
 }
 
 /// The state of an incoming snapshot transfer.
@@ -102,7 +103,8 @@ pub(super) struct Transfer {
     silent: Vec<NodeId>,
     /// The offer that the received bytes belong to, which may be that of an earlier source.
     offer: Option<Offer>,
-    snapshot: Vec<u8>,
+    /// The bytes of the snapshot that have arrived, and their hash.
+    snapshot: (Spool, Rolling),
     decoder: Decoder,
     /// The flow control towards the source, once that source has made its offer.
     flow: Option<(Window, Pacer)>,
@@ -127,8 +129,9 @@ pub(super) struct Transfer {
 /// A complete snapshot from another node, whose archive has arrived too.
 #[derive(Clone, Debug)]
 pub(super) struct ReceivedSnapshot {
-    pub(super) snapshot: Snapshot,
-    pub(super) bytes: Bytes,
+    pub(super) opened: Opened,
+    /// The hash of the snapshot's bytes.
+    pub(super) hash: u64,
 }
 
 /// The limits of a requested range, in bytes. A shorter range would be mostly overhead, and a full
@@ -141,26 +144,35 @@ const RANGE_BYTES_MAX: u64 = 256 << 10;
 pub(super) struct TransferFailed;
 
 impl Offered {
-    pub(super) fn new(snapshot: &Snapshot, bytes: Bytes) -> Offered {
+    /// Reads through a snapshot to compute its hash.
+    pub(super) fn new(Opened { head, bytes, .. }: Opened) -> Result<Offered, ArchiveError> {
         let mut hash = Rolling::default();
-        hash.mix(&bytes);
-        let offer = Offer {
-            slot: snapshot.applied,
-            bytes: bytes.len() as u64,
-            hash: hash.value(),
-            archive: snapshot.archive,
-        };
-        Offered { offer, bytes }
+        bytes.pieces().try_for_each(|piece| piece.map(|piece| hash.mix(&piece)))?;
+        Ok(Offered::with_hash(head.applied, head.archive, hash.value(), bytes))
+    }
+
+    pub(super) fn with_hash(
+        slot: Slot,
+        archive: Extent,
+        hash: u64,
+        bytes: SnapshotBytes,
+    ) -> Offered {
+        Offered { offer: Offer { slot, bytes: bytes.length(), hash, archive }, bytes }
+    }
+
+    pub(super) fn length(&self) -> u64 {
+        self.offer.bytes
     }
 
     pub(super) fn slot(&self) -> Slot {
         self.offer.slot
     }
 
-    /// Returns a range of the snapshot's bytes, or less if the snapshot ends before.
-    fn read(&self, range: Range<u64>) -> Bytes {
-        let end = range.end.min(self.offer.bytes);
-        self.bytes.slice(range.start.min(end) as usize..end as usize)
+    /// Returns a range of the snapshot's bytes, or less if the snapshot ends before. A read error
+    /// is left with the archive.
+    fn read(&self, range: Range<u64>, archive: &Archive) -> Bytes {
+        let length = range.end.saturating_sub(range.start) as usize;
+        archive.or_fault(self.bytes.read(range.start, length)).unwrap_or_default()
     }
 }
 
@@ -216,14 +228,14 @@ pub(super) fn serve(
             Some(TransferMessage::SnapshotChunk(
                 *slot,
                 from,
-                newest.read(from..from + chunk_bytes as u64),
+                newest.read(from..from + chunk_bytes as u64, archive),
             ))
         }
         TransferMessage::WantRange(slot, stream, range) if stream.is_held(*slot, newest) => {
             let from = range.start;
             let range = from..range.end.min(from.saturating_add(RANGE_BYTES_MAX));
             let bytes = match stream {
-                Stream::Snapshot => newest.read(range),
+                Stream::Snapshot => newest.read(range, archive),
                 Stream::Archive(held) => encoder.read(archive, *held, range),
             };
             Some(TransferMessage::RangeChunk(*slot, *stream, from, bytes, load))
@@ -262,7 +274,7 @@ impl Transfer {
             source,
             silent: Vec::new(),
             offer: None,
-            snapshot: Vec::new(),
+            snapshot: Default::default(),
             decoder: Decoder::default(),
             flow: None,
             chunk_bytes: (chunk_bytes as u64).clamp(RANGE_BYTES_MIN, RANGE_BYTES_MAX),
@@ -393,12 +405,18 @@ impl Transfer {
 
     /// The number of bytes of the snapshot that have arrived.
     fn snapshot_bytes(&self) -> u64 {
-        self.snapshot.len() as u64
+        self.snapshot.0.length()
     }
 
-    /// Stores the next bytes of the snapshot.
-    fn append_to_snapshot(&mut self, bytes: &[u8]) {
-        self.snapshot.extend_from_slice(bytes);
+    /// Stores the next bytes of the snapshot. A write error is left with the archive.
+    fn append_to_snapshot(
+        &mut self,
+        bytes: &[u8],
+        archive: &Archive,
+    ) -> Result<(), TransferFailed> {
+        let (spool, hash) = &mut self.snapshot;
+        hash.mix(bytes);
+        archive.or_fault(spool.append(bytes)).ok_or(TransferFailed)
     }
 
     /// Processes an answer of the source. Returns the snapshot once everything has arrived.
@@ -436,7 +454,7 @@ impl Transfer {
                 if single.is_none_or(|offer| offer.slot != slot) || from != self.snapshot_bytes() {
                     return Ok(None);
                 }
-                self.append_to_snapshot(&bytes);
+                self.append_to_snapshot(&bytes, archive)?;
             }
             TransferMessage::ArchiveChunk(from, mut entries) => {
                 let (end, Some(offer)) = (archive.extent().end, single) else {
@@ -485,7 +503,7 @@ impl Transfer {
         while let Some(bytes) = self.flow.as_mut().and_then(|it| it.0.take(missing.start)) {
             missing.start += bytes.len() as u64;
             match stream {
-                Stream::Snapshot => self.append_to_snapshot(&bytes),
+                Stream::Snapshot => self.append_to_snapshot(&bytes, archive)?,
                 Stream::Archive(_) => self.decoder.append(&bytes, archive, offer.archive.end)?,
             }
         }
@@ -507,7 +525,8 @@ impl Transfer {
             archive.cut(offer.archive).map_err(|_| TransferFailed)?;
         }
         if self.offer.replace(offer) != Some(offer) {
-            self.snapshot.clear();
+            let spool = archive.or_fault(archive.spool(offer.bytes)).ok_or(TransferFailed)?;
+            self.snapshot = (spool, Rolling::default());
             self.decoder = Decoder::default();
         }
         let window = Window::new(self.chunk_bytes, self.heartbeat_ticks, now - self.asked_at);
@@ -523,17 +542,13 @@ impl Transfer {
         if stream.is_snapshot() || (!missing.is_empty() && held.entries < offer.archive.entries) {
             return Ok(None);
         }
-        let mut hash = Rolling::default();
-        hash.mix(&self.snapshot);
-        let snapshot: Option<Snapshot> = codec::decode(&self.snapshot).ok();
-        match snapshot {
-            Some(snapshot)
-                if hash.value() == offer.hash
-                    && snapshot.applied == offer.slot
-                    && snapshot.archive == held =>
-            {
-                let bytes = Bytes::copy_from_slice(&self.snapshot);
-                Ok(Some(ReceivedSnapshot { snapshot, bytes }))
+        let (bytes, hash) = (self.snapshot.0.bytes(), self.snapshot.1.value());
+        if hash != offer.hash {
+            return Err(TransferFailed);
+        }
+        match archive.or_fault(Opened::new(bytes)).flatten() {
+            Some(opened) if opened.head.applied == offer.slot && opened.head.archive == held => {
+                Ok(Some(ReceivedSnapshot { opened, hash }))
             }
             Some(_) | None => Err(TransferFailed),
         }
@@ -543,7 +558,8 @@ impl Transfer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rsm::Sessions;
+    use crate::rsm::{Sessions, Snapshot};
+    use crate::wire::codec;
 
     const CHUNK_BYTES: usize = 256 << 10;
 
@@ -567,7 +583,8 @@ mod tests {
             machine: Bytes::from(vec![7; CHUNK_BYTES + 1]),
         };
         let bytes = Bytes::from(codec::encode(&snapshot));
-        (Offered::new(&snapshot, bytes), archive)
+        let opened = Opened::new(bytes.into()).expect("in memory").expect("a snapshot");
+        (Offered::new(opened).expect("in memory"), archive)
     }
 
     fn transfer_at(applied: Slot, own: Extent) -> Transfer {
@@ -613,7 +630,7 @@ mod tests {
         let (mut transfer, mut archive) = begun();
         let (arrived, whole) = fetch(&mut transfer, &mut archive, &theirs, 100);
         let arrived = arrived.expect("no fault").expect("all of it");
-        assert_eq!(arrived.snapshot.applied, Slot(200));
+        assert_eq!(arrived.opened.head.applied, Slot(200));
         assert_eq!(archive.extent(), theirs.1.extent());
         let (mut transfer, mut archive) = begun();
         assert!(fetch(&mut transfer, &mut archive, &theirs, whole - 1).0.is_ok());
@@ -746,7 +763,7 @@ mod tests {
         }
         let theirs = source(150);
         let arrived = fetch(&mut transfer, &mut archive, &theirs, 100).0.expect("no fault");
-        assert_eq!(arrived.expect("all of it").snapshot.applied, Slot(150));
+        assert_eq!(arrived.expect("all of it").opened.head.applied, Slot(150));
         assert_eq!(archive.extent(), theirs.1.extent());
     }
 

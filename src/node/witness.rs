@@ -12,16 +12,14 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::Node;
 use super::log_limit;
-use super::recovery::{Error, Recovered, RecoveredFiles};
+use super::recovery::{Error, Recovered, RecoveredFiles, StoredFiles};
+use super::snapshot_codec::Opened;
 use super::snapshots::SnapshotSchedule;
 use super::transfer::Offered;
 use crate::paxos::{AcceptorState, Command, Digest, Input, NodeId, Observed, Observer, Slot, Wal};
 use crate::rsm::{Archive, ArchiveError, Executor, Extent, Rolling, Snapshot, StateMachine};
-use crate::wire::codec;
 
 /// Recovers a witness: its newest snapshot copy with the archive, and an empty state machine. A
 /// copy older than the log's start is not offered, but the next transfer reuses its archive.
@@ -32,12 +30,12 @@ use crate::wire::codec;
 /// needed, because other nodes may have trimmed its slots.
 pub(super) fn recover_copy<M: StateMachine, E>(
     state: &AcceptorState,
-    files: RecoveredFiles,
+    files: StoredFiles,
     machine: M,
 ) -> Result<Recovered<M>, Error<E>> {
     let (archive, newest) = newest(state, files)?;
-    let copy = newest.filter(|(snapshot, _)| snapshot.applied >= state.trimmed());
-    let copy = copy.map(|(snapshot, bytes)| Offered::new(&snapshot, bytes));
+    let copy = newest.filter(|copy| copy.head.applied >= state.trimmed());
+    let copy = copy.map(Offered::new).transpose().map_err(Arc::new)?;
     Ok((Executor::on(machine, archive), copy))
 }
 
@@ -48,21 +46,18 @@ pub(super) fn recover_copy<M: StateMachine, E>(
 ///
 /// Fails if the copy's archive is needed, but missing or damaged.
 pub fn copied<E>(state: &AcceptorState, files: RecoveredFiles) -> Result<Digest, Error<E>> {
-    let (_, newest) = newest(state, files)?;
+    let (_, newest) = newest(state, files.into())?;
     let of = |snapshot: Snapshot| Digest { slot: snapshot.applied, hash: snapshot.hash };
     let nothing = Digest { slot: Slot(0), hash: Rolling::default().value() };
-    Ok(newest.map_or(nothing, |(snapshot, _)| of(snapshot)))
+    Ok(newest.map_or(nothing, |copy| of(copy.head)))
 }
 
 /// Returns a witness' archive, and the newest snapshot copy that matches it.
-fn newest<E>(state: &AcceptorState, files: RecoveredFiles) -> Result<Found, Error<E>> {
-    let mut archive = Archive::on(files.shelf);
-    let newest = files.snapshots.into_iter().find_map(|(_, bytes)| {
-        let snapshot = codec::decode::<Snapshot>(&bytes).ok()?;
-        Some((snapshot, bytes))
-    });
-    let extent = newest.as_ref().map_or(Extent::default(), |(snapshot, _)| snapshot.archive);
-    let is_needed = newest.as_ref().is_some_and(|(it, _)| it.applied >= state.trimmed());
+fn newest<E>(state: &AcceptorState, files: StoredFiles) -> Result<Found, Error<E>> {
+    let newest = files.newest()?;
+    let mut archive = Archive::on(files.archive);
+    let extent = newest.as_ref().map_or(Extent::default(), |copy| copy.head.archive);
+    let is_needed = newest.as_ref().is_some_and(|copy| copy.head.applied >= state.trimmed());
     match archive.cut(extent) {
         Ok(()) => Ok((archive, newest)),
         Err(error) if is_needed => Err(error.into()),
@@ -73,7 +68,7 @@ fn newest<E>(state: &AcceptorState, files: RecoveredFiles) -> Result<Found, Erro
     }
 }
 
-type Found = (Archive, Option<(Snapshot, Bytes)>);
+type Found = (Archive, Option<Opened>);
 
 /// The size of a witness' log, and how far it may be trimmed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -107,7 +102,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     pub fn is_pressed(&self) -> bool {
         let SnapshotSchedule { pace, log_limit, witness_log, .. } = &self.schedule;
         let slots = self.replica.decided().since(self.replica.state().trimmed());
-        let is_long = slots > pace.witness_log_slots || witness_log.bytes > log_limit.log_bytes();
+        let slots_max = pace.witness_log_slots.max(log_limit.witness_slots());
+        let is_long = slots > slots_max || witness_log.bytes > log_limit.witness_bytes();
         self.is_witness() && is_long
     }
 

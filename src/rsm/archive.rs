@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::archive_store::{ArchiveError, ArchiveStore, Extent, MemoryArchive};
 use super::hash::Rolling;
+use super::snapshot_bytes::Spool;
 use crate::paxos::Slot;
 
 /// An append-only list of entries in ascending order, at most one per slot.
@@ -113,12 +114,8 @@ impl Archive {
     /// The entries from a slot on, in order: at most `bytes_max` bytes, but at least one entry.
     #[must_use]
     pub fn page(&self, from: Slot, bytes_max: usize) -> Vec<(Slot, Bytes)> {
-        let mut page = match self.store.page(from, bytes_max) {
-            Ok(page) => page,
-            Err(error) => {
-                *self.fault.borrow_mut() = Some(Arc::new(error));
-                return Vec::new();
-            }
+        let Some(mut page) = self.or_fault(self.store.page(from, bytes_max)) else {
+            return Vec::new();
         };
         let end = page.last().map(|(slot, _)| slot.next());
         if end.is_none_or(|end| end == self.store.extent().end) {
@@ -145,6 +142,16 @@ impl Archive {
     #[must_use]
     pub fn waiting_bytes(&self) -> u64 {
         self.extent.bytes - self.store.extent().bytes
+    }
+
+    /// Returns a place beside the archive for an arriving snapshot of this length.
+    pub(crate) fn spool(&self, length: u64) -> Result<Spool, ArchiveError> {
+        self.store.spool(length)
+    }
+
+    /// Returns the value of a result, or leaves its error for the next [`check`](Archive::check).
+    pub(crate) fn or_fault<T>(&self, result: Result<T, ArchiveError>) -> Option<T> {
+        result.map_err(|error| *self.fault.borrow_mut() = Some(Arc::new(error))).ok()
     }
 
     /// Returns any error that a read of a page has hit since the last check.

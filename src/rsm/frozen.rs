@@ -17,7 +17,6 @@ use crate::paxos::{Digest, Slot};
 // The streams of snapshots. The crate's state machines may use no other part of `std::io`.
 pub(crate) use std::io::Read;
 #[cfg(feature = "sim")]
-#[allow(unused_imports)]
 pub(crate) use std::io::{Result as IoResult, Write};
 
 /// A view of a state machine's state that later commands do not change. See

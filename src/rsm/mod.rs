@@ -16,12 +16,10 @@ pub(crate) mod call;
 pub mod caller;
 mod check;
 #[doc(hidden)]
-#[allow(dead_code)]
 pub mod executor;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod flipped;
-#[allow(dead_code)]
 pub(crate) mod frozen;
 #[doc(hidden)]
 pub mod hash;
@@ -30,7 +28,6 @@ pub mod machine;
 pub mod sessions;
 #[doc(hidden)]
 pub mod snapshot;
-#[allow(dead_code)]
 pub(crate) mod snapshot_bytes;
 pub(crate) mod versions;
 

@@ -231,11 +231,11 @@ where
     let config = config(&server, &storage.wal);
     let Server { cluster, options, clients_per_address, log_bytes, reopen_log_file, tls, .. } =
         server;
-    let files = storage.found(options.pace)?;
+    let files = storage.stored(options.pace)?;
     let Storage { wal, shelf: archive } = storage;
     let service = starting(|| Call::of("service").run(|| machine.service()))?;
     let guard = starting(|| Call::of("guard").run(|| machine.guard()))?;
-    let mut node = starting(|| Node::open(config, wal, files, machine))??;
+    let mut node = starting(|| Node::open_streaming(config, wal, files, machine))??;
     node.time_snapshots(Arc::new(SlowSnapshots::new(cluster.election)));
     let config = node.replica().config().clone();
     if config.present().member(config.node).is_none() && !config.has_removed(config.node) {

@@ -30,6 +30,9 @@ struct Receiver {
     received_at: u64,
 }
 
+/// The bytes of its snapshot that a silent receiver is expected to store and restore in a tick.
+const INSTALL_BYTES_PER_TICK: u64 = 32 << 10;
+
 impl Receivers {
     /// Records a receiver's request, and returns the snapshot from which to serve it.
     pub(in crate::node) fn on_request(
@@ -84,10 +87,14 @@ impl Receivers {
     }
 
     /// Drops the receivers without a request for `timeout` ticks. Returns whether there were any.
+    /// A receiver sends nothing while it installs its snapshot, so that gets additional time.
     pub(in crate::node) fn expire(&mut self, now: u64, timeout: u64) -> bool {
         self.encoders.retain(|_, (_, used_at)| now < *used_at + timeout);
         let before = self.retained.len();
-        self.retained.retain(|_, receiver| now < receiver.received_at + timeout);
+        self.retained.retain(|_, Receiver { snapshot, received_at, .. }| {
+            let install = snapshot.as_ref().map_or(0, Offered::length) / INSTALL_BYTES_PER_TICK;
+            now < *received_at + timeout + install
+        });
         self.retained.len() < before
     }
 

@@ -88,6 +88,8 @@ enum Phase {
 
 /// The event loop's state: the node, its clock, and its input and output queues.
 pub(super) struct EventLoop<W: Wal, M> {
+    /// This field is dropped first, so that the writer ends before the node unlocks the store.
+    snapshot_writer: SnapshotWriter,
     node: Node<W, M>,
     phase: Phase,
     inbox: mpsc::UnboundedReceiver<QueuedJob>,
@@ -101,7 +103,6 @@ pub(super) struct EventLoop<W: Wal, M> {
     is_stopping: bool,
     /// The channel on which the other `node` thread delivers the result of a slow commit.
     ended: (Sender<FinishedCommit<W>>, Receiver<FinishedCommit<W>>),
-    snapshot_writer: SnapshotWriter,
     network: PeerNetwork,
     peers: Arc<Peers>,
     publisher: Publisher,
@@ -337,6 +338,9 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     /// Sends the node's outputs to clients, and logs changes of the node's state.
     fn deliver(&mut self, outputs: Vec<Output>) {
         self.answer(outputs);
+        if let Some(checkpoint) = self.node.take_frozen_checkpoint() {
+            self.snapshot_writer.hash(checkpoint);
+        }
         self.flush();
         if !self.node.is_blocked() {
             self.record_peer_stores();
@@ -448,7 +452,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                     continue;
                 }
                 Output::Draft(snapshot) => {
-                    self.snapshot_writer.submit(snapshot);
+                    self.snapshot_writer.store(self.node.snapshot_job(&snapshot));
                     continue;
                 }
                 Output::Moved(node, address) => {

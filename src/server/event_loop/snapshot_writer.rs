@@ -1,53 +1,110 @@
-//! The snapshot writer: a thread that persists snapshots, so that the event loop need not wait.
+//! The snapshot writer: a thread that persists snapshots and hashes frozen states, so that the
+//! event loop need not wait.
 //!
-//! The writer has its own handle of the archive store. It syncs the archive, then the snapshot, and
-//! then notifies the event loop, which trims the log. Any error stops the node, like every failed
-//! write or sync.
+//! The writer has its own handle of the archive store. It makes the archive and the snapshot
+//! durable, and then notifies the event loop, which trims the log. Any error stops the node, like
+//! every failed write or sync.
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
 
 use super::jobs::{Job, JobQueue};
-use crate::node::{Event, PendingSnapshot};
-use crate::rsm::SnapshotStore;
+use crate::node::SnapshotJob;
+use crate::rsm::frozen::FrozenCheckpoint;
+use crate::rsm::{ArchiveError, SnapshotStore};
 
 const LOG_TARGET: &str = "indelible::server::snapshot_writer";
 
-/// The handle through which pending snapshots are sent to the writer thread.
-#[derive(Clone, Debug)]
-pub(crate) struct SnapshotWriter(Sender<PendingSnapshot>);
+/// The time that a stopping node waits for the writer, whose disk may hang.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The interval at which an idle writer syncs the archive entries that a transfer has piled up.
+const SYNC_AHEAD_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The handle of the writer thread. Dropping it cancels the writer's work, and waits for its end.
+#[derive(Debug)]
+pub(crate) struct SnapshotWriter {
+    tasks: Sender<Task>,
+    is_cancelled: Arc<AtomicBool>,
+    /// A channel that closes when the writer has dropped its store.
+    ended: Receiver<Infallible>,
+}
+
+#[derive(Debug)]
+enum Task {
+    Store(SnapshotJob),
+    Hash(FrozenCheckpoint),
+    Stop,
+}
 
 impl SnapshotWriter {
-    /// Queues a snapshot. If the writer has failed, it has already reported that to the event loop.
-    pub(crate) fn submit(&self, snapshot: PendingSnapshot) {
-        let _ = self.0.send(snapshot);
+    /// Queues a snapshot.
+    pub(crate) fn store(&self, job: SnapshotJob) {
+        self.submit(Task::Store(job));
+    }
+
+    /// Queues a checkpoint. The node finds the result at its next event.
+    pub(crate) fn hash(&self, checkpoint: FrozenCheckpoint) {
+        self.submit(Task::Hash(checkpoint));
+    }
+
+    fn submit(&self, task: Task) {
+        // If the writer has failed, it has already reported that to the event loop.
+        let _ = self.tasks.send(task);
     }
 }
 
-/// Starts the snapshot writer of this archive store. The writer ends when its queue is dropped.
+impl Drop for SnapshotWriter {
+    fn drop(&mut self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+        self.submit(Task::Stop);
+        let _ = self.ended.recv_timeout(STOP_TIMEOUT);
+    }
+}
+
+/// Starts the snapshot writer of this archive store.
 pub(crate) fn start<K: SnapshotStore + Send + 'static>(
     store: K,
     jobs: JobQueue,
 ) -> std::io::Result<SnapshotWriter> {
-    let (snapshots, inbox) = channel();
-    std::thread::Builder::new()
-        .name("keeper".to_owned())
-        .spawn(move || write_all(store, &inbox, &jobs))?;
-    Ok(SnapshotWriter(snapshots))
+    let ((tasks, inbox), (running, ended)) = (channel(), channel());
+    let writer = SnapshotWriter { tasks, is_cancelled: Arc::default(), ended };
+    let is_cancelled = Arc::clone(&writer.is_cancelled);
+    std::thread::Builder::new().name("keeper".to_owned()).spawn(move || {
+        if let Err(error) = run(store, &inbox, &jobs, || is_cancelled.load(Ordering::Relaxed)) {
+            jobs.push_now(Job::Fail(Arc::new(error)));
+        }
+        drop(running);
+    })?;
+    Ok(writer)
 }
 
-fn write_all(mut store: impl SnapshotStore, queue: &Receiver<PendingSnapshot>, jobs: &JobQueue) {
-    for PendingSnapshot { slot, archive, bytes } in queue {
-        let job = match store.keep(slot, archive, &bytes) {
-            Ok(older) => {
-                tracing::debug!(target: LOG_TARGET, %slot, %archive, "snapshot");
-                Job::Event(Event::Kept(slot, older))
-            }
-            Err(error) => Job::Fail(Arc::new(error)),
+fn run(
+    mut store: impl SnapshotStore,
+    tasks: &Receiver<Task>,
+    jobs: &JobQueue,
+    is_cancelled: impl Fn() -> bool,
+) -> Result<(), ArchiveError> {
+    let mut timeout = SYNC_AHEAD_INTERVAL;
+    while !is_cancelled() {
+        let Ok(task) = tasks.recv_timeout(timeout) else {
+            timeout = if store.sync_ahead()? { Duration::ZERO } else { SYNC_AHEAD_INTERVAL };
+            continue;
         };
-        // The event loop has stopped, so the process is exiting.
-        if jobs.push_now(job).is_none() {
-            return;
+        match task {
+            Task::Store(job) => {
+                let event = job.run(&mut store, &is_cancelled)?;
+                let (slot, archive) = (job.slot(), job.archive());
+                tracing::debug!(target: LOG_TARGET, %slot, %archive, "snapshot");
+                // A closed queue means that the event loop has stopped.
+                jobs.push_now(Job::Event(event));
+            }
+            Task::Hash(checkpoint) => checkpoint.run().map_err(ArchiveError::of_snapshot)?,
+            Task::Stop => break,
         }
     }
+    Ok(())
 }

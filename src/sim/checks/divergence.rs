@@ -22,7 +22,7 @@ use crate::sim::lock::checks::AppliedSlot;
 use crate::sim::world::World;
 use crate::sim::world::disk::DiskError;
 use crate::sim::world::machine::Running;
-use crate::sim::world::state_machine::SimStateMachine;
+use crate::sim::world::state_machine::{Freezing, SimStateMachine};
 use crate::wire::client::Outcome;
 
 /// The correct states, and the nodes whose state differs.
@@ -32,6 +32,7 @@ pub(crate) struct Divergence {
     victims: BTreeSet<NodeId>,
     /// The probability of a bit flip after an affected node starts.
     share: f64,
+    freezing: Freezing,
     reference: Executor<SimStateMachine>,
     /// The slots applied since the last `take_applied`, or `None` if no check needs them.
     unchecked: Option<Vec<AppliedSlot>>,
@@ -72,12 +73,19 @@ impl Divergence {
         let count = if share > 0.0 { (scenario.replicas() - 1) / 2 } else { 0 };
         let replicas = (0..scenario.members).filter(|node| !scenario.witnesses.contains(node));
         let victims = rng.choose_multiple(replicas, count.into());
-        let reference =
-            Executor::new(SimStateMachine::default()).with_checkpoints(scenario.checkpoint_slots);
+        let freezing = match Rng::with_seed(seed ^ 0xF20E).u8(0..4) {
+            0 => Freezing::WithHash,
+            // A state of this size is hashed at every second checkpoint.
+            1 => Freezing::WithoutHash(scenario.checkpoint_slots.saturating_mul(2 << 10)),
+            _ => Freezing::Never,
+        };
+        let reference = Executor::new(SimStateMachine::new(freezing))
+            .with_checkpoints(scenario.checkpoint_slots);
         Divergence {
             rng,
             victims: victims.into_iter().map(NodeId).collect(),
             share,
+            freezing,
             states: [(Slot(0), hash(&reference))].into(),
             reference,
             unchecked: (scenario.tenancy.holders + scenario.polling.voters > 0).then(Vec::new),
@@ -99,7 +107,12 @@ impl Divergence {
             ),
             bit: self.rng.u8(0..8),
         });
-        Flipped::new(SimStateMachine::default(), flip)
+        Flipped::new(SimStateMachine::new(self.freezing), flip)
+    }
+
+    /// Whether the state machines of this run offer frozen views.
+    pub(crate) fn freezes(&self) -> bool {
+        self.freezing != Freezing::Never
     }
 
     /// Whether the memory of this node suffers bit flips.

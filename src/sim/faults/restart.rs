@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::scenario::Scenario;
-use crate::node::{self, Node, Pace, RecoveredFiles};
+use crate::node::{self, Node, Pace, StoredFiles};
 use crate::paxos::{Config, NodeId, Slot, Timing};
 use crate::rsm::{ArchiveError, ArchiveStore, SnapshotStore};
 use crate::sim::world::World;
@@ -36,7 +36,7 @@ impl World {
         let disk = &self.disks[index];
         let opened = files
             .map_err(|error| Arc::new(error).into())
-            .and_then(|files| Node::open(config, disk.clone(), files, machine));
+            .and_then(|files| Node::open_streaming(config, disk.clone(), files, machine));
         if let Err(node::Error::Shelf(error)) = &opened
             && may_crash
             && matches!(**error, ArchiveError::Io { .. })
@@ -92,7 +92,7 @@ impl World {
     }
 
     /// Returns the archive and snapshots of a node, and its settings for snapshots.
-    fn recovered_files(&mut self, node: NodeId) -> Result<RecoveredFiles, ArchiveError> {
+    fn recovered_files(&mut self, node: NodeId) -> Result<StoredFiles, ArchiveError> {
         let pace = match self.scenario.snapshot_slots {
             0 => Pace::NEVER,
             snapshot_slots => Pace {
@@ -106,6 +106,6 @@ impl World {
         let pace = Pace { checkpoint_slots, witness_log_slots, ..pace };
         let archive = &self.machine(node).archive;
         archive.open()?;
-        Ok(RecoveredFiles { shelf: archive.clone_box(), snapshots: archive.kept()?, pace })
+        Ok(StoredFiles { archive: archive.clone_box(), snapshots: archive.stored()?, pace })
     }
 }

@@ -9,9 +9,11 @@ use bytes::Bytes;
 use fastrand::Rng;
 use tracing::dispatcher::{self, Dispatch};
 
-use crate::node::PendingSnapshot;
+use crate::node::SnapshotJob;
 use crate::paxos::Slot;
-use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
+use crate::rsm::{
+    ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore, Spool, WriteSnapshot,
+};
 use crate::storage::archive::sim::SimFiles;
 use crate::storage::archive::{DiskArchive, ReadOnlyArchive};
 use crate::wire::service_tag::POLL;
@@ -34,7 +36,7 @@ struct ArchiveState {
 }
 
 /// A planned crash happens within this many file operations: about one snapshot or start.
-const CRASH_OPERATIONS: u32 = 12;
+const CRASH_OPERATIONS: u32 = 14;
 
 /// Runs code of the real store without its warnings about damage, which is intended here.
 pub(crate) fn without_logging<T>(run: impl FnOnce() -> T) -> T {
@@ -89,11 +91,11 @@ impl SimArchive {
 
     /// Simulates the end of the process, perhaps while it stores a snapshot. In half of the cases
     /// the power fails as well.
-    pub(crate) fn crash(&self, storing: Option<&PendingSnapshot>) {
-        if let Some(PendingSnapshot { slot, archive, bytes }) = storing {
+    pub(crate) fn crash(&self, storing: Option<&SnapshotJob>) {
+        if let Some(job) = storing {
             self.plan_crash();
             // The node crashes, so it never sees the result.
-            let _ = self.clone().store(*slot, *archive, bytes);
+            let _ = job.run(&mut self.clone(), || false);
         }
         self.cancel_crash();
         let state = &mut *self.state();
@@ -174,6 +176,10 @@ impl ArchiveStore for SimArchive {
         self.state().store.regain()
     }
 
+    fn spool(&self, length: u64) -> Result<Spool, ArchiveError> {
+        self.state().store.spool(length)
+    }
+
     fn clone_box(&self) -> Box<dyn ArchiveStore> {
         Box::new(self.clone())
     }
@@ -184,6 +190,22 @@ impl SnapshotStore for SimArchive {
         let mut state = self.state();
         state.snapshots = None;
         without_logging(|| state.store.store(slot, archive, snapshot))
+    }
+
+    fn store_from(
+        &mut self,
+        slot: Slot,
+        archive: Extent,
+        length: u64,
+        write: &mut WriteSnapshot<'_>,
+    ) -> Result<(), ArchiveError> {
+        let mut state = self.state();
+        state.snapshots = None;
+        without_logging(|| state.store.store_from(slot, archive, length, write))
+    }
+
+    fn stored(&self) -> Result<Vec<(Slot, SnapshotBytes)>, ArchiveError> {
+        without_logging(|| self.state().store.stored())
     }
 
     fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {

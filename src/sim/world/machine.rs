@@ -8,9 +8,9 @@ use super::archive::SimArchive;
 use super::disk::Disk;
 use super::late_commits::InFlight;
 use super::state_machine::SimStateMachine;
-use crate::node::{Event, Node, PendingSnapshot};
+use crate::node::{Event, Node, SnapshotJob};
 use crate::paxos::NodeId;
-use crate::rsm::{Flipped, SnapshotStore};
+use crate::rsm::Flipped;
 
 /// A node as it runs in the simulation.
 pub(crate) type Running = Node<Disk, Flipped<SimStateMachine>>;
@@ -23,7 +23,7 @@ pub(crate) struct Machine {
     pub(crate) archive: SimArchive,
     pub(crate) commit: Option<InFlight>,
     /// Snapshots that are being written and are not durable yet.
-    pub(crate) pending_snapshots: VecDeque<PendingSnapshot>,
+    pub(crate) pending_snapshots: VecDeque<SnapshotJob>,
     /// The events that arrived while the node was busy. The node handles all of them in one turn.
     inbox: Vec<Event>,
     /// The time until which the node is paused or waits for its disk.
@@ -85,8 +85,14 @@ impl Machine {
     pub(crate) fn persist_snapshot(&mut self) -> Option<Event> {
         let pending = self.pending_snapshots.pop_front()?;
         self.archive.cancel_crash();
-        let older = self.archive.keep(pending.slot, pending.archive, &pending.bytes);
-        Some(Event::Kept(pending.slot, older.expect("no crash is planned")))
+        Some(pending.run(&mut self.archive, || false).expect("no crash is planned"))
+    }
+
+    /// Hashes the frozen state of a checkpoint, if there is one. The node sees the result later.
+    pub(crate) fn hash_frozen_state(&mut self) {
+        if let Some(checkpoint) = self.node.as_mut().and_then(Node::take_frozen_checkpoint) {
+            checkpoint.run().expect("a simulated view can be written");
+        }
     }
 
     pub(crate) fn is_busy(&self, now: u64) -> bool {

@@ -249,6 +249,7 @@ impl World {
         self.plan(1 + self.scenario.election_ticks / 16, SimEvent::Tick(node));
         let now = self.now;
         let machine = self.machine(node);
+        machine.hash_frozen_state();
         if machine.node.is_some() && !machine.is_busy(now) {
             let events = self.tick_of(node);
             self.handle(node, events);

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::node::Output;
 use crate::paxos::{ClientId, RequestNumber, Slot};
+use crate::rsm::frozen::{FrozenState, IoResult, Write};
 use crate::rsm::{Archive, Context, StateMachine};
 use crate::services::all::messages::{IdempotencyKey, NewPoll, PollId};
 use crate::services::all::{Actor, All, Command, Proof, SecretHash};
@@ -23,7 +24,22 @@ use crate::wire::service_tag::{CHAT, LOCK, POLL, tagged};
 pub(crate) struct SimStateMachine {
     all: All,
     seen: ChatSummary,
+    freezing: Freezing,
 }
+
+/// How the state machines of a run offer their state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Freezing {
+    #[default]
+    Never,
+    /// With frozen views, and with a hash of their own.
+    WithHash,
+    /// With frozen views that claim this size, and without a hash of their own.
+    WithoutHash(u64),
+}
+
+/// A frozen view: a copy of the snapshot, and the size that the view claims.
+struct View(Vec<u8>, u64);
 
 /// The last byte of a command for the poll service. Simulated bit flips hit the last byte, so the
 /// command becomes invalid and its reply shows the fault for ever. A flipped bit in a poll's
@@ -196,6 +212,22 @@ impl ChatSummary {
     }
 }
 
+impl SimStateMachine {
+    pub(crate) fn new(freezing: Freezing) -> SimStateMachine {
+        SimStateMachine { freezing, ..SimStateMachine::default() }
+    }
+}
+
+impl FrozenState for View {
+    fn size(&self) -> u64 {
+        self.1
+    }
+
+    fn write_to(&self, out: &mut dyn Write) -> IoResult<()> {
+        self.0.chunks(100).try_for_each(|piece| out.write_all(piece))
+    }
+}
+
 impl StateMachine for SimStateMachine {
     fn admit(&self, command: &Bytes) -> Bytes {
         self.all.admit(command)
@@ -239,7 +271,19 @@ impl StateMachine for SimStateMachine {
         codec::encode(&(self.seen, Bytes::from(self.all.snapshot())))
     }
 
+    fn freeze(&self) -> Option<Box<dyn FrozenState>> {
+        let size = match self.freezing {
+            Freezing::Never => return None,
+            Freezing::WithHash => 0,
+            Freezing::WithoutHash(size) => size,
+        };
+        Some(Box::new(View(self.snapshot(), size)))
+    }
+
     fn state_hash(&self) -> Option<u64> {
+        if matches!(self.freezing, Freezing::WithoutHash(_)) {
+            return None;
+        }
         Some(self.all.state_hash()? ^ self.seen.hash)
     }
 

@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::storage::disk::sync;
 
 /// A file system. New content is durable after a sync of its file. A new or removed name is durable
 /// after a sync of its folder.
-pub(super) trait FileSystem: Debug + Send + Sync {
+pub(super) trait FileSystem: Debug + Send + Sync + RefUnwindSafe {
     /// Whether a path is a folder. A missing permission is an error, not a missing folder.
     fn is_folder(&self, path: &Path) -> io::Result<bool>;
 

@@ -17,7 +17,7 @@ use super::state::SnapshotSink;
 use super::{Error, custom_service};
 use crate::cluster::{Cluster, Service, describe_identity};
 use crate::node::snapshot_codec::Encoder;
-use crate::node::{self, Pace, RecoveredFiles};
+use crate::node::{self, Pace, StoredFiles};
 use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
 use crate::rsm::frozen::{FrozenSnapshot, Pieces};
 use crate::rsm::{Archive, ArchiveError, Executor, Extent, Snapshot, SnapshotStore, StateMachine};
@@ -37,7 +37,7 @@ const PAGE_BYTES: usize = 256 << 10;
 pub struct Stores {
     logs: Logs,
     /// The intact snapshots, newest first, each with the path and the archive of its store.
-    snapshots: Vec<(PathBuf, RecoveredFiles)>,
+    snapshots: Vec<(PathBuf, StoredFiles)>,
     /// The first I/O error from reading an archive.
     read_error: Option<wal::Error>,
     /// The initial members of the cluster, if they are known.
@@ -292,14 +292,15 @@ impl Stores {
     /// Applies the commands of all logs to the snapshot in `files`.
     fn recover_from<M: StateMachine>(
         &self,
-        files: RecoveredFiles,
+        files: StoredFiles,
         machine: M,
     ) -> Result<(Executor<M>, Recovered), Failed> {
-        let mut executor = match node::replay::<M, ()>(&AcceptorState::default(), files, machine) {
-            Ok(executor) => executor,
-            Err(node::Error::Shelf(error)) => return Err(Failed::Archive(error)),
-            Err(error) => unreachable!("an empty log needs no snapshot: {error:?}"),
-        };
+        let mut executor =
+            match node::replay_stored::<M, ()>(&AcceptorState::default(), files, machine) {
+                Ok(executor) => executor,
+                Err(node::Error::Shelf(error)) => return Err(Failed::Archive(error)),
+                Err(error) => unreachable!("an empty log needs no snapshot: {error:?}"),
+            };
         let mut members = self.logs.members_at(executor.applied());
         for command in self.logs.decided(executor.applied())? {
             apply(&mut executor, command)?;
@@ -356,9 +357,9 @@ fn apply<M: StateMachine>(executor: &mut Executor<M>, command: &Command) -> Resu
 /// Returns each intact snapshot of a store with the archive.
 fn snapshots_in(
     archive: ReadOnlyArchive,
-) -> Result<impl Iterator<Item = RecoveredFiles>, ArchiveError> {
-    Ok(archive.kept()?.into_iter().map(move |snapshot| RecoveredFiles {
-        shelf: Box::new(archive.clone()),
+) -> Result<impl Iterator<Item = StoredFiles>, ArchiveError> {
+    Ok(archive.stored()?.into_iter().map(move |snapshot| StoredFiles {
+        archive: Box::new(archive.clone()),
         snapshots: vec![snapshot],
         pace: Pace::NEVER,
     }))

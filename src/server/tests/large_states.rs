@@ -1,0 +1,167 @@
+//! Tests of a state that exists only as frozen views and streams, on real stores.
+
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, RwLock};
+
+use super::*;
+use crate::rsm::FrozenState;
+use crate::storage::wal::{self, Identity, Store};
+use crate::wire::client::NodeStatus;
+
+const BLOCK_BYTES: usize = 64 << 10;
+
+/// The number of blocks in a snapshot, which is then too large to stay in memory.
+const BLOCKS: u64 = 24;
+
+/// The test's hold on the views of one node.
+#[derive(Default)]
+struct Control {
+    /// A view can be written only while nobody holds this lock for writing.
+    gate: RwLock<()>,
+    restores: AtomicU64,
+}
+
+/// Counts commands. The snapshot repeats the count, and the methods for whole snapshots panic.
+#[derive(Clone)]
+struct Counter(u64, Arc<Control>);
+
+impl Counter {
+    fn block(&self) -> Vec<u8> {
+        self.0.to_le_bytes().repeat(BLOCK_BYTES / 8)
+    }
+}
+
+impl StateMachine for Counter {
+    fn apply(&mut self, _context: &mut Context<'_>, _command: &[u8]) -> Vec<u8> {
+        self.0 += 1;
+        self.0.to_le_bytes().to_vec()
+    }
+
+    fn query(&self, _query: &[u8], _archive: &Archive) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        panic!("a whole snapshot is taken")
+    }
+
+    fn restore(&mut self, _snapshot: &[u8]) {
+        panic!("a whole snapshot is restored")
+    }
+
+    fn freeze(&self) -> Option<Box<dyn FrozenState>> {
+        Some(Box::new(self.clone()))
+    }
+
+    fn restore_from(&mut self, snapshot: &mut dyn Read) -> Result<(), String> {
+        let mut bytes = Vec::new();
+        snapshot.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+        self.0 = u64::from_le_bytes(*bytes.first_chunk().ok_or("too short")?);
+        self.1.restores.fetch_add(1, Ordering::Relaxed);
+        (bytes == self.block().repeat(BLOCKS as usize)).then_some(()).ok_or("torn".to_owned())
+    }
+}
+
+impl FrozenState for Counter {
+    fn size(&self) -> u64 {
+        BLOCKS * BLOCK_BYTES as u64
+    }
+
+    fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
+        drop(self.1.gate.read());
+        (0..BLOCKS).try_for_each(|_| out.write_all(&self.block()))
+    }
+}
+
+type Running = (oneshot::Sender<()>, JoinHandle<()>);
+
+fn start(
+    cluster: &Cluster,
+    folder: &Path,
+    port: TcpListener,
+    id: u16,
+    control: &Arc<Control>,
+) -> Running {
+    let path = folder.join(id.to_string());
+    if !path.exists() {
+        let identity = Identity::of_first_store(&cluster.identity(), NodeId(id));
+        Store::format(&path, &identity, wal::Options { ballast_bytes: 0 }).expect("formatted");
+    }
+    let storage = Storage::open(&path).expect("opens");
+    let pace = Pace { snapshot_slots: 4, margin_slots: 0, ..Pace::default() };
+    let options = Options { pace, ..Options::of(&storage) };
+    let (cluster, machine) = (cluster.clone(), Counter(0, Arc::clone(control)));
+    let (stop, stopped) = oneshot::channel();
+    let run = async move {
+        let stopped = async { stopped.await.unwrap_or_default() };
+        let run = serve(port, Server::new(&cluster, options), storage, machine, stopped);
+        run.await.expect("runs until it is stopped");
+    };
+    (stop, tokio::spawn(run))
+}
+
+async fn stop((stop, server): Running) {
+    stop.send(()).expect("it runs");
+    server.await.expect("stops cleanly");
+}
+
+/// Sends a command of one block, and returns the count.
+async fn write(client: &Client) -> u64 {
+    let ticket = client.submit(vec![0; BLOCK_BYTES].into()).await.expect("open");
+    let reply = ticket.reply().await.expect("answered");
+    u64::from_le_bytes(*reply.body.expect("a body").first_chunk().expect("a count"))
+}
+
+async fn status(cluster: &Cluster, id: u16) -> NodeStatus {
+    let address = &cluster.member(NodeId(id)).expect("a member").address;
+    let mut probe = Probe::dial(address, &cluster.name, TEST_TIMEOUT).await.expect("greets");
+    probe.status().await.expect("answers")
+}
+
+/// Fails if the event loop writes a view or waits for one, or if a snapshot, a transfer or a restart
+/// needs the whole state at once.
+#[tokio::test]
+#[expect(clippy::await_holding_lock, reason = "the lock stalls the snapshot writers")]
+async fn a_frozen_state_is_stored_sent_and_restored_as_a_stream() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let ports = [(); 3].map(|()| listen("127.0.0.1:0").expect("a port"));
+    let addresses = ports.each_ref().map(|port| port.local_addr().expect("bound").to_string());
+    let cluster = Cluster::from_addresses("room", &addresses).expect("a cluster");
+    let (control, late) = (Arc::<Control>::default(), Arc::<Control>::default());
+    let [first, second, third] = ports;
+    let first = start(&cluster, folder.path(), first, 0, &control);
+    let second = start(&cluster, folder.path(), second, 1, &control);
+    // The port stays reserved, but refuses connections until its node starts.
+    drop(third);
+    let reserved = tokio::net::TcpSocket::new_v4().expect("a socket");
+    reserved.set_reuseaddr(true).expect("an option");
+    reserved.bind(addresses[2].parse().expect("an address")).expect("bound");
+    let client = Client::open(&cluster, ClientId(7));
+    let scenario = async {
+        let stalled = control.gate.write().expect("no panic");
+        for count in 1..=20 {
+            assert_eq!(write(&client).await, count);
+        }
+        drop(stalled);
+        for id in [0, 1] {
+            while status(&cluster, id).await.trimmed == Slot(0) {
+                write(&client).await;
+            }
+        }
+        for restores in [1, 2] {
+            let port = listen(&addresses[2]).expect("the same port");
+            let third = start(&cluster, folder.path(), port, 2, &late);
+            let count = write(&client).await;
+            while status(&cluster, 2).await.applied < Slot(count) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            assert!(late.restores.load(Ordering::Relaxed) >= restores);
+            stop(third).await;
+        }
+    };
+    tokio::time::timeout(6 * TEST_TIMEOUT, scenario).await.expect("in time");
+    stop(first).await;
+    stop(second).await;
+}
