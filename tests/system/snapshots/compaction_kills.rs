@@ -19,6 +19,7 @@ use indelible::paxos::{NodeId, Slot};
 use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 
+use super::{MODEST_LINK, behind_link};
 use crate::support::history::{self, ChatWriter};
 use crate::support::{TIMEOUT, TestCluster, final_checks, scale, test};
 
@@ -91,7 +92,11 @@ async fn kills() -> Result<(), Failed> {
 /// Runs one cluster until this total number of kills, and returns the number of acknowledged
 /// messages.
 async fn play(until: u32, hits: &mut Hits, rng: &mut Rng) -> Result<usize, Failed> {
-    let cluster = TestCluster::running(NODES, &history::PACE).await?;
+    let mut cluster = TestCluster::formatted(NODES)?;
+    cluster.set_flags(&history::PACE);
+    let links = (0..NODES).map(|node| behind_link(&mut cluster, NodeId(node), MODEST_LINK));
+    let _links = links.collect::<Result<Vec<_>, _>>()?;
+    cluster.up().await?;
     let (storm, writer) = (Storm::start(cluster.cluster(), 4), ChatWriter::new(&cluster));
     let mut play = KillRun { cluster, storm, writer, rng, hits };
     while play.hits.kills < until {

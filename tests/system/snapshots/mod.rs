@@ -4,9 +4,34 @@ mod compaction_kills;
 mod damaged_files;
 mod transfers;
 
-use libtest_mimic::Trial;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use indelible::paxos::NodeId;
+use indelible::tools::local::ports::Ports;
+use libtest_mimic::{Failed, Trial};
+
+use crate::support::TestCluster;
+use crate::support::throttle::Throttle;
+
+/// A link on which a transfer lasts long enough for a kill: its bytes per second, and its delay.
+const MODEST_LINK: (u64, Duration) = (20_000_000, Duration::ZERO);
 
 pub(crate) fn tests() -> Vec<Trial> {
     let parts = [compaction_kills::tests(), damaged_files::tests(), transfers::tests()];
     parts.into_iter().flatten().collect()
+}
+
+/// Puts a stopped node behind a link with this bandwidth and delay, for as long as the result lives.
+fn behind_link(
+    cluster: &mut TestCluster,
+    node: NodeId,
+    (bytes_per_second, delay): (u64, Duration),
+) -> Result<(Throttle, Ports), Failed> {
+    let listed: SocketAddr = cluster.address(node).parse()?;
+    let ports = Ports::reserve(1)?;
+    let link = Throttle::start(listed.port(), ports.port(0), bytes_per_second, delay)?;
+    let direct = SocketAddr::new(link.address().ip(), ports.port(0));
+    cluster.set_flags_of(node, &[&format!("--listen={direct}")]);
+    Ok((link, ports))
 }

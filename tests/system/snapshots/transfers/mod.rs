@@ -16,6 +16,7 @@ use indelible::paxos::NodeId;
 use indelible::wire::client::Transfer;
 use libtest_mimic::{Failed, Trial};
 
+use super::{MODEST_LINK, behind_link};
 use crate::support::history::{self, ChatWriter};
 use crate::support::{Run, TIMEOUT, TestCluster, final_checks, test};
 
@@ -37,8 +38,8 @@ const OTHER: NodeId = NodeId(1);
 /// The node that receives the transfer.
 const RECEIVER: NodeId = NodeId(2);
 
-/// The number of long messages. These messages fill more than a hundred chunks. One chunk comes
-/// with each tick, so the transfer takes more than a second.
+/// The number of long messages. These messages fill more than a hundred chunks. Over the
+/// [`MODEST_LINK`], the transfer takes more than a second.
 const LONG: u64 = 900;
 
 /// The maximum number of unwritten entries when a chunk arrives: the entries of three chunks.
@@ -55,6 +56,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The source dies after the first entries. Only the third node remains as a source.
 async fn source_dies() -> Result<(), Failed> {
     let (mut cluster, mut writer) = with_a_stranded_node(false).await?;
+    let _link = behind_link(&mut cluster, RECEIVER, MODEST_LINK)?;
     cluster.start(RECEIVER)?;
     let (source, done) = transfer(&mut cluster, |_, done| done > 0).await?;
     let source = source.ok_or("entries of nobody")?;
@@ -69,6 +71,7 @@ async fn source_dies() -> Result<(), Failed> {
 /// written yet are sent again.
 async fn receiver_dies() -> Result<(), Failed> {
     let (mut cluster, mut writer) = with_a_stranded_node(false).await?;
+    let _link = behind_link(&mut cluster, RECEIVER, MODEST_LINK)?;
     cluster.start(RECEIVER)?;
     let mut shown = 0;
     for wanted in [LONG / 6, LONG / 2] {
@@ -97,6 +100,7 @@ async fn receiver_dies() -> Result<(), Failed> {
 /// The third node has kept its whole log. The receiver asks that node when the source is dead.
 async fn given_up() -> Result<(), Failed> {
     let (mut cluster, mut writer) = with_a_stranded_node(true).await?;
+    let _link = behind_link(&mut cluster, RECEIVER, MODEST_LINK)?;
     cluster.start(RECEIVER)?;
     transfer(&mut cluster, |source, done| source == Some(SOURCE) && done > 0).await?;
     cluster.kill(SOURCE);

@@ -2,16 +2,14 @@
 //!
 //! The test fails if a timeout repeats the request for a chunk of the snapshot or of the log.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 
 use super::RECEIVER;
+use crate::snapshots::behind_link;
 use crate::support::TestCluster;
 use crate::support::history::{self, ChatWriter};
-use crate::support::throttle::Throttle;
 
 /// The missed messages: 100 for the snapshot, and 45 that follow it in the log.
 const MESSAGES: u64 = 145;
@@ -30,11 +28,7 @@ pub(super) async fn catch_up() -> Result<(), Failed> {
         writer.say(1, MESSAGE_BYTES as usize).await?;
     }
     history::all_show(&mut cluster, 2, |status| status.trimmed > end).await?;
-    let listed: SocketAddr = cluster.address(RECEIVER).parse()?;
-    let ports = Ports::reserve(1)?;
-    let link = Throttle::start(listed.port(), ports.port(0), BYTES_PER_SECOND, DELAY)?;
-    let direct = SocketAddr::new(link.address().ip(), ports.port(0));
-    cluster.set_flags_of(RECEIVER, &[&format!("--listen={direct}")]);
+    let (link, _ports) = behind_link(&mut cluster, RECEIVER, (BYTES_PER_SECOND, DELAY))?;
     cluster.start(RECEIVER)?;
     history::all_show(&mut cluster, 3, |status| status.applied.0 >= MESSAGES).await?;
     let (size, carried) = (MESSAGES * MESSAGE_BYTES, link.carried());
