@@ -19,7 +19,7 @@ use crate::net::tls;
 use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Slot};
 use crate::wire::client::{FromNode, NoChange, NodeStatus, Order, Refusal, Role, ToNode};
 use crate::wire::introduction::{self, Connections};
-use crate::wire::protocol::{CHANGING, HANDOVER};
+use crate::wire::protocol::{CHANGING, HANDOVER, STATE_HASHES};
 use download::Download;
 
 /// A connection to one specific node, for queries and admin commands.
@@ -39,6 +39,9 @@ pub struct Probe {
 
 /// The timeout for each member's handshake in [`Probe::check_admission`].
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The minimum time that a node gets to hash its state, which may have gigabytes.
+const HASH_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Probe {
     /// Checks whether the cluster accepts this client, so that a command can fail early instead of
@@ -238,6 +241,21 @@ impl Probe {
             (id == asked).then_some(status)
         })
         .await
+    }
+
+    /// Returns the hashes of the node's state: at its recent checkpoints, and at its applied slot.
+    pub(crate) async fn state_hashes(mut self) -> Result<Vec<Digest>, LinkError> {
+        if self.link.protocol() < STATE_HASHES {
+            let why = "an earlier release reports no hashes of its state".to_owned();
+            return Err(LinkError::Refused(self.address, why));
+        }
+        // A node that hangs is noticed before the long wait begins.
+        self.status().await?;
+        self.timeout = self.timeout.max(HASH_TIMEOUT);
+        let answer = self.ask(ToNode::StateHashes { id: 0 }, None, |answer| {
+            if let FromNode::StateHashes { result, .. } = answer { Some(result) } else { None }
+        });
+        answer.await?.map_err(|why| LinkError::Refused(self.address, why))
     }
 
     /// Returns the clients that are connected to the node.

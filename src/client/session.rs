@@ -340,6 +340,7 @@ impl Session {
             FromNode::Status { .. }
             | FromNode::Done { .. }
             | FromNode::Guests { .. }
+            | FromNode::StateHashes { .. }
             | FromNode::Snapshot { .. }
             | FromNode::Members { .. } => Action::Leave("it answers what was not asked"),
         }

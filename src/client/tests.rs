@@ -103,6 +103,7 @@ impl MockConnection {
                 | ToNode::Snapshot { .. }
                 | ToNode::SubscribeRaw { .. }
                 | ToNode::Entry { .. }
+                | ToNode::StateHashes { .. }
                 | ToNode::Change { .. } => panic!("not from a client"),
                 ToNode::Leave => panic!("not while there is a next request"),
             }

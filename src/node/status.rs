@@ -1,7 +1,8 @@
 //! Read-only access to a node: its status, its applied entries, and its parts for tests.
 
 use super::Node;
-use crate::paxos::{NodeId, Replica, Slot, Wal};
+use crate::paxos::{Digest, NodeId, Replica, Slot, Wal};
+use crate::rsm::frozen::FrozenCheckpoint;
 use crate::rsm::{Executor, StateMachine};
 use crate::wire::client::{Entry, NodeStatus, Role};
 
@@ -77,6 +78,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let (next, entries) = self.entries(from, bytes_max);
         let shown = |Entry { slot, body }| Entry { slot, body: self.executor.shown(slot, body) };
         (next, entries.into_iter().map(shown).collect())
+    }
+
+    /// Returns the hashes of the recent checkpoints, and the current state for hashing. Returns
+    /// `None` on a witness, and while a transfer replaces the state.
+    pub(crate) fn state_hashes(&self) -> Option<(Vec<Digest>, FrozenCheckpoint)> {
+        let has_state = !self.is_witness() && self.transfer().is_none() && !self.is_installing();
+        has_state.then(|| (self.replica.checkpoints(), self.executor.hash_state()))
     }
 
     /// The Paxos core, for tests and the simulator.

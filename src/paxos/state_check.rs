@@ -49,7 +49,7 @@ pub struct Difference {
 #[derive(Clone, Debug, Default)]
 pub(super) struct StateCheck {
     /// The last checkpoints of this node, in ascending order.
-    own: VecDeque<Digest>,
+    pub(super) own: VecDeque<Digest>,
     /// The last reported checkpoint of each other node.
     reported: BTreeMap<NodeId, Digest>,
     /// The reported checkpoints that this node has not reached yet.

@@ -113,6 +113,11 @@ pub enum ToNode {
         /// The first byte of the part.
         from: u64,
     },
+    /// Asks for the hashes of the node's state. Answered by `StateHashes`.
+    StateHashes {
+        /// An identifier that the answer repeats.
+        id: u64,
+    },
 }
 
 impl ToNode {
@@ -259,6 +264,13 @@ pub enum FromNode {
     EntryTooLong {
         /// The slot of the entry.
         slot: Slot,
+    },
+    /// The answer to `StateHashes`.
+    StateHashes {
+        /// The identifier from the request.
+        id: u64,
+        /// The hashes at the recent checkpoints and at the applied slot, or the reason for none.
+        result: Result<Vec<Digest>, String>,
     },
 }
 

@@ -329,6 +329,7 @@ fn to_node(examples: &mut Examples) {
         ToNode::Members { id: 12 },
         ToNode::Change { id: 13, seen: 2, change: Change::Remove(NODE) },
         ToNode::SubscribeRaw { from: Slot(9) },
+        ToNode::StateHashes { id: 15 },
         ToNode::Entry { id: 14, slot: Slot(9), from: 5 },
     ];
     for message in others.into_iter().chain(orders) {
@@ -353,6 +354,7 @@ fn to_node(examples: &mut Examples) {
             ToNode::Members { .. } => "members",
             ToNode::Change { .. } => "change",
             ToNode::SubscribeRaw { .. } => "subscribe raw",
+            ToNode::StateHashes { .. } => "state hashes",
             ToNode::Entry { .. } => "entry",
         };
         examples.add_versioned(&format!("to node {name}"), &message);
@@ -395,6 +397,7 @@ fn from_node(examples: &mut Examples) {
         FromNode::ReplyTooLong { number, slot: Slot(9) },
         FromNode::AnswerTooLong { id: 4 },
         FromNode::EntryTooLong { slot: Slot(9) },
+        FromNode::StateHashes { id: 15, result: Ok(vec![DIGEST]) },
     ];
     for message in all {
         examples.add_versioned(&format!("from node {}", name_from_node(&message)), &message);
@@ -438,6 +441,7 @@ fn name_from_node(message: &FromNode) -> &'static str {
         FromNode::ReplyTooLong { .. } => "reply too long",
         FromNode::AnswerTooLong { .. } => "answer too long",
         FromNode::EntryTooLong { .. } => "entry too long",
+        FromNode::StateHashes { .. } => "state hashes",
     }
 }
 

@@ -76,6 +76,9 @@ pub(crate) const RANGES: u16 = 6;
 /// The first protocol in which a service has versions.
 pub(crate) const VERSIONS: u16 = 6;
 
+/// The first protocol in which a node reports the hashes of its state to a client.
+pub(crate) const STATE_HASHES: u16 = 6;
+
 /// The newest protocol that this release supports. Protocols 3 to 5 are released and frozen.
 pub const NEWEST: u16 = 6;
 
@@ -178,6 +181,7 @@ impl Since for ToNode {
             ToNode::Snapshot { .. } => BACKUP,
             ToNode::Members { .. } | ToNode::Change { .. } => CHANGING,
             ToNode::SubscribeRaw { .. } => RAW_ARCHIVE,
+            ToNode::StateHashes { .. } => STATE_HASHES,
             ToNode::Entry { .. } => RANGES,
         }
     }
@@ -207,6 +211,7 @@ impl Since for FromNode {
             FromNode::ReplyTooLong { .. }
             | FromNode::AnswerTooLong { .. }
             | FromNode::EntryTooLong { .. } => TOO_LONG,
+            FromNode::StateHashes { .. } => STATE_HASHES,
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `indelible verify`: compares executed logs.
 
 mod report;
+mod states;
 
 use std::path::PathBuf;
 
@@ -8,7 +9,7 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::unanswered;
 use crate::cli::write_line;
-use crate::tools::verify::{Error, Verdict, verify};
+use crate::tools::verify::{Error, Found, StateVerdict, Verdict, verify};
 
 /// Compare the executed logs of members: files that `node --log-file` wrote, or running members.
 ///
@@ -23,6 +24,9 @@ use crate::tools::verify::{Error, Verdict, verify};
 ///
 /// With `service = "all"`, the output of `chat` lacks hidden lines and those of locks and polls:
 /// check it with `audit --acks`.
+///
+/// For an application's own service, `verify` compares the hashes of the replicas' states instead,
+/// at the newest slot that they share.
 ///
 /// Exit status 0 if the logs are identical or prefixes of the longest, 1 if they differ, and 69 if
 /// no majority of the cluster answered.
@@ -54,15 +58,23 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     }
     let runtime = crate::cli::runtime()?;
     let (found, unread) = verify(&runtime, &args.logs, cluster.as_ref(), *args.timeout)?;
-    write_line(&if args.json { report::json(&found) } else { report::text(&found) })?;
+    let (report, difference) = match &found {
+        Found::Logs(logs) => {
+            let differ = matches!(logs.verdict(), Verdict::Differ | Verdict::Disorder);
+            let format = if args.json { report::json } else { report::text };
+            (format(logs), differ.then(|| report::why(logs)))
+        }
+        Found::States(replicas, verdict) => {
+            let differ = matches!(verdict, StateVerdict::Differ(_));
+            let format = if args.json { states::json } else { states::text };
+            (format(replicas, *verdict), differ.then(|| states::summary(replicas, *verdict)))
+        }
+    };
+    write_line(&report)?;
     // A difference takes precedence over a log that could not be read.
-    match found.verdict() {
-        Verdict::Differ | Verdict::Disorder => {
-            Err(Failure::new(Status::Failed, report::why(&found)))
-        }
-        Verdict::Unknown | Verdict::Identical | Verdict::Prefix => {
-            unread.map_or(Ok(()), |error| Err(error.into()))
-        }
+    match difference {
+        Some(line) => Err(Failure::new(Status::Failed, line)),
+        None => unread.map_or(Ok(()), |error| Err(error.into())),
     }
 }
 
@@ -71,6 +83,8 @@ impl From<Error> for Failure {
         match &error {
             Error::Open { path, error } => Failure::file(path, error),
             Error::Read { .. } => Failure::new(Status::Disk, error),
+            Error::NoCommonSlot => Failure::new(Status::Unavailable, error),
+            Error::FilesBesideStates => Failure::new(Status::Usage, error),
             Error::NoQuorum { errors, .. } => unanswered::by_members(errors, &error.to_string()),
         }
     }

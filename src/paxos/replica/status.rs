@@ -6,6 +6,7 @@ use crate::paxos::command::ClientId;
 use crate::paxos::config::Config;
 use crate::paxos::durable::AcceptorState;
 use crate::paxos::leader::Leadership;
+use crate::paxos::message::Digest;
 
 /// A summary of the current leadership, for log messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +22,11 @@ pub struct Tenure {
 }
 
 impl Replica {
+    /// The hashes of this node's recent checkpoints, in ascending order.
+    pub(crate) fn checkpoints(&self) -> Vec<Digest> {
+        self.state_check.own.iter().copied().collect()
+    }
+
     /// The configuration of this node.
     #[must_use]
     pub fn config(&self) -> &Config {

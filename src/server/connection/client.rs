@@ -19,7 +19,7 @@ use super::subscription::Subscription;
 use crate::net::dns::limit_unsent;
 use crate::net::tls::{ReadHalf, Stream as Connection};
 use crate::node::Event;
-use crate::paxos::{ClientId, NodeId, Slot};
+use crate::paxos::{ClientId, Digest, NodeId, Slot};
 use crate::rsm::call::Call;
 use crate::server::Shared;
 
@@ -163,6 +163,13 @@ impl Reader {
                 let status = status.await.ok()?;
                 return self.replies.send(&FromNode::Status { id, status }).then_some(());
             }
+            ToNode::StateHashes { id } => {
+                let result = match self.must_be_admin_to("compare the states") {
+                    Ok(()) => self.state_hashes().await?,
+                    Err(why) => Err(why),
+                };
+                return self.replies.send(&FromNode::StateHashes { id, result }).then_some(());
+            }
             ToNode::Guests { id } => {
                 let sessions = self.shared.connections.all();
                 return self.replies.send(&FromNode::Guests { id, sessions }).then_some(());
@@ -242,6 +249,22 @@ impl Reader {
             self.download = Download::Whole(entries.into_iter().find(|it| it.slot == slot)?.body);
         }
         Some(self.download.part(from).await)
+    }
+
+    /// Returns the hashes of the recent checkpoints and of the current state, which another thread
+    /// hashes if it is large. The outer `None` means that the node is stopping.
+    async fn state_hashes(&self) -> Option<Result<Vec<Digest>, String>> {
+        let (answer, hashes) = oneshot::channel();
+        self.shared.jobs.push(Job::StateHashes(answer), 0).await?;
+        let Some((mut hashes, current)) = hashes.await.ok()? else {
+            return Some(Err("it has no state to compare now".to_owned()));
+        };
+        let hashing = tokio::task::spawn_blocking(move || {
+            current.run().map_err(|error| error.to_string())?;
+            hashes.extend(current.digest());
+            Ok(hashes)
+        });
+        hashing.await.ok()
     }
 
     async fn order(&self, order: Order) -> Option<Result<(), String>> {

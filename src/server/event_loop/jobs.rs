@@ -10,8 +10,9 @@ use std::time::Instant;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::node::Event;
-use crate::paxos::{Change, ClientId, Members, NodeId, Slot};
+use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Slot};
 use crate::rsm::ArchiveError;
+use crate::rsm::frozen::FrozenCheckpoint;
 use crate::rsm::frozen::FrozenSnapshot;
 use crate::server::connection::reply_queue::ReplyQueue;
 use crate::server::transport::incoming::Sink;
@@ -43,6 +44,8 @@ pub(crate) enum Job {
     Status(oneshot::Sender<NodeStatus>),
     /// A request for a snapshot of everything that is applied, for a backup.
     Snapshot(oneshot::Sender<Result<FrozenSnapshot, Refusal>>),
+    /// A request for the hashes of the recent checkpoints, and for the state to hash.
+    StateHashes(oneshot::Sender<Option<(Vec<Digest>, FrozenCheckpoint)>>),
     /// An order to inject a fault. The connection has already checked `--allow-faults`.
     Order(Order, oneshot::Sender<Result<(), String>>),
     /// A request to transfer leadership to the given member, or by default to the next eligible

@@ -293,6 +293,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 Job::Committed => (),
                 job @ (Job::Page(..)
                 | Job::Status(_)
+                | Job::StateHashes(_)
                 | Job::Snapshot(_)
                 | Job::Members(_)
                 | Job::Disconnected(_)) => self.deferred.push(job),
@@ -403,6 +404,9 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             }
             Job::Status(status) => {
                 let _ = status.send(self.node.status());
+            }
+            Job::StateHashes(hashes) => {
+                let _ = hashes.send(self.node.state_hashes());
             }
             Job::Members(members) => {
                 let config = self.node.replica().config();

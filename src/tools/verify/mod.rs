@@ -8,9 +8,12 @@
 //! The hash covers the bytes of all lines, so that people on different hosts can compare by eye.
 //! The verdict compares the content of the lines. Output of `chat`, or a file that an editor has
 //! saved, may have the same content in other bytes, and then has another hash.
+//!
+//! An application's service has no lines. `states` compares the hashes of its replicas instead.
 
 mod compare;
 mod source;
+mod states;
 
 use std::io;
 use std::path::PathBuf;
@@ -26,6 +29,16 @@ use source::{File, Live, Source};
 #[cfg(test)]
 pub(crate) use compare::tests::compare_texts;
 pub(crate) use compare::{Comparison, Difference, Log, Verdict};
+pub(crate) use states::{ReplicaState, StateVerdict};
+
+/// The result of [`verify`].
+#[derive(Debug)]
+pub(crate) enum Found {
+    /// The comparison of executed logs.
+    Logs(Comparison),
+    /// The comparison of the replicas of an application's service.
+    States(Vec<ReplicaState>, StateVerdict),
+}
 
 /// The reason why a comparison is impossible or incomplete.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +51,10 @@ pub(crate) enum Error {
     /// Fewer than a majority of the members sent their logs. `errors` has the connection errors.
     #[error("{answered} of {members} members answered")]
     NoQuorum { answered: usize, members: usize, errors: Vec<LinkError> },
+    #[error("the replicas have no hashed slot in common: try again when they have caught up")]
+    NoCommonSlot,
+    #[error("this cluster runs an application's service, so compare its states without files")]
+    FilesBesideStates,
 }
 
 /// Compares these files and the logs of the present members of `cluster`. Returns the comparison,
@@ -47,7 +64,7 @@ pub(crate) fn verify(
     files: &[PathBuf],
     cluster: Option<&Cluster>,
     timeout: Duration,
-) -> Result<(Comparison, Option<Error>), Error> {
+) -> Result<(Found, Option<Error>), Error> {
     let mut sources = Vec::new();
     for path in files {
         let file = File::open(path).map_err(|error| Error::Open { path: path.clone(), error })?;
@@ -55,6 +72,14 @@ pub(crate) fn verify(
     }
     let cluster = cluster.map(|cluster| runtime.block_on(Present::ask(cluster, timeout)).cluster);
     if let Some(cluster) = &cluster {
+        if runtime.block_on(states::is_needed(cluster, timeout)) {
+            if !files.is_empty() {
+                return Err(Error::FilesBesideStates);
+            }
+            let (states, incomplete) = runtime.block_on(states::compare(cluster, timeout));
+            let verdict = states::verdict(&states);
+            return Ok((Found::States(states, verdict), incomplete));
+        }
         let dial = |member| Live::dial(runtime, member, cluster, timeout);
         let live = runtime.block_on(join_all(cluster.nodes.iter().map(dial)));
         let live = live.into_iter().filter(|live| !live.is_witness());
@@ -62,7 +87,7 @@ pub(crate) fn verify(
     }
     let found = compare::compare(&mut sources);
     let incomplete = unread_file(&found).or_else(|| no_quorum(&found, cluster.as_ref()?, &sources));
-    Ok((found, incomplete))
+    Ok((Found::Logs(found), incomplete))
 }
 
 fn unread_file(found: &Comparison) -> Option<Error> {

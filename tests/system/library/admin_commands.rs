@@ -2,11 +2,13 @@
 //! administer such a cluster, and never apply its log.
 
 use std::fs;
+use std::future::pending;
 use std::process::Command;
 
 use indelible::tools::local::ports::Ports;
 use indelible::{Archive, Client, Cluster, Context, NodeId, StateMachine, Storage, server};
 use libtest_mimic::{Failed, Trial};
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
 use crate::support::{Child, Run, TIMEOUT, TestCluster, command, exit, options, test, until};
@@ -23,6 +25,9 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
         test("library::admin_commands::the_program_is_a_witness_of_any_service", witness),
         test("library::admin_commands::a_service_without_a_name_is_not_joined", nameless),
+        test("library::admin_commands::verify_compares_the_states", async || {
+            timeout(2 * TIMEOUT, compare_states()).await?
+        }),
     ]
 }
 
@@ -169,6 +174,70 @@ async fn nameless() -> Result<(), Failed> {
     checked?;
     assert!(!cluster.store(NodeId(0)).join(RECORD).exists());
     Ok(())
+}
+
+/// A counter that shows in no reply and no archive entry.
+struct Hidden(u8);
+
+impl StateMachine for Hidden {
+    fn apply(&mut self, _: &mut Context<'_>, _: &[u8]) -> Vec<u8> {
+        self.0 += 1;
+        Vec::new()
+    }
+
+    fn query(&self, _: &[u8], _: &Archive) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        vec![self.0]
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) {
+        self.0 = snapshot[0];
+    }
+}
+
+fn run_hidden(cluster: &TestCluster, id: u16, machine: Hidden) -> Result<JoinHandle<()>, Failed> {
+    let (storage, cluster) =
+        (Storage::open(&cluster.store(NodeId(id)))?, cluster.cluster().clone());
+    let run = async move { server::run_member(&cluster, storage, machine, pending()).await };
+    Ok(spawn_local(async { run.await.expect("runs until it is dropped") }))
+}
+
+/// Fails if `verify` compares lines of chat, only commands and replies, or only checkpoints.
+async fn compare_states() -> Result<(), Failed> {
+    let cluster = TestCluster::formatted(3)?;
+    let verify = async |flags| cluster.command(&format!("verify {flags}")).run_async().await;
+    let (_first, second) =
+        (run_hidden(&cluster, 0, Hidden(0))?, run_hidden(&cluster, 1, Hidden(0))?);
+    let (client, mut hashes) = (Client::connect(cluster.cluster()), Vec::new());
+    for _ in 0..2 {
+        let slot = client.submit("+".into()).await?.reply().await?.slot;
+        let compared = until("the write is compared", async || {
+            let found = verify("--json").await?.json();
+            let is_compared = found["slot"].as_u64() > Some(slot.0);
+            Ok(is_compared.then_some(found))
+        });
+        let found = compared.await?;
+        assert_eq!(found["verdict"], "identical", "{found}");
+        hashes.push(found["replicas"][0]["hash"].clone());
+    }
+    assert_ne!(hashes[0], hashes[1]);
+    verify("").await?.prints(0, "identical: the states of 2 of 3 replicas")?;
+    verify("cluster.toml").await?.fails(exit::USAGE, "without files")?;
+
+    let third = run_hidden(&cluster, 2, Hidden(100))?;
+    let differs = until("the third replica is compared", async || {
+        Ok(Some(verify("").await?).filter(|output| output.status == 1))
+    });
+    differs.await?.prints(1, "differ: the states of ")?;
+
+    for node in [second, third] {
+        node.abort();
+        let _ = node.await;
+    }
+    verify("").await?.fails(exit::UNAVAILABLE, "1 of 3 members answered").map(drop)
 }
 
 /// Starts a node of the key-value store.
