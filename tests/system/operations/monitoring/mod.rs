@@ -59,6 +59,8 @@ const METRICS: [&str; 42] = [
     "indelible_pending_requests gauge",
     "indelible_queue_requests gauge",
     "indelible_queue_bytes gauge",
+    "indelible_service_version gauge",
+    "indelible_service_version_newest gauge",
     "indelible_sessions gauge",
     "indelible_peer_silence_seconds gauge",
     "indelible_peer_sent_bytes_total counter",
