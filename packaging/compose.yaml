@@ -1,29 +1,43 @@
 # Three nodes and the page, at http://127.0.0.1:7080/. In this folder: docker compose up
-# docs/containers.md has the commands for daily use.
+# docs/containers.md has the commands for daily use, and the settings for the file .env.
 name: indelible
 
 x-container: &container
-  build:
-    context: ..
-    dockerfile: packaging/Dockerfile
-  configs:
-    - source: cluster
-      target: /etc/indelible/cluster.toml
+  # The service node0 builds this image for all.
+  image: indelible
+  pull_policy: never
   init: true
-  restart: unless-stopped
   cap_drop: ["ALL"]
+
+# Variables describe the cluster: a mounted file would have the owner and the mode of the checkout.
+x-cluster: &cluster
+  INDELIBLE_CLUSTER_NAME: ${INDELIBLE_CLUSTER_NAME:-room}
+  INDELIBLE_REPLICAS: node0:7000,node1:7000,node2:7000
+  INDELIBLE_SERVICE: all
+  # A variable without a value comes from your shell, or from the file .env in this folder.
+  INDELIBLE_LOG:
+  INDELIBLE_LOG_FORMAT:
 
 x-node: &node
   <<: *container
+  restart: unless-stopped
   environment:
-    INDELIBLE_CLUSTER_FILE: /etc/indelible/cluster.toml
+    <<: *cluster
     INDELIBLE_STORE: /var/lib/indelible/store
     INDELIBLE_LISTEN: 0.0.0.0:7000
     HEALTH_PATH: /readyz
 
+x-files: &files
+  type: bind
+  source: ${INDELIBLE_FOLDER:-.}
+  target: /files
+
 services:
   node0:
     <<: *node
+    build:
+      context: ..
+      dockerfile: packaging/Dockerfile
     command: ["node", "--init", "--id", "0"]
     volumes: ["node0:/var/lib/indelible"]
   node1:
@@ -34,22 +48,61 @@ services:
     <<: *node
     command: ["node", "--init", "--id", "2"]
     volumes: ["node2:/var/lib/indelible"]
+
   page:
     <<: *container
-    command: ["web", "/etc/indelible/cluster.toml", "--listen", "0.0.0.0:7080"]
+    restart: unless-stopped
+    command: ["web", "--listen", "0.0.0.0:7080"]
     environment:
+      <<: *cluster
       HEALTH_PORT: "7080"
-      HEALTH_PATH: /
-      # These two come from your shell, or from a file .env in this folder.
+      HEALTH_PATH: /readyz
+      INDELIBLE_API: ${INDELIBLE_API_TOKENS:+0.0.0.0:7081}
+      INDELIBLE_API_TOKENS:
       INDELIBLE_JOIN_CODE:
+      INDELIBLE_JOIN_CODE_FILE:
       INDELIBLE_MODERATOR_SECRET:
+      INDELIBLE_MODERATOR_SECRET_FILE:
+      INDELIBLE_TRUSTED_PROXY:
+      INDELIBLE_USER_HEADER:
+      INDELIBLE_WEB_HOST:
+      INDELIBLE_WEB_OTHERS:
     volumes: ["page:/var/lib/indelible"]
-    # Without 127.0.0.1, everybody who reaches this machine can read and write.
-    ports: ["127.0.0.1:7080:7080"]
+    ports:
+      - "${INDELIBLE_PUBLISH:-127.0.0.1}:7080:7080"
+      # Without tokens the API is off, and the engine picks a free port, so 7081 stays available.
+      - "127.0.0.1:${INDELIBLE_API_TOKENS:+7081}:7081"
 
-configs:
-  cluster:
-    file: compose-cluster.toml
+  # Any command of the program: docker compose run --rm cli status
+  cli:
+    <<: *container
+    profiles: ["tools"]
+    # Root only changes to the owner of /files. The init process needs KILL to pass Ctrl-C on.
+    user: "0:0"
+    cap_add: ["SETUID", "SETGID", "KILL"]
+    entrypoint: ["indelible-as-owner"]
+    working_dir: /files
+    environment:
+      <<: *cluster
+      HOME: /tmp
+      # The stores of `master` and `demo` stay off the shared folder, which is slow on a desktop.
+      INDELIBLE_DATA: /tmp/data
+      INDELIBLE_DEMO_LISTEN: 0.0.0.0:7090
+    volumes: [*files]
+    # For the live view: docker compose run --rm --service-ports cli demo live
+    ports: ["${INDELIBLE_PUBLISH:-127.0.0.1}:7090:7090"]
+
+  # A new cluster from a backup: docker compose run --rm restore room.backup
+  restore:
+    <<: *container
+    profiles: ["restore"]
+    # Root reads the user's backup, and gives the new stores to the user of the nodes.
+    user: "0:0"
+    cap_add: ["CHOWN", "DAC_OVERRIDE"]
+    entrypoint: ["indelible-restore-volumes"]
+    working_dir: /files
+    environment: *cluster
+    volumes: [*files, "node0:/volumes/0", "node1:/volumes/1", "node2:/volumes/2"]
 
 volumes:
   node0:

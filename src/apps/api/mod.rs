@@ -37,6 +37,7 @@ use axum::routing::{get, post, put};
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::backend::{Backend, RoomBackend, SingleBackend};
@@ -47,6 +48,7 @@ use self::stream::Feed;
 use self::tokens::Tokens;
 pub(crate) use self::tokens::{TokenFile, TokenFileError};
 use super::web::guard::Guard;
+use super::web::health;
 use crate::cluster::{self, Cluster};
 use crate::net::http;
 use crate::services::all;
@@ -121,7 +123,9 @@ pub(crate) async fn serve(
         let reserving = tokens::reserve_names(file.subscribe(), lines);
         tokio::join!(file.follow(), reserving);
     };
-    let serving = http::serve(listener, routes(&gateway), LIMITS, ending.clone());
+    let mut tasks = JoinSet::new();
+    let routes = health::routes(clusters, &mut tasks).merge(routes(&gateway));
+    let serving = http::serve(listener, routes, LIMITS, ending.clone());
     tokio::join!(serving, ending.run_until_cancelled(following));
 }
 

@@ -44,7 +44,8 @@ pub(super) struct Token {
 /// A tokens file and its last valid content.
 #[derive(Debug)]
 pub(crate) struct TokenFile {
-    path: PathBuf,
+    /// `None` if the tokens were given as a list.
+    path: Option<PathBuf>,
     tokens: watch::Sender<Tokens>,
     /// The version of the file that was parsed last, valid or not.
     version: Version,
@@ -78,15 +79,23 @@ impl fmt::Debug for SecretHash {
 impl TokenFile {
     /// Reads the file, and handles SIGHUP from now on. Must be called within a tokio runtime.
     pub(crate) fn read(path: &Path) -> Result<TokenFile, TokenFileError> {
-        let bytes = text::read_file(path, FILE_MIB_MAX)?;
-        let tokens = parse(&bytes).map_err(TokenFileError::Bad)?;
+        TokenFile::new(Some(path.to_owned()), &text::read_file(path, FILE_MIB_MAX)?)
+    }
+
+    /// Parses the lines of a file that are joined by commas. These tokens never change.
+    pub(crate) fn of_list(list: &str) -> Result<TokenFile, TokenFileError> {
+        TokenFile::new(None, list.replace(',', "\n").as_bytes())
+    }
+
+    fn new(path: Option<PathBuf>, bytes: &[u8]) -> Result<TokenFile, TokenFileError> {
+        let tokens = parse(bytes).map_err(TokenFileError::Bad)?;
         if tokens.is_empty() {
             return Err(TokenFileError::Bad(format!("the file has no token: {FORMAT}")));
         }
         Ok(TokenFile {
-            path: path.to_owned(),
+            path,
             tokens: watch::Sender::new(tokens),
-            version: Some(digest([&bytes[..]])),
+            version: Some(digest([bytes])),
             hangups: signal(SignalKind::hangup())?,
         })
     }
@@ -98,21 +107,18 @@ impl TokenFile {
     /// Reloads the file when it changes, and at SIGHUP. After an error, the former tokens stay.
     pub(super) async fn follow(&mut self) {
         // A pipe can be read only once.
-        if !self.path.is_file() {
-            return;
-        }
+        let Some(path) = self.path.as_ref().filter(|path| path.is_file()) else { return };
         let mut seen = self.version;
         loop {
             let got_sighup = timeout(POLL_INTERVAL, self.hangups.recv()).await.is_ok();
-            let bytes =
-                text::read_file(&self.path, FILE_MIB_MAX).map_err(|error| error.to_string());
+            let bytes = text::read_file(path, FILE_MIB_MAX).map_err(|error| error.to_string());
             let version = bytes.as_deref().ok().map(|bytes| digest([bytes]));
             let is_stable = std::mem::replace(&mut seen, version) == version;
             if !got_sighup && (!is_stable || version == self.version) {
                 continue;
             }
             self.version = version;
-            let path = self.path.display();
+            let path = path.display();
             match bytes.and_then(|bytes| parse(&bytes)) {
                 Ok(tokens) => {
                     let count = tokens.len();

@@ -22,9 +22,11 @@ use tokio_util::sync::CancellationToken;
 use super::trace_reader::TraceReader;
 use super::{Error, Options, harness, proof};
 use crate::apps::replay::recorder::{DOWN, Recorder};
+use crate::apps::web::button_key::ButtonKey;
 use crate::apps::web::guard::Guard;
 use crate::apps::web::live::{self, Feed, NodeState, Press, State};
 use crate::apps::web::site;
+use crate::net::http;
 use crate::node::trace::{Line, Written};
 use crate::paxos::{NodeId, Slot};
 use crate::tools::load::storm::Storm;
@@ -103,9 +105,16 @@ pub async fn play(
     let [interrupt, terminate, hangup] = &mut signals;
     let (feed, ending) = (Arc::new(Feed::default()), CancellationToken::new());
     let (sender, mut presses) = mpsc::unbounded_channel();
-    let site = serve(listener, address, Arc::clone(&feed), sender, ending.clone())?;
+    let key = (!address.ip().to_canonical().is_loopback()).then(ButtonKey::random);
+    let site = serve(listener, key.clone(), Arc::clone(&feed), sender, ending.clone())?;
     let mut live = Live::open(options, feed)?;
-    writeln!(out, "Five nodes run. Watch them and break them: http://{address}/")?;
+    let (url, fragment) = (http::url(address), key.as_ref().map(ButtonKey::fragment));
+    let link = format!("{url}/{}", fragment.unwrap_or_default());
+    writeln!(out, "Five nodes run. Watch them and break them: {link}")?;
+    if key.is_some() {
+        let port = address.port();
+        writeln!(out, "The key in this link gives the buttons. Others watch at port {port}.")?;
+    }
     let file = live.cluster.cluster_file();
     writeln!(out, "Talk with them: indelible chat -f {} --name ann", file.display())?;
     writeln!(out, "Ctrl-C ends them and removes their files.")?;
@@ -134,12 +143,13 @@ pub async fn play(
 /// Serves the page from its own thread, because the main thread blocks on child processes.
 fn serve(
     listener: TcpListener,
-    address: SocketAddr,
+    key: Option<ButtonKey>,
     feed: Arc<Feed>,
     presses: mpsc::UnboundedSender<Button>,
     ending: CancellationToken,
 ) -> io::Result<JoinHandle<()>> {
     listener.set_nonblocking(true)?;
+    let address = listener.local_addr()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     thread::Builder::new().name("site".to_owned()).spawn(move || {
         let served = runtime.block_on(async {
@@ -147,7 +157,7 @@ fn serve(
             let routes = live::routes(Arc::clone(&feed));
             let on_tab = move |tab: site::Tab, headers| {
                 let may_press = live::may_press(tab.from.ip(), address, &headers);
-                live::serve_tab(tab, Arc::clone(&feed), may_press.then(|| presses.clone()))
+                live::serve_tab(tab, Arc::clone(&feed), presses.clone(), may_press, key.clone())
             };
             let guard = Guard::for_addresses();
             site::serve_tabs(listener, guard, routes, ending, UNSENT_BYTES_MAX, on_tab).await;

@@ -18,6 +18,8 @@ use axum::http::{Method, StatusCode, uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
+use super::health;
+
 const HEADERS: [(HeaderName, &str); 4] = [
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (header::REFERRER_POLICY, "no-referrer"),
@@ -84,7 +86,7 @@ impl Guard {
     /// Returns advice on how to allow access under this host name.
     fn remedy(&self, name: &str) -> String {
         match self.has_host_flag {
-            true => format!("start it with --host {name}"),
+            true => format!("start it with --host {name} (or INDELIBLE_WEB_HOST={name})"),
             false => {
                 "use an IP address instead, and let a proxy pass on the header Host".to_owned()
             }
@@ -192,7 +194,10 @@ pub(super) async fn check(
     let headers = request.headers();
     // Scripts skip the origin check: they hold no data, and a refused page needs them to show why.
     let is_script = request.uri().path().rsplit_once('.').is_some_and(|(_, end)| end == "js");
-    let refusal = if is_script && request.method() == Method::GET {
+    let refusal = if health::is_check(request.uri().path()) {
+        // A load balancer may use any name, and the answer holds no data.
+        None
+    } else if is_script && request.method() == Method::GET {
         guard.host_refusal(&text(headers, header::HOST))
     } else {
         guard.refusal(headers)

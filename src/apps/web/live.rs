@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::{broadcast, mpsc};
 
+use super::button_key::ButtonKey;
 use super::site::{self, File, Tab};
 use super::{PAGE, STYLE};
 use crate::apps::replay::Moment;
@@ -210,21 +211,24 @@ pub(crate) fn may_press(browser: IpAddr, own: SocketAddr, headers: &HeaderMap) -
 
 /// Serves a tab until it closes. Only a browser on this machine may press buttons.
 pub async fn attend(tab: Tab, own: IpAddr, feed: Arc<Feed>, presses: mpsc::UnboundedSender<Press>) {
-    let presses = is_here(tab.from.ip(), own).then_some(presses);
-    serve_tab(tab, feed, presses).await;
+    let may_press = is_here(tab.from.ip(), own);
+    serve_tab(tab, feed, presses, may_press, None).await;
 }
 
-/// Serves a tab until it closes. Without `commands`, the tab's commands are ignored.
+/// Serves a tab until it closes. Unless it `may_press`, the tab's commands are ignored until it
+/// presents the `key`.
 pub(crate) async fn serve_tab<Command: DeserializeOwned>(
     tab: Tab,
     feed: Arc<Feed>,
-    commands: Option<mpsc::UnboundedSender<Command>>,
+    commands: mpsc::UnboundedSender<Command>,
+    mut may_press: bool,
+    key: Option<ButtonKey>,
 ) {
     let Tab { mut socket, ending, .. } = tab;
     let (first, mut updates) = {
         let shown = feed.shown();
         let mut state = json!(shown.state);
-        state["may_press"] = commands.is_some().into();
+        state["may_press"] = may_press.into();
         let first = json!({ "state": state, "all": shown.recording.lines() });
         (first.to_string(), feed.updates.subscribe())
     };
@@ -250,9 +254,13 @@ pub(crate) async fn serve_tab<Command: DeserializeOwned>(
                     let _ = socket.send(Message::Close(Some(frame))).await;
                     return;
                 }
-                if let (Message::Text(text), Some(commands)) = (message, &commands)
-                    && let Ok(command) = serde_json::from_str(&text)
-                {
+                let Message::Text(text) = message else { continue };
+                if key.as_ref().is_some_and(|key| key.is_in(&text)) {
+                    may_press = true;
+                    if !send_text(&mut socket, r#"{"state":{"may_press":true}}"#).await {
+                        return;
+                    }
+                } else if may_press && let Ok(command) = serde_json::from_str(&text) {
                     // The receiver is gone if the demo is shutting down.
                     let _ = commands.send(command);
                 }

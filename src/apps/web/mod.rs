@@ -6,7 +6,9 @@
 //! [`room`] is the chat room, and [`live`] shows running nodes. [`site`] serves pages that talk to
 //! a cluster, and [`guard`] keeps foreign pages away from them.
 
+pub(crate) mod button_key;
 pub mod guard;
+pub(crate) mod health;
 pub mod live;
 pub mod room;
 pub mod site;
@@ -26,17 +28,19 @@ const SCRIPT: &str = concat!(
 /// Returns the replay page for a run, which is given as JSON Lines.
 #[must_use]
 pub fn page(title: &str, run: &str) -> String {
+    // A browser hashes the text with LF, even if the sources were checked out with CRLF.
+    let [script, style] = [SCRIPT, STYLE].map(|text| text.replace("\r\n", "\n"));
     let policy = format!(
         "default-src 'none'; script-src '{}'; style-src '{}'; base-uri 'none'; form-action 'none'",
-        hash(SCRIPT),
-        hash(STYLE)
+        hash(&script),
+        hash(&style)
     );
     // Escape `<`, so that no string in the JSON can close the enclosing script element.
     let run = run.replace('<', "\\u003c");
     PAGE.replace("{policy}", &policy)
         .replace("{title}", title)
-        .replace("{style}", STYLE)
-        .replace("{script}", SCRIPT)
+        .replace("{style}", &style)
+        .replace("{script}", &script)
         .replace("{run}", &run)
 }
 

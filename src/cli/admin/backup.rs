@@ -9,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
-use crate::cli::common::{logging, unanswered};
+use crate::cli::common::{logging, unanswered, volume};
 use crate::cli::node::{BallastArgs, check_is_new, member};
 use crate::cluster::Cluster;
 use crate::node;
@@ -110,6 +110,9 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
     let (Some(target), None) = (&args.to, &args.check) else {
         return args.check.as_deref().map_or(Ok(()), check);
     };
+    if !stream::is_stream(target) {
+        volume::warn_if_outside(target);
+    }
     if !args.from_store.is_empty() {
         return from_stores(&args.from_store, args.cluster.offline(), target);
     }
@@ -230,6 +233,7 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let node = member(&cluster, args.id)?;
     let (options, first) = (args.ballast.options()?, args.first_slot.map(Slot));
     let begin = backup::restore(&args.backup, &cluster, node, &args.store, options, first)?;
+    volume::warn_if_outside(&args.store);
     crate::cli::write_line(&format!(
         "{}: node {} of {}, begins at slot {begin}",
         args.store.display(),

@@ -11,6 +11,7 @@ use crate::apps::api::{self, TokenFile, TokenFileError};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::lock::signals::{ENDING, ended_by};
 use crate::cluster::Cluster;
+use crate::net::http;
 use crate::server::transport::listener;
 
 #[derive(clap::Args)]
@@ -24,6 +25,11 @@ pub(crate) struct ApiArgs {
     /// read again when it changes, and at SIGHUP
     #[arg(long, env = "INDELIBLE_TOKENS", value_name = "FILE", requires = "api")]
     tokens: Option<PathBuf>,
+    /// The lines of such a file, with commas between them. Other users of this machine can read a
+    /// command line: prefer the variable or the file
+    #[arg(long, env = "INDELIBLE_API_TOKENS", hide_env_values = true, value_name = "LIST")]
+    #[arg(requires = "api", conflicts_with = "tokens")]
+    api_tokens: Option<String>,
 }
 
 /// The API's listening socket and tokens, before serving starts.
@@ -50,7 +56,11 @@ impl ApiArgs {
                 }
             })
         });
-        let tokens = tokens.transpose()?;
+        let listed = self.api_tokens.as_deref().map(|list| {
+            TokenFile::of_list(list)
+                .map_err(|why| Failure::new(Status::Usage, format!("--api-tokens: {why}")))
+        });
+        let tokens = tokens.or(listed).transpose()?;
         let listener = listener::listen(wanted).map_err(|error| match error {
             listener::Error::Taken(_) => {
                 let line = format!("{wanted} is in use: choose another address with --api");
@@ -87,7 +97,7 @@ impl ApiArgs {
 impl Api {
     /// Returns the startup message with the API's URL.
     pub(crate) fn line(&self) -> String {
-        format!("The API is open: http://{}/v1/openapi.json lists its routes", self.address)
+        format!("The API is open: {}/v1/openapi.json lists its routes", http::url(self.address))
     }
 
     /// Serves these clusters until `ending` is cancelled. `hosts` are the allowed DNS names.

@@ -9,6 +9,7 @@ use clap::Subcommand;
 use super::program;
 use crate::apps::demo::{self, kill, live, locks, lost_disk, polls, views};
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::volume;
 
 /// Watch servers fail and recover on this machine.
 #[derive(clap::Args, Clone, Debug)]
@@ -86,8 +87,8 @@ pub struct LockPlayArgs {
 /// while they run on. "Check the disks" kills all servers, and checks that each acknowledged
 /// message is on a majority of the disks.
 ///
-/// With --listen 0.0.0.0:7090, others can watch from their machines. Only a browser on this machine
-/// has the buttons.
+/// With --listen 0.0.0.0:7090, others can watch from their machines. The buttons are for a browser
+/// on this machine, and for one that opens the printed link with the key.
 #[derive(clap::Args, Clone, Debug)]
 pub struct LiveArgs {
     /// Flags for its folder
@@ -161,6 +162,15 @@ pub struct ViewsArgs {
 }
 
 pub(crate) fn run(args: DemoArgs) -> Result<(), Failure> {
+    let (Play::Kill(KillArgs { place, .. })
+    | Play::Live(LiveArgs { place, .. })
+    | Play::Lock(LockPlayArgs { place })
+    | Play::LostDisk(LostDiskArgs { place })
+    | Play::Poll(PollPlayArgs { place })
+    | Play::Views(ViewsArgs { place, .. })) = &args.play;
+    if place.keep {
+        volume::warn_if_outside(&place.data);
+    }
     let (runtime, program) = (crate::cli::runtime()?, program()?);
     let tasks = tokio::task::LocalSet::new();
     runtime.block_on(tasks.run_until(play(args.play, program))).map_err(|error| match error {

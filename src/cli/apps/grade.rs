@@ -24,7 +24,8 @@ use crate::text;
 ///
 /// A case is a pair of files: NAME.test has the commands, and NAME.sol the expected output. Both
 /// are in one folder, or they are tests/NAME.test and solutions/NAME.sol. `grade` runs the command
-/// line in the file COMMAND for each case. It warns of lines that the master ignores.
+/// line in the file COMMAND for each case, or `indelible master` if this folder has no such file.
+/// It warns of lines that the master ignores.
 ///
 /// Prints a line for each case: `pass`, `lines` or `FAIL`, and the time it took. `lines` means that
 /// the output has the right lines in another order, which the grader accepts. Exit status 1 if a
@@ -37,9 +38,9 @@ Examples:
 pub(crate) struct GradeArgs {
     /// Folder with the cases, or the one that holds tests/ and solutions/
     dir: PathBuf,
-    /// Folder that has the file COMMAND. The command line runs there
-    #[arg(long, env = "INDELIBLE_ROOT", default_value = ".", value_name = "DIR")]
-    root: PathBuf,
+    /// Folder that has the file COMMAND. The command line runs there [default: .]
+    #[arg(long, env = "INDELIBLE_ROOT", value_name = "DIR")]
+    root: Option<PathBuf>,
     /// Run only the cases whose names contain this text
     #[arg(long, env = "INDELIBLE_ONLY", value_name = "TEXT")]
     #[arg(default_value = "", hide_default_value = true)]
@@ -74,8 +75,7 @@ struct Outcome {
 pub(crate) fn run(args: &GradeArgs) -> Result<(), Failure> {
     let system = |error: io::Error| Failure::system(&error);
     let cases = cases(&args.dir, &args.only)?;
-    let file = args.root.join("COMMAND");
-    let command = text::decode(&read(&file)?).map_err(|error| unreadable(&file, &error))?;
+    let command = command(args)?;
     if let Some(folder) = &args.keep {
         fs::create_dir_all(folder).map_err(system)?;
     }
@@ -99,6 +99,23 @@ pub(crate) fn run(args: &GradeArgs) -> Result<(), Failure> {
         0 => Ok(()),
         failed => Err(Failure::new(Status::Failed, format!("{failed} cases failed"))),
     }
+}
+
+impl GradeArgs {
+    fn root(&self) -> &Path {
+        self.root.as_deref().unwrap_or(Path::new("."))
+    }
+}
+
+/// Returns the command line of the master, for a shell.
+fn command(args: &GradeArgs) -> Result<String, Failure> {
+    let file = args.root().join("COMMAND");
+    if args.root.is_some() || file.symlink_metadata().is_ok() {
+        return text::decode(&read(&file)?).map_err(|error| unreadable(&file, &error));
+    }
+    logging::print("indelible: this folder has no file COMMAND: the cases run `indelible master`");
+    let program = super::program()?.to_string_lossy().replace('\'', r"'\''");
+    Ok(format!("exec '{program}' master"))
 }
 
 /// Returns all cases of a folder whose names contain `only`, sorted by name.
@@ -197,7 +214,7 @@ fn run_all(args: &GradeArgs, command: &str, cases: &[Case]) -> io::Result<usize>
     let mut failed = 0;
     for time in 0..args.times {
         for case in cases {
-            let outcome = run_case(&args.root, command, case, *args.limit)?;
+            let outcome = run_case(args.root(), command, case, *args.limit)?;
             if let Some(folder) = &args.keep {
                 fs::write(folder.join(format!("{}.{time}.out", case.name)), &outcome.answer)?;
             }

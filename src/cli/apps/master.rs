@@ -9,6 +9,7 @@ use tracing_subscriber::filter::LevelFilter;
 use super::program;
 use crate::apps::master;
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::{logging, volume};
 
 /// Drive a test cluster on this machine by commands on standard input.
 ///
@@ -46,6 +47,11 @@ pub(crate) fn run(args: MasterArgs, log: String) -> Result<(), Failure> {
     let level = EnvFilter::try_new(&log).ok().and_then(|filter| filter.max_level_hint());
     let least = if io::stderr().is_terminal() { LevelFilter::WARN } else { LevelFilter::INFO };
     let is_verbose = level.is_some_and(|level| level >= least);
+    if args.keep
+        && let Some(warning) = volume::warning(&args.data)
+    {
+        logging::print(&format!("indelible: warning: {warning}"));
+    }
     let options = master::Options { data: args.data, keep: args.keep, program: program()?, log };
     let done = crate::cli::runtime()?.block_on(master::run_with(&options, is_verbose));
     done.map_err(|error| match error {

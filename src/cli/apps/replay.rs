@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::apps::replay::{from_script, traces};
 use crate::apps::{replay, web};
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::volume;
 use crate::text;
 
 /// Maximum size of a `--scene` script, in MiB.
@@ -26,12 +27,13 @@ const SCENE_MIB_MAX: u64 = 1;
 ///
 /// With --scene, the page plays a script of your own, in the language of the scenes.
 ///
-/// `replay` writes the page to standard output. Open the file in a browser; it needs no server and
-/// no network.
+/// `replay` writes the page to standard output, or to the file of --to. Open the file in a browser;
+/// it needs no server and no network.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
   indelible replay > book.html
+  indelible replay --to book.html
   indelible replay --seed 12 --nodes 3 > run.html
   indelible replay --trace 0.trace 1.trace 2.trace > run.html
   indelible replay --scene mine > mine.html")]
@@ -50,6 +52,9 @@ pub(crate) struct ReplayArgs {
     /// Play this script. docs/replay.md lists the commands
     #[arg(long, env = "INDELIBLE_REPLAY_SCENE", value_name = "FILE", conflicts_with = "seed")]
     scene: Option<PathBuf>,
+    /// Write the page to this file, in place of standard output
+    #[arg(long, env = "INDELIBLE_REPLAY_TO", value_name = "FILE")]
+    to: Option<PathBuf>,
 }
 
 /// Returns the command that shows a run of the simulator.
@@ -60,7 +65,7 @@ pub(crate) fn command(seed: u64, nodes: Option<u16>) -> String {
 
 pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
-    if out.is_terminal() {
+    if args.to.is_none() && out.is_terminal() {
         let way = match (args.seed, &args.scene) {
             (Some(seed), _) => command(seed, args.nodes),
             (None, Some(scene)) => {
@@ -71,7 +76,7 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
             }
             (None, None) => "indelible replay > book.html".to_owned(),
         };
-        let line = format!("the page is for a browser. Write it to a file: `{way}`");
+        let line = format!("the page is for a browser. Give --to FILE, or type `{way}`");
         return Err(Failure::new(Status::Usage, line));
     }
     // Silence the panic hook. The page reports a failing run; an error reports a failing script.
@@ -85,6 +90,10 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
         )
     })??;
     let page = web::page("Paxos, step by step", &lines);
+    if let Some(file) = &args.to {
+        volume::warn_if_outside(file);
+        return std::fs::write(file, page).map_err(|error| file_failure(file, &error));
+    }
     let written = out.write_all(page.as_bytes()).and_then(|()| out.flush());
     written.map_err(|error| Failure::system(&error))
 }
@@ -104,7 +113,7 @@ fn lines(args: &ReplayArgs) -> Result<String, Failure> {
 }
 
 fn play_script(path: &Path) -> Result<String, Failure> {
-    let file = text::read_file(path, SCENE_MIB_MAX).map_err(|error| unread(path, &error))?;
+    let file = text::read_file(path, SCENE_MIB_MAX).map_err(|error| file_failure(path, &error))?;
     let title = path.file_stem().unwrap_or_default().to_string_lossy();
     let lines = from_script::lines(&title, &file);
     lines.map_err(|why| Failure::new(Status::Usage, format!("{}: {why}", path.display())))
@@ -112,12 +121,12 @@ fn play_script(path: &Path) -> Result<String, Failure> {
 
 fn of_traces(error: traces::Error) -> Failure {
     match error {
-        traces::Error::Io { path, error } => unread(&path, &error),
+        traces::Error::Io { path, error } => file_failure(&path, &error),
         traces::Error::Wrong { .. } => Failure::new(Status::Disk, error),
     }
 }
 
-fn unread(path: &Path, error: &io::Error) -> Failure {
+fn file_failure(path: &Path, error: &io::Error) -> Failure {
     let is_missing = error.kind() == io::ErrorKind::NotFound;
     let status = if is_missing { Status::Missing } else { Status::Disk };
     Failure::new(status, format!("{}: {error}", path.display()))

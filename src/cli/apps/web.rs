@@ -9,12 +9,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::api::{Api, ApiArgs};
 use crate::apps::web::room::Clusters;
+use crate::cli::common::args::{ClusterArgs, service};
 use crate::cli::common::exit::{Failure, Status};
 use crate::client;
 use crate::cluster::{Cluster, Service};
 use crate::net::limits::raise_file_limit;
 use crate::net::tls::{self, Mode, Tls};
-use crate::services::table;
+use crate::services::table::{self, ServiceSpec};
 pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
 
 /// Serve the chat room to browsers, and the HTTP API to programs.
@@ -25,6 +26,8 @@ pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
 ///
 /// The page survives the failure of any node. If you run `web` on several machines, and name the
 /// others with --others, the page also fails over between them.
+///
+/// Both ports answer /livez and /readyz without a token. Ready means that a majority answers.
 ///
 /// Without --join-code or --user-header, everybody who reaches the page gets in. The page has no
 /// TLS: on an open network, put a reverse proxy in front. Ctrl-C ends the command.
@@ -45,6 +48,16 @@ pub(crate) struct WebArgs {
     #[arg(long, short = 'f', env = "INDELIBLE_CLUSTER_FILE", value_name = "FILE")]
     #[arg(num_args = 1.., conflicts_with = "files")]
     cluster_file: Vec<PathBuf>,
+    /// Addresses of all members in place of a cluster file, in the order of their ids from 0 on
+    #[arg(long, env = "INDELIBLE_REPLICAS", value_name = "HOST:PORT,HOST:PORT..")]
+    #[arg(value_delimiter = ',', conflicts_with_all = ["files", "cluster_file", "certs"])]
+    replicas: Vec<String>,
+    /// With --replicas: name of the cluster [default: room]
+    #[arg(long, env = "INDELIBLE_CLUSTER_NAME", value_name = "NAME")]
+    cluster_name: Option<String>,
+    /// With --replicas: service that the cluster runs [default: chat]
+    #[arg(long, env = "INDELIBLE_SERVICE", value_name = "SERVICE", value_parser = service)]
+    service: Option<&'static ServiceSpec>,
     /// Address for browsers. 0.0.0.0:7080 opens the page to other machines
     /// [default: 127.0.0.1:7080; with --api, no page]
     #[arg(long, env = "INDELIBLE_WEB_LISTEN", value_name = "HOST:PORT")]
@@ -92,11 +105,17 @@ fn usage(line: impl std::fmt::Display) -> Failure {
     Failure::new(Status::Usage, line)
 }
 
-/// Reads the cluster files, and checks that no service appears in two of them.
+/// Returns the clusters that the flags name, and checks that no service appears in two of them.
 fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
+    if !args.replicas.is_empty() {
+        let (replicas, name) = (args.replicas.clone(), args.cluster_name.clone());
+        let cluster = ClusterArgs::of_replicas(replicas, name, args.service).cluster()?;
+        client::pin_members(&cluster, None);
+        return Ok(vec![cluster]);
+    }
     let files = if args.files.is_empty() { &args.cluster_file } else { &args.files };
     if files.is_empty() {
-        return Err(usage("name the cluster file: give -f FILE, or set INDELIBLE_CLUSTER_FILE"));
+        return Err(usage("name the cluster: give -f FILE, INDELIBLE_CLUSTER_FILE or --replicas"));
     }
     if args.certs.len() > 1 && args.certs.len() != files.len() {
         return Err(usage("--certs: give one folder, or one for each cluster file"));

@@ -69,6 +69,15 @@ pub(crate) struct ClusterArgs {
 }
 
 impl ClusterArgs {
+    /// Returns the flags of a cluster without a file.
+    pub(crate) fn of_replicas(
+        replicas: Vec<String>,
+        cluster_name: Option<String>,
+        service: Option<&'static ServiceSpec>,
+    ) -> ClusterArgs {
+        ClusterArgs { replicas, cluster_name, service, ..ClusterArgs::default() }
+    }
+
     /// Whether to ignore the environment variable of `arg`, because the flags already select the
     /// cluster. Address flags do not override the variables for the cluster's name and service.
     pub(crate) fn is_overridden_by_flags(

@@ -91,6 +91,7 @@ fn with_lenient_parser(arg: Arg) -> Arg {
 }
 
 /// Returns `NAME=value` for each environment variable that set an argument named in `error`.
+/// The values of secrets are left out.
 fn causing_variables(error: &clap::Error, command: &Command, given: &ArgMatches) -> Vec<String> {
     let mut named = Vec::new();
     for context in [ContextKind::InvalidArg, ContextKind::PriorArg].map(|kind| error.get(kind)) {
@@ -110,7 +111,7 @@ fn causing_variables(error: &clap::Error, command: &Command, given: &ArgMatches)
             {
                 let mut variable = OsString::from(name);
                 variable.push("=");
-                variable.push(value);
+                variable.push(if arg.is_hide_env_values_set() { "..".into() } else { value });
                 found.push(variable.display().to_string());
             }
         }

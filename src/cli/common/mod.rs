@@ -12,3 +12,4 @@ pub(super) mod remote;
 pub(super) mod row;
 pub(super) mod table;
 pub(super) mod unanswered;
+pub(super) mod volume;

@@ -17,7 +17,7 @@ use super::revive::flag;
 use super::{address, no_failover};
 use crate::cli::common::args::{failures, service};
 use crate::cli::common::exit::{Failure, Status};
-use crate::cli::common::logging;
+use crate::cli::common::{logging, volume};
 use crate::cli::write_line;
 use crate::client::{self, admin};
 use crate::cluster::{Cluster, ELECTION_RANGE, MEMBERS_MAX, Member};
@@ -118,6 +118,7 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         if is_new {
             create(args, &cluster, &file)?;
         }
+        volume::warn_if_outside(&args.dir);
         client::pin_members(&cluster, Some(&file));
         let interrupted = args.gateway.interrupted()?;
         let mut nodes = start_all(args, &cluster, &file)?;

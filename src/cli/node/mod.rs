@@ -19,10 +19,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::common::args::ClusterArgs;
 use super::common::exit::{Failure, Status};
-use super::common::logging;
 use super::common::remote::RemoteArgs;
+use super::common::{logging, volume};
 use crate::cluster::{Cluster, Service, is_address};
-use crate::net::tls;
+use crate::net::{http, tls};
 use crate::node::{LOG_BYTES, Pace, Storage};
 use crate::paxos::{NodeId, Slot, Wal};
 use crate::rsm::{Flip, Flipped};
@@ -207,6 +207,7 @@ pub(super) fn format(args: &FormatArgs) -> Result<(), Failure> {
     let options = args.ballast.options()?;
     let identity = Identity::of_first_store(&cluster.identity(), node);
     Store::format(&args.store, &identity, options)?;
+    volume::warn_if_outside(&args.store);
     tracing::info!(store = %args.store.display(), "created the store");
     Ok(())
 }
@@ -296,6 +297,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
     let Own { cluster, node, store, .. } = *own;
     let service = table::of(cluster);
     logging::name_node(node.0);
+    volume::warn_if_outside(store);
     let mut supervision = args.supervisor_options(own)?;
     let tls = tls::installed(&cluster.identity());
     tls.as_ref().map_or(Ok(()), |tls| tls.check_own(node))?;
@@ -428,7 +430,7 @@ fn open_http(address: &str) -> Result<TcpListener, Failure> {
             "{own} shows the metrics of this node to everybody who reaches it (--http {address})"
         );
     }
-    tracing::info!("http://{own}/metrics has the metrics of this node");
+    tracing::info!("{}/metrics has the metrics of this node", http::url(own));
     Ok(listener)
 }
 

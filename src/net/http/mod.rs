@@ -15,7 +15,7 @@ mod stream;
 mod tests;
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -193,4 +193,13 @@ async fn refuse(mut stream: TcpStream, why: String) -> std::io::Result<u64> {
     stream.shutdown().await?;
     // Closing with unread input would send a reset, which can destroy the response.
     tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+}
+
+/// Returns the URL at which this machine reaches a listening address, without a final slash.
+/// Browsers refuse the host `0.0.0.0`.
+pub(crate) fn url(listening: SocketAddr) -> String {
+    match listening.ip().to_canonical().is_unspecified() {
+        true => format!("http://{}:{}", Ipv4Addr::LOCALHOST, listening.port()),
+        false => format!("http://{listening}"),
+    }
 }

@@ -11,7 +11,7 @@ use std::sync::{LazyLock, Mutex};
 
 use libtest_mimic::{Completion, Failed, Trial};
 
-use super::scale;
+use super::{Run, command, scale};
 
 /// The program of release 0.1.0, as built by `make released-all`.
 pub(crate) const PROGRAM_0_1: &str =
@@ -60,6 +60,8 @@ pub(crate) enum Need {
     Network,
     /// Chromium, and the right to start it, which some containers refuse.
     Browser,
+    /// Docker Compose 2 or later. No engine is needed.
+    Compose,
     /// The full counts. The quick level skips this test, and runs other variants of its scenario.
     FullCounts,
 }
@@ -81,6 +83,7 @@ impl Need {
                 succeeds(Command::new("unshare").args(["--net", "ip", "link", "set", "lo", "up"]))
             }
             Need::Browser => *BROWSER_STARTS,
+            Need::Compose => compose("").is_some(),
             Need::FullCounts => scale::is_full(),
         }
     }
@@ -98,6 +101,7 @@ impl Need {
             Need::Container => ("process namespaces", HOST),
             Need::Network => ("network namespaces", HOST),
             Need::Browser => ("a chromium that starts", INSTALL),
+            Need::Compose => ("Docker Compose 2", INSTALL),
             Need::FullCounts => ("the full counts", "run `make test COUNTS=full`"),
         };
         format!("{what} ({remedy})")
@@ -116,6 +120,17 @@ pub(crate) fn container(program: &str) -> Command {
     let mut unshare = Command::new("unshare");
     unshare.args(["--pid", "--fork", "--mount-proc", "--", program]);
     unshare
+}
+
+/// Returns a command of Docker Compose 2 or later, which is a plugin or a program of its own.
+pub(crate) fn compose(line: &str) -> Option<Command> {
+    static FOUND: LazyLock<Option<(&str, &str)>> = LazyLock::new(|| {
+        [("docker", "compose"), ("docker-compose", "")].into_iter().find(|(program, word)| {
+            let version = command(program, &format!("{word} version --short")).run();
+            version.is_ok_and(|it| it.status == 0 && !it.out.starts_with("1."))
+        })
+    });
+    FOUND.map(|(program, word)| command(program, &format!("{word} {line}")))
 }
 
 /// Opens this address in Chromium, and returns the page as it is after its scripts have run.

@@ -49,7 +49,7 @@ document.body.classList.add("live");
 
 function drawBreaks() {
   const toggle = (text, what, isOn) => button(text, what, { ariaPressed: String(isOn) });
-  const watch = "You watch. Nodes are killed from the machine they run on.";
+  const watch = "You watch. The link that the demonstration prints at its start gives the buttons.";
   const rates = make("span", { className: "rates" }, make("span", { id: "rates", textContent: "Lines a second" }),
     ...[0, 1, 10, 1000].map(rate => toggle(String(rate), { rate }, rate === now.rate)));
   rates.setAttribute("role", "group");
@@ -168,8 +168,29 @@ function receive({ all, more, state, proof }) {
   if (proof) ask(proof.text, proof.details, "Close");
 }
 
+/** The key that gives the buttons. */
+let buttonKey;
+
+/** Moves a key out of the address, where a projector or a saved page would show it. Returns whether there was one. */
+function takeKey() {
+  const given = new URLSearchParams(location.hash.slice(1)).get("key");
+  if (given) history.replaceState(null, "", location.pathname);
+  buttonKey = given || buttonKey;
+  try {
+    if (given) sessionStorage.setItem("indelible:key", given);
+    buttonKey ??= sessionStorage.getItem("indelible:key");
+  } catch {
+    // If the browser blocks its storage, the key lasts until a reload.
+  }
+  return Boolean(given);
+}
+
+// A link that differs only in its key loads no new page.
+addEventListener("hashchange", () => takeKey() && socket.close());
+
 function connect() {
   socket = new WebSocket(new URL("socket", location.href).href.replace("http", "ws"));
+  socket.addEventListener("open", () => buttonKey && socket.send(JSON.stringify({ key: buttonKey })));
   socket.addEventListener("message", ({ data }) => receive(JSON.parse(data)));
   socket.addEventListener("close", ({ reason }) => {
     now = { ...now, news: `No connection to the demonstration. ${reason}`, is_bad: true };
@@ -179,4 +200,5 @@ function connect() {
 }
 
 follow(true);
+takeKey();
 connect();

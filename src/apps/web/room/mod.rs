@@ -46,7 +46,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::guard::Guard;
-use super::site;
+use super::{health, site};
 use crate::cluster::Cluster;
 use crate::net::dns::limit_unsent;
 use crate::services::all::client::RoomClient;
@@ -229,7 +229,10 @@ pub(crate) async fn serve_with(
             publish.send_replace(open());
         }
     };
-    let routes = site::files(files::FILES).fallback(async || (StatusCode::NOT_FOUND, NOT_FOUND));
+    let mut tasks = JoinSet::new();
+    let watched = [&clusters.chat].into_iter().chain(&clusters.polls).chain(&clusters.locks);
+    let routes = site::files(files::FILES).merge(health::routes(watched, &mut tasks));
+    let routes = routes.fallback(async || (StatusCode::NOT_FOUND, NOT_FOUND));
     let on_tab = move |tab, headers| tab::run(Arc::clone(&hub.borrow()), tab, headers);
     tokio::select! {
         () = site::serve_tabs(listener, guard, routes, ending, BUFFER_BYTES_MAX, on_tab) => {}

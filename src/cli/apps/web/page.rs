@@ -1,6 +1,6 @@
 //! The flags and the listening socket of the chat page, shared by `web` and `local`.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use axum::http::HeaderName;
@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::apps::web::room::{self, Clusters, Rules, Secret, Settings};
 use crate::cli::common::exit::{Failure, Status};
+use crate::net::http;
 use crate::server::transport::listener;
 use crate::text;
 
@@ -129,12 +130,11 @@ impl WebPage {
 
     /// Returns the startup message with the page's URL.
     pub(crate) fn line(&self) -> String {
-        let (address, port) = (self.address, self.address.port());
-        if !address.ip().is_unspecified() {
-            return format!("The room is open at http://{address}/");
+        let (url, port) = (http::url(self.address), self.address.port());
+        if !self.address.ip().is_unspecified() {
+            return format!("The room is open at {url}/");
         }
-        let here = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        format!("The room is open at http://{here}/, and for others at port {port} of this machine")
+        format!("The room is open at {url}/, and for others at port {port} of this machine")
     }
 
     /// Serves these clusters until `ending` is cancelled.

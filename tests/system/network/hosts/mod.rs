@@ -50,8 +50,8 @@ const NEEDS: &[Need] = &[
     Need::Network,
 ];
 
-/// The scenarios of the quick level: at least one for each kind of fault.
-const SAMPLE: [&str; 11] = [
+/// The scenarios of the quick level, beside those of `compose`: one or more for each kind of fault.
+const SAMPLE: [&str; 10] = [
     "the_primary_is_cut_off",
     "the_primary_cannot_send_to_one_follower",
     "constrained_election",
@@ -62,7 +62,6 @@ const SAMPLE: [&str; 11] = [
     "polls::the_way_back_heals_late",
     "polls::backup_and_witness_are_cut_off",
     joins::NAME,
-    compose::NAME,
 ];
 
 /// The role of the process that holds the hosts.
@@ -72,12 +71,13 @@ pub(crate) fn tests() -> Vec<Trial> {
     // These scenarios report the time until clients get answers again, for `make bench-waits`.
     let cuts = isolation::names().chain(outage::names()).map(|name| ("cuts::", name));
     let others = lossy::names().chain(steps::names()).chain(polls::names());
-    let others = others.chain([joins::NAME, compose::NAME].map(str::to_owned));
+    let others = others.chain([joins::NAME].into_iter().chain(compose::NAMES).map(str::to_owned));
     let plays: Vec<_> = cuts.chain(others.map(|name| ("", name))).collect();
     let is_play = |sampled: &&str| plays.iter().any(|(_, name)| name == sampled);
     assert!(SAMPLE.iter().all(is_play), "the sample names a play that does not exist");
     let test = |(group, name): (&str, String)| {
-        let needs = [NEEDS, need::variant(SAMPLE.contains(&name.as_str()))].concat();
+        let is_quick = SAMPLE.contains(&name.as_str()) || compose::NAMES.contains(&name.as_str());
+        let needs = [NEEDS, compose::needs(&name), need::variant(is_quick)].concat();
         need::test(&format!("network::hosts::{group}{name}"), &needs, move || {
             let data = data()?;
             ScenarioProcess::start(&name, data.path())?.finish(SCENARIO_TIMEOUT)
@@ -89,7 +89,9 @@ pub(crate) fn tests() -> Vec<Trial> {
             leaves_nothing(by_kill)
         })
     });
-    plays.into_iter().map(test).chain(own).collect()
+    let context =
+        Trial::test("network::hosts::compose::the_build_gets_only_sources", compose::build_context);
+    plays.into_iter().map(test).chain(own).chain([context]).collect()
 }
 
 /// The time within which a scenario must end.

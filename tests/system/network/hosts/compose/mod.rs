@@ -1,0 +1,218 @@
+//! Runs the recipes of `docs/containers.md` on the services of `packaging/compose.yaml`.
+//!
+//! `engine` stands in for the container engine, and `live` has the scenario of the live view.
+
+mod engine;
+mod live;
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use libtest_mimic::Failed;
+use serde_json::json;
+
+use super::Scenario;
+use crate::support::need::Need;
+use crate::support::{Run, TIMEOUT, command, data, entries, exit, until};
+use engine::{DOCKERFILE, Engine, OWNER, ROOT, give};
+
+const REPEAT: &str = "compose::is_safe_to_repeat";
+const UPGRADE: &str = "compose::takes_over_the_volumes_of_a_release";
+const TOOLS: &str = "compose::cli_runs_each_part_in_the_users_folder";
+const SETTINGS: &str = "compose::settings_reach_the_page_and_the_api";
+const RESTORE: &str = "compose::a_backup_on_the_host_is_restored";
+const LIVE: &str = "compose::only_the_key_gives_the_buttons_of_the_live_view";
+
+pub(super) const NAMES: [&str; 6] = [REPEAT, UPGRADE, TOOLS, SETTINGS, RESTORE, LIVE];
+
+/// Returns what a scenario needs beside network namespaces.
+pub(super) fn needs(name: &str) -> &'static [Need] {
+    match name {
+        LIVE => &[Need::Compose, Need::Browser, Need::Program("chromedriver")],
+        _ if NAMES.contains(&name) => &[Need::Compose],
+        _ => &[],
+    }
+}
+
+pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
+    let (name, data) = (NAMES.into_iter().find(|it| *it == name)?, data.to_owned());
+    Some(Box::pin(async move {
+        let engine = Engine::new(data)?;
+        match name {
+            REPEAT => repeat(engine).await,
+            UPGRADE => upgrade(engine).await,
+            TOOLS => tools(&engine),
+            SETTINGS => settings(engine).await,
+            RESTORE => restore(engine).await,
+            _ => live::buttons(engine).await,
+        }
+    }))
+}
+
+/// Sends lines through the service `cli`, and returns the whole chat.
+fn send(engine: &Engine, lines: &str) -> Result<String, Failed> {
+    engine.run("cli", "chat --name=ann --wait=60s")?.run_with(lines)?.success()
+}
+
+/// Fails if a service needs another to start first, if an old address is kept, if an emptied volume
+/// votes, if `cli` needs node 0, or if the page is healthy without a majority.
+async fn repeat(mut engine: Engine) -> Result<(), Failed> {
+    engine.up().await?;
+    send(&engine, "first\n")?;
+    engine.down().await?;
+    engine.up().await?;
+    assert!(send(&engine, "second\n")?.contains("first"));
+    assert!(!engine.log("node0").contains("outside every volume"));
+
+    engine.stop("node1").await?;
+    fs::remove_dir_all(engine.volume("node1"))?;
+    engine.start("node1", "")?;
+    let refused = engine.running.get_mut("node1").ok_or("it was started")?.ended().await?;
+    assert_eq!(refused.code(), Some(exit::CONFIG), "{}", engine.log("node1"));
+    engine.wait_for_health("node1", false).await?;
+    engine.start("node1", "replace 1")?;
+    engine.wait_for_health("node1", true).await?;
+    engine.stop("node1").await?;
+    engine.up().await?;
+
+    engine.stop("node0").await?;
+    assert!(send(&engine, "third\n")?.contains("second"));
+    let has_leader = async || Ok(engine.run("cli", "status")?.run()?.out.contains("leader"));
+    until("the status shows a leader", has_leader).await?;
+    engine.run("cli", "lock a -- true")?.run()?.success()?;
+    engine.stop("node1").await?;
+    engine.wait_for_health("page", false).await?;
+    engine.up().await
+}
+
+/// Starts the nodes as the compose file of release 0.3.0 does, with its program if that is built.
+/// Fails if the variables describe another cluster than the cluster file of that release.
+async fn upgrade(mut engine: Engine) -> Result<(), Failed> {
+    let nodes = ["node0", "node1", "node2"];
+    let members = (0..3).map(|id| format!("[[node]]\nid = {id}\naddress = \"node{id}:7000\"\n"));
+    let file = format!("cluster = \"room\"\nservice = \"all\"\n{}", members.collect::<String>());
+    for node in nodes {
+        engine.exec(node, "tee /var/lib/indelible/cluster.toml")?.run_with(&file)?.success()?;
+        engine.services[node]["entrypoint"] = json!(["indelible-0.3"]);
+        engine.services[node]["environment"] = json!({
+            "INDELIBLE_CLUSTER_FILE": "/var/lib/indelible/cluster.toml",
+            "INDELIBLE_STORE": "/var/lib/indelible/store",
+            "INDELIBLE_LISTEN": "0.0.0.0:7000",
+            "HEALTH_PATH": "/readyz",
+        });
+    }
+    engine.up().await?;
+    send(&engine, "before\n")?;
+    engine.set_env("")?;
+    for node in nodes {
+        engine.stop(node).await?;
+        engine.up().await?;
+    }
+    engine.exec("node0", "indelible status")?.run()?.success()?;
+    engine.exec("node0", "indelible chat --name ann")?.run_with("after\n")?.prints(0, "before")?;
+    let backup = engine.exec("node0", "indelible backup --to room.backup")?.run()?;
+    backup.fails(0, "in the volume /var/lib/indelible").map(drop)
+}
+
+/// Fails if `cli` cannot read the user's private files, if the user does not own what it writes, or
+/// if a store that vanishes with its container gets no warning.
+fn tools(engine: &Engine) -> Result<(), Failed> {
+    let script = "start 3 1\r\nsendMessage 0 hello\r\nallClear\r\nprintChatLog 0\r\n";
+    engine.run("cli", "master")?.run_with(script)?.prints(0, "0 0: hello")?;
+    for (name, text) in [("one.test", script), ("one.sol", "0 0: hello\r\n")] {
+        fs::write(engine.file(name), text)?;
+        give(&engine.file(name), OWNER)?;
+    }
+    engine.run("cli", "grade . --limit 60s")?.run()?.prints(0, "1 passed")?;
+    let replay = engine.run("cli", "replay --seed 1 --to run.html")?.run()?;
+    assert_eq!((replay.status, &*replay.err), (0, ""));
+    assert_eq!(engine.file("run.html").metadata()?.uid(), OWNER);
+    let warning = "in the volume /var/lib/indelible";
+    engine.run("cli", "master --keep")?.run()?.fails(0, warning)?;
+    engine.run("node0", "format --id 0 --ballast 0 --store team")?.run()?.fails(0, warning)?;
+    Ok(())
+}
+
+/// Fails if a setting of `.env` does not reach the page, if the API is open without tokens or
+/// beyond loopback, or if a health check needs a secret.
+async fn settings(mut engine: Engine) -> Result<(), Failed> {
+    const SECRET: &str = "6f1c0a7be2d94c58a3f07d1e9b24c685";
+    let get = |engine: &Engine, port: u16, path: &str, secret: &str| {
+        let mut stream = TcpStream::connect((engine.address("page"), port))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        let headers = format!("Host: class.example\r\nAuthorization: Bearer {secret}\r\n");
+        stream.write_all(format!("GET {path} HTTP/1.0\r\n{headers}\r\n").as_bytes())?;
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer)?;
+        Ok::<_, Failed>(answer)
+    };
+    engine.up().await?;
+    assert!(get(&engine, 7080, "/", "")?.contains("INDELIBLE_WEB_HOST=class.example"));
+    assert!(get(&engine, 7080, "/livez", "")?.contains(" 200 "));
+    assert!(get(&engine, 7081, "/livez", "").is_err());
+
+    engine.stop("page").await?;
+    engine.set_env(&format!(
+        "INDELIBLE_WEB_HOST=class.example\r\nINDELIBLE_PUBLISH=0.0.0.0\r\n\
+         INDELIBLE_JOIN_CODE=open sesame\r\nINDELIBLE_API_TOKENS=cron a{SECRET}, tv {SECRET} read\r\n"
+    ))?;
+    let ports = &engine.services["page"]["ports"];
+    assert_eq!([&ports[0]["host_ip"], &ports[1]["host_ip"]], ["0.0.0.0", "127.0.0.1"]);
+    assert_eq!(ports[1]["published"], "7081");
+    engine.up().await?;
+    assert!(get(&engine, 7080, "/", "")?.contains(" 200 "));
+    assert!(get(&engine, 7081, "/v1/lines", SECRET)?.contains(" 200 "));
+    assert!(get(&engine, 7081, "/v1/lines", "wrong")?.contains(" 401 "));
+    let is_ready = async || Ok(get(&engine, 7081, "/readyz", "")?.contains(" 200 "));
+    until("the API is ready", is_ready).await?;
+    let log = engine.log("page");
+    assert!(!log.contains("http://0.0.0.0") && !log.contains(SECRET), "{log}");
+    Ok(())
+}
+
+/// Fails if a refused restore changes a store, if the nodes cannot use the restored stores, also on
+/// a new volume, or if a former store is removed.
+async fn restore(mut engine: Engine) -> Result<(), Failed> {
+    engine.up().await?;
+    send(&engine, "saved\n")?;
+    let backup = engine.run("cli", "backup --to room.backup")?.run()?;
+    assert_eq!((backup.status, &*backup.err), (0, ""));
+    assert_eq!(engine.file("room.backup").metadata()?.uid(), OWNER);
+    send(&engine, "later\n")?;
+    let whole = fs::read(engine.file("room.backup"))?;
+    fs::write(engine.file("torn.backup"), &whole[..whole.len() - 9])?;
+
+    engine.run("restore", "room.backup")?.run()?.fails(exit::BUSY, "docker compose down")?;
+    engine.down().await?;
+    engine.run("restore", "room.backup")?.run()?.fails(exit::CONFIG, "INDELIBLE_CLUSTER_NAME")?;
+    engine.set_env("INDELIBLE_CLUSTER_NAME=room2")?;
+    engine.run("restore", "torn.backup")?.run()?.fails(exit::DISK, "damaged")?;
+    assert_eq!(entries(&engine.volume("node0"))?, [engine.volume("node0").join("store")]);
+
+    fs::remove_dir_all(engine.volume("node2"))?;
+    engine.run("restore", "room.backup")?.run()?.prints(0, "node1 keeps its former store")?;
+    assert_eq!(entries(&engine.volume("node0"))?.len(), 2);
+    engine.up().await?;
+    let chat = send(&engine, "again\n")?;
+    assert!(chat.contains("saved") && !chat.contains("later"), "{chat}");
+    Ok(())
+}
+
+/// Fails if the image's build copies the docs or tests, if `.dockerignore` hides what it copies, or
+/// if the manifest names a file that it does not copy.
+pub(super) fn build_context() -> Result<(), Failed> {
+    let (context, ignored) = (data()?, fs::read_to_string(format!("{ROOT}/.dockerignore"))?);
+    let copies = DOCKERFILE.lines().filter_map(|line| line.strip_prefix("COPY "));
+    let sources = copies.filter(|it| !it.starts_with("--")).filter_map(|it| it.rsplit_once(' '));
+    for source in sources.flat_map(|(sources, _)| sources.split(' ')) {
+        assert!(![".", "docs", "tests", "README.md"].contains(&source));
+        assert!(ignored.lines().any(|line| line == format!("!{source}")), "{source}");
+        let mut copy = command("cp", &format!("-r --parents {source}"));
+        copy.arg(context.path()).current_dir(ROOT).run()?.success()?;
+    }
+    let mut cargo = command(env!("CARGO"), "metadata --offline --no-deps --format-version 1");
+    cargo.current_dir(context.path()).run()?.success().map(drop)
+}
