@@ -45,11 +45,7 @@ pub(crate) fn decode_head(bytes: &SnapshotBytes) -> Result<Option<(Snapshot, u64
     let mut guess = HEAD_BYTES_GUESS;
     loop {
         let prefix = bytes.read(0, guess)?;
-        if let Ok((applied, time_ms, hash, checkpoint, archive, sessions, length)) =
-            codec::decode_prefix::<(_, _, _, _, _, _, u64)>(&prefix)
-        {
-            let machine = Bytes::new();
-            let head = Snapshot { applied, time_ms, hash, checkpoint, archive, sessions, machine };
+        if let Some((head, length)) = decode_head_prefix(&prefix) {
             let offset = codec::length(&head) as u64;
             return Ok(
                 (bytes.length().checked_sub(length) == Some(offset)).then_some((head, offset))
@@ -78,6 +74,15 @@ impl Opened {
         state.finish()?;
         restored.map_err(|why| ArchiveError::unreadable(self.head.applied, &why))
     }
+}
+
+/// Returns a snapshot with an empty field `machine`, and the length of that field. Returns `None` if
+/// the bytes do not begin with a complete head.
+pub(crate) fn decode_head_prefix(prefix: &[u8]) -> Option<(Snapshot, u64)> {
+    let (applied, time_ms, hash, checkpoint, archive, sessions, length) =
+        codec::decode_prefix(prefix).ok()?;
+    let machine = Bytes::new();
+    Some((Snapshot { applied, time_ms, hash, checkpoint, archive, sessions, machine }, length))
 }
 
 impl Encoder {

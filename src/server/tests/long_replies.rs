@@ -1,8 +1,6 @@
 //! Tests of replies, answers, notices and archive entries that do not fit into a frame, or that
 //! together exceed the queue of a connection.
 
-mod backups;
-
 use bytes::Bytes;
 use tokio::time::timeout;
 

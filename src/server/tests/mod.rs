@@ -1,5 +1,6 @@
 //! Tests of whole servers in one process, with real sockets and with logs in memory.
 
+mod backups;
 mod bad_clients;
 mod large_states;
 mod long_replies;

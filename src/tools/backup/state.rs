@@ -8,6 +8,7 @@ use bytes::{Buf, Bytes};
 use super::Error;
 use super::file::{Header, Reader, Writer};
 
+use crate::node::snapshot_codec::decode_head_prefix;
 use crate::paxos::Slot;
 use crate::rsm::{Extent, Snapshot};
 use crate::wire::codec;
@@ -68,15 +69,6 @@ impl<'a> SnapshotSink<'a> {
     pub(super) fn finish(self) -> Option<(Slot, Extent)> {
         self.head
     }
-}
-
-/// Returns a snapshot with an empty field `machine`, and the length of that field. Returns `None` if
-/// the bytes do not begin with a complete head.
-fn decode_head_prefix(prefix: &[u8]) -> Option<(Snapshot, u64)> {
-    let (applied, time_ms, hash, checkpoint, archive, sessions, length) =
-        codec::decode_prefix(prefix).ok()?;
-    let machine = Bytes::new();
-    Some((Snapshot { applied, time_ms, hash, checkpoint, archive, sessions, machine }, length))
 }
 
 /// Runs `read` on the stream of the state that follows the header of a backup.
