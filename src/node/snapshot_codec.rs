@@ -76,8 +76,8 @@ impl Opened {
     }
 }
 
-/// Returns a snapshot with an empty field `machine`, and the length of that field. Returns `None` if
-/// the bytes do not begin with a complete head.
+/// Returns a snapshot with an empty field `machine`, and the length of that field. Returns `None`
+/// if the bytes do not begin with a complete head.
 pub(crate) fn decode_head_prefix(prefix: &[u8]) -> Option<(Snapshot, u64)> {
     let (applied, time_ms, hash, checkpoint, archive, sessions, length) =
         codec::decode_prefix(prefix).ok()?;

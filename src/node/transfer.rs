@@ -13,9 +13,10 @@
 //!
 //! The receiver requests byte ranges, first of the snapshot and then of the archive
 //! (`entry_stream`). Each answer releases the next request, within a `window` that follows the link
-//! and a `pacer` that gives way to clients. A source of an earlier release knows no ranges, and gets
-//! one request at a time. A request is resent only if a later answer or a probe (`paxos::probe`)
-//! shows that it was lost. A lossless link therefore carries each chunk once, however slow it is.
+//! and a `pacer` that gives way to clients. A source of an earlier release knows no ranges, and
+//! gets one request at a time. A request is resent only if a later answer or a probe
+//! (`paxos::probe`) shows that it was lost. A lossless link therefore carries each chunk once,
+//! however slow it is.
 //!
 //! By design, a transfer has no overall deadline, and no chunk is used before the final check.
 
@@ -61,7 +62,8 @@ pub(crate) enum TransferMessage {
     /// Requests a range of a stream that belongs to the offer of this slot. This variant and the
     /// next need the protocol version [`RANGES`](crate::wire::protocol::RANGES).
     WantRange(Slot, Stream, Range<u64>),
-    /// The answer to `WantRange`: its slot and stream, the offset, the bytes, and the source's load.
+    /// The answer to `WantRange`: its slot and stream, the offset, the bytes, and the source's
+    /// load.
     RangeChunk(Slot, Stream, u64, Bytes, Load),
 }
 
@@ -350,8 +352,8 @@ impl Transfer {
         self.flow = None;
     }
 
-    /// Returns the next request if one is due, or a loss probe per heartbeat interval while requests
-    /// are in flight. `has_ranges` says whether the source knows ranges.
+    /// Returns the next request if one is due, or a loss probe per heartbeat interval while
+    /// requests are in flight. `has_ranges` says whether the source knows ranges.
     pub(super) fn ask(
         &mut self,
         archive: &Archive,

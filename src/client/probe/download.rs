@@ -124,8 +124,8 @@ impl Probe {
     }
 
     /// Waits for the part with this id. A request is never repeated, because that would start
-    /// another snapshot. Instead, each ping is followed by a status query with the id `barrier`. The
-    /// node answers in order, so the part is lost if a later answer arrives first.
+    /// another snapshot. Instead, each ping is followed by a status query with the id `barrier`.
+    /// The node answers in order, so the part is lost if a later answer arrives first.
     async fn part(
         &mut self,
         wanted: u64,

@@ -352,7 +352,8 @@ mod tests {
     use super::*;
     use crate::storage::archive::file_system::Os;
 
-    /// Fails if an early sync takes the segment that still grows, which the snapshot would then omit.
+    /// Fails if an early sync takes the segment that still grows, which the snapshot would then
+    /// omit.
     #[test]
     fn an_early_sync_leaves_the_last_segment() {
         let folder = tempfile::tempdir().expect("a folder");

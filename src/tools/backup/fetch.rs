@@ -24,8 +24,8 @@ use crate::wire::client::{NodeStatus, Refusal, Role};
 /// The maximum time to wait for the next part of a member's answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The time for which a replica may be silent while it takes its snapshot. A state machine without a
-/// frozen view blocks its node for that time.
+/// The time for which a replica may be silent while it takes its snapshot. A state machine without
+/// a frozen view blocks its node for that time.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time without any progress after which a backup fails.
@@ -138,7 +138,7 @@ async fn snapshot(
                 Err(error) => return Err(error),
             }
             if !file.restart()? {
-                let why = "the snapshot is incomplete, and a stream cannot begin again: repeat the backup";
+                let why = "a stream cannot restart an incomplete snapshot: repeat the backup";
                 return Err(
                     LinkError::Broken(replica.probe.address().to_owned(), why.to_owned()).into()
                 );

@@ -49,8 +49,8 @@ pub struct Header {
     /// The time of the backup, in milliseconds since 1970. For a backup from stopped stores, this
     /// is the log time of its last command.
     pub made_ms: u64,
-    /// The state of the cluster. Above 32 MiB, the field `machine` is empty, and the service's state
-    /// follows the header in the file.
+    /// The state of the cluster. Above 32 MiB, the field `machine` is empty, and the service's
+    /// state follows the header in the file.
     pub snapshot: Snapshot,
 }
 

@@ -22,7 +22,8 @@ pub(crate) fn tests() -> Vec<Trial> {
     parts.into_iter().flatten().collect()
 }
 
-/// Puts a stopped node behind a link with this bandwidth and delay, for as long as the result lives.
+/// Puts a stopped node behind a link with this bandwidth and delay, for as long as the result
+/// lives.
 fn behind_link(
     cluster: &mut TestCluster,
     node: NodeId,
