@@ -1,9 +1,10 @@
 //! A node as a process: sockets, threads and the real clock around [`Node`].
 //!
-//! The main thread reads all sockets. The *event loop* owns the node, reads the clock for it, and
-//! writes to the sockets. Two threads named `node` take turns running that loop, so that the loop
-//! continues during a slow commit. Further threads write large batches of replies, persist
-//! snapshots, and write the log file and the trace (`output`).
+//! The main thread accepts connections, and reads the sockets of clients. The *event loop* owns the
+//! node, reads the clock for it, reads the sockets of peers, and writes to all sockets. Two threads
+//! named `node` take turns running that loop, so that the loop continues during a slow commit.
+//! Further threads write large batches of replies, persist snapshots, and write the log file and
+//! the trace (`output`).
 //!
 //! The threads share one bounded job queue, a queue to each peer and client, and the node's
 //! progress: the applied slot, the leader, and a liveness counter. That counter lets clients leave

@@ -7,6 +7,7 @@
 //! The writing half sends close_notify when it is shut down or dropped.
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -50,6 +51,16 @@ impl Stream {
             reading: ReadHalf { socket: reading, session: session.clone() },
             writing: WriteHalf { socket: writing, session, unwritten: AtomicUsize::new(0) },
         }
+    }
+
+    /// Registers the socket with the current runtime, in place of the one that has opened it.
+    pub(crate) fn move_to_current_runtime(&mut self) -> io::Result<()> {
+        let socket = self.socket().as_fd().try_clone_to_owned()?;
+        let (reading, writing) = TcpStream::from_std(socket.into())?.into_split();
+        self.reading.socket = reading;
+        // A dropped writing half would shut the connection down.
+        std::mem::replace(&mut self.writing.socket, writing).forget();
+        Ok(())
     }
 
     /// The socket, for its settings and addresses.

@@ -8,17 +8,21 @@ use bytes::{BufMut, BytesMut};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::authentication::{self, Principal};
 use super::client;
 use super::limits::Permit;
+use crate::net::tls::Stream;
 use crate::node::Event;
+use crate::paxos::{Incarnation, NodeId};
 use crate::server::Shared;
 use crate::server::event_loop::jobs::Job;
 use crate::server::transport::incoming::{Incoming, Refused, Sink, meet, read_peer};
-use crate::server::transport::{HELLO_TIMEOUT, prepare};
+use crate::server::transport::{Frames, HELLO_TIMEOUT, prepare};
 use crate::wire::frame;
 use crate::wire::hello::{Caller, Greeting};
+use crate::wire::introduction::Introduction;
 
 const LOG_TARGET: &str = "indelible::server::calls";
 
@@ -101,30 +105,14 @@ async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, pe
     }
     let ended = match greeted {
         Ok((Incoming::Peer(from, store, frames), introduction)) => {
-            let inbound = shared.peers.register_inbound(from);
             let _counted = book.links.enter(is_encrypted);
-            inbound.outgoing.nudge();
-            let newest = introduction.service_versions().newest;
-            shared.peer_jobs.push(Job::Knows(from, newest), 0).await;
-            shared.peer_jobs.take(Event::Speaks(from, introduction.protocol), 0).await;
-            let mut revoked = None;
-            let over = async {
-                tokio::select! {
-                    () = shared.book.replaces(from, store) => (),
-                    () = shared.book.outdates(introduction.protocol) => (),
-                    why = Principal::denied(principal) => revoked = Some(why),
-                }
-            };
-            let reading = read_peer(
-                from,
-                &shared.identity,
-                frames,
-                &inbound.incoming,
-                &shared.peer_jobs,
-                over,
-            );
-            let outcome = reading.await;
-            revoked.map_or(outcome, Err).map_err(|reason| format!("{from}: {reason}"))
+            let runtime = shared.peers.reading_runtime.wait().await.clone();
+            let serving = serve_peer((from, store), frames, introduction, principal, shared);
+            match AbortOnDropHandle::new(runtime.spawn(serving)).await {
+                Ok(outcome) => outcome.map_err(|reason| format!("{from}: {reason}")),
+                // The event loop has ended.
+                Err(_) => Ok(()),
+            }
         }
         Ok((Incoming::Client(id, frames, _permit), introduction)) => {
             let _counted = book.clients.enter(is_encrypted);
@@ -139,4 +127,31 @@ async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, pe
     if let Err(reason) = ended {
         refusals.log(address, &reason);
     }
+}
+
+/// Reads the messages of a peer until its connection ends. Runs on the event loop's runtime.
+async fn serve_peer(
+    (from, store): (NodeId, Incarnation),
+    mut frames: Frames<Stream>,
+    introduction: Introduction,
+    principal: Option<Principal>,
+    shared: Shared,
+) -> Result<(), String> {
+    frames.get_mut().move_to_current_runtime().map_err(|error| error.to_string())?;
+    let inbound = shared.peers.register_inbound(from);
+    inbound.outgoing.nudge();
+    let newest = introduction.service_versions().newest;
+    shared.peer_jobs.push(Job::Knows(from, newest), 0).await;
+    shared.peer_jobs.take(Event::Speaks(from, introduction.protocol), 0).await;
+    let mut revoked = None;
+    let over = async {
+        tokio::select! {
+            () = shared.book.replaces(from, store) => (),
+            () = shared.book.outdates(introduction.protocol) => (),
+            why = Principal::denied(principal) => revoked = Some(why),
+        }
+    };
+    let (me, jobs) = (&shared.identity, &shared.peer_jobs);
+    let outcome = read_peer(from, me, frames, &inbound.incoming, jobs, over).await;
+    revoked.map_or(outcome, Err)
 }

@@ -8,14 +8,16 @@
 //! a stall, the node's timeouts therefore fire before it sees new messages: a leader whose disk
 //! hung steps down as soon as it runs again.
 //!
-//! `jobs` is the input queue, and `batching` groups client requests into commits. `peer_network`
-//! sends messages over the connections in `peers`. `progress` publishes the node's state to client
-//! tasks, and `snapshot_writer` persists snapshots. `fault_injection` executes the orders of
-//! `--allow-faults`, and `empty_slots` logs the effect of `--leave-slot-empty`.
+//! `jobs` is the input queue, and `inbox` waits for it and reads the sockets of the peers.
+//! `batching` groups client requests into commits. `peer_network` sends messages over the
+//! connections in `peers`. `progress` publishes the node's state to client tasks, and
+//! `snapshot_writer` persists snapshots. `fault_injection` executes the orders of `--allow-faults`,
+//! and `empty_slots` logs the effect of `--leave-slot-empty`.
 
 pub(super) mod batching;
 mod empty_slots;
 mod fault_injection;
+mod inbox;
 pub(super) mod jobs;
 pub(super) mod peer_network;
 pub(super) mod peers;
@@ -28,7 +30,6 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 
 use super::connection::bulk_sender::BulkSender;
@@ -48,6 +49,7 @@ use crate::wire::client::FromNode;
 use crate::wire::protocol;
 use batching::Batcher;
 use empty_slots::EmptySlots;
+use inbox::{Inbox, TURN_JOBS_MAX};
 use jobs::{Job, PageFilter, QueuedJob};
 use peer_network::{DECIDE_DELAY, PeerNetwork};
 use peers::Peers;
@@ -56,8 +58,6 @@ use snapshot_writer::SnapshotWriter;
 use threads::FinishedCommit;
 
 const LOG_TARGET: &str = "indelible::server::drive";
-
-const TURN_JOBS_MAX: usize = 1024;
 
 /// The longest interval between two ticks of the node. A short election timeout makes it shorter.
 const TICK_MAX: Duration = Duration::from_millis(10);
@@ -92,9 +92,7 @@ pub(super) struct EventLoop<W: Wal, M> {
     snapshot_writer: SnapshotWriter,
     node: Node<W, M>,
     phase: Phase,
-    inbox: mpsc::UnboundedReceiver<QueuedJob>,
-    /// A runtime that only provides the timeout for waiting on `inbox`.
-    timer: Runtime,
+    inbox: Inbox,
     /// A reusable buffer for the jobs of one loop iteration.
     turn: Vec<QueuedJob>,
     /// The jobs that are deferred to the end of this loop iteration.
@@ -141,13 +139,13 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         bulk_sender: BulkSender,
     ) -> EventLoop<W, M> {
         let stores = node.replica().config().peers().map(|peer| (peer, None)).collect();
-        let timer = Builder::new_current_thread().enable_time().build();
+        let inbox = Inbox::new(inbox);
+        peers.reading_runtime.set(inbox.runtime()).expect("a node has one event loop");
         EventLoop {
             empty_slots: EmptySlots::new(node.replica()),
             node,
             phase: Phase::Peers,
             inbox,
-            timer: timer.expect("a timer needs nothing that can be refused"),
             turn: Vec::with_capacity(TURN_JOBS_MAX),
             deferred: Vec::new(),
             is_stopping: false,
@@ -243,15 +241,14 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     /// Fills `turn` with queued jobs, waiting at most one tick. Returns false if the node is idle.
     fn collect(&mut self, turn: &mut Vec<QueuedJob>) -> bool {
         if self.batcher.pause() {
-            turn.extend(std::iter::from_fn(|| self.inbox.try_recv().ok()).take(TURN_JOBS_MAX));
+            self.inbox.take(turn);
             return true;
         }
         let is_waiting = self.network.has_delayed_decide() || !self.batcher.is_empty();
         let timeout = if is_waiting { DECIDE_DELAY } else { self.tick };
-        let jobs = self.inbox.recv_many(turn, TURN_JOBS_MAX);
-        let waited = self.timer.block_on(async { tokio::time::timeout(timeout, jobs).await });
-        self.is_stopping |= waited == Ok(0);
-        is_waiting || waited.is_ok()
+        let waited = self.inbox.wait(turn, timeout);
+        self.is_stopping |= waited == Some(0);
+        is_waiting || waited.is_some()
     }
 
     /// Collects the next jobs, and handles the events of the peers.

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::runtime::Handle;
+use tokio::sync::SetOnce;
 
 use crate::cluster::Member;
 use crate::paxos::NodeId;
@@ -27,8 +28,10 @@ pub(crate) struct Peers {
     me: Identity,
     loss: Loss,
     book: Arc<AddressBook>,
-    /// The runtime that reads and writes the sockets.
+    /// The runtime of the outgoing connections.
     runtime: Handle,
+    /// The runtime of the incoming connections, which the event loop sets when it starts.
+    pub(crate) reading_runtime: SetOnce<Handle>,
 }
 
 #[derive(Debug)]
@@ -57,7 +60,8 @@ impl Peers {
         book: Arc<AddressBook>,
     ) -> Peers {
         let (all, changes, runtime) = (Mutex::default(), AtomicU64::new(0), Handle::current());
-        let peers = Peers { all, changes, me, loss, book, runtime };
+        let peers =
+            Peers { all, changes, me, loss, book, runtime, reading_runtime: SetOnce::new() };
         peers.enter(members);
         peers
     }
