@@ -82,7 +82,10 @@ fn main() -> Outcome<()> {
 }
 
 async fn run_node(node: NodeId, store: &Path, cluster_file: &Path) -> Outcome<()> {
-    tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).init();
+    tracing_subscriber::fmt()
+        .with_max_level(tracing::Level::WARN)
+        .with_writer(std::io::stderr)
+        .init();
     let cluster = Cluster::read(cluster_file)?;
     let storage = Storage::open_or_format(store, &cluster, node)?;
     Ok(server::run_member(&cluster, storage, example::Kv::default(), std::future::pending())
@@ -127,7 +130,7 @@ async fn measure(state_mb: u64) -> Outcome<()> {
 impl Bench {
     /// Writes while `goes_on` holds for the number of writes so far, and prints a row.
     async fn write(&self, name: &str, goes_on: impl Fn(&Bench, usize) -> bool) -> Outcome<()> {
-        let (view, stored) = (self.view().await?, self.snapshot_bytes());
+        let view = self.view().await?;
         let (began, next, waits) = (Instant::now(), Cell::new(0), RefCell::new(Vec::new()));
         let keys = self.versions.len();
         let client = async |number: usize| -> Outcome<()> {
@@ -154,13 +157,15 @@ impl Bench {
         let (seconds, mut waits) = (began.elapsed().as_secs_f64(), waits.into_inner());
         waits.sort();
         let logged = (waits.len() * VALUE_BYTES) as f64;
+        // A snapshot is due because of earlier writes, so the ratio counts from the start.
+        let writes: u64 = self.versions.iter().map(|version| u64::from(version.get())).sum();
         println!(
             "| {name} | {seconds:.1} | {:.1} | {} | {:.1?} | {:.1?} | {:.2} |",
             logged / seconds / 1e6,
             self.view().await? - view,
             waits[waits.len() * 99 / 100],
             waits[waits.len() - 1],
-            (self.snapshot_bytes() - stored) as f64 / 3.0 / logged,
+            self.snapshot_bytes() as f64 / 3.0 / (writes as f64 * VALUE_BYTES as f64),
         );
         Ok(())
     }

@@ -68,7 +68,7 @@ impl Diagnosis {
             }
             None if self.voters < quorum => format!(
                 "only {} of them vote. A new store votes once all other members have answered, and \
-                 a replaced store once it has caught up: the log of each node says what it waits for",
+                 a replaced store once it has caught up: each node logs what it waits for",
                 self.voters
             ),
             None => "nobody leads. An election is under way, or the nodes cannot reach each other"

@@ -244,6 +244,7 @@ impl Probe {
     }
 
     /// Returns the hashes of the node's state: at its recent checkpoints, and at its applied slot.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "it serves `verify`"))]
     pub(crate) async fn state_hashes(mut self) -> Result<Vec<Digest>, LinkError> {
         if self.link.protocol() < STATE_HASHES {
             let why = "an earlier release reports no hashes of its state".to_owned();

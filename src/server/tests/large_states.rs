@@ -120,8 +120,8 @@ async fn status(cluster: &Cluster, id: u16) -> NodeStatus {
     probe.status().await.expect("answers")
 }
 
-/// Fails if the event loop writes a view or waits for one, or if a snapshot, a transfer or a restart
-/// needs the whole state at once.
+/// Fails if the event loop writes a view or waits for one, or if a snapshot, a transfer or a
+/// restart needs the whole state at once.
 #[tokio::test]
 #[expect(clippy::await_holding_lock, reason = "the lock stalls the snapshot writers")]
 async fn a_frozen_state_is_stored_sent_and_restored_as_a_stream() {

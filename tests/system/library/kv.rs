@@ -80,8 +80,8 @@ async fn run_node(words: &[String]) -> Result<(), Box<dyn Error>> {
     Ok(server::run(&cluster, options, storage, Kv::default(), std::future::pending()).await?)
 }
 
-/// Fails if the example's replies or snapshots differ from those of release 0.3.0, if it cannot read
-/// them, or if a later command changes a frozen view.
+/// Fails if the example's replies or snapshots differ from those of release 0.3.0, if it cannot
+/// read them, or if a later command changes a frozen view.
 fn released_snapshots() -> Result<(), Failed> {
     let (mut old, mut new) = (released::Kv::default(), Kv::default());
     let mut archive = Archive::default();
