@@ -114,6 +114,6 @@ async fn a_frozen_state_is_backed_up_and_restored_in_pieces() {
         let mut state = Vec::new();
         machine.write_to(&mut state).expect("in memory");
         assert_eq!((snapshot.applied, snapshot.archive.entries), (first, 2));
-        assert!(snapshot.machine == Bytes::from(state));
+        assert!(snapshot.machine == state);
     }
 }

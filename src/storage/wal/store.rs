@@ -403,7 +403,16 @@ fn has_activation(record: &Record) -> bool {
         Record::Accepted(run) => run.commands.iter().any(activates),
         Record::Learned { commands, .. } => commands.iter().any(activates),
         Record::Imported { accepted, .. } => accepted.iter().any(|it| activates(&it.command)),
-        _ => false,
+        Record::Promised(_)
+        | Record::Decided(_)
+        | Record::Incarnation { .. }
+        | Record::Trimmed { .. }
+        | Record::Standing { .. }
+        | Record::Heard { .. }
+        | Record::Moved { .. }
+        | Record::Testified { .. }
+        | Record::Lost { .. }
+        | Record::Members { .. } => false,
     }
 }
 

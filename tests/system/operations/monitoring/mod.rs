@@ -36,7 +36,7 @@ pub(crate) fn tests() -> Vec<Trial> {
 }
 
 /// All metrics, in the order of `/metrics`. Alerts and dashboards depend on these names.
-const METRICS: [&str; 42] = [
+const METRICS: [&str; 44] = [
     "indelible_info gauge",
     "indelible_event_loop_lag_seconds gauge",
     "indelible_votes gauge",
