@@ -99,7 +99,12 @@ impl Divergence {
     }
 
     /// Returns the state machine for a node that starts, perhaps with a planned bit flip.
-    pub(crate) fn machine(&mut self, node: NodeId, decided: u64) -> Flipped<SimStateMachine> {
+    pub(crate) fn machine(
+        &mut self,
+        node: NodeId,
+        newest: u32,
+        decided: u64,
+    ) -> Flipped<SimStateMachine> {
         let has_flip = self.victims.contains(&node) && self.rng.f64() < self.share;
         let flip = has_flip.then(|| Flip {
             at: Slot(
@@ -107,7 +112,7 @@ impl Divergence {
             ),
             bit: self.rng.u8(0..8),
         });
-        Flipped::new(SimStateMachine::new(self.freezing), flip)
+        Flipped::new(SimStateMachine::new(self.freezing).knowing(newest), flip)
     }
 
     /// Whether the state machines of this run offer frozen views.
@@ -301,7 +306,9 @@ impl World {
     /// Handles a node that stops with an error: a failed commit, or a diverged state.
     pub(crate) fn end(&mut self, node: NodeId, error: &node::Error<DiskError>) {
         let node::Error::Differs(difference) = error else {
-            self.crash(node, "a commit fails");
+            if !self.upgrade_if_outdated(node, error) {
+                self.crash(node, "a commit fails");
+            }
             return;
         };
         let running = self.machines[usize::from(node.0)].node.as_ref().expect("it has just run");

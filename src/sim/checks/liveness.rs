@@ -63,6 +63,7 @@ impl World {
             self.crash(NodeId(0), "the first view ends");
         }
         self.stale_nodes.clear();
+        self.finish_rollout();
         if self.scenario.joiners > 0 {
             self.members().for_each(|node| self.upgrade(node));
         }
@@ -184,6 +185,7 @@ impl World {
             && self.locks_are_settled()
             && self.polls_are_settled()
             && self.members_are_settled()
+            && self.is_rolled_out()
             && self.witnesses_caught_up(digest.slot)
             && nodes.all(|machine| {
                 machine.node.as_ref().is_some_and(|node| {

@@ -5,6 +5,7 @@
 //! - `stores` replaces lost stores, while their old machines may run on.
 //! - `founding` empties the volumes of nodes that create their own stores.
 //! - `reconfiguration` adds and removes members, in every fourth seed.
+//! - `rollout` upgrades the service node by node, in every seventh seed.
 //! - `late_duplicates` delivers an old reply again when it could pass for a new one.
 //! - `bare_majority` ends some runs with all but a majority of the machines dead.
 //! - `lasting` demands progress under permanently slow disks, partitions and slow links.
@@ -16,6 +17,7 @@ pub(super) mod lasting;
 pub(super) mod late_duplicates;
 pub(super) mod reconfiguration;
 pub(super) mod restart;
+pub(super) mod rollout;
 pub mod scenario;
 pub(super) mod stores;
 
@@ -58,10 +60,12 @@ pub(super) enum Fault {
     Reformat,
     /// A machine joins, becomes a member, or is removed.
     Change,
+    /// A machine gets a program that knows a new version of the service, or the old program again.
+    Program,
 }
 
 impl Fault {
-    pub(super) const ALL: [Fault; 16] = [
+    pub(super) const ALL: [Fault; 17] = [
         Fault::Crash,
         Fault::Away,
         Fault::Cut,
@@ -78,6 +82,7 @@ impl Fault {
         Fault::RollBack,
         Fault::Reformat,
         Fault::Change,
+        Fault::Program,
     ];
 }
 
@@ -102,6 +107,7 @@ impl World {
             Fault::RollBack => scenario.process.roll_back_ticks,
             Fault::Reformat => scenario.process.reformat_ticks,
             Fault::Change => scenario.load.change_ticks,
+            Fault::Program => self.rollout.mean_ticks(scenario),
         };
         if mean > 0 {
             let after = 1 + self.rng.u64(0..mean * 2);
@@ -158,6 +164,7 @@ impl World {
             Fault::Reformat if self.uses_init => self.empty_volumes(),
             Fault::Reformat => self.reformat(node),
             Fault::Change => self.change_members(),
+            Fault::Program => self.change_program(node),
             Fault::Skip => {
                 let count = self.rng.u64(1..=3);
                 self.members().for_each(|node| self.arrive(node, Event::Skip(count)));

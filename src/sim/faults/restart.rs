@@ -32,11 +32,12 @@ impl World {
             config.skip_slots = self.scenario.load.skip_slots.iter().copied().map(Slot).collect();
         }
         let files = self.recovered_files(node);
-        let machine = self.divergence.machine(node, self.checks.decided());
-        let disk = &self.disks[index];
+        let machine =
+            self.divergence.machine(node, self.rollout.program(node), self.checks.decided());
+        let disk = self.disks[index].clone();
         let opened = files
             .map_err(|error| Arc::new(error).into())
-            .and_then(|files| Node::open_streaming(config, disk.clone(), files, machine));
+            .and_then(|files| Node::open_streaming(config, disk, files, machine));
         if let Err(node::Error::Shelf(error)) = &opened
             && may_crash
             && matches!(**error, ArchiveError::Io { .. })
@@ -46,6 +47,11 @@ impl World {
             let away = 1 + self.rng.u64(0..self.scenario.process.restart_ticks.max(1));
             return self.plan(away, SimEvent::Restart(node));
         }
+        if opened.as_ref().is_err_and(|error| self.upgrade_if_outdated(node, error)) {
+            self.machines[index].archive.cancel_crash();
+            return self.plan(1, SimEvent::Restart(node));
+        }
+        let disk = &self.disks[index];
         let verdict = match &opened {
             Ok(opened) => {
                 let found = opened.replica().state();

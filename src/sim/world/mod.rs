@@ -32,6 +32,7 @@ use super::checks::snapshot_schedule::SnapshotSchedule;
 use super::faults::Fault;
 use super::faults::founding::is_founding_seed;
 use super::faults::late_duplicates::LateDuplicates;
+use super::faults::rollout::Rollout;
 use super::faults::scenario::Scenario;
 use super::faults::stores::{IsolatedLeader, StaleNode, Stores};
 use super::lock::checks::LockChecker;
@@ -87,6 +88,7 @@ pub(super) struct World {
     pub(super) checks: Checks,
     pub(super) snapshot_schedule: SnapshotSchedule,
     pub(super) divergence: Divergence,
+    pub(super) rollout: Rollout,
     pub(super) trace: Trace,
     pub(super) faults: bool,
     /// Whether the nodes create their own stores.
@@ -169,6 +171,7 @@ impl World {
             checks: Checks::new(&scenario),
             snapshot_schedule: SnapshotSchedule::default(),
             divergence: Divergence::new(seed, &scenario),
+            rollout: Rollout::new(seed, &scenario),
             trace: Trace::new(seed, trace_output.into()),
             faults: true,
             uses_init,
@@ -388,8 +391,10 @@ impl World {
                     }
                 }
                 commit.into_iter().for_each(|commit| self.begin_commit(node, commit));
+                self.check_activations();
                 self.check_decisions();
-                self.reply(node, busy, outputs);
+                let outputs = outputs.into_iter().filter_map(|it| self.check_refusal(node, it));
+                self.reply(node, busy, outputs.collect());
                 None
             }
             Err(error) => Some(error),

@@ -37,10 +37,11 @@ impl World {
 
     /// Prepends the protocol version of each sender to these events, as a real handshake reports
     /// it. Also adds the node's own version, so that an old release proposes no newer commands.
-    pub(crate) fn with_protocols(&self, node: NodeId, events: Vec<Event>) -> Vec<Event> {
+    pub(crate) fn with_protocols(&mut self, node: NodeId, events: Vec<Event>) -> Vec<Event> {
         let sender = |event: &Event| {
             if let Event::Message(envelope) = event { Some(envelope.from) } else { None }
         };
+        events.iter().filter_map(sender).for_each(|peer| self.introduce(peer, node));
         let peers = events.iter().filter_map(sender).chain([node]);
         let spoken = peers.map(|peer| Event::Speaks(peer, self.protocol(peer)));
         let mut all: Vec<Event> = spoken.collect();

@@ -25,6 +25,22 @@ pub(crate) struct SimStateMachine {
     all: All,
     seen: ChatSummary,
     freezing: Freezing,
+    /// Whether the program knows only version 1.
+    is_old: bool,
+    /// The state that version 2 adds: the number of its commands.
+    new_commands: Option<u64>,
+}
+
+/// The version of the new program in a rolling upgrade.
+pub(crate) const NEWEST_VERSION: u32 = 2;
+
+/// The reply to a command that comes before its version.
+pub(crate) const REFUSAL: &[u8] = b"too early";
+
+/// Whether version 2 gives a command a new meaning, as it does to a quarter of the room's.
+pub(crate) fn needs_new_version(command: &[u8]) -> bool {
+    let parity = command.iter().fold(0, |parity, byte| parity ^ byte);
+    !matches!(command.first(), Some(&LOCK | &POLL)) && parity % 4 == 0
 }
 
 /// How the state machines of a run offer their state.
@@ -213,6 +229,11 @@ impl ChatSummary {
 }
 
 impl SimStateMachine {
+    /// Returns this machine as that of a program with this newest version.
+    pub(crate) fn knowing(self, newest: u32) -> SimStateMachine {
+        SimStateMachine { is_old: newest < NEWEST_VERSION, ..self }
+    }
+
     pub(crate) fn new(freezing: Freezing) -> SimStateMachine {
         SimStateMachine { freezing, ..SimStateMachine::default() }
     }
@@ -229,6 +250,22 @@ impl FrozenState for View {
 }
 
 impl StateMachine for SimStateMachine {
+    fn newest_version(&self) -> u32 {
+        if self.is_old { 1 } else { NEWEST_VERSION }
+    }
+
+    fn required_version(&self, command: &[u8]) -> u32 {
+        if needs_new_version(command) { self.newest_version() } else { 1 }
+    }
+
+    fn activate(&mut self, _version: u32) {
+        self.new_commands = Some(0);
+    }
+
+    fn refusal(&self, _command: &[u8], _why: &str) -> Vec<u8> {
+        REFUSAL.to_vec()
+    }
+
     fn admit(&self, command: &Bytes) -> Bytes {
         self.all.admit(command)
     }
@@ -241,6 +278,9 @@ impl StateMachine for SimStateMachine {
             }
             Some(_) | None => {
                 self.all.apply(context, command);
+                if let Some(count) = &mut self.new_commands {
+                    *count += u64::from(needs_new_version(command));
+                }
                 self.seen = self.seen.then(Some(context.at), command);
                 codec::encode(&self.seen)
             }
@@ -268,7 +308,9 @@ impl StateMachine for SimStateMachine {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        codec::encode(&(self.seen, Bytes::from(self.all.snapshot())))
+        let mut snapshot = codec::encode(&(self.seen, Bytes::from(self.all.snapshot())));
+        snapshot.extend(self.new_commands.into_iter().flat_map(u64::to_le_bytes));
+        snapshot
     }
 
     fn freeze(&self) -> Option<Box<dyn FrozenState>> {
@@ -284,14 +326,18 @@ impl StateMachine for SimStateMachine {
         if matches!(self.freezing, Freezing::WithoutHash(_)) {
             return None;
         }
-        Some(self.all.state_hash()? ^ self.seen.hash)
+        Some(self.all.state_hash()? ^ self.seen.hash ^ self.new_commands.unwrap_or(0))
     }
 
     fn restore(&mut self, snapshot: &[u8]) {
         self.try_restore(snapshot).expect("a snapshot of the simulated services");
     }
 
-    fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
+    fn try_restore(&mut self, mut snapshot: &[u8]) -> Result<(), String> {
+        if let Some(count) = &mut self.new_commands {
+            let (rest, last) = snapshot.split_last_chunk().ok_or("it is cut short")?;
+            (snapshot, *count) = (rest, u64::from_le_bytes(*last));
+        }
         let (seen, all): (_, Bytes) = codec::decode(snapshot).map_err(|error| error.to_string())?;
         self.seen = seen;
         self.all.try_restore(&all)
