@@ -97,7 +97,8 @@ impl Link {
 
     /// Reads at the rate of the link, and passes on each packet with the time of its arrival.
     fn read(&self, mut from: TcpStream, direction: usize, packets: &mpsc::SyncSender<Packet>) {
-        let mut buffer = vec![0; PACKET_BYTES.max(self.bytes_per_second as usize / 1000)];
+        let mut buffer =
+            vec![0; (self.bytes_per_second as usize / 1000).clamp(PACKET_BYTES, 1 << 16)];
         while let Ok(length @ 1..) = from.read(&mut buffer) {
             let takes = Duration::from_secs_f64(length as f64 / self.bytes_per_second as f64);
             let sent_at = {
