@@ -430,6 +430,19 @@ pub(super) mod tests {
         assert_eq!((length, crc32fast::hash(&bytes)), (225, 0xb6f0_6a10));
     }
 
+    /// Fails if a backup loses an activation, or gets the version that earlier releases restore.
+    #[test]
+    fn a_backup_with_an_activation_is_as_it_was() {
+        let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/backup.v2");
+        let reader = Reader::open(&fixture).expect("a backup");
+        assert_eq!(reader.header().snapshot.sessions.activations.active(), 2);
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("backup");
+        let mut file = Writer::create(&path).expect("created");
+        file.begin(reader.header(), 0).and_then(|()| file.finish()).expect("written");
+        assert_eq!(fs::read(&path).expect("reads"), fs::read(&fixture).expect("reads"));
+    }
+
     /// Fails if the format of large states changes without a new version.
     #[test]
     fn a_state_in_pieces_is_as_it_was() {
