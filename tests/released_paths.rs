@@ -339,3 +339,19 @@ fn the_archive_may_cross_a_panic_boundary() {
     fn check<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
     check::<indelible::shelf::DiskShelf>();
 }
+
+/// Fails to compile if a method with a released name is gone.
+#[test]
+fn renamed_methods_keep_their_released_names() {
+    use indelible::paxos::{AcceptorState, Members, NodeId, Record, Replica};
+    use indelible::transport::{book::Book, incoming::Sink};
+
+    #[expect(dead_code, reason = "it only has to compile")]
+    fn call(sink: &impl Sink) {
+        drop(sink.note_receiving(NodeId(0)));
+    }
+    let _ = (AcceptorState::pledges, Record::pledges, Members::seat, Replica::is_canvassing);
+    let _ = (Book::hear, Book::hear_of, Book::note_replaced, Replica::note_replaced);
+    let _ = (indelible::Client::standing, indelible::Context::tell, indelible::local::Rig::judge);
+    let _ = (indelible::locker::Locker::ear, indelible::poller::Poller::told);
+}

@@ -136,7 +136,7 @@ impl Sink for JobQueue {
         self.push(Job::Event(event), bytes).await.is_some()
     }
 
-    async fn on_partial_message(&self, from: NodeId) {
+    async fn note_receiving(&self, from: NodeId) {
         self.push(Job::Receiving(from), 0).await;
     }
 }

@@ -65,7 +65,7 @@ pub trait Sink: Send + Sync {
 
     /// Reports that a peer's message is still arriving, as happens on a slow link. Failure
     /// detectors should count the report as a sign that the peer is alive.
-    fn on_partial_message(&self, _from: NodeId) -> impl Future<Output = ()> + Send {
+    fn note_receiving(&self, _from: NodeId) -> impl Future<Output = ()> + Send {
         async {}
     }
 }
@@ -277,7 +277,7 @@ async fn read_messages(
             frame.map(Some)
         });
         let Some(frame) = read.await else {
-            sink.on_partial_message(from).await;
+            sink.note_receiving(from).await;
             continue;
         };
         let bytes = match frame {
