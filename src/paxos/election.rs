@@ -11,6 +11,10 @@
 //! A campaign waits for two disk syncs in a row, the candidate's and the voters', so its timeout is
 //! long. A promise to a candidate delays other candidates only as long as a heartbeat does. Both
 //! durations double with each failed campaign that a node sees.
+//!
+//! On slow disks, rival campaigns can depose each leader right after its election has ended the
+//! backoff. After many ballots without a decision, a node therefore stays at the maximum backoff,
+//! and also lengthens the turns in the ring.
 
 pub(super) mod scout;
 
@@ -41,6 +45,11 @@ pub(super) struct Election {
     pre_vote: Option<PreVoteTally>,
     /// The number of ballots that this node has promised since it last knew an elected leader.
     campaigns: u32,
+    /// The number of ballots that this node has promised since a leader last decided or lasted.
+    futile_ballots: u32,
+    /// The time of the last new ballot, and the first undecided slot at the last tick.
+    promised_at: u64,
+    decided: Slot,
     rounds: u64,
     jitter: u64,
 }
@@ -62,6 +71,12 @@ const CAMPAIGN_TIMEOUT_ELECTIONS: u64 = 8;
 /// The maximum number of times that failed campaigns double the timeouts.
 const BACKOFF_MAX: u32 = 4;
 
+/// The number of ballots without a decision that shows a livelock of rival campaigns.
+const FUTILE_BALLOTS_MAX: u32 = 16;
+
+/// The time without a new ballot after which an idle leader counts as stable, in election timeouts.
+const STABLE_ELECTIONS: u64 = 32;
+
 /// The round of an echo that answers no heartbeat. Real rounds begin at 1, so no read is confirmed.
 const NO_ROUND: u64 = 0;
 
@@ -75,6 +90,9 @@ impl Election {
             deadline: now,
             pre_vote: None,
             campaigns: 0,
+            futile_ballots: 0,
+            promised_at: now,
+            decided: Slot(0),
             rounds: 0,
             jitter: config.seed,
         };
@@ -125,13 +143,30 @@ impl Election {
 
     /// Restarts the election timer after a promise, and increases the backoff if the ballot is new.
     pub(super) fn on_promised(&mut self, config: &Config, ballot: Ballot, now: u64) {
-        self.campaigns = self.campaigns.saturating_add(u32::from(self.view < Some(ballot)));
+        if self.view < Some(ballot) {
+            self.campaigns = self.campaigns.saturating_add(1);
+            self.futile_ballots = self.futile_ballots.saturating_add(1);
+            self.promised_at = now;
+        }
         self.on_leader_contact(config, ballot, now);
     }
 
     /// Ends the backoff, because a campaign has succeeded.
     pub(super) fn on_elected(&mut self) {
         self.campaigns = 0;
+    }
+
+    /// Forgets the futile ballots once a slot is decided, or once an elected leader is stable.
+    pub(super) fn check_progress(&mut self, config: &Config, decided: Slot, now: u64) {
+        let stable_at = self.promised_at + config.timing.election_ticks * STABLE_ELECTIONS;
+        if decided > self.decided || (self.campaigns == 0 && now >= stable_at) {
+            self.futile_ballots = 0;
+        }
+        self.decided = decided;
+    }
+
+    fn is_livelocked(&self) -> bool {
+        self.futile_ballots >= FUTILE_BALLOTS_MAX
     }
 
     /// The timeout of a campaign that begins now, in ticks.
@@ -147,7 +182,8 @@ impl Election {
     }
 
     fn backoff(&self, ticks: u64) -> u64 {
-        ticks << self.campaigns.saturating_sub(1).min(BACKOFF_MAX)
+        let failures = if self.is_livelocked() { u32::MAX } else { self.campaigns };
+        ticks << failures.saturating_sub(1).min(BACKOFF_MAX)
     }
 
     /// Handles a broken connection, and returns whether the peer was the leader. If so, this node
@@ -235,7 +271,8 @@ impl Election {
 
     fn schedule_turn(&mut self, config: &Config, owner: Option<NodeId>, now: u64, timeout: u64) {
         let places = config.ring_distance(owner) - u64::from(timeout == 0);
-        let turn = timeout + config.timing.step_ticks * places;
+        let step = config.timing.step_ticks;
+        let turn = timeout + places * if self.is_livelocked() { self.backoff(step) } else { step };
         self.deadline = now + turn + self.draw_jitter(config);
     }
 

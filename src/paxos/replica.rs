@@ -471,6 +471,7 @@ impl Replica {
         }
         self.tick_snapshot_report(fx);
         self.tick_removal_poll(fx);
+        self.election.check_progress(&self.config, self.learner.decided(), self.now);
         match &self.leadership {
             Leadership::None => self.tick_following(fx),
             Leadership::Campaign(_) => self.tick_campaigning(fx),

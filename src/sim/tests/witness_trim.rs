@@ -48,6 +48,8 @@ fn begun(seed: u64, log_slots: u64) -> World {
     scenario.load.request_ticks = 4;
     (scenario.snapshot_slots, scenario.margin_slots, scenario.chunk_bytes) = (20, 10, 4096);
     scenario.witness_log_slots = log_slots;
+    // The claimed size of a frozen state follows this number, and a large state skips snapshots.
+    scenario.checkpoint_slots = 500;
     decided(World::new(seed, scenario, Sinks::default()), 30)
 }
 
