@@ -110,4 +110,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 }
 
 #[cfg(test)]
+mod snapshot_tests;
+#[cfg(test)]
 mod tests;

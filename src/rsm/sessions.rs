@@ -44,7 +44,7 @@ struct Stored {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Session {
+pub(crate) struct Session {
     last: u64,
     /// The time of silence after which the session ends, in milliseconds; 0 means never.
     ttl_ms: u64,

@@ -36,7 +36,7 @@ mod options;
 mod output;
 mod stats;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 #[doc(hidden)]
 pub mod transport;
 

@@ -1,6 +1,5 @@
 //! Tests of whole servers in one process, with real sockets and with logs in memory.
 
-mod backups;
 mod bad_clients;
 mod large_states;
 mod long_replies;
@@ -27,7 +26,7 @@ use crate::storage::wal::MemoryWal;
 use crate::wire::client::Order;
 
 /// A time limit so generous that only a real hang exceeds it.
-pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A state machine that archives every command, and returns it as the answer.
 struct Echo;
@@ -53,8 +52,8 @@ impl StateMachine for Echo {
     fn restore(&mut self, _snapshot: &[u8]) {}
 }
 
-pub(super) struct TestServers {
-    pub(super) cluster: Cluster,
+pub(crate) struct TestServers {
+    pub(crate) cluster: Cluster,
     /// The certificate of each node.
     pub(super) tls: Vec<Option<Tls>>,
     stops: Vec<oneshot::Sender<()>>,
@@ -133,7 +132,10 @@ impl TestServers {
     }
 
     /// Starts a cluster of this state machine.
-    fn of<M: StateMachine + Send + 'static>(members: u16, machine: impl Fn() -> M) -> Self {
+    pub(crate) fn of<M: StateMachine + Send + 'static>(
+        members: u16,
+        machine: impl Fn() -> M,
+    ) -> Self {
         Self::launch("room", members, false, |_| MemoryWal::default(), |_, _| None, machine)
     }
 
@@ -142,7 +144,7 @@ impl TestServers {
         Probe::dial(address, &self.cluster.name, TEST_TIMEOUT).await.expect("greets")
     }
 
-    pub(super) async fn stop(self) {
+    pub(crate) async fn stop(self) {
         for stop in self.stops {
             let _ = stop.send(());
         }

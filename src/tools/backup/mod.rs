@@ -18,6 +18,8 @@ mod fetch;
 mod file;
 mod logs;
 mod restore;
+#[cfg(test)]
+mod server_tests;
 mod state;
 mod stores;
 pub(crate) mod stream;

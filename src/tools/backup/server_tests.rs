@@ -1,4 +1,4 @@
-//! Tests backups of long entries, and of slow and large states.
+//! Tests backups from running servers: of long entries, and of slow and large states.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{TEST_TIMEOUT, TestServers};
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::node::Storage;
 use crate::paxos::{NodeId, Slot};
 use crate::rsm::{Archive, Context, FrozenState, Snapshot, SnapshotStore, StateMachine};
+use crate::server::tests::{TEST_TIMEOUT, TestServers};
 use crate::storage::wal;
 use crate::tools::backup::{self, Reader};
 use crate::wire::codec;

@@ -1,0 +1,59 @@
+//! Tests how the active version appears in an encoded snapshot.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::paxos::{ClientId, Command, Request, RequestNumber, Slot};
+use crate::rsm::sessions::Session;
+use crate::rsm::versions::testing::Counter;
+use crate::rsm::{Executor, Snapshot, StateMachine};
+use crate::wire::codec;
+
+fn after(newest: u32, activates: bool) -> Executor<Counter> {
+    let mut executor = Executor::new(Counter::knowing(newest)).with_checkpoints(2);
+    let request = |number| {
+        let (number, body) = (RequestNumber(number), Bytes::from_static(b"tag"));
+        let (client, low_water) = (ClientId(1), number);
+        Command::Request(Request { client, number, low_water, ttl_ms: 0, time_ms: 0, body })
+    };
+    let own = || if activates { Command::Activate(2) } else { Command::Noop };
+    for command in [request(1), own(), request(2), own()] {
+        executor.apply(executor.applied(), &command);
+    }
+    executor
+}
+
+/// Fails if the versions that a program knows show in its snapshot or its checkpoint.
+#[test]
+fn a_known_version_leaves_no_trace() {
+    let (old, new) = (after(1, false).snapshot(), after(2, false).snapshot());
+    assert_eq!(codec::encode(&old), codec::encode(&new));
+}
+
+/// Fails if the layout changes, if a snapshot loses the version or its slot, if a repeated
+/// activation counts, or if an older program restores the snapshot.
+#[test]
+fn the_active_version_survives_a_snapshot() {
+    let bytes = codec::encode(&after(2, true).snapshot());
+    assert_eq!(bytes, include_bytes!("../../../tests/fixtures/snapshot.versioned"));
+    let snapshot: Snapshot = codec::decode(&bytes).expect("readable");
+    let mut restored = Executor::new(Counter::knowing(2));
+    restored.restore(&snapshot);
+    assert_eq!((restored.version(), restored.machine().snapshot()), (2, vec![0, 1]));
+    let missing = [0, 2].map(|slot| restored.missing_version(Slot(slot), b"tag"));
+    assert_eq!(missing, [Some(2), None]);
+    let refused = Executor::new(Counter::knowing(1)).try_restore(&snapshot);
+    let why = refused.expect_err("an older program").to_string();
+    assert!(why.contains("version 2 of the service, but this program knows only"), "{why}");
+}
+
+/// Fails if earlier releases, which expect a plain map, can decode a table with activations.
+#[test]
+fn earlier_releases_read_only_the_table_of_the_first_version() {
+    type Released = (BTreeMap<ClientId, Session>, BTreeMap<Slot, ClientId>);
+    let is_read = |activates| {
+        codec::decode::<Released>(&codec::encode(after(2, activates).sessions())).is_ok()
+    };
+    assert_eq!((is_read(false), is_read(true)), (true, false));
+}
