@@ -53,7 +53,7 @@ pub struct Stats {
     /// The number of sessions of clients.
     pub sessions: usize,
     /// The active and the newest known version of the service; `None` for a witness.
-    pub(crate) service_versions: Option<ServiceVersions>,
+    pub service_versions: Option<ServiceVersions>,
     /// The number and total bytes of the requests that wait for room in the proposal window.
     pub waiting: (usize, usize),
     /// The traffic to each other member.

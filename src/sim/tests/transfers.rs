@@ -44,9 +44,8 @@ fn stranded(seed: u64, flips: f64) -> World {
     scenario.load.request_ticks = 4;
     // A chunk holds four lines. With more chunks, hardly any transfer escapes the bit flips.
     (scenario.snapshot_slots, scenario.margin_slots, scenario.chunk_bytes) = (20, 20, 270);
-    // The claimed size of a frozen state follows this number, and a large state skips snapshots.
-    scenario.checkpoint_slots = 500;
     let mut world = World::new(seed, scenario, Sinks::default());
+    world.has_late_snapshots = false;
     while world.checks.decided() < 30 {
         world.next();
     }

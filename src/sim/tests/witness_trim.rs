@@ -48,9 +48,9 @@ fn begun(seed: u64, log_slots: u64) -> World {
     scenario.load.request_ticks = 4;
     (scenario.snapshot_slots, scenario.margin_slots, scenario.chunk_bytes) = (20, 10, 4096);
     scenario.witness_log_slots = log_slots;
-    // The claimed size of a frozen state follows this number, and a large state skips snapshots.
-    scenario.checkpoint_slots = 500;
-    decided(World::new(seed, scenario, Sinks::default()), 30)
+    let mut world = World::new(seed, scenario, Sinks::default());
+    world.has_late_snapshots = false;
+    decided(world, 30)
 }
 
 /// Runs the world until `slots` slots are decided.

@@ -118,7 +118,8 @@ impl World {
                 self.snapshot_schedule.check(node, pending.slot, &self.checks, &self.scenario);
                 let takes = 1 + self.rng.u64(0..self.scenario.election_ticks);
                 // A frozen state may be large, so its snapshot may outlast several elections.
-                let is_late = self.faults && self.divergence.freezes() && self.rng.u8(0..4) == 0;
+                let may_be_late = self.has_late_snapshots && self.divergence.freezes();
+                let is_late = self.faults && may_be_late && self.rng.u8(0..4) == 0;
                 let takes = if is_late { takes * 8 } else { takes };
                 let machine = self.machine(node);
                 let job = machine.node.as_ref().map(|running| running.snapshot_job(&pending));

@@ -88,6 +88,8 @@ pub(super) struct World {
     pub(super) checks: Checks,
     pub(super) snapshot_schedule: SnapshotSchedule,
     pub(super) divergence: Divergence,
+    /// Whether snapshots of frozen states may end late. Tests of runs without faults clear this.
+    pub(super) has_late_snapshots: bool,
     pub(super) rollout: Rollout,
     pub(super) trace: Trace,
     pub(super) faults: bool,
@@ -171,6 +173,7 @@ impl World {
             checks: Checks::new(&scenario),
             snapshot_schedule: SnapshotSchedule::default(),
             divergence: Divergence::new(seed, &scenario),
+            has_late_snapshots: true,
             rollout: Rollout::new(seed, &scenario),
             trace: Trace::new(seed, trace_output.into()),
             faults: true,
