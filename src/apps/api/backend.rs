@@ -50,6 +50,7 @@ impl RoomBackend {
         let (slot, reply) = self.0.submit(command.encode()).await?;
         match Reply::decode(slot, &reply).ok_or_else(Error::unexpected)? {
             Reply::Refused(refusal) => Err(refusal.into()),
+            Reply::Inactive(why) => Err(Code::Unsupported.with(why)),
             reply => Ok(reply),
         }
     }

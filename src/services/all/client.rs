@@ -21,6 +21,9 @@ pub(crate) enum Error {
     /// The room has refused the command, which has no effect.
     #[error(transparent)]
     Refused(#[from] Refusal),
+    /// The command needs a version of the service that is not active, and has no effect.
+    #[error("{0}")]
+    Inactive(String),
     /// The session cannot be used, or the command is too long.
     #[error(transparent)]
     Client(#[from] client::Error),
@@ -38,6 +41,7 @@ pub(crate) fn reply(reply: &client::Reply) -> Result<Reply, Error> {
     let decoded = reply.body.as_deref().and_then(|body| Reply::decode(reply.slot, body));
     match decoded.ok_or(Error::Unreadable)? {
         Reply::Refused(refusal) => Err(refusal.into()),
+        Reply::Inactive(why) => Err(Error::Inactive(why)),
         reply => Ok(reply),
     }
 }

@@ -161,6 +161,8 @@ pub(crate) enum Reply {
     Opened { poll: PollId, is_repeat: bool },
     /// The name's recorded choice. Only the first vote counts, so it may differ from this vote.
     Voted { choice: u8 },
+    /// The command needs a version that was not active, and has no effect. The text has the remedy.
+    Inactive(String),
 }
 
 /// A claimed name with its claim and votes, as returned to its owner.

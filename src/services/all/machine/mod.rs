@@ -29,12 +29,26 @@ use crate::services::poll::Polls;
 use crate::wire::codec;
 use crate::wire::service_tag::{self, CHAT, LOCK, POLL};
 
-/// The first byte of a snapshot.
-const SNAPSHOT_VERSION: u8 = 1;
+/// A version of the service. Its number is the first byte of a snapshot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Version {
+    #[default]
+    V1 = 1,
+    V2 = 2,
+}
+
+/// The number of variants that [`Command`] has in version 1. A command's encoding begins with the
+/// number of its variant.
+const V1_COMMANDS: u8 = 9;
+
+/// The part of a snapshot that all versions have: room, locks, polls, and `postponed`.
+type Common = (Room, Stored, Stored, u64);
 
 /// The state of a room, of the lock service and of the poll service.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct All {
+    /// The active version. Replies, snapshots and hashes of a released version never change.
+    version: Version,
     room: Room,
     locks: Wrapped<Locks, LOCK>,
     polls: Wrapped<Polls, POLL>,
@@ -47,6 +61,22 @@ pub(crate) struct All {
 impl StateMachine for All {
     fn service(&self) -> &'static str {
         super::NAME
+    }
+
+    fn newest_version(&self) -> u32 {
+        Version::V2 as u32
+    }
+
+    fn required_version(&self, command: &[u8]) -> u32 {
+        Version::required_by(command) as u32
+    }
+
+    fn activate(&mut self, _version: u32) {
+        self.version = Version::V2;
+    }
+
+    fn refusal(&self, _command: &[u8], why: &str) -> Vec<u8> {
+        Reply::Inactive(why.to_owned()).encode()
     }
 
     fn admit(&self, command: &Bytes) -> Bytes {
@@ -65,6 +95,9 @@ impl StateMachine for All {
 
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
         self.room.keys.expire(context.time_ms);
+        if self.version == Version::V1 && Version::required_by(command) > Version::V1 {
+            return Reply::Refused(Refusal::Unreadable).encode();
+        }
         let (reply, entry) = match command.split_first() {
             Some((&LOCK, ask)) => self.locks.step(context, |it, context| it.apply(context, ask)),
             Some((&POLL, ask)) => self.polls.step(context, |it, context| it.apply(context, ask)),
@@ -125,8 +158,11 @@ impl StateMachine for All {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        let (locks, polls) = (self.locks.stored(), self.polls.stored());
-        codec::encode(&(SNAPSHOT_VERSION, &self.room, locks, polls, self.postponed))
+        let common = (&self.room, self.locks.stored(), self.polls.stored(), self.postponed);
+        match self.version {
+            Version::V1 => codec::encode(&(Version::V1 as u8, common)),
+            Version::V2 => codec::encode(&(Version::V2 as u8, common)),
+        }
     }
 
     fn state_hash(&self) -> Option<u64> {
@@ -138,14 +174,25 @@ impl StateMachine for All {
     }
 
     fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        let Some(state) = snapshot.strip_prefix(&[SNAPSHOT_VERSION]) else {
-            return Err(format!("it is not version {SNAPSHOT_VERSION} of the state of `all`"));
+        let version = self.version;
+        let Some(state) = snapshot.strip_prefix(&[version as u8]) else {
+            return Err(format!("it is not version {} of the state of `all`", version as u8));
         };
-        let (room, locks, polls, postponed): (Room, Stored, Stored, u64) =
+        let (room, locks, polls, postponed): Common =
             codec::decode(state).map_err(|error| error.to_string())?;
         let (locks, polls) = (Wrapped::restored(locks)?, Wrapped::restored(polls)?);
-        *self = All { room, locks, polls, postponed };
+        *self = All { version, room, locks, polls, postponed };
         Ok(())
+    }
+}
+
+impl Version {
+    /// Returns the version that introduced a command.
+    fn required_by(command: &[u8]) -> Version {
+        match command {
+            [service_tag::ROOM, variant, ..] if *variant >= V1_COMMANDS => Version::V2,
+            _ => Version::V1,
+        }
     }
 }
 

@@ -55,7 +55,14 @@ fn new_poll(choices: &[&str], for_ms: Option<u64>) -> NewPoll {
 }
 
 impl AllHarness {
+    /// Makes a machine of the newest version.
     fn new() -> Self {
+        let mut node = Self::of_first_version();
+        node.all.activate(2);
+        node
+    }
+
+    fn of_first_version() -> Self {
         Self { all: All::default(), archive: Archive::default(), next: Slot(0), time_ms: 1000 }
     }
 
@@ -150,7 +157,7 @@ impl AllHarness {
 
     /// Restores the machine from its snapshot, and checks that the hash is unchanged.
     fn restart(&mut self) {
-        let mut restored = All::default();
+        let mut restored = All { version: self.all.version, ..All::default() };
         restored.try_restore(&self.all.snapshot()).expect("its own snapshot");
         assert_eq!(restored.state_hash(), self.all.state_hash());
         self.all = restored;

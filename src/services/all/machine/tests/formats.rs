@@ -33,7 +33,7 @@ fn stored_bytes_never_change() {
         Command::Free { by: token("c"), name: Name::new("c") },
     ];
     let others = [take("door"), take_away(Slot(12)), ask_all(None)];
-    let (mut node, mut found) = (AllHarness::new(), String::new());
+    let (mut node, mut found) = (AllHarness::of_first_version(), String::new());
     let mut record = |what: &str, bytes: &[u8]| {
         writeln!(found, "{}", format!("{what:8} {}", hex(bytes)).trim_end()).expect("a string");
     };

@@ -114,6 +114,7 @@ fn a_query_reads_a_bounded_part_of_a_long_room() {
     }
     node.archive.flush().expect("memory takes all");
     assert!((import.snapshot().len() as u64) < 200 + total / 50);
+    node.all = All::default();
     node.all.restore(&import.snapshot());
     let middle = Slot(total / 2 * 1000);
     let cases = [

@@ -91,7 +91,7 @@ fn a_malformed_poll_is_refused() {
     for (poll, refusal) in cases {
         assert_eq!(node.open(&token("ci"), poll), Err(refusal));
     }
-    assert_eq!(node.all.snapshot(), All::default().snapshot());
+    assert_eq!(node.all.snapshot(), AllHarness::new().all.snapshot());
     assert_eq!(node.open(&token("ci"), new_poll(&nine[..8], Some(FOR_MS_MAX))), Ok(PollId(1)));
 }
 
