@@ -37,7 +37,6 @@ use axum::routing::{get, post, put};
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use self::backend::{Backend, RoomBackend, SingleBackend};
@@ -48,7 +47,7 @@ use self::stream::Feed;
 use self::tokens::Tokens;
 pub(crate) use self::tokens::{TokenFile, TokenFileError};
 use super::web::guard::Guard;
-use super::web::health;
+use super::web::monitor::GatewayMonitor;
 use crate::cluster::{self, Cluster};
 use crate::net::http;
 use crate::services::all;
@@ -94,6 +93,7 @@ pub(crate) async fn serve(
     clusters: &[Cluster],
     mut tokens: Option<TokenFile>,
     hosts: &[String],
+    monitor: &GatewayMonitor,
     ending: CancellationToken,
 ) {
     let (of_all, singles): (Vec<_>, Vec<_>) = clusters.iter().partition(|it| it.runs_all());
@@ -119,12 +119,14 @@ pub(crate) async fn serve(
     });
     let following = async {
         let Some(file) = &mut tokens else { return };
-        let Ok(lines) = gateway.lines() else { return file.follow().await };
+        let Ok(lines) = gateway.lines() else { return file.follow(monitor).await };
         let reserving = tokens::reserve_names(file.subscribe(), lines);
-        tokio::join!(file.follow(), reserving);
+        tokio::join!(file.follow(monitor), reserving);
     };
-    let mut tasks = JoinSet::new();
-    let routes = health::routes(clusters, &mut tasks).merge(routes(&gateway));
+    gateway.calls.export("calls", monitor);
+    gateway.waits.export("waits", monitor);
+    gateway.streams.export("streams", monitor);
+    let routes = monitor.routes().merge(monitor.count_responses(routes(&gateway)));
     let serving = http::serve(listener, routes, LIMITS, ending.clone());
     tokio::join!(serving, ending.run_until_cancelled(following));
 }
@@ -198,6 +200,12 @@ impl Limit {
     fn new(count: usize, what: &str) -> Limit {
         let refusal = format!("this gateway has {count} {what}: retry later, or call another one");
         Limit { permits: Arc::new(Semaphore::new(count)), refusal }
+    }
+
+    /// Adds the limit to the metrics. No permit may be taken yet.
+    fn export(&self, name: &'static str, monitor: &GatewayMonitor) {
+        let (max, permits) = (self.permits.available_permits(), Arc::clone(&self.permits));
+        monitor.add_limit(name, max, move || max - permits.available_permits());
     }
 
     fn enter(&self) -> Result<OwnedSemaphorePermit, Error> {

@@ -3,28 +3,26 @@
 //! Only hashes of secrets stay in memory. Errors never quote a line, as it may hold a secret.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use std::{fmt, io};
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::backend::Backend;
 use super::digest;
 use super::error::Code;
+use crate::apps::web::monitor::GatewayMonitor;
+use crate::apps::web::watched_file::WatchedFile;
 use crate::services::all::{Actor, Name, Proof};
 use crate::text::{self, escape::is_harmful};
 
-/// The interval between reads of the file. A change applies only after two equal reads, so that a
-/// half-written file is not used.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay before a failed claim of a name is retried.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The minimum length of a secret that causes no warning.
 const SECRET_BYTES_SAFE: usize = 16;
-
-const FILE_MIB_MAX: u64 = 1;
 
 const FORMAT: &str = "a line is `NAME SECRET` or `NAME SECRET read`, with blanks between the words";
 
@@ -42,18 +40,11 @@ pub(super) struct Token {
 }
 
 /// A tokens file and its last valid content.
-#[derive(Debug)]
 pub(crate) struct TokenFile {
     /// `None` if the tokens were given as a list.
-    path: Option<PathBuf>,
+    file: Option<WatchedFile>,
     tokens: watch::Sender<Tokens>,
-    /// The version of the file that was parsed last, valid or not.
-    version: Version,
-    hangups: Signal,
 }
-
-/// The hash of a file's content; `None` if it cannot be read.
-type Version = Option<u128>;
 
 /// The reason why a tokens file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -77,9 +68,9 @@ impl fmt::Debug for SecretHash {
 }
 
 impl TokenFile {
-    /// Reads the file, and handles SIGHUP from now on. Must be called within a tokio runtime.
     pub(crate) fn read(path: &Path) -> Result<TokenFile, TokenFileError> {
-        TokenFile::new(Some(path.to_owned()), &text::read_file(path, FILE_MIB_MAX)?)
+        let (file, bytes) = WatchedFile::read(path)?;
+        TokenFile::new(Some(file), &bytes)
     }
 
     /// Parses the lines of a file that are joined by commas. These tokens never change.
@@ -87,17 +78,12 @@ impl TokenFile {
         TokenFile::new(None, list.replace(',', "\n").as_bytes())
     }
 
-    fn new(path: Option<PathBuf>, bytes: &[u8]) -> Result<TokenFile, TokenFileError> {
+    fn new(file: Option<WatchedFile>, bytes: &[u8]) -> Result<TokenFile, TokenFileError> {
         let tokens = parse(bytes).map_err(TokenFileError::Bad)?;
         if tokens.is_empty() {
             return Err(TokenFileError::Bad(format!("the file has no token: {FORMAT}")));
         }
-        Ok(TokenFile {
-            path,
-            tokens: watch::Sender::new(tokens),
-            version: Some(digest([bytes])),
-            hangups: signal(SignalKind::hangup())?,
-        })
+        Ok(TokenFile { file, tokens: watch::Sender::new(tokens) })
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Tokens> {
@@ -105,21 +91,14 @@ impl TokenFile {
     }
 
     /// Reloads the file when it changes, and at SIGHUP. After an error, the former tokens stay.
-    pub(super) async fn follow(&mut self) {
-        // A pipe can be read only once.
-        let Some(path) = self.path.as_ref().filter(|path| path.is_file()) else { return };
-        let mut seen = self.version;
+    pub(super) async fn follow(&mut self, monitor: &GatewayMonitor) {
+        let Some(file) = &mut self.file else { return };
+        monitor.set_reload_failed("tokens", false);
         loop {
-            let got_sighup = timeout(POLL_INTERVAL, self.hangups.recv()).await.is_ok();
-            let bytes = text::read_file(path, FILE_MIB_MAX).map_err(|error| error.to_string());
-            let version = bytes.as_deref().ok().map(|bytes| digest([bytes]));
-            let is_stable = std::mem::replace(&mut seen, version) == version;
-            if !got_sighup && (!is_stable || version == self.version) {
-                continue;
-            }
-            self.version = version;
-            let path = path.display();
-            match bytes.and_then(|bytes| parse(&bytes)) {
+            let tokens = file.next().await.and_then(|bytes| parse(&bytes));
+            monitor.set_reload_failed("tokens", tokens.is_err());
+            let path = file.path().display();
+            match tokens {
                 Ok(tokens) => {
                     let count = tokens.len();
                     self.tokens.send_replace(tokens);
@@ -143,7 +122,7 @@ pub(super) async fn reserve_names(mut tokens: watch::Receiver<Tokens>, lines: &d
                     tracing::warn!("the token {name:?} cannot write lines: {}", error.message);
                     break;
                 }
-                sleep(POLL_INTERVAL).await;
+                sleep(RETRY_INTERVAL).await;
             }
         }
         if tokens.changed().await.is_err() {

@@ -18,7 +18,7 @@ use axum::http::{Method, StatusCode, uri};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use super::health;
+use super::monitor;
 
 const HEADERS: [(HeaderName, &str); 4] = [
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -194,8 +194,8 @@ pub(super) async fn check(
     let headers = request.headers();
     // Scripts skip the origin check: they hold no data, and a refused page needs them to show why.
     let is_script = request.uri().path().rsplit_once('.').is_some_and(|(_, end)| end == "js");
-    let refusal = if health::is_check(request.uri().path()) {
-        // A load balancer may use any name, and the answer holds no data.
+    let refusal = if monitor::is_own_path(request.uri().path()) {
+        // A load balancer or Prometheus may use any name, and the answer holds no user's data.
         None
     } else if is_script && request.method() == Method::GET {
         guard.host_refusal(&text(headers, header::HOST))

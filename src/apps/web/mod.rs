@@ -4,14 +4,16 @@
 //! them. The security policy of the page allows these scripts and this style only, by their hashes.
 //!
 //! [`room`] is the chat room, and [`live`] shows running nodes. [`site`] serves pages that talk to
-//! a cluster, and [`guard`] keeps foreign pages away from them.
+//! a cluster, and [`guard`] keeps foreign pages away from them. `monitor` and `watched_file`
+//! serve the room and the HTTP API alike.
 
 pub(crate) mod button_key;
 pub mod guard;
-pub(crate) mod health;
 pub mod live;
+pub(crate) mod monitor;
 pub mod room;
 pub mod site;
+pub(crate) mod watched_file;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

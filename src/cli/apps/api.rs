@@ -3,13 +3,12 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use rustix::process::Signal;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::apps::api::{self, TokenFile, TokenFileError};
+use crate::apps::web::monitor::GatewayMonitor;
 use crate::cli::common::exit::{Failure, Status};
-use crate::cli::lock::signals::{ENDING, ended_by};
 use crate::cluster::Cluster;
 use crate::net::http;
 use crate::server::transport::listener;
@@ -87,11 +86,6 @@ impl ApiArgs {
         }
         Ok(Some(Api { listener, address, tokens }))
     }
-
-    /// Resolves on a termination signal. With --tokens, SIGHUP reloads the token file instead.
-    pub(crate) fn interrupted(&self) -> Result<impl Future<Output = Failure> + use<>, Failure> {
-        ended_by(if self.tokens.is_some() { &[Signal::INT, Signal::TERM] } else { &ENDING })
-    }
 }
 
 impl Api {
@@ -105,8 +99,9 @@ impl Api {
         self,
         clusters: &[Cluster],
         hosts: &[String],
+        monitor: &GatewayMonitor,
         ending: CancellationToken,
     ) {
-        api::serve(self.listener, clusters, self.tokens, hosts, ending).await;
+        api::serve(self.listener, clusters, self.tokens, hosts, monitor, ending).await;
     }
 }

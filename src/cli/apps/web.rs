@@ -1,20 +1,26 @@
 //! `indelible web`: the chat room in a browser.
 
 mod page;
+mod secrets;
 
 use std::path::{Path, PathBuf};
 
 use futures_util::future::OptionFuture;
+use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
 
 use super::api::{Api, ApiArgs};
+use crate::apps::web::monitor::GatewayMonitor;
 use crate::apps::web::room::Clusters;
 use crate::cli::common::args::{ClusterArgs, service};
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::lock::signals::ended_by;
+use crate::cli::node::signals::on_hangup;
 use crate::client;
 use crate::cluster::{Cluster, Service};
 use crate::net::limits::raise_file_limit;
 use crate::net::tls::{self, Mode, Tls};
+use crate::server::monitoring::systemd;
 use crate::services::table::{self, ServiceSpec};
 pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
 
@@ -27,7 +33,8 @@ pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
 /// The page survives the failure of any node. If you run `web` on several machines, and name the
 /// others with --others, the page also fails over between them.
 ///
-/// Both ports answer /livez and /readyz without a token. Ready means that a majority answers.
+/// Both ports answer /livez, /readyz and /metrics without a token. Ready means that a majority
+/// answers. SIGHUP reloads the certificates and the files of all secrets.
 ///
 /// Without --join-code or --user-header, everybody who reaches the page gets in. The page has no
 /// TLS: on an open network, put a reverse proxy in front. Ctrl-C ends the command.
@@ -63,8 +70,8 @@ pub(crate) struct WebArgs {
     #[arg(long, env = "INDELIBLE_WEB_LISTEN", value_name = "HOST:PORT")]
     listen: Option<String>,
     /// Folder with the certificate that `indelible certs client` makes: one for all clusters, or
-    /// one for each file, in the same order. The page sends under the names of all visitors, so
-    /// the name in its certificate must be in `admins` of the cluster file
+    /// one for each file, in the same order. The page and the API write under the names of all
+    /// their users, so the name in the certificate must be in `admins` of the cluster file
     #[arg(long, env = "INDELIBLE_CERTS", value_name = "DIR", value_delimiter = ',')]
     certs: Vec<PathBuf>,
     #[command(flatten)]
@@ -80,9 +87,13 @@ pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
     if let Some(clusters) = &behind_page {
         args.page.check_service(clusters.chat.runs_all())?;
     }
-    raise_file_limit();
     crate::cli::runtime()?.block_on(async {
-        let interrupted = args.api.interrupted()?;
+        let interrupted = ended_by(&[Signal::INT, Signal::TERM])?;
+        let certificates: Vec<Tls> =
+            clusters.iter().filter_map(|it| tls::installed(&it.identity())).collect();
+        // The handler also keeps SIGHUP from ending a gateway that has nothing to reload.
+        on_hangup(move || certificates.iter().for_each(Tls::renew))
+            .map_err(|error| Failure::system(&error))?;
         let page =
             listen.map(|listen| WebPage::prepare(&args.page, listen, "--listen")).transpose()?;
         let api = args.api.open(args.page.has_entry_rules())?;
@@ -90,15 +101,34 @@ pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
             crate::cli::write_line(&line)?;
         }
         let ending = CancellationToken::new();
-        let page = page.zip(behind_page).map(|(page, behind)| page.serve(behind, ending.clone()));
-        let api = api.map(|api| api.serve(&clusters, &args.page.host, ending.clone()));
         let end = async {
             interrupted.await;
             ending.cancel();
         };
-        tokio::join!(OptionFuture::from(page), OptionFuture::from(api), end);
+        tokio::join!(serve(page.zip(behind_page), api, &clusters, &args.page.host, &ending), end);
         Ok(())
     })
+}
+
+/// Serves the page and the API, with one monitor for both, until `ending` is cancelled. `hosts` are
+/// the allowed DNS names.
+pub(crate) async fn serve(
+    page: Option<(WebPage, Clusters)>,
+    api: Option<Api>,
+    clusters: &[Cluster],
+    hosts: &[String],
+    ending: &CancellationToken,
+) {
+    raise_file_limit();
+    let monitor = GatewayMonitor::new(clusters);
+    let page = page.map(|(page, behind)| page.serve(behind, &monitor, ending.clone()));
+    let api = api.map(|api| api.serve(clusters, hosts, &monitor, ending.clone()));
+    let monitoring = async {
+        let running = async { tokio::join!(monitor.run(), monitor.report_to_systemd()) };
+        ending.run_until_cancelled(running).await;
+        systemd::notify_stopping().await;
+    };
+    tokio::join!(OptionFuture::from(page), OptionFuture::from(api), monitoring);
 }
 
 fn usage(line: impl std::fmt::Display) -> Failure {
@@ -152,10 +182,11 @@ pub(crate) fn for_page(clusters: &[Cluster]) -> Result<Clusters, Failure> {
 fn install(folder: &Path, cluster: &Cluster, file: &Path) -> Result<(), Failure> {
     let tls = Tls::read(Mode::Require, folder, cluster, Some(file))?;
     let name = tls.name();
-    // The page only reads locks, so it needs no admin rights on a lock cluster.
+    // A gateway holds locks under its own name, so a lock cluster asks for no admin rights.
     if cluster.service != Service::Lock && !tls.access().admins.contains(&name) {
         let line = format!(
-            "the page speaks under the names of all visitors: add \"{name}\" to `admins` in {}",
+            "a gateway writes under the names of all visitors and API callers, so it must be an \
+             admin: add \"{name}\" to `admins` in {}",
             file.display()
         );
         return Err(Failure::new(Status::NotOwner, line));

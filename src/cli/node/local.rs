@@ -120,8 +120,9 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         }
         volume::warn_if_outside(&args.dir);
         client::pin_members(&cluster, Some(&file));
-        let interrupted = args.gateway.interrupted()?;
+        let interrupted = gateway.interrupted()?;
         let mut nodes = start_all(args, &cluster, &file)?;
+        let terminal_closed = gateway.terminal_closed()?;
         introduce(args, &cluster, &file, &gateway)?;
         let ending = CancellationToken::new();
         let outlives_nodes = gateway.is_on() || revival::is_on(&cluster);
@@ -130,6 +131,7 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
             tokio::select! {
                 biased;
                 _ = interrupted => Ok(()),
+                Some(()) = terminal_closed => Ok(()),
                 failed = watch(args, &cluster, &mut nodes, outlives_nodes) => failed,
             }
         };

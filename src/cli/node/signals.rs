@@ -38,7 +38,7 @@ impl Hangups {
     }
 
     /// Returns when the terminal has closed; notifies `reopen` when logs were rotated.
-    async fn end(mut self, reopen: Arc<Notify>) {
+    pub(super) async fn end(mut self, reopen: Arc<Notify>) {
         loop {
             let is_tied = self.terminal != Terminal::None;
             let is_hangup = tokio::select! {

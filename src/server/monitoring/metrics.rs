@@ -8,21 +8,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::text::encode_registry;
-use prometheus_client::encoding::{
-    DescriptorEncoder, EncodeGaugeValue, EncodeLabelSet, MetricEncoder, NoLabelSet,
-};
 use prometheus_client::metrics::MetricType;
-use prometheus_client::registry::Registry;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::Monitor;
-use super::process::Process;
+use super::exposition::{self, MetricsPage};
 use crate::net::tls::Tls;
-use crate::server::{Callers, Histogram, Stats};
+use crate::server::{Callers, Stats};
 use crate::wire::client::Role;
 
 /// The time limit for reading the free disk space. After a timeout, the scrape omits that metric.
@@ -52,7 +46,6 @@ pub(super) fn text(monitor: &Monitor, free_bytes: Option<u64>) -> String {
         stats: monitor.meter.observed_stats(),
         callers: monitor.meter.callers(),
         free_bytes,
-        process: Process::own(),
     };
     scrape.text()
 }
@@ -67,23 +60,14 @@ struct Scrape {
     stats: Option<Stats>,
     callers: Callers,
     free_bytes: Option<u64>,
-    process: Process,
 }
 
 impl Scrape {
     fn text(self) -> String {
-        let mut registry = Registry::default();
-        registry.register_collector(Box::new(self));
-        let mut text = String::new();
-        // Writing to a `String` cannot fail.
-        let _ = encode_registry(&mut text, &registry);
-        text
+        exposition::text(move |page| self.write(page))
     }
-}
 
-impl Collector for Scrape {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut page = MetricsPage(encoder);
+    fn write(&self, page: &mut MetricsPage<'_>) -> fmt::Result {
         page.group("indelible_info", "The program and its node.", MetricType::Gauge)?
             .value(&self.labels, 1u64)?;
         if let Some(ends) = self.certificate_ends {
@@ -104,18 +88,18 @@ impl Collector for Scrape {
                 "Time since both the event loop and the thread of the sockets have run.",
                 stats.at.elapsed().as_secs_f64(),
             )?;
-            leading(&mut page, stats)?;
-            log(&mut page, stats)?;
-            requests(&mut page, stats)?;
-            peers(&mut page, stats)?;
-            store(&mut page, stats)?;
+            leading(page, stats)?;
+            log(page, stats)?;
+            requests(page, stats)?;
+            peers(page, stats)?;
+            store(page, stats)?;
         }
         if let Some(bytes) = self.free_bytes {
             let help = "Free space on the disk of the store.";
             page.gauge("indelible_store_free_bytes", help, bytes)?;
         }
-        callers(&mut page, &self.callers, self.stats.as_ref())?;
-        process(&mut page, &self.process)
+        callers(page, &self.callers, self.stats.as_ref())?;
+        page.own_process()
     }
 }
 
@@ -256,67 +240,6 @@ fn callers(page: &mut MetricsPage<'_>, callers: &Callers, stats: Option<&Stats>)
 }
 
 /// Writes the metrics that Prometheus expects of every process, under its own names.
-fn process(page: &mut MetricsPage<'_>, process: &Process) -> fmt::Result {
-    let Process { cpu_seconds, memory_bytes, open_files, started } = *process;
-    page.counter("process_cpu_seconds_total", "Processor time of the process.", cpu_seconds)?;
-    page.gauge("process_resident_memory_bytes", "Memory of the process.", memory_bytes)?;
-    page.gauge("process_open_fds", "Open files of the process.", open_files as u64)?;
-    page.gauge("process_start_time_seconds", "Start of the process, since 1970.", started)
-}
-
-/// The page of metrics that is being written.
-///
-/// The encoder writes OpenMetrics, in which a counter's declared name lacks `_total`. Older
-/// Prometheus parsers would treat such a counter as untyped. Counters are therefore encoded like
-/// gauges, with their full names, and only their declared type differs.
-struct MetricsPage<'a>(DescriptorEncoder<'a>);
-
-/// A metric with labels.
-struct Group<'a>(MetricEncoder<'a>);
-
-impl MetricsPage<'_> {
-    fn group<'s>(
-        &'s mut self,
-        name: &'s str,
-        help: &str,
-        kind: MetricType,
-    ) -> Result<Group<'s>, fmt::Error> {
-        Ok(Group(self.0.encode_descriptor(name, help, None, kind)?))
-    }
-
-    fn gauge(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
-        self.group(name, help, MetricType::Gauge)?.0.encode_gauge(&value)
-    }
-
-    fn counter(&mut self, name: &str, help: &str, value: impl EncodeGaugeValue) -> fmt::Result {
-        self.group(name, help, MetricType::Counter)?.0.encode_gauge(&value)
-    }
-
-    fn histogram(&mut self, name: &str, help: &str, times: &Histogram) -> fmt::Result {
-        let buckets: Vec<(f64, u64)> = times.buckets().collect();
-        let count = buckets.iter().map(|(_, count)| count).sum();
-        let sum = times.sum().as_secs_f64();
-        let mut metric = self.group(name, help, MetricType::Histogram)?.0;
-        metric.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
-    }
-}
-
-impl Group<'_> {
-    fn value(&mut self, labels: &impl EncodeLabelSet, value: impl EncodeGaugeValue) -> fmt::Result {
-        self.0.encode_family(labels)?.encode_gauge(&value)
-    }
-
-    /// Writes a line for each value of the label.
-    fn values<L: AsRef<str>, V: EncodeGaugeValue>(
-        &mut self,
-        label: &str,
-        values: impl IntoIterator<Item = (L, V)>,
-    ) -> fmt::Result {
-        let mut values = values.into_iter();
-        values.try_for_each(|(of, value)| self.value(&[(label, of.as_ref())], value))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::health::tests::stats;
@@ -334,7 +257,6 @@ mod tests {
             stats: Some(Stats { view, ..stats() }),
             callers: Callers::default(),
             free_bytes: None,
-            process: Process::own(),
         };
         let text = scrape.text();
         assert!(text.contains("\nindelible_view 4\n"), "{text}");

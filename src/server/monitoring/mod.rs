@@ -7,13 +7,14 @@
 //! The program serves the port on a thread of its own, which never touches the disk. So probes get
 //! an answer while the store opens, and while the disk hangs.
 //!
-//! This file has the routes. `metrics` and `process` fill the metrics page. `health` has the
-//! checks, and `systemd` sends the notifications.
+//! This file has the routes. `metrics` and `process` fill the metrics page, which `exposition`
+//! encodes. `health` has the checks, and `systemd` sends the notifications.
 
+pub(crate) mod exposition;
 mod health;
 mod metrics;
 mod process;
-mod systemd;
+pub(crate) mod systemd;
 
 use std::convert::Infallible;
 use std::io;
@@ -36,9 +37,6 @@ use crate::paxos::NodeId;
 use crate::server::Meter;
 
 const LOG_TARGET: &str = "indelible::monitoring";
-
-/// The content type of the Prometheus text format.
-const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The monitoring port allows few connections, to leave file descriptors for the node's archive.
 const LIMITS: Limits = Limits { connections: 16, bytes_per_second: Some(16 << 10) };
@@ -124,7 +122,7 @@ async fn close(mut response: Response) -> Response {
 
 async fn metrics(monitor: Arc<Monitor>, statvfs: Arc<Mutex<()>>) -> impl IntoResponse {
     let free_bytes = metrics::free_bytes(&monitor.store, &statvfs).await;
-    ([(header::CONTENT_TYPE, METRICS)], metrics::text(&monitor, free_bytes))
+    ([(header::CONTENT_TYPE, exposition::CONTENT_TYPE)], metrics::text(&monitor, free_bytes))
 }
 
 async fn livez(State(monitor): State<Arc<Monitor>>) -> impl IntoResponse {

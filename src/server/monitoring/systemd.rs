@@ -1,4 +1,4 @@
-//! Reports to systemd, which has started the node as a service of `Type=notify`.
+//! Reports to systemd, which has started a node or a gateway as a service of `Type=notify`.
 //!
 //! A node reports readiness when it has read its log and listens. It must not wait for a majority:
 //! otherwise starting the first member would block until the second is started.
@@ -28,14 +28,16 @@ fn socket_name() -> Option<OsString> {
 
 /// Notifies systemd when the node is ready, when its role or view changes, and when it stops.
 pub(super) async fn report(meter: &Meter, stopping: &CancellationToken) -> Infallible {
-    let Some(socket) = socket_name() else { return std::future::pending().await };
+    if !is_enabled() {
+        return std::future::pending().await;
+    }
     let mut stats = meter.subscribe();
     let mut reported = None;
     loop {
         let line = stats.borrow_and_update().as_deref().map(line);
         if let Some(line) = line.filter(|line| reported.as_ref() != Some(line)) {
             let ready = if reported.is_none() { "READY=1\n" } else { "" };
-            notify(&socket, &format!("{ready}STATUS={line}\n")).await;
+            notify(&format!("{ready}STATUS={line}\n")).await;
             reported = Some(line);
         }
         tokio::select! {
@@ -44,13 +46,20 @@ pub(super) async fn report(meter: &Meter, stopping: &CancellationToken) -> Infal
             () = stopping.cancelled() => break,
         }
     }
-    notify(&socket, "STOPPING=1\nSTATUS=stops\n").await;
+    notify_stopping().await;
     std::future::pending().await
 }
 
-async fn notify(socket: &OsStr, message: &str) {
-    if let Err(error) = send(socket, message).await {
-        tracing::warn!(target: LOG_TARGET, "systemd gets no report of this node: {error}");
+pub(crate) async fn notify_stopping() {
+    notify("STOPPING=1\nSTATUS=stops\n").await;
+}
+
+/// Sends a message to systemd, if it waits for reports of this process.
+pub(crate) async fn notify(message: &str) {
+    if let Some(socket) = socket_name()
+        && let Err(error) = send(&socket, message).await
+    {
+        tracing::warn!(target: LOG_TARGET, "systemd gets no report of this process: {error}");
     }
 }
 

@@ -19,9 +19,7 @@ pub(crate) fn fold_name(name: &[u8]) -> Bytes {
         return visible.map(u8::to_ascii_lowercase).take(NAME_BYTES_MAX + 1).collect();
     }
     let name = String::from_utf8_lossy(name);
-    let visible = name.nfkd().filter(|char| !is_invisible(*char));
-    // Normalise again, to reorder combining marks that an invisible character had separated.
-    let mut chars = visible.nfkd().flat_map(fold_case).nfkc();
+    let mut chars = fold_chars(&name);
     let mut folded = String::new();
     while folded.len() <= NAME_BYTES_MAX
         && let Some(char) = chars.next()
@@ -29,6 +27,13 @@ pub(crate) fn fold_name(name: &[u8]) -> Bytes {
         folded.push(char);
     }
     folded.into()
+}
+
+/// Folds a text of any length by the rules of [`fold_name`].
+pub(crate) fn fold_chars(text: &str) -> impl Iterator<Item = char> {
+    let visible = text.nfkd().filter(|char| !is_invisible(*char));
+    // Normalise again, to reorder combining marks that an invisible character had separated.
+    visible.nfkd().flat_map(fold_case).nfkc()
 }
 
 /// Returns a text in the form that searches compare: case-folded, in Unicode NFC.

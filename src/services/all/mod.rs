@@ -44,7 +44,7 @@
 #![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports, reason = "serves the program"))]
 
 pub(crate) mod client;
-mod fold;
+pub(crate) mod fold;
 mod machine;
 pub(crate) mod messages;
 mod refusal;

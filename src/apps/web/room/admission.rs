@@ -4,22 +4,28 @@
 //! has a FIFO queue, and the queues are served round-robin. This limits the rate of guesses for any
 //! number of connections. A guesser delays other users, but no address is ever banned. An admitted
 //! page gets a *pass*, a token with which it skips the queue when it reconnects.
+//!
+//! The operator can replace both secrets. All that a former secret has granted then ends at once.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use ipnet::IpNet;
 use sha2::{Digest, Sha256};
-use tokio::sync::Mutex as Queue;
+use tokio::sync::{Mutex as Queue, watch};
 use tokio::time::{Instant, sleep_until};
+use unicode_normalization::UnicodeNormalization;
 
 use super::frames::{Hello, Locked};
 use super::text::check_name;
 use crate::apps::web::guard::Warnings;
+use crate::services::all::fold::fold_chars;
 
 /// The time between a wrong secret and the next check.
 const WRONG_GUESS_DELAY: Duration = Duration::from_millis(200);
@@ -35,13 +41,13 @@ const BUSY_TEXT: &str = "Too many attempts from your network wait for their chec
 pub(crate) struct Secret(pub(super) [u8; 32]);
 
 impl Secret {
-    /// Hashes a join code, ignoring case and whitespace, since people type it from a slide.
+    /// Hashes a join code in the form in which names are compared: people type it from a slide.
     pub(crate) fn join_code(text: &str) -> Secret {
-        Secret::of("code", &text.split_whitespace().collect::<String>().to_lowercase())
+        Secret::of("code", &fold_chars(text).collect::<String>())
     }
 
     pub(crate) fn moderator(text: &str) -> Secret {
-        Secret::of("moderator", text.trim())
+        Secret::of("moderator", &text.trim().nfc().collect::<String>())
     }
 
     pub(super) fn of(kind: &str, text: &str) -> Secret {
@@ -55,11 +61,17 @@ impl fmt::Debug for Secret {
     }
 }
 
+/// The current secrets. A secret may change while the gateway runs, but never comes or goes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Secrets {
+    pub(crate) join_code: Option<Secret>,
+    pub(crate) moderator: Option<Secret>,
+}
+
 /// The operator's rules for admission. By default, everybody is admitted and nobody moderates.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rules {
-    pub(crate) join_code: Option<Secret>,
-    pub(crate) moderator: Option<Secret>,
+    pub(crate) secrets: watch::Sender<Secrets>,
     /// The header in which a trusted proxy gives the name of the user.
     pub(crate) user_header: Option<HeaderName>,
     pub(crate) trusted_proxies: Vec<IpNet>,
@@ -69,7 +81,9 @@ pub(crate) struct Rules {
 #[derive(Debug)]
 pub(super) struct Visitor {
     /// The address of the browser, as far as trusted proxies report it.
-    address: IpAddr,
+    pub(super) address: IpAddr,
+    /// The join code that has admitted the browser.
+    code: Option<Secret>,
     /// The name that a trusted proxy has given.
     pub(super) login: Option<String>,
     /// The hash that proves ownership of a name; `None` for pages of earlier releases.
@@ -79,9 +93,9 @@ pub(super) struct Visitor {
 /// The admission rules, and the rate limiters for their secrets.
 pub(super) struct Admission {
     pub(super) rules: Rules,
-    /// A random token of this process. If the pass were derived from the join code, a guesser could
-    /// test codes without queueing.
-    pass: String,
+    /// A random token of this process. If the pass were derived from the join code alone, a guesser
+    /// could test codes without queueing.
+    salt: String,
     codes: Throttle,
     moderators: Throttle,
     warnings: Warnings,
@@ -89,15 +103,39 @@ pub(super) struct Admission {
 
 impl Admission {
     pub(super) fn new(rules: Rules) -> Admission {
-        let pass = uuid::Uuid::new_v4().simple().to_string();
+        let salt = uuid::Uuid::new_v4().simple().to_string();
         let (codes, moderators) =
             (Throttle::new(WRONG_GUESS_DELAY), Throttle::new(WRONG_GUESS_DELAY));
-        Admission { rules, pass, codes, moderators, warnings: Warnings::default() }
+        Admission { rules, salt, codes, moderators, warnings: Warnings::default() }
     }
 
-    /// Returns the pass for admitted pages, if the room has a join code.
-    pub(super) fn pass(&self) -> Option<String> {
-        self.rules.join_code.map(|_| self.pass.clone())
+    fn secrets(&self) -> Secrets {
+        *self.rules.secrets.borrow()
+    }
+
+    /// Returns the pass of an admitted page, if the room has a join code.
+    pub(super) fn pass(&self, who: &Visitor) -> Option<String> {
+        who.code.map(|code| self.pass_for(code))
+    }
+
+    /// Returns the pass that is valid as long as this join code.
+    fn pass_for(&self, code: Secret) -> String {
+        BASE64_STANDARD.encode(Sha256::new_with_prefix(&self.salt).chain_update(code.0).finalize())
+    }
+
+    /// Resolves when the join code that has admitted this browser is replaced.
+    pub(super) async fn until_code_is_replaced(&self, who: &Visitor) {
+        self.until(|secrets| secrets.join_code != who.code).await;
+    }
+
+    /// Resolves when this is not the moderator secret any more.
+    pub(super) async fn until_moderator_is_replaced(&self, secret: Option<Secret>) {
+        self.until(|secrets| secrets.moderator != secret).await;
+    }
+
+    async fn until(&self, condition: impl FnMut(&Secrets) -> bool) {
+        // The rules own the sender, so the wait cannot fail.
+        let _ = self.rules.secrets.subscribe().wait_for(condition).await;
     }
 
     /// Admits a page, or returns the refusal with its text.
@@ -113,14 +151,16 @@ impl Admission {
         })?;
         let address = self.address(peer, headers);
         let hash = |pass: &str| Secret::of("pass", pass);
-        if let Some(code) = self.rules.join_code
-            && hello.pass.as_deref().map(hash) != Some(hash(&self.pass))
+        let mut code = self.secrets().join_code;
+        if let Some(current) = code
+            && hello.pass.as_deref().map(hash) != Some(hash(&self.pass_for(current)))
         {
             let refuse = |why, text: &str| Err((why, text.to_owned()));
             let Some(given) = hello.code.as_deref().filter(|code| !code.trim().is_empty()) else {
                 return refuse(Locked::Code, "This room needs a join code.");
             };
-            match self.codes.check(address, Secret::join_code(given) == code).await {
+            code = Some(Secret::join_code(given));
+            match self.codes.check(address, || code == self.secrets().join_code).await {
                 Some(true) => {}
                 Some(false) => {
                     self.warnings.log(&format!("a wrong join code came from {address}"));
@@ -133,19 +173,21 @@ impl Admission {
             Some(name) => Some(Secret::of("login", &name.to_lowercase())),
             None => hello.secret.as_deref().map(|secret| Secret::of("browser", secret)),
         };
-        Ok(Visitor { address, login, key })
+        Ok(Visitor { address, code, login, key })
     }
 
-    pub(super) async fn check_moderator(&self, who: &Visitor, given: &str) -> Result<(), String> {
+    /// Returns the hash of the given secret, if that is the moderator secret.
+    pub(super) async fn check_moderator(
+        &self,
+        who: &Visitor,
+        given: &str,
+    ) -> Result<Secret, String> {
         let none = "This room has no moderators. `web --moderator-secret` sets their secret.";
-        let secret = self.rules.moderator.ok_or(none)?;
-        if self
-            .moderators
-            .check(who.address, Secret::moderator(given) == secret)
-            .await
-            .ok_or(BUSY_TEXT)?
-        {
-            return Ok(());
+        self.secrets().moderator.ok_or(none)?;
+        let given = Secret::moderator(given);
+        let is_right = || Some(given) == self.secrets().moderator;
+        if self.moderators.check(who.address, is_right).await.ok_or(BUSY_TEXT)? {
+            return Ok(given);
         }
         self.warnings.log(&format!("a wrong moderator secret came from {}", who.address));
         Err("This is not the moderator secret.".to_owned())
@@ -182,12 +224,19 @@ impl Admission {
         let mut hops = values.flat_map(|value| value.to_str().unwrap_or_default().split(','));
         let mut address = peer;
         while self.trusts(address)
-            && let Some(Ok(hop)) = hops.next_back().map(|hop| hop.trim().parse::<IpAddr>())
+            && let Some(hop) = hops.next_back().and_then(parse_hop)
         {
             address = hop.to_canonical();
         }
         address
     }
+}
+
+/// Parses an entry of `X-Forwarded-For`. Some proxies add the port, or brackets.
+fn parse_hop(hop: &str) -> Option<IpAddr> {
+    let hop = hop.trim();
+    let with_port = hop.parse::<SocketAddr>().map(|address| address.ip());
+    with_port.or_else(|_| hop.trim_matches(['[', ']']).parse()).ok()
 }
 
 /// Limits the rate of guesses at one secret, with a queue for each client address.
@@ -203,15 +252,16 @@ impl Throttle {
         Throttle { addresses: Mutex::default(), next: Queue::new(Instant::now()), penalty }
     }
 
-    /// Queues a check, and then returns `is_right`; `None` if the address's queue is full. A
+    /// Queues a check, and then returns its verdict; `None` if the address's queue is full. A
     /// correct secret waits too, because otherwise the delay alone would reveal a wrong guess.
-    async fn check(&self, address: IpAddr, is_right: bool) -> Option<bool> {
+    async fn check(&self, address: IpAddr, is_right: impl FnOnce() -> bool) -> Option<bool> {
         let queue = self.queue_of(address)?;
         let _first_of_its_address = queue.lock().await;
         let mut next = self.next.lock().await;
         if *next > Instant::now() {
             sleep_until(*next).await;
         }
+        let is_right = is_right();
         if !is_right {
             *next = Instant::now() + self.penalty;
         }
@@ -251,7 +301,7 @@ mod tests {
         let penalty = Duration::from_millis(4);
         let (throttle, start, turns) = (Throttle::new(penalty), Instant::now(), Cell::new(0));
         let check = async |address, is_right| {
-            let verdict = throttle.check(ip(address), is_right).await;
+            let verdict = throttle.check(ip(address), || is_right).await;
             (verdict, turns.replace(turns.get() + 1))
         };
         let guesses = [("10.0.0.1", false); 50];
@@ -263,10 +313,29 @@ mod tests {
 
         let held: Vec<_> = (0..WAITING_MAX).map(|_| throttle.queue_of(ip("fd00::1"))).collect();
         assert!(held.iter().all(Option::is_some));
-        assert_eq!(throttle.check(ip("fd00::2"), true).await, None);
+        assert_eq!(throttle.check(ip("fd00::2"), || true).await, None);
     }
 
-    /// Fails if the gateway accepts a header that no trusted proxy has set.
+    /// Fails if a keyboard cannot type a pasted code, or if the end of a long code does not count.
+    #[test]
+    fn secrets_do_not_depend_on_how_their_letters_are_composed() {
+        for typed in
+            ["caf\u{e9} au lait", "CAF\u{c9}AU\u{a0}LAIT\u{200b}", "\u{ff43}af\u{e9} au lait"]
+        {
+            assert_eq!(
+                Secret::join_code(typed),
+                Secret::join_code("cafe\u{301} au lait"),
+                "{typed}"
+            );
+        }
+        let long = "\u{e9}".repeat(400);
+        assert_ne!(Secret::join_code(&format!("{long}a")), Secret::join_code(&format!("{long}b")));
+        assert_eq!(Secret::moderator("caf\u{e9}"), Secret::moderator("cafe\u{301}"));
+        assert_ne!(Secret::moderator("caf\u{e9}"), Secret::moderator("Caf\u{e9}"));
+    }
+
+    /// Fails if the gateway accepts a header that no trusted proxy has set, or if a port hides the
+    /// client's address.
     #[test]
     fn only_trusted_proxies_report_names_and_addresses() {
         let admission = Admission::new(Rules {
@@ -282,6 +351,17 @@ mod tests {
         assert!(admission.login(stranger, &headers).is_err());
         assert_eq!(admission.address(proxy, &headers), ip("10.2.2.2"));
         assert_eq!(admission.address(stranger, &headers), stranger);
+        for (hops, client) in [
+            ("10.2.2.2:4711, 10.0.0.7:80", "10.2.2.2"),
+            ("[fd00::1]:4711", "fd00::1"),
+            ("[fd00::1]", "fd00::1"),
+            ("fd00::1", "fd00::1"),
+            ("[::ffff:10.2.2.2]:1", "10.2.2.2"),
+            ("10.2.2.2, unknown", "10.0.0.1"),
+        ] {
+            headers.insert("x-forwarded-for", hops.parse().expect("a value"));
+            assert_eq!(admission.address(proxy, &headers), ip(client), "{hops}");
+        }
         headers.append("x-user", "bob".parse().expect("a value"));
         assert!(admission.login(proxy, &headers).is_err());
     }

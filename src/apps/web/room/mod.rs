@@ -6,7 +6,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `frames`, `text`, `files` | the WebSocket messages, rules for user text, the static files |
-//! | `admission` | admits pages and moderators |
+//! | `admission`, `audit` | admits pages and moderators; logs moderation |
 //! | `tab`, `socket` | the task of an open tab, and its connection |
 //! | `session`, `person`, `voter`, `history` | a tab's lines, actions, votes and queries |
 //! | `feed`, `lines`, `nodes`, `polls`, `people`, `locks` | ask the clusters once for all tabs |
@@ -15,6 +15,7 @@
 //! | `log_id` | detects that the cluster's log was replaced |
 
 mod admission;
+mod audit;
 mod backend;
 mod cached;
 mod feed;
@@ -44,14 +45,16 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::guard::Guard;
-use super::{health, site};
+use super::monitor::GatewayMonitor;
+use super::site;
 use crate::cluster::Cluster;
 use crate::net::dns::limit_unsent;
 use crate::services::all::client::RoomClient;
-use admission::Admission;
-pub(crate) use admission::{Rules, Secret};
+use admission::{Admission, Visitor};
+pub(crate) use admission::{Rules, Secret, Secrets};
 use backend::Backend;
 use cached::Cached;
 use frames::{Greeting, HeldLock, People, ToPage, Unreachable, VERSION};
@@ -172,7 +175,7 @@ impl Hub {
         }
     }
 
-    fn greeting(&self) -> ToPage {
+    fn greeting(&self, visitor: &Visitor) -> ToPage {
         ToPage::Room(Greeting {
             name: self.clusters.chat.short_name().to_owned(),
             page: VERSION,
@@ -180,10 +183,10 @@ impl Hub {
             locks: self.clusters.locks.is_some(),
             others: self.others.clone(),
             all: self.room.is_some(),
-            moderation: self.admission.rules.moderator.is_some(),
+            moderation: self.admission.rules.secrets.borrow().moderator.is_some(),
             login: self.admission.rules.user_header.is_some(),
             log: self.nodes.log.borrow().text(),
-            pass: self.admission.pass(),
+            pass: self.admission.pass(visitor),
         })
     }
 }
@@ -203,8 +206,12 @@ pub async fn serve(
 ) -> io::Result<()> {
     let others = others.iter().map(ToString::to_string).collect();
     let settings = Settings { hosts: hosts.to_vec(), others, rules: Rules::default() };
-    serve_with(listener, clusters, settings, ending).await;
-    Ok(())
+    let watched = [&clusters.chat].into_iter().chain(&clusters.polls).chain(&clusters.locks);
+    let monitor = GatewayMonitor::new(&watched.cloned().collect::<Vec<_>>());
+    tokio::select! {
+        () = serve_with(listener, clusters, settings, &monitor, ending) => Ok(()),
+        never = monitor.run() => match never {},
+    }
 }
 
 /// Like [`serve`], with all settings.
@@ -212,11 +219,12 @@ pub(crate) async fn serve_with(
     listener: TcpListener,
     clusters: Clusters,
     Settings { hosts, others, rules }: Settings,
+    monitor: &GatewayMonitor,
     ending: CancellationToken,
 ) {
     // Accepted connections inherit the limit.
     limit_unsent(&listener, UNSENT_BYTES_MAX);
-    let is_private = rules.join_code.is_some() || rules.user_header.is_some();
+    let is_private = rules.secrets.borrow().join_code.is_some() || rules.user_header.is_some();
     let guard = Guard::for_gateways(&hosts, &others, is_private);
     let admission = Arc::new(Admission::new(rules));
     let open = || Arc::new(Hub::open(clusters.clone(), others.clone(), Arc::clone(&admission)));
@@ -229,11 +237,13 @@ pub(crate) async fn serve_with(
             publish.send_replace(open());
         }
     };
-    let mut tasks = JoinSet::new();
-    let watched = [&clusters.chat].into_iter().chain(&clusters.polls).chain(&clusters.locks);
-    let routes = site::files(files::FILES).merge(health::routes(watched, &mut tasks));
+    let tabs = TaskTracker::new();
+    let counted = tabs.clone();
+    monitor.add_limit("tabs", site::TABS_MAX, move || counted.len());
+    let routes = site::files(files::FILES).merge(monitor.routes());
     let routes = routes.fallback(async || (StatusCode::NOT_FOUND, NOT_FOUND));
-    let on_tab = move |tab, headers| tab::run(Arc::clone(&hub.borrow()), tab, headers);
+    let on_tab =
+        move |tab, headers| tabs.track_future(tab::run(Arc::clone(&hub.borrow()), tab, headers));
     tokio::select! {
         () = site::serve_tabs(listener, guard, routes, ending, BUFFER_BYTES_MAX, on_tab) => {}
         () = following => {}

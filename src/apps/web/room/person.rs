@@ -11,7 +11,8 @@ use bytes::Bytes;
 use tokio::sync::{broadcast, mpsc, watch};
 
 use super::Hub;
-use super::admission::Visitor;
+use super::admission::{Secret, Visitor};
+use super::audit;
 use super::frames::{Action, ToPage, You};
 use super::people::PresenceGuard;
 use super::session;
@@ -29,6 +30,8 @@ use crate::services::poll::PollId;
 const RATE_MAX: (u32, Duration) = (10, Duration::from_secs(60));
 
 const NEEDS_ALL: &str = "This needs a cluster with service = \"all\".";
+
+const NEW_SECRET: &str = "This room has a new moderator secret. Enter it to moderate again.";
 
 /// The user's identity and votes, which determine how polls are shown to the user.
 #[derive(Clone, Debug, Default)]
@@ -74,6 +77,8 @@ pub(super) struct UserActions<'a> {
     out: &'a Out,
     to_voter: mpsc::Sender<VoterRequest>,
     presence: Option<PresenceGuard>,
+    /// The secret that has made the user a moderator.
+    moderator_secret: Option<Secret>,
     names: RateLimit,
     questions: RateLimit,
 }
@@ -87,7 +92,17 @@ impl<'a> UserActions<'a> {
     ) -> UserActions<'a> {
         let names = RateLimit::new(RATE_MAX.0, RATE_MAX.1);
         let questions = names.clone();
-        UserActions { hub, visitor, person, out, to_voter, presence: None, names, questions }
+        UserActions {
+            hub,
+            visitor,
+            person,
+            out,
+            to_voter,
+            presence: None,
+            moderator_secret: None,
+            names,
+            questions,
+        }
     }
 
     /// Checks the name of the page's hello, and then carries out its requests.
@@ -108,9 +123,15 @@ impl<'a> UserActions<'a> {
         };
         self.report(outcome, false).await;
         loop {
+            let (admission, secret) = (&self.hub.admission, self.moderator_secret);
             tokio::select! {
-                Some(request) = requests.recv() => self.on_request(request).await,
+                // No waiting request may run with a replaced secret.
+                biased;
+                () = admission.until_moderator_is_replaced(secret), if secret.is_some() => {
+                    self.set_moderator(Err(NEW_SECRET.to_owned())).await;
+                }
                 claim = revocations.recv() => self.on_revoked(claim).await,
+                Some(request) = requests.recv() => self.on_request(request).await,
             }
         }
     }
@@ -127,15 +148,27 @@ impl<'a> UserActions<'a> {
             }
             Request::Moderate(secret) => {
                 let outcome = self.hub.admission.check_moderator(self.visitor, &secret).await;
-                self.person.send_modify(|person| person.is_moderator = outcome.is_ok());
-                self.report(outcome, true).await;
+                self.set_moderator(outcome).await;
             }
             Request::Do(id, action) => {
+                let logged = self.moderator_secret.and_then(|_| {
+                    audit::log(self.person.borrow().name.as_deref(), self.visitor.address, &action)
+                });
                 if let Some(outcome) = self.act(&id, action).await.transpose() {
+                    if let (Some(logged), Err(why)) = (logged, &outcome) {
+                        logged.log_refusal(why);
+                    }
                     self.out.done(id, outcome).await;
                 }
             }
         }
+    }
+
+    /// Grants the rights of a moderator, or withdraws them for this reason.
+    async fn set_moderator(&mut self, secret: Result<Secret, String>) {
+        self.moderator_secret = secret.as_ref().ok().copied();
+        self.person.send_modify(|person| person.is_moderator = secret.is_ok());
+        self.report(secret.map(drop), true).await;
     }
 
     async fn on_revoked(&mut self, claim: Result<Option<ClaimId>, broadcast::error::RecvError>) {

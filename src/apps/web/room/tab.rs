@@ -19,7 +19,7 @@ use tokio::time::{Instant, interval, timeout};
 
 use super::Hub;
 use super::admission::{Secret, Visitor};
-use super::frames::{Action, FromPage, Hello, ToPage, VERSION};
+use super::frames::{Action, FromPage, Hello, Locked, ToPage, VERSION};
 use super::history::{self, HistoryQuery};
 use super::log_id::LogId;
 use super::person::{Person, Request, UserActions, proof, sentence};
@@ -49,6 +49,8 @@ const FIRST_BYTES_MAX: usize = 32 << 10;
 const NUMBER_MAX: u64 = 1 << 53;
 
 const BAD_SESSION: &str = "The session of this page is not valid. Load the page again.";
+
+const NEW_CODE: &str = "This room has a new join code.";
 
 /// Serves a tab until it closes.
 pub(super) async fn run(hub: Arc<Hub>, tab: site::Tab, headers: HeaderMap) {
@@ -103,7 +105,7 @@ impl AdmittedPage<'_> {
         let Some(session) = session.filter(|_| is_sound) else { return End::sorry(BAD_SESSION) };
         let mut log = hub.nodes.log.clone();
         log.mark_unchanged();
-        if outgoing.send(hub.greeting().text()).await.is_err() || hello.page != VERSION {
+        if outgoing.send(hub.greeting(visitor).text()).await.is_err() || hello.page != VERSION {
             return End::Lost;
         }
 
@@ -153,6 +155,9 @@ impl AdmittedPage<'_> {
             () = self.until_log_differs() => End::anew(),
             () = working => End::Lost,
             () = self.send_updates(log, person.subscribe(), &out) => End::Lost,
+            () = hub.admission.until_code_is_replaced(visitor) => {
+                End::With(ToPage::Locked { why: Locked::Wrong, text: NEW_CODE.to_owned() }.text())
+            }
             () = ending => End::Lost,
         };
         let leaving = async {
@@ -260,7 +265,7 @@ impl AdmittedPage<'_> {
         let (mut keep_alive, mut explained) = (interval(socket::KEEP_ALIVE_INTERVAL), 0);
         loop {
             let update = tokio::select! {
-                Ok(()) = log.changed() => Some(hub.greeting().text()),
+                Ok(()) = log.changed() => Some(hub.greeting(self.visitor).text()),
                 Ok(()) = state.changed() => Some(state.borrow_and_update().text(ToPage::State)),
                 Ok(()) = people.changed() => Some(people.borrow_and_update().text(ToPage::People)),
                 Ok(()) = locks.changed() => Some(locks.borrow_and_update().text(ToPage::Locks)),

@@ -1,7 +1,7 @@
 //! The flags and the listening socket of the chat page, shared by `web` and `local`.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use axum::http::HeaderName;
 use axum::http::uri::Authority;
@@ -9,20 +9,15 @@ use ipnet::IpNet;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::apps::web::room::{self, Clusters, Rules, Secret, Settings};
+use super::secrets::{SecretSource, SecretSources};
+use crate::apps::web::monitor::GatewayMonitor;
+use crate::apps::web::room::{self, Clusters, Rules, Settings};
 use crate::cli::common::exit::{Failure, Status};
 use crate::net::http;
 use crate::server::transport::listener;
-use crate::text;
 
 /// The address of the page if none is given.
 pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:7080";
-
-/// Recommended minimum length of a secret. A shorter secret can be guessed within days.
-const SECRET_CHARS_ADVISED: usize = 8;
-
-/// The maximum length of a secret, in bytes.
-const SECRET_BYTES_MAX: usize = 1024;
 
 const HEADING: &str = "Page";
 
@@ -43,7 +38,7 @@ pub(crate) struct PageArgs {
     #[arg(long, env = "INDELIBLE_JOIN_CODE", hide_env_values = true, value_name = "CODE")]
     #[arg(allow_hyphen_values = true, help_heading = HEADING)]
     join_code: Option<String>,
-    /// File with the join code
+    /// File with the join code. It is read again when it changes, and at SIGHUP
     #[arg(long, env = "INDELIBLE_JOIN_CODE_FILE", value_name = "FILE")]
     #[arg(conflicts_with = "join_code", help_heading = HEADING)]
     join_code_file: Option<PathBuf>,
@@ -52,7 +47,7 @@ pub(crate) struct PageArgs {
     #[arg(long, env = "INDELIBLE_MODERATOR_SECRET", hide_env_values = true)]
     #[arg(value_name = "SECRET", allow_hyphen_values = true, help_heading = HEADING)]
     moderator_secret: Option<String>,
-    /// File with the secret of the moderators
+    /// File with the secret of the moderators. It is read again like that of the join code
     #[arg(long, env = "INDELIBLE_MODERATOR_SECRET_FILE", value_name = "FILE")]
     #[arg(conflicts_with = "moderator_secret", help_heading = HEADING)]
     moderator_secret_file: Option<PathBuf>,
@@ -81,20 +76,12 @@ impl PageArgs {
         Ok(())
     }
 
-    fn rules(&self) -> Result<Rules, Failure> {
-        let code = secret("--join-code", self.join_code.as_ref(), self.join_code_file.as_deref())?;
-        let (given, file) = (self.moderator_secret.as_ref(), self.moderator_secret_file.as_deref());
-        let moderator = secret("--moderator-secret", given, file)?;
-        let join_code = code.as_deref().map(Secret::join_code);
-        if join_code.is_some() && join_code == moderator.as_deref().map(Secret::join_code) {
-            return Err(usage("the moderator secret is the join code: choose another one"));
-        }
-        Ok(Rules {
-            join_code,
-            moderator: moderator.as_deref().map(Secret::moderator),
-            user_header: self.user_header.clone(),
-            trusted_proxies: self.trusted_proxy.clone(),
-        })
+    fn secrets(&self) -> Result<SecretSources, Failure> {
+        let (given, file) = (self.join_code.as_deref(), self.join_code_file.as_deref());
+        let code = SecretSource::join_code(given, file)?;
+        let (given, file) =
+            (self.moderator_secret.as_deref(), self.moderator_secret_file.as_deref());
+        SecretSources::new(code, SecretSource::moderator(given, file)?)
     }
 }
 
@@ -103,12 +90,13 @@ pub(crate) struct WebPage {
     listener: TcpListener,
     address: SocketAddr,
     settings: Settings,
+    secrets: SecretSources,
 }
 
 impl WebPage {
     /// Reads the secrets, and binds `listen`, the value of `flag`. Must run inside a tokio runtime.
     pub(crate) fn prepare(args: &PageArgs, listen: &str, flag: &str) -> Result<WebPage, Failure> {
-        let rules = args.rules()?;
+        let secrets = args.secrets()?;
         let listener = listener::listen(listen).map_err(|error| match error {
             listener::Error::Taken(address) => {
                 let line = format!("{address} is in use: choose another address with {flag}");
@@ -124,8 +112,13 @@ impl WebPage {
                  or use --user-header behind a proxy with a login"
             );
         }
+        let rules = Rules {
+            secrets: secrets.hashes.clone(),
+            user_header: args.user_header.clone(),
+            trusted_proxies: args.trusted_proxy.clone(),
+        };
         let settings = Settings { hosts: args.host.clone(), others: args.others.clone(), rules };
-        Ok(WebPage { listener, address, settings })
+        Ok(WebPage { listener, address, settings, secrets })
     }
 
     /// Returns the startup message with the page's URL.
@@ -138,41 +131,20 @@ impl WebPage {
     }
 
     /// Serves these clusters until `ending` is cancelled.
-    pub(crate) async fn serve(self, clusters: Clusters, ending: CancellationToken) {
-        room::serve_with(self.listener, clusters, self.settings, ending).await;
+    pub(crate) async fn serve(
+        self,
+        clusters: Clusters,
+        monitor: &GatewayMonitor,
+        ending: CancellationToken,
+    ) {
+        let serving =
+            room::serve_with(self.listener, clusters, self.settings, monitor, ending.clone());
+        tokio::join!(serving, ending.run_until_cancelled(self.secrets.follow(monitor)));
     }
 }
 
 fn usage(line: impl std::fmt::Display) -> Failure {
     Failure::new(Status::Usage, line)
-}
-
-/// Returns a secret from its flag or its file. Errors and warnings never include the secret.
-fn secret(
-    flag: &str,
-    given: Option<&String>,
-    file: Option<&Path>,
-) -> Result<Option<String>, Failure> {
-    let (text, source, status) = match (given, file) {
-        (Some(given), _) => (given.clone(), flag.to_owned(), Status::Usage),
-        (None, Some(file)) => {
-            let bytes = text::read_file(file, 1).map_err(|error| Failure::file(file, &error))?;
-            let bad = |error| Failure::new(Status::Config, format!("{}: {error}", file.display()));
-            (text::decode(&bytes).map_err(bad)?, file.display().to_string(), Status::Config)
-        }
-        (None, None) => return Ok(None),
-    };
-    let text = text.trim();
-    if text.is_empty() || text.len() > SECRET_BYTES_MAX || text.contains(['\n', '\r']) {
-        let line = format!("{source}: expected one line of 1 to {SECRET_BYTES_MAX} bytes");
-        return Err(Failure::new(status, line));
-    }
-    if text.chars().count() < SECRET_CHARS_ADVISED {
-        tracing::warn!(
-            "{source}: this is easy to guess. Use {SECRET_CHARS_ADVISED} characters or more"
-        );
-    }
-    Ok(Some(text.to_owned()))
 }
 
 /// Parses `HOST:PORT` or a page URL. A URL is normalized to end with a slash.

@@ -1,14 +1,18 @@
 //! The web page and the HTTP API of `indelible local`, which it serves from its own process.
 
+use std::sync::Arc;
+
 use futures_util::future::OptionFuture;
+use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
 
 use crate::apps::web::room::Clusters;
 use crate::cli::apps::api::{Api, ApiArgs};
 use crate::cli::apps::web::{self, DEFAULT_LISTEN, PageArgs, WebPage};
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::lock::signals::{ENDING, ended_by};
+use crate::cli::node::signals::Hangups;
 use crate::cluster::Cluster;
-use crate::server::raise_file_limit;
 use crate::services::table;
 
 #[derive(clap::Args)]
@@ -58,16 +62,26 @@ impl GatewayArgs {
         self.page.check_service(cluster.runs_all())?;
         Ok(Some((WebPage::prepare(&self.page, address, "--web")?, clusters)))
     }
-
-    /// Resolves when a signal asks this process to end.
-    pub(super) fn interrupted(&self) -> Result<impl Future<Output = Failure> + use<>, Failure> {
-        self.api.interrupted()
-    }
 }
 
 impl Gateway {
     pub(super) fn is_on(&self) -> bool {
         self.page.is_some() || self.api.is_some()
+    }
+
+    /// Resolves when a signal asks this process to end. For a gateway, SIGHUP means a reload.
+    pub(super) fn interrupted(&self) -> Result<impl Future<Output = Failure> + use<>, Failure> {
+        ended_by(if self.is_on() { &[Signal::INT, Signal::TERM] } else { &ENDING })
+    }
+
+    /// Handles SIGHUP for a gateway, and resolves if its terminal closes. The nodes must run
+    /// already, since they inherit the effect of `nohup` only while the signal has no handler.
+    pub(super) fn terminal_closed(
+        &self,
+    ) -> Result<impl Future<Output = Option<()>> + use<>, Failure> {
+        let hangups = self.is_on().then(Hangups::take).transpose();
+        let hangups = hangups.map_err(|error| Failure::system(&error))?;
+        Ok(OptionFuture::from(hangups.map(|hangups| hangups.end(Arc::default()))))
     }
 
     /// Returns the startup messages with the URLs of the API and the page.
@@ -77,10 +91,9 @@ impl Gateway {
 
     /// Serves the cluster until `ending` is cancelled.
     pub(super) async fn serve(self, cluster: &Cluster, ending: &CancellationToken) {
-        raise_file_limit();
-        let Gateway { page, api, hosts } = self;
-        let page = page.map(|(page, clusters)| page.serve(clusters, ending.clone()));
-        let api = api.map(|api| api.serve(std::slice::from_ref(cluster), &hosts, ending.clone()));
-        tokio::join!(OptionFuture::from(page), OptionFuture::from(api));
+        if self.is_on() {
+            web::serve(self.page, self.api, std::slice::from_ref(cluster), &self.hosts, ending)
+                .await;
+        }
     }
 }
