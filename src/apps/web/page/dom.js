@@ -13,12 +13,32 @@ export function make(name, properties, ...children) {
 export const button = (className, textContent, onclick) =>
   make("button", { type: "button", className, textContent, onclick });
 
+/** Returns a button for an action that cannot be undone. The button asks once. */
+export function carefulButton(className, label, question, onclick) {
+  const element = button(className, label, () => {
+    if (element.textContent === label) element.textContent = question;
+    else onclick();
+  });
+  element.onblur = () => { element.textContent = label; };
+  return element;
+}
+
 /** Returns a name in its colour, which is the same on every page. */
 export function person(name) {
   let sum = 0;
   for (const char of name) sum = (sum * 31 + char.codePointAt(0)) % 9973;
   return make("b", { className: `n${1 + (sum % COLOURS)}`, textContent: name, dir: "auto" });
 }
+
+const overflow = new ResizeObserver(entries => {
+  for (const { target } of entries) {
+    if (target.scrollHeight > target.clientHeight + 1) target.tabIndex = 0;
+    else target.removeAttribute("tabindex");
+  }
+});
+
+/** Lets the keyboard reach an element while its content is too high for it. */
+export const focusableIfScrolls = element => overflow.observe(element);
 
 /** Calls `handler` in place of the browser's own submission of a form. */
 export function onSubmit(id, handler) {

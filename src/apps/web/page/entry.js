@@ -1,32 +1,11 @@
 // The identity of the person: the join code, the name, and the secret that owns the name.
 
 import { $, make, onSubmit } from "./dom.js";
+import { takeLink, useOfferedCode } from "./fragment.js";
 import { isName, randomId } from "./session.js";
 import { dismiss, notify } from "./status.js";
 import { browser, isBlocked, tab } from "./storage.js";
-import { quoted } from "./texts.js";
 import { folded } from "./words.js";
-
-/** Stores what a link brings in its fragment, which no server sees, and removes that from the
- * address: `#code=..` from an invitation, and also `name` and `secret` from another device. */
-function takeLink() {
-  const fields = new URLSearchParams(location.hash.slice(1));
-  const [code, name, secret] = ["code", "name", "secret"].map(key => fields.get(key));
-  if (code === null && secret === null) return false;
-  history.replaceState(null, "", location.pathname + location.search);
-  if (code) browser.set("code", code);
-  if (secret === null) return true;
-  if (!/^[0-9a-f]{32}$/.test(secret) || !isName(name ?? "")) {
-    notify("This link is incomplete. Copy all of it on the other device.");
-    return true;
-  }
-  const own = browser.get("name");
-  const question = `Write as ${quoted(name)} in this browser? It then loses ${quoted(own)}.`;
-  if (own && browser.get("secret") !== secret && !confirm(question)) return true;
-  browser.set("secret", secret);
-  browser.set("name", name);
-  return true;
-}
 
 export class Entry {
   /** `on.send` sends a message, and `on.reconnect` begins a connection with a new `hello`.
@@ -81,6 +60,10 @@ export class Entry {
       if ($("entering").open) $("code-error").textContent = text;
       else notify(text, { topic: "locked" });
       return true;
+    }
+    if (useOfferedCode()) {
+      this.on.reconnect();
+      return false;
     }
     // Each reload would repeat a wrong code, and count as a guess.
     browser.set("code", null);

@@ -114,6 +114,7 @@ const pressBeside = name => () => {
   const acts = document.activeElement.closest(".acts");
   [...acts?.children ?? []].find(child => child.textContent === name)?.click();
 };
+delete KEYS.h;
 KEYS.k = pressBeside("Kill");
 KEYS.s = pressBeside("Start");
 // A dialog has keys of its own.

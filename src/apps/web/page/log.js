@@ -1,20 +1,26 @@
 // The log as the reader sees it: a range of slots without gaps, and below it the own lines that
 // wait. The range ends at the newest line, unless the reader has gone to a line far back.
 
-import { $, button, make, person } from "./dom.js";
+import { $, button, focusableIfScrolls, make, person } from "./dom.js";
 import { day, moment, time } from "./texts.js";
-import { patternFor, words } from "./words.js";
+import { learnNames, words } from "./words.js";
 
 /** The maximum number of lines in the document. Older ones can be loaded again. */
 const LINES = 3000;
 
 const [frame, list] = [$("log"), $("lines")];
 
-/** The line that each item shows: `slot`, `name`, `text`, and `time` if the log has it. */
+/** The line that each item shows: `slot`, `name`, `text`, and what else the log has of it. */
 const lineOf = new WeakMap();
 
 /** Returns a line of the gateway as an object. */
-export const toLine = ([slot, name, text, time]) => ({ slot, name, text, time });
+export const toLine = ([slot, name, text, time, claim, moderator]) =>
+  ({ slot, name, text, time, claim, moderator });
+
+/** Returns the name of a line's author, after the mark of a moderator if the line has one. */
+export function author({ name, moderator }) {
+  return moderator ? [make("span", { className: "badge" }, "Moderator"), " ", person(name)] : [person(name)];
+}
 
 export function stamp(ms, format = time) {
   const dateTime = new Date(ms).toISOString();
@@ -26,7 +32,7 @@ export class Log {
    * has moved. */
   constructor(on) {
     this.on = on;
-    this.reader = { pattern: patternFor(""), mayHide: () => false };
+    this.reader = { name: "", mayHide: () => false };
     /** The first slot that the reader has not seen, if the marker shows. */
     this.unread = null;
     this.restart(null);
@@ -75,6 +81,7 @@ export class Log {
     if (this.first === null) this.first = this.next = from;
     if (from > this.next || to < this.first) return;
     if (!isLive || !list.firstChild) this.mute();
+    learnNames(lines.map(line => line.name));
     const items = test => lines.filter(test).map(line => this.item(line));
     const [older, newer] = [items(it => it.slot < this.first), items(it => it.slot >= this.next)];
     const [top, isAtEnd] = [list.querySelector("li[id]"), this.isAtEnd()];
@@ -87,9 +94,13 @@ export class Log {
     if (isLive && isAtEnd) this.trim();
     for (const item of [...older, top, ...newer]) if (item?.isConnected) this.separate(item);
     $("older").hidden = this.first === 0;
-    $("empty").hidden = this.first > 0 || list.firstChild !== null;
+    this.showIfEmpty();
     if (isAtEnd && (isLive || !top)) this.goToEnd();
     else frame.scrollTop += offset() - before;
+  }
+
+  showIfEmpty() {
+    $("empty").hidden = !$("older").hidden || list.querySelector("li[id]") !== null;
   }
 
   /** Keeps a screen reader from reading out the changes of this moment. */
@@ -114,12 +125,13 @@ export class Log {
   }
 
   row(line) {
-    const { slot, name, text } = line;
+    const { slot, text } = line;
     const link = make("a", { className: "slot", href: `#${slot}`, tabIndex: -1 }, slot);
     link.title = "Link to this line";
-    const head = make("p", { className: "head" }, person(name));
+    const head = make("p", { className: "head" }, ...author(line));
     if (line.time) head.append(" ", stamp(line.time));
-    const body = words(text, this.reader.pattern);
+    const body = words(text, this.reader.name);
+    if (text.length > 100 || text.includes("\n")) focusableIfScrolls(body);
     const row = make("div", { className: "line" }, link, head, body);
     row.classList.toggle("mentions", body.querySelector("mark") !== null);
     if (this.reader.mayHide(line)) {
@@ -146,7 +158,8 @@ export class Log {
     while (item.firstChild !== item.lastChild) item.firstChild.remove();
     item.prepend(...rules);
     const minute = it => Math.floor((it.time ?? 0) / 60_000);
-    const isSame = previous?.name === line.name && minute(previous) === minute(line);
+    const isSameAuthor = ["name", "claim", "moderator"].every(key => previous?.[key] === line[key]);
+    const isSame = isSameAuthor && minute(previous) === minute(line);
     item.classList.toggle("joined", isSame && !rules.length && above === item.previousSibling);
   }
 
@@ -165,7 +178,7 @@ export class Log {
 
   /** Draws the lines for this reader: mentions of the name, and buttons where `mayHide` allows. */
   setReader(name, mayHide) {
-    this.reader = { pattern: patternFor(name), mayHide };
+    this.reader = { name: name ?? "", mayHide };
     this.mute();
     this.change(() => list.querySelectorAll("li[id]").forEach(item => this.redraw(item)));
   }
@@ -176,15 +189,16 @@ export class Log {
     if (hasFocus) item.focus({ preventScroll: true });
   }
 
-  /** Removes a hidden line. */
-  remove(slot) {
-    const item = $(slot);
-    if (!item) return;
-    if (item.contains(document.activeElement)) frame.focus();
+  /** Removes the lines for which `isHidden` is true. */
+  remove(isHidden) {
+    const items = [...list.querySelectorAll("li[id]")];
+    const gone = new Set(items.filter(item => isHidden(lineOf.get(item))));
+    if (!gone.size) return;
+    if (gone.has(document.activeElement?.closest("li"))) frame.focus();
     this.change(() => {
-      item.remove();
-      const below = this.itemFrom(slot);
-      if (below) this.separate(below);
+      gone.forEach(item => item.remove());
+      items.forEach((item, at) => !gone.has(item) && gone.has(items[at - 1]) && this.separate(item));
+      this.showIfEmpty();
     });
   }
 
@@ -198,7 +212,7 @@ export class Log {
       const dots = make("span", { className: "slot", ariaHidden: "true" }, "···");
       const state = make("em", {}, isStuck ? "waits" : "on its way");
       const head = make("p", { className: "head" }, person(name), " ", state);
-      return make("li", { className: "line waits" }, dots, head, words(text, this.reader.pattern));
+      return make("li", { className: "line waits" }, dots, head, words(text, this.reader.name));
     });
     this.change(() => $("waiting").replaceChildren(...items));
   }

@@ -2,22 +2,24 @@
 
 import { $, make, person } from "./dom.js";
 import { ofHold } from "./texts.js";
+import { learnNames } from "./words.js";
 
 /** Shows the panels that this cluster has, and explains what it lacks. */
-export function showRoom({ all, polls, locks }) {
-  $("locks").hidden = $("locks-tab").hidden = !locks;
+export function showRoom({ all, polls }) {
   $("people-title").textContent = polls ? "Here now" : "On this page";
   $("lacks").hidden = all;
   $("lacks").textContent = `This room has no ${polls ? "" : "polls, no "}times, no protected ` +
     "names and no hiding of lines. These need a cluster with the service “all”.";
 }
 
-export function showPeople({ count, names }, me) {
-  $("people-count").textContent = count;
-  $("people-number").textContent = count;
+export function showPeople({ count, names, readers = 0, partial }, me) {
+  learnNames(names);
+  const total = `${count + readers}${partial ? "+" : ""}`;
+  $("people-count").textContent = $("people-number").textContent = total;
   const items = names.map(name => make("li", {}, person(name), name === me ? " (you)" : ""));
   const more = count - names.length;
   if (more > 0) items.push(make("li", { className: "soft" }, `${more} more`));
+  if (readers) items.push(make("li", { className: "soft" }, `${readers} without a name`));
   $("names").replaceChildren(...items);
 }
 
@@ -27,6 +29,13 @@ export function showSilence({ polls, locks }) {
   $("locks-silence").hidden = !locks;
   $("people-count").hidden = $("people-number").hidden = polls;
   $("locks-count").hidden = $("locks-number").hidden = locks;
+  showLocksIfAny();
+}
+
+/** Shows the panel of locks while it has something to say, or the person looks at it. */
+export function showLocksIfAny() {
+  const isIdle = !$("held").firstChild && $("locks-silence").hidden;
+  $("locks").hidden = $("locks-tab").hidden = isIdle && document.body.dataset.view !== "locks";
 }
 
 export function showLocks(locks) {
@@ -36,4 +45,5 @@ export function showLocks(locks) {
     make("b", { dir: "auto" }, lock.name),
     make("span", { className: "token" }, `token ${lock.token}`),
     make("span", {}, make("bdi", {}, lock.holder || "somebody"), ofHold(lock)))));
+  showLocksIfAny();
 }

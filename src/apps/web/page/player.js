@@ -64,6 +64,8 @@ function show(number) {
   drawGrid($("grid"), cluster, slotsToShow(cluster), colour, buttonsOf);
   drawDiagram($("diagram"), scene.steps, lines, index, cluster.nodes.length, colour);
   $("caption").replaceChildren(...textOf(step));
+  // Only a narrow page shows the caption, and a long one scrolls there.
+  $("caption").tabIndex = $("steps").offsetParent ? -1 : 0;
   $("track").value = index;
   $("track").ariaValueText = `Step ${index + 1} of ${scene.steps.length}`;
   $("count").textContent = `${index + 1} of ${scene.steps.length}`;
@@ -121,11 +123,19 @@ function toggleContents(isOpen) {
   $("contents").ariaExpanded = isOpen;
 }
 
+/** Hides or shows the steps after the present one, which a class can then predict. */
+function togglePredicting() {
+  const isHidden = document.body.classList.toggle("predicting");
+  $("predict").textContent = `${isHidden ? "Show" : "Hide"} the coming steps`;
+  show(index);
+}
+
 const KEYS = {
   ArrowLeft: () => go(-1),
   ArrowRight: () => go(1),
   Home: () => go(-Infinity),
   End: () => go(Infinity),
+  h: togglePredicting,
   " ": () => timer ? stop() : play(),
 };
 
@@ -140,6 +150,7 @@ $("back").addEventListener("click", () => go(-1));
 $("on").addEventListener("click", () => go(1));
 $("play").addEventListener("click", () => KEYS[" "]());
 $("track").addEventListener("input", () => go(Number($("track").value) - index));
+$("predict").addEventListener("click", togglePredicting);
 $("contents").addEventListener("click", () => toggleContents(!$("scenes").classList.contains("open")));
 window.addEventListener("hashchange", openScene);
 window.addEventListener("resize", () => show(index));

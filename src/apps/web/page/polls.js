@@ -1,6 +1,6 @@
 // The polls: open ones, the form of a new one, and results.
 
-import { $, button, make, onSubmit } from "./dom.js";
+import { $, button, carefulButton, make, onSubmit } from "./dom.js";
 import { bytes, split } from "./session.js";
 import { announce } from "./status.js";
 import { counted, ofResult, ofTime, quoted } from "./texts.js";
@@ -15,14 +15,21 @@ const choicesOf = poll => (poll.choices.length ? poll.choices : ["Yes", "No"]);
 
 const question = poll => make("h3", { dir: "auto" }, poll.question);
 
-function result(poll) {
+const askedBy = ({ asker }) => make("span", {}, ...asker ? ["Asked by ", make("bdi", {}, asker)] : []);
+
+/** Returns the moderator's button that hides a poll. Polls of the poll service have none. */
+function hideButton({ id, asker }, act) {
+  return asker ? [carefulButton("plain hide-poll", "Hide poll", "Really hide?", () => act({ hide_poll: id }))] : [];
+}
+
+function result(poll, act) {
   const total = poll.counts.reduce((sum, count) => sum + count, 0) || 1;
   const rows = choicesOf(poll).map((choice, at) => {
     const row = make("li", {}, make("bdi", {}, choice), " ", make("b", {}, poll.counts[at]));
     row.style.setProperty("--share", `${(100 * poll.counts[at]) / total}%`);
     return row;
   });
-  const summary = make("p", {}, ofResult(poll));
+  const summary = make("p", {}, make("span", {}, ofResult(poll)), askedBy(poll), ...hideButton(poll, act));
   return make("article", {}, question(poll), make("ul", {}, ...rows), summary);
 }
 
@@ -43,22 +50,18 @@ class Card {
   constructor(poll, act) {
     const choices = choicesOf(poll);
     this.buttons = choices.map((choice, at) => {
-      const vote = () => this.canVote && act({ vote: [poll.id, at] });
+      const vote = () => {
+        if (this.canVote && act({ vote: [poll.id, at] })) this.element.classList.add("voted");
+      };
       return Object.assign(button("", choice, vote), { dir: "auto" });
     });
     const isLong = choices.some(choice => choice.length > SHORT);
     this.vote = make("div", { className: isLong ? "vote long" : "vote" }, ...this.buttons);
-    this.close = button("plain close", "Close poll", () => {
-      // A closed poll stays closed, so the button asks once.
-      if (this.close.textContent === "Close poll") this.close.textContent = "Really close?";
-      else act({ close: poll.id });
-    });
-    this.close.onblur = () => { this.close.textContent = "Close poll"; };
+    this.close = carefulButton("plain close", "Close poll", "Really close?", () => act({ close: poll.id }));
     [this.own, this.voted, this.left] = [make("p"), make("span"), make("span")];
-    const asker = poll.asker ? ["Asked by ", make("bdi", {}, poll.asker)] : [];
     this.element = make("article", { className: "poll", ariaLabel: `Poll: ${poll.question}` },
       question(poll), this.vote, this.own, make("p", {}, this.voted, this.left),
-      make("p", {}, make("span", {}, ...asker), this.close));
+      make("p", {}, askedBy(poll), ...hideButton(poll, act), this.close));
   }
 
   /** Draws the poll, with the person's own actions that have no answer yet. */
@@ -92,11 +95,15 @@ class Card {
 
 export class Polls {
   /** `on.send` sends a message, `on.act` submits an action, and `on.hasName` returns whether the
-   * person has a name, or else asks for one. */
+   * person has a name, or else asks for one. `on.waiting` gets the polls that wait for the person's
+   * vote, and the new ones among them. */
   constructor(on) {
     this.on = on;
     this.cards = new Map();
     this.actions = [];
+    this.hidden = new Set();
+    /** The id of the poll that has closed last before the person's eyes, until it is dismissed. */
+    this.closed = null;
     /** The question for results that has no answer yet, and the cursor of the next one. */
     this.question = this.next = null;
     setInterval(() => this.cards.forEach(card => card.tick()), 500);
@@ -108,12 +115,20 @@ export class Polls {
       $("reviewing").showModal();
       this.review(null);
     };
+    $("dismiss").onclick = () => {
+      this.markSeen();
+      $("log").focus();
+    };
     $("earlier-results").onclick = () => this.review(this.next);
   }
 
   onRoom({ polls, all }) {
     $("polls").hidden = $("polls-tab").hidden = !polls;
     $("choices").hidden = !all;
+    $("secrecy").textContent = all
+      ? "This page shows others only the counts, also moderators. Whoever runs the room can find " +
+        "out your vote, and so can anybody who uses your browser or your link for another device."
+      : "This page shows others only the counts. Anybody who reaches the nodes can list all votes.";
     $("choices-label").textContent = all
       ? `Up to ${CHOICES} choices, one a line. Leave this empty for yes or no.`
       : "On this cluster, the answers are yes and no, and only those who are here now can vote.";
@@ -145,8 +160,11 @@ export class Polls {
       if (element.contains(document.activeElement)) $("ask").focus();
       element.remove();
       this.cards.delete(id);
-      announce(`The poll is closed: ${poll.question}`);
+      const isClosed = past.some(it => it.id === id);
+      if (isClosed) this.closed = id;
+      announce(isClosed ? `The poll is closed: ${poll.question}` : "A poll has ended.");
     }
+    const news = open.filter(poll => !this.cards.has(poll.id));
     for (const poll of open) {
       if (!this.cards.has(poll.id)) {
         this.cards.set(poll.id, new Card(poll, this.on.act));
@@ -157,9 +175,27 @@ export class Polls {
       Object.assign(this.cards.get(poll.id), { poll, endsAt });
     }
     $("polls-number").textContent = open.length || "";
-    $("past").replaceChildren(...past.map(result));
+    this.drawPast(past);
     $("all-results").hidden = !past.length;
     this.draw();
+    const waits = poll => this.cards.get(poll.id).canVote;
+    this.on.waiting(open.filter(waits), news.filter(waits));
+  }
+
+  /** Draws the last results. Unchanged ones stay, since a button in them may have the focus. */
+  drawPast(past) {
+    const ids = past.map(poll => poll.id);
+    if (ids.join() !== this.pastIds) $("past").replaceChildren(...past.map(it => result(it, this.on.act)));
+    this.pastIds = ids.join();
+    ids.forEach((id, at) => $("past").children[at].classList.toggle("fresh", id === this.closed));
+  }
+
+  /** Removes hidden polls from all results. An answer with such a poll may still be under way. */
+  onHidden(ids) {
+    for (const id of ids) {
+      this.hidden.add(id);
+      $(`result-${id}`)?.remove();
+    }
   }
 
   /** Keeps a counted vote on its card until the gateway's next report has it. */
@@ -182,9 +218,11 @@ export class Polls {
     this.cards.forEach(card => card.draw(this.actions, Boolean(this.name)));
   }
 
-  /** Records that the person has seen the open polls, so that a phone stops showing them first. */
+  /** Records that the person has seen the polls, so that a phone stops showing them first. */
   markSeen() {
     this.cards.forEach(card => card.element.classList.add("seen"));
+    this.closed = null;
+    $("past").querySelector(".fresh")?.classList.remove("fresh");
   }
 
   review(before) {
@@ -201,8 +239,8 @@ export class Polls {
     if (JSON.stringify({ results: before }) !== JSON.stringify(this.question)) return;
     this.question = null;
     this.next = next;
-    for (const poll of past.filter(({ id }) => !$(`result-${id}`))) {
-      $("results").append(Object.assign(result(poll), { id: `result-${poll.id}` }));
+    for (const poll of past.filter(({ id }) => !$(`result-${id}`) && !this.hidden.has(id))) {
+      $("results").append(Object.assign(result(poll, this.on.act), { id: `result-${poll.id}` }));
     }
     $("earlier-results").hidden = next === null;
   }
@@ -211,6 +249,7 @@ export class Polls {
   reset() {
     this.onPolls({ open: [], past: [] });
     this.question = null;
+    this.hidden.clear();
     $("reviewing").close();
   }
 }

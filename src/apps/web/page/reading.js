@@ -10,12 +10,19 @@ import { counted } from "./texts.js";
  * which it has opened. The first lines come in parts. */
 const OPENING = 3000;
 
+/** The time within which the first lines usually come. */
+const FIRST_LINES = 300;
+
+/** The maximum number of unread lines that leave the count again if they are hidden. */
+const UNSEEN = 3000;
+
 /** Returns the slot that the address names, or null. */
 const linked = () => (/^#\d{1,15}$/.test(location.hash) ? Number(location.hash.slice(1)) : null);
 
 export class Reading {
-  /** `on.send` sends a message, `on.hide` is called with a line that the reader wants to hide, and
-   * `on.change` when `count` may have changed. */
+  /** `on.send` sends a message, `on.hide` is called with a line that the reader wants to hide,
+   * `on.unread` with lines of others that are new to the reader, and `on.change` when `count` may
+   * have changed. */
   constructor(on) {
     this.on = on;
     this.log = new Log({ hide: on.hide, scroll: () => this.look() });
@@ -37,10 +44,13 @@ export class Reading {
     /** The gateway has sent all new lines below `end`; there are none in `quiet..end`. */
     this.end = this.quiet = null;
     this.seen = seen;
-    /** The number of lines that came while the reader did not look. */
+    /** The number of lines that came while the reader did not look, and the newest of them. */
     this.count = 0;
+    this.unseen = [];
     /** The slots of hidden lines. An answer with such a line may still be under way. */
     this.hidden = new Set();
+    /** For each author whose lines are all hidden, the slot before which they are. */
+    this.removed = new Map();
     /** The question without an answer, the place that it is for, and the place of the opening. */
     this.question = this.nextQuestion = this.target = this.opening = null;
     this.log.restart(null);
@@ -49,12 +59,24 @@ export class Reading {
 
   /** Returns the lines of a message that are not hidden. */
   visible(lines) {
-    return lines.map(toLine).filter(line => !this.hidden.has(line.slot));
+    return lines.map(toLine).filter(line => !this.isHidden(line));
   }
 
-  onHidden(slot) {
-    this.hidden.add(slot);
-    this.log.remove(slot);
+  isHidden({ slot, name, claim }) {
+    return this.hidden.has(slot) || slot < this.removed.get(claim ?? name);
+  }
+
+  /** Handles the slots of hidden lines, and authors whose lines before a slot are hidden. */
+  onHidden(slots, authors) {
+    for (const slot of slots) this.hidden.add(slot);
+    for (const [author, before] of authors) {
+      this.removed.set(author, Math.max(before, this.removed.get(author) ?? 0));
+    }
+    this.log.remove(line => this.isHidden(line));
+    const unseen = this.unseen.filter(line => !this.isHidden(line));
+    this.count -= this.unseen.length - unseen.length;
+    this.unseen = unseen;
+    this.look();
   }
 
   /** Whether the log goes on with each new line. */
@@ -72,6 +94,7 @@ export class Reading {
   onLines(first, next, news, reader) {
     const [lines, isFirst] = [this.visible(news), this.end === null];
     const unseen = this.isFollowing() || isFirst ? [] : lines.filter(it => it.name !== reader);
+    this.on.unread(lines.filter(it => it.slot >= this.seen && it.name !== reader));
     if (isFirst || first > this.end) {
       // More lines came than anybody could read: the log begins anew, unless somebody reads it.
       if (this.isLive() && this.log.isAtEnd()) this.log.restart(null);
@@ -88,6 +111,7 @@ export class Reading {
     } else if (unseen.length) {
       if (this.count === 0) this.log.mark(unseen[0].slot);
       this.count += unseen.length;
+      this.unseen = [...this.unseen, ...unseen].slice(-UNSEEN);
     }
     this.look();
   }
@@ -151,10 +175,18 @@ export class Reading {
     if (this.question) this.on.send(this.question);
   }
 
+  /** Asks whether the log is empty, since the gateway sends nothing of such a log by itself. */
+  askIfEmpty() {
+    setTimeout(() => this.end === null && this.on.send({ newer: 0 }), FIRST_LINES);
+  }
+
   /** Handles an answer of this kind: `older`, `newer` or `around`. */
   onAnswer(kind, [from, to, lines]) {
     const { log, target, question, nextQuestion } = this;
-    if (this.end === null) return;
+    if (this.end === null) {
+      if (kind === "newer" && !lines.length) log.showIfEmpty();
+      return;
+    }
     const isTarget = kind === "around" && target && target.slot === question?.around;
     // The range of an answer may end beyond the log, or before slots that are known to be empty.
     const next = to < this.quiet ? to : Math.max(this.end, (lines.at(-1)?.[0] ?? -1) + 1);
@@ -181,6 +213,7 @@ export class Reading {
   look() {
     if (this.end !== null && this.isFollowing() && !this.target) {
       this.count = 0;
+      this.unseen = [];
       this.seen = Math.max(this.seen, this.end);
     }
     $("newer").hidden = this.isLive();

@@ -1,16 +1,17 @@
 // The page of the room: it connects the session, the link to a gateway, and what people see.
 
+import { Attention } from "./attention.js";
 import { Composer } from "./composer.js";
 import { $ } from "./dom.js";
 import { Entry } from "./entry.js";
 import { Link } from "./link.js";
 import { Moderation } from "./moderation.js";
-import { showLocks, showPeople, showRoom, showSilence } from "./panels.js";
+import { showLocks, showLocksIfAny, showPeople, showRoom, showSilence } from "./panels.js";
 import { Polls } from "./polls.js";
 import { Reading } from "./reading.js";
 import { Search } from "./search.js";
 import { Session, VERSION } from "./session.js";
-import { Status, announce, dismiss, notify } from "./status.js";
+import { Status, announce, dismiss, notify, succeed } from "./status.js";
 import { browser, tab } from "./storage.js";
 import { ofAction, ofChange, quoted } from "./texts.js";
 import { folded } from "./words.js";
@@ -40,16 +41,15 @@ const send = message => isAdmitted && link.send(message);
 const status = new Status(drawWaiting);
 const entry = new Entry({ send, reconnect, change: drawReader, named: () => composer.submit() });
 const moderation = new Moderation(act);
-const reading = new Reading({ send, hide: line => moderation.confirm(line), change: onRead });
-const polls = new Polls({ send, act, hasName });
-const search = new Search({
+const attention = new Attention(({ slot }) => (slot === undefined ? showView("polls") : goToLine(slot)));
+const reading = new Reading({
   send,
-  visible: lines => reading.visible(lines),
-  go(slot) {
-    showView("room");
-    reading.goToLine(slot);
-  },
+  hide: line => moderation.confirm(line),
+  unread: lines => attention.onLines(lines, entry.you.name),
+  change: onRead,
 });
+const polls = new Polls({ send, act, hasName, waiting: (all, news) => attention.onPolls(all, news) });
+const search = new Search({ send, visible: lines => reading.visible(lines), go: goToLine });
 const composer = new Composer(texts => {
   if (!hasName()) return false;
   for (const text of texts) session.say(entry.you.name, text);
@@ -88,7 +88,7 @@ const on = {
   room(greeting) {
     room = greeting;
     $("room").textContent = room.name;
-    drawTitle();
+    attention.setRoom(room.name);
     if (room.page !== VERSION) {
       link.close();
       const onAction = () => location.reload();
@@ -113,6 +113,7 @@ const on = {
   you(you) {
     adoptLog();
     entry.onYou(you);
+    reading.askIfEmpty();
   },
   lines([first, next, lines]) {
     adoptLog();
@@ -124,8 +125,11 @@ const on = {
   around: answer => reading.onAnswer("around", answer),
   found: answer => search.onFound(answer),
   hidden(slots) {
-    for (const part of [reading, search, moderation]) slots.forEach(slot => part.onHidden(slot));
+    onHidden(slots, []);
+    slots.forEach(slot => moderation.onHidden(slot));
   },
+  removed: authors => onHidden([], authors),
+  hidden_polls: ids => polls.onHidden(ids),
   taken([number, slot]) {
     session.onTaken(number, slot);
     onAnswered();
@@ -143,7 +147,7 @@ const on = {
     if (!action) return;
     if (why) report(action, `was refused. ${why}`);
     else if (action.vote) polls.onVoted(action.vote);
-    else if (action.free || action.block) notify(`${ofAction(action)} is done.`, { topic: "name" });
+    else if (action.free || action.block) succeed(`${ofAction(action)} is done.`);
     if (!why) announce(`${ofAction(action)} is done.`);
     sendDue();
   },
@@ -184,6 +188,11 @@ const on = {
 function adoptLog() {
   isSameLog = true;
   session.log = room.log ?? session.log;
+}
+
+function onHidden(slots, authors) {
+  reading.onHidden(slots, authors);
+  for (const part of [search, attention]) part.remove(line => reading.isHidden(line));
 }
 
 function reconnect() {
@@ -266,12 +275,13 @@ function drawReader() {
   reading.log.setReader(name, line => room.all && (moderator || isOwn(line)));
 }
 
-function drawTitle() {
-  document.title = reading.count ? `(${reading.count}) ${room.name}` : room.name;
+function goToLine(slot) {
+  showView("room");
+  reading.goToLine(slot);
 }
 
 function onRead() {
-  drawTitle();
+  attention.onRead(reading.count, reading.isFollowing());
   if (reading.seen === stored || !isAdmitted || !session.log) return;
   stored = reading.seen;
   browser.set("read", { log: session.log, slot: stored });
@@ -284,6 +294,7 @@ function showView(view) {
   for (const it of document.querySelectorAll(".tabs button")) {
     it.ariaPressed = String(it.dataset.view === view);
   }
+  showLocksIfAny();
   reading.onVisible();
 }
 for (const it of document.querySelectorAll(".tabs button")) {

@@ -1,10 +1,10 @@
 // The search: it goes backwards through the log, one page at a time.
 
-import { $, make, onSubmit, person } from "./dom.js";
-import { stamp } from "./log.js";
+import { $, focusableIfScrolls, make, onSubmit } from "./dom.js";
+import { author, stamp } from "./log.js";
 import { split } from "./session.js";
 import { counted, dated } from "./texts.js";
-import { patternFor, words } from "./words.js";
+import { words } from "./words.js";
 
 /** The search pauses after this number of further results, or of pages. */
 const STEP = { lines: 20, pages: 50 };
@@ -66,17 +66,21 @@ export class Search {
     $("further").hidden = next === null;
   }
 
-  item({ slot, name, text, time }) {
+  item(line) {
+    const { slot, text, time } = line;
     const link = make("a", { href: `#${slot}` }, time ? stamp(time, dated) : `line ${slot}`);
     link.onclick = () => {
       $("searching").close();
       this.on.go(slot);
     };
-    const head = make("p", { className: "head" }, person(name), " ", link);
-    return make("li", { id: `found-${slot}` }, head, words(text, patternFor("")));
+    const head = make("p", { className: "head" }, ...author(line), " ", link);
+    const body = words(text);
+    focusableIfScrolls(body);
+    return make("li", { line }, head, body);
   }
 
-  onHidden(slot) {
-    $(`found-${slot}`)?.remove();
+  /** Removes the results for which `isHidden` is true. */
+  remove(isHidden) {
+    for (const item of [...$("found").children]) if (isHidden(item.line)) item.remove();
   }
 }

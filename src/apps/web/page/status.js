@@ -1,10 +1,14 @@
 // The state of the connection and of the nodes, and notices for the person.
 
-import { $, button, make } from "./dom.js";
+import { $, button, focusableIfScrolls, make } from "./dom.js";
+import { browser } from "./storage.js";
 import { ofNodes, ofRefusal, ofSilence, time } from "./texts.js";
 
 /** The time after which a lost connection shows. Most often, the next attempt succeeds earlier. */
 const GRACE = 1000;
+
+/** The time for which a success shows. */
+const SUCCESS = 5000;
 
 const WAITS = "Lines and votes wait in this tab, and go out by themselves.";
 
@@ -20,6 +24,11 @@ export class Status {
     this.state = { nodes: [], waiting_since: null };
     this.lostAt = this.cause = null;
     this.isLost = false;
+    focusableIfScrolls($("alerts"));
+    $("show-nodes").onclick = () => {
+      browser.set("nodes", browser.get("nodes") ? null : true);
+      this.draw();
+    };
   }
 
   isStuck() {
@@ -59,8 +68,12 @@ export class Status {
     const { isLost, state } = this;
     const dot = runs => make("i", { className: runs && !isLost ? "" : "off" });
     $("dots").replaceChildren(...state.nodes.map(dot));
-    write("state", isLost ? "No connection." : ofNodes(state.nodes, this.isStuck()));
     const cause = isLost ? this.cause : state.trouble;
+    const isShown = browser.get("nodes") || this.isStuck() || cause || !state.nodes.every(Boolean);
+    const nodes = isLost ? "No connection." : ofNodes(state.nodes, this.isStuck());
+    write("state", isShown ? nodes : "");
+    $("dots").hidden = !isShown;
+    write("show-nodes", browser.get("nodes") ? "Hide the nodes" : "Show the nodes");
     $("silence").hidden = !this.isStuck() && !cause;
     const waiting = state.waiting_since === null ? "" : ofSilence(state);
     write("since", isLost ? `No connection since ${time(this.lostAt)}.` : waiting);
@@ -82,6 +95,14 @@ export function notify(text, { topic = text, action, onAction } = {}) {
   if (action) notice.append(button("quiet", action, closing(onAction)));
   notice.append(button("quiet", "OK", closing()));
   $("notices").append(notice);
+}
+
+/** Confirms a success for a moment. The confirmation needs no answer, and moves nothing. */
+export function succeed(text) {
+  dismiss("success");
+  const notice = make("p", { className: "success", topic: "success" }, text);
+  $("notices").append(notice);
+  setTimeout(() => notice.remove(), SUCCESS);
 }
 
 export function dismiss(topic) {

@@ -26,5 +26,5 @@ macro_rules! with_scripts {
 
 pub(super) const FILES: &[File] = with_scripts! {
     "room", "session", "link", "log", "panels", "texts", "dom", "storage", "entry", "polls",
-    "search", "composer", "words", "moderation", "status", "reading"
+    "search", "composer", "words", "moderation", "status", "reading", "attention", "fragment"
 };

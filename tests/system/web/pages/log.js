@@ -1,7 +1,7 @@
 // Checks how lines are drawn, and returns what is wrong. The page's zone is that of Kathmandu.
 
 const { Log } = await import("/log.js");
-const { patternFor, words } = await import("/words.js");
+const { words } = await import("/words.js");
 const faults = [];
 const same = (what, found, expected) => {
   const [one, other] = [found, expected].map(it => JSON.stringify(it));
@@ -16,11 +16,11 @@ for (const [text, expected] of [
   ["@ANN lee, @annlee @ann @ann leek", ["MARK @ANN lee", "MARK @annlee", "STRONG @ann", "STRONG @ann"]],
   ["me@ann.example <i>@bob.</i>", ["STRONG @bob"]],
 ]) {
-  const element = words(text, patternFor("Ann Lee"));
+  const element = words(text, "Ann Lee");
   same(text, [...element.children].map(it => `${it.tagName} ${it.textContent}`), expected);
   same("all of the text", element.textContent, text);
 }
-same("a name is no pattern", words("@a(+ @aa", patternFor("a(+")).innerHTML, "<mark>@a(+</mark> <strong>@aa</strong>");
+same("a name is no pattern", words("@a(+ @aa", "a(+").innerHTML, "<mark>@a(+</mark> <strong>@aa</strong>");
 
 // Midnight in Kathmandu is 18:15 in UTC.
 const log = new Log({ scroll() {} });
@@ -32,7 +32,7 @@ same("one head for a name and a minute", slots(".joined"), [8]);
 log.add(0, 4, [line(1, "09:00")], false);
 same("days after older lines", slots("li:has(.day)"), [1, 6]);
 log.mark(5);
-log.remove(6);
+log.remove(it => it.slot === 6);
 same("after a hidden line", [slots("li:has(.day)"), slots("li:has(.unread)"), slots(".joined")], [[1, 8], [8], []]);
 log.add(20, 21, [line(20, "19:00")], true);
 same("no gap", slots("#lines li"), [1, 4, 8]);
