@@ -271,7 +271,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         {
             let snapshot = &opened.head;
             self.observer.hear(Observed::Installed(snapshot.applied));
-            if snapshot.sessions.activations.has_any() {
+            if snapshot.sessions.is_extended() {
                 self.persister.mark_versioned();
             }
             if !self.is_witness() {

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::members::Members;
+use super::retain::Retain;
 
 /// A client's identifier: 128 random bits, so that no server has to assign identifiers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -54,6 +55,8 @@ pub enum Command {
     Members(Members),
     /// Activates this version of the service for all later slots.
     Activate(u32),
+    /// Limits the history in the archive.
+    Retain(Retain),
 }
 
 impl Command {
@@ -66,7 +69,8 @@ impl Command {
             | Command::End(_)
             | Command::Wake(_)
             | Command::Members(_)
-            | Command::Activate(_) => None,
+            | Command::Activate(_)
+            | Command::Retain(_) => None,
         }
     }
 
@@ -85,6 +89,7 @@ impl Command {
             Command::Noop | Command::End(_) | Command::Wake(_) | Command::Activate(_) => {
                 FIXED_BYTES
             }
+            Command::Retain(order) => FIXED_BYTES + order.variable_bytes(),
             Command::Request(request) => FIXED_BYTES + request.body.len(),
             Command::RequestAfter(left, request) => {
                 FIXED_BYTES + size_of_val(left.as_slice()) + request.body.len()
@@ -130,6 +135,7 @@ impl fmt::Display for Command {
             }
             Command::Members(members) => write!(f, "members {members}"),
             Command::Activate(version) => write!(f, "activate version {version}"),
+            Command::Retain(order) => order.fmt(f),
         }
     }
 }

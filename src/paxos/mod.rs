@@ -191,6 +191,7 @@ pub mod observer;
 pub(crate) mod probe;
 #[doc(hidden)]
 pub mod replica;
+mod retain;
 #[doc(hidden)]
 pub mod state_check;
 mod stores;
@@ -214,6 +215,7 @@ pub use observer::{Listener, Observed, Observer};
 #[doc(hidden)]
 pub use replica::status::Tenure;
 pub use replica::{Input, Replica};
+pub use retain::{Retain, RetentionPolicy};
 #[doc(hidden)]
 pub use state_check::Difference;
 

@@ -1,16 +1,19 @@
-//! The archive: entries that a service keeps forever, append-only and keyed by slot.
+//! The archive: the history of a service, append-only and keyed by slot.
 //!
 //! Entries never change, so a transfer can stream them while the node keeps working. All entries
 //! are stored in an [`ArchiveStore`]. New entries are buffered in memory until the node flushes
 //! them, so applying a command never fails or blocks. A query cannot return an error, so a read
 //! error during a query is reported by the next [`check`](Archive::check).
+//!
+//! Retention hides the entries below the [first slot](Archive::first) at once. The store removes
+//! them later, and the extent always counts them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::archive_store::{ArchiveError, ArchiveStore, Extent, MemoryArchive};
+use super::archive_store::{ArchiveError, ArchiveStore, Extent, MemoryArchive, PrefixTest};
 use super::hash::Rolling;
 use super::snapshot_bytes::Spool;
 use crate::paxos::Slot;
@@ -25,6 +28,10 @@ pub struct Archive {
     extent: Extent,
     /// Whether the store may hold recoverable entries from before a restart, beyond its end.
     regains: bool,
+    /// The first slot whose entry is not cut.
+    first: Slot,
+    /// Whether a page was requested from below `first`, since the flag was last taken.
+    has_missed: Cell<bool>,
     fault: RefCell<Option<Arc<ArchiveError>>>,
     /// The executor's hash and its pending input, which `append` hashes in one pass with the entry.
     beside: (Rolling, Bytes),
@@ -70,8 +77,8 @@ impl Archive {
     #[must_use]
     pub fn on(store: Box<dyn ArchiveStore>) -> Archive {
         let extent = store.extent();
-        let (fault, beside) = Default::default();
-        Archive { store, tail: Vec::new(), extent, regains: true, fault, beside }
+        let (first, has_missed, fault, beside) = Default::default();
+        Archive { store, tail: Vec::new(), extent, regains: true, first, has_missed, fault, beside }
     }
 
     /// Adds the entry of a slot. Adding the last entry again changes nothing.
@@ -112,8 +119,67 @@ impl Archive {
     }
 
     /// The entries from a slot on, in order: at most `bytes_max` bytes, but at least one entry.
+    ///
+    /// A page never begins below the [first slot](Archive::first). If a query asks for such a page,
+    /// the client gets an error in place of the answer, so that it skips nothing unawares.
     #[must_use]
     pub fn page(&self, from: Slot, bytes_max: usize) -> Vec<(Slot, Bytes)> {
+        self.has_missed.set(self.has_missed.get() || from < self.first);
+        self.stored_page(from.max(self.first), bytes_max)
+    }
+
+    /// The first slot of the history. Retention has cut all entries below it.
+    #[must_use]
+    pub fn first(&self) -> Slot {
+        self.first
+    }
+
+    pub(super) fn set_first(&mut self, first: Slot) {
+        self.first = first;
+    }
+
+    /// Runs a query. Returns the first slot as the error if the query has asked for cut entries.
+    pub(crate) fn unless_cut<T>(&self, query: impl FnOnce() -> T) -> Result<T, Slot> {
+        self.has_missed.set(false);
+        let answer = query();
+        if self.has_missed.take() { Err(self.first) } else { Ok(answer) }
+    }
+
+    /// Extends the prefix `from` by all entries that pass a test, as [`ArchiveStore::prefix`] does.
+    /// A read error is left for the next [`check`](Archive::check).
+    pub(crate) fn prefix(&self, from: Extent, test: PrefixTest<'_>) -> Extent {
+        let stored = self.store.extent();
+        let found = match from.entries < stored.entries {
+            true => self.or_fault(self.store.prefix(from, test)).unwrap_or(from),
+            false => from,
+        };
+        if found.entries < stored.entries {
+            return found;
+        }
+        let rest = &self.tail[self.tail.partition_point(|(slot, _)| *slot < found.end)..];
+        found.and_while(rest, test)
+    }
+
+    /// Continues the archive after the later extent `base`, without the entries up to there.
+    pub(crate) fn skip_to(&mut self, base: Extent) -> Result<(), Arc<ArchiveError>> {
+        self.flush()?;
+        self.store.skip_to(base)?;
+        (self.extent, self.regains) = (base, false);
+        Ok(())
+    }
+
+    /// Lets the store remove a batch of the entries below a slot.
+    pub(crate) fn remove_before(&mut self, slot: Slot) -> Result<(), Arc<ArchiveError>> {
+        Ok(self.store.remove_before(slot)?)
+    }
+
+    /// Checks that the store reaches back to the end of `base`.
+    pub(crate) fn check_base(&self, base: Extent) -> Result<(), Arc<ArchiveError>> {
+        Ok(self.store.check_base(base)?)
+    }
+
+    /// Like [`page`](Archive::page), but includes the cut entries that the store still has.
+    pub(crate) fn stored_page(&self, from: Slot, bytes_max: usize) -> Vec<(Slot, Bytes)> {
         let Some(mut page) = self.or_fault(self.store.page(from, bytes_max)) else {
             return Vec::new();
         };

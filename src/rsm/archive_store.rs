@@ -58,6 +58,10 @@ pub struct Extent {
     pub hash: u64,
 }
 
+/// Says whether an entry belongs to a prefix, given the extent before the entry and its slot. If an
+/// entry passes, all earlier ones must pass.
+pub(crate) type PrefixTest<'a> = &'a dyn Fn(Extent, Slot) -> bool;
+
 /// A failure of an archive store. After a failed write or sync, the store writes nothing more.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
@@ -141,6 +145,55 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
     #[doc(hidden)]
     fn spool(&self, _length: u64) -> Result<Spool, ArchiveError> {
         Ok(Spool::default())
+    }
+
+    /// Extends the prefix `from` by the following entries, up to the first that fails the test. The
+    /// default reads all those entries.
+    ///
+    /// # Errors
+    ///
+    /// If the entries cannot be read.
+    #[doc(hidden)]
+    fn prefix(&self, from: Extent, test: PrefixTest<'_>) -> Result<Extent, ArchiveError> {
+        let mut found = from;
+        loop {
+            let page = self.page(found.end, 1 << 20)?;
+            found = found.and_while(&page, test);
+            if page.last().is_none_or(|(slot, _)| slot.next() != found.end) {
+                return Ok(found);
+            }
+        }
+    }
+
+    /// Removes a batch of the entries below a slot, which retention has cut and no stored snapshot
+    /// needs. The extent stays. Called until nothing is left to remove. The default keeps them.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails; such an error is final.
+    fn remove_before(&mut self, _slot: Slot) -> Result<(), ArchiveError> {
+        Ok(())
+    }
+
+    /// Sets the extent to the later extent `base`, whose entries the cluster has cut. A state
+    /// transfer appends the entries after it. The stored entries must stay, for the old snapshots.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails; such an error is final. The default always fails.
+    fn skip_to(&mut self, base: Extent) -> Result<(), ArchiveError> {
+        let why = format!("this store cannot begin at slot {}, after a cut", base.end);
+        Err(ArchiveError::io(Path::new("archive"), io::Error::new(io::ErrorKind::Unsupported, why)))
+    }
+
+    /// Checks that the store reaches back to the end of `base`, without reading entries.
+    ///
+    /// # Errors
+    ///
+    /// If the first entries after `base` are missing.
+    #[doc(hidden)]
+    fn check_base(&self, _base: Extent) -> Result<(), ArchiveError> {
+        Ok(())
     }
 
     /// A copy of the archive; for an archive on disk, a second handle to the same files.
@@ -318,6 +371,22 @@ impl Extent {
             bytes: self.bytes + length,
             hash: hash.value(),
         }
+    }
+
+    /// The size of the entries in a file: their bodies, and 16 bytes each.
+    pub(crate) fn size(self) -> u64 {
+        self.bytes + 16 * self.entries
+    }
+
+    /// Returns the extent after these entries, up to the first that fails the test.
+    pub(crate) fn and_while(mut self, entries: &[(Slot, Bytes)], test: PrefixTest<'_>) -> Extent {
+        for (slot, body) in entries {
+            if !test(self, *slot) {
+                break;
+            }
+            self = self.then(*slot, body);
+        }
+        self
     }
 
     /// Returns the extent after these entries.

@@ -21,7 +21,7 @@ use super::hash::Rolling;
 use super::machine::{Context, Notice, StateMachine};
 use super::sessions::{Outcome, Sessions};
 use super::snapshot::Snapshot;
-use super::versions;
+use super::{retention, versions};
 use crate::paxos::{ClientId, Command, Digest, Request, RequestNumber, Slot};
 
 /// A state machine with its sessions and its archive, and the number of slots applied.
@@ -148,9 +148,23 @@ impl<M: StateMachine> Executor<M> {
         let applied = archive.hashing(hash, body, |archive| {
             Self::execute(machine, sessions, time_ms, Context::new(slot, archive), command)
         });
+        self.retain(slot, command);
         self.applied = slot.next();
         self.hash_result(&applied);
         applied
+    }
+
+    /// Cuts the history as far as the command or the policy demands.
+    fn retain(&mut self, slot: Slot, command: &Command) {
+        let order = if let Command::Retain(order) = command { Some(order) } else { None };
+        let retention = &mut self.sessions.extras.retention;
+        retention.step(order, slot, self.time_ms, &self.archive);
+        let first = retention.first();
+        if first != self.archive.first() {
+            Call::of("cut").at(slot).run(|| self.machine.cut(first, &self.archive));
+            self.archive.set_first(first);
+            self.hash.mix(&first.0.to_le_bytes());
+        }
     }
 
     fn execute(
@@ -165,7 +179,7 @@ impl<M: StateMachine> Executor<M> {
             sessions.forget(slot, left);
         }
         let effect = match command {
-            Command::Noop | Command::Members(_) => SlotEffect::Nothing,
+            Command::Noop | Command::Members(_) | Command::Retain(_) => SlotEffect::Nothing,
             Command::Activate(version) => {
                 sessions.activations.apply(machine, slot, *version);
                 SlotEffect::Nothing
@@ -260,6 +274,7 @@ impl<M: StateMachine> Executor<M> {
         let call = Call::of("try_restore").at(snapshot.applied);
         call.run(|| self.machine.restore_from(machine))?;
         self.sessions = snapshot.sessions.clone();
+        self.archive.set_first(self.retention().first());
         (self.applied, self.time_ms) = (snapshot.applied, snapshot.time_ms);
         self.hash = Rolling::from_value(snapshot.hash);
         (self.checkpoint, self.hashing) = (snapshot.checkpoint, None);
@@ -283,9 +298,10 @@ impl<M: StateMachine> Executor<M> {
         Call::of("shown").at(slot).run(|| self.machine.shown(slot, entry))
     }
 
-    /// The next deadline of the service, in milliseconds since 1970.
+    /// The next deadline of the service or of the history's age, in milliseconds since 1970.
     pub(crate) fn deadline(&self) -> Option<u64> {
-        self.call("deadline").run(|| self.machine.deadline())
+        let own = self.call("deadline").run(|| self.machine.deadline());
+        own.into_iter().chain(self.retention().deadline()).min()
     }
 
     /// The service's own hash of its state, if it keeps one.
@@ -444,6 +460,7 @@ fn hash_head(hash: &mut Rolling, slot: Slot, command: &Command) {
         Command::Wake(at_ms) => hash.mix(&at_ms.to_le_bytes()),
         Command::Members(members) => hash.mix(&members.number.to_le_bytes()),
         Command::Activate(version) => hash.mix(&version.to_le_bytes()),
+        Command::Retain(order) => hash.mix(&retention::hash(order).to_le_bytes()),
         Command::RequestAfter(left, _) => {
             left.iter().for_each(|client| hash.mix(&client.0.to_le_bytes()));
         }

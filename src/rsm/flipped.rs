@@ -93,6 +93,18 @@ impl<M: StateMachine> StateMachine for Flipped<M> {
         self.machine.shown(slot, entry)
     }
 
+    fn check_cut(&self) -> Result<(), String> {
+        self.machine.check_cut()
+    }
+
+    fn cut(&mut self, first: Slot, archive: &Archive) {
+        self.machine.cut(first, archive);
+    }
+
+    fn entry_time_ms(&self, entry: &[u8]) -> Option<u64> {
+        self.machine.entry_time_ms(entry)
+    }
+
     fn snapshot(&self) -> Vec<u8> {
         self.machine.snapshot()
     }

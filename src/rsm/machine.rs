@@ -99,6 +99,27 @@ pub trait StateMachine {
         entry
     }
 
+    /// Says whether an admin may cut the archive, with `indelible retention`. A state machine that
+    /// wraps another must forward this method and the next two.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the service needs its whole archive. The default allows cuts.
+    fn check_cut(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Drops the state that refers to archive entries below `first`. The call comes at the same
+    /// slot on every replica, and is the last moment at which `archive` still has those entries.
+    fn cut(&mut self, _first: Slot, _archive: &Archive) {}
+
+    /// Returns the log time at which an archive entry was appended, if the entry records it. A new
+    /// limit on the age of history then applies to older entries at once. Otherwise their age
+    /// counts from the moment when the limit is set.
+    fn entry_time_ms(&self, _entry: &[u8]) -> Option<u64> {
+        None
+    }
+
     /// The whole state except the archive. A snapshot must be identical on every node that has
     /// applied the same commands: a node whose snapshot differs from the majority's stops. The call
     /// blocks the node, so a state above about 10 MB needs [`freeze`](StateMachine::freeze).
@@ -168,7 +189,7 @@ pub struct Context<'a> {
     /// Log time in milliseconds since 1970: the highest timestamp of this or any earlier command; 0
     /// if there is none. Log time never decreases. A single fast clock can push log time ahead.
     pub time_ms: u64,
-    /// The archive: entries that are kept forever and that clients can subscribe to.
+    /// The archive: the history, to which clients can subscribe.
     pub archive: &'a mut Archive,
     notices: Vec<Notice>,
 }

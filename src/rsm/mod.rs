@@ -24,6 +24,7 @@ pub(crate) mod frozen;
 #[doc(hidden)]
 pub mod hash;
 pub mod machine;
+pub(crate) mod retention;
 #[doc(hidden)]
 pub mod sessions;
 #[doc(hidden)]

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::versions::{Activations, StoredTable};
+use super::versions::{Activations, Extras, StoredTable};
 use crate::paxos::{ClientId, Request, RequestNumber, Slot};
 
 /// The maximum number of replies kept for one session. A client has fewer requests in flight.
@@ -34,6 +34,8 @@ pub struct Sessions {
     ended_at: BTreeMap<ClientId, Slot>,
     /// The versions under which the requests were applied. Snapshots store them with the sessions.
     pub(crate) activations: Activations,
+    /// The executor's other state that snapshots store with the sessions.
+    pub(crate) extras: Extras,
 }
 
 /// The form of the sessions in a snapshot, which lists each ended session once.
@@ -63,6 +65,11 @@ pub enum Outcome {
 }
 
 impl Sessions {
+    /// Whether the cluster has used a command of the log that releases before 0.4.0 cannot follow.
+    pub(crate) fn is_extended(&self) -> bool {
+        self.activations.has_any() || self.extras != Extras::default()
+    }
+
     /// The number of the last applied request in a client's session.
     #[must_use]
     pub fn last(&self, client: ClientId) -> Option<RequestNumber> {
@@ -180,14 +187,14 @@ impl Sessions {
 impl From<Stored> for Sessions {
     fn from(Stored { table, ended }: Stored) -> Sessions {
         let ended_at = ended.iter().map(|(slot, client)| (*client, *slot)).collect();
-        let StoredTable(activations, table) = table;
-        Sessions { table, ended, ended_at, activations }
+        let StoredTable(activations, extras, table) = table;
+        Sessions { table, ended, ended_at, activations, extras }
     }
 }
 
 impl From<Sessions> for Stored {
-    fn from(Sessions { table, ended, activations, .. }: Sessions) -> Stored {
-        Stored { table: StoredTable(activations, table), ended }
+    fn from(Sessions { table, ended, activations, extras, .. }: Sessions) -> Stored {
+        Stored { table: StoredTable(activations, extras, table), ended }
     }
 }
 

@@ -16,6 +16,7 @@ use super::archive_store::ArchiveError;
 use super::call::Call;
 use super::executor::Executor;
 use super::machine::StateMachine;
+use super::retention::Retention;
 use super::sessions::Session;
 use crate::paxos::{ClientId, Command, Slot};
 
@@ -115,19 +116,35 @@ impl<M: StateMachine> Executor<M> {
     }
 }
 
-/// The session table in a snapshot, with the activations ahead of it.
+/// The state that later commands of the log have added to the executor. A snapshot has no trace
+/// of it while it has its default value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Extras {
+    pub(crate) retention: Retention,
+}
+
+/// The session table in a snapshot, with the activations and the extras ahead of it.
 ///
 /// Without activations, the encoding is that of the map: its length and its entries. Otherwise
 /// [`MARKER`] and the activations come first. Earlier releases take the marker for a length, so
-/// they can never restore such a snapshot.
+/// they can never restore such a snapshot. With [`EXTRAS_MARKER`], the extras follow the
+/// activations.
 #[derive(Debug)]
-pub(super) struct StoredTable(pub(super) Activations, pub(super) BTreeMap<ClientId, Session>);
+pub(super) struct StoredTable(
+    pub(super) Activations,
+    pub(super) Extras,
+    pub(super) BTreeMap<ClientId, Session>,
+);
 
 const MARKER: u64 = u64::MAX;
+const EXTRAS_MARKER: u64 = u64::MAX - 1;
 
 impl Serialize for StoredTable {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let StoredTable(activations, table) = self;
+        let StoredTable(activations, extras, table) = self;
+        if *extras != Extras::default() {
+            return (EXTRAS_MARKER, activations, extras, table).serialize(serializer);
+        }
         match activations.has_any() {
             true => (MARKER, activations, table).serialize(serializer),
             false => table.serialize(serializer),
@@ -152,10 +169,14 @@ impl<'de> Visitor<'de> for TableVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<StoredTable, A::Error> {
         match next(&mut parts)? {
-            MARKER => Ok(StoredTable(next(&mut parts)?, next(&mut parts)?)),
+            MARKER => Ok(StoredTable(next(&mut parts)?, Extras::default(), next(&mut parts)?)),
+            EXTRAS_MARKER => {
+                Ok(StoredTable(next(&mut parts)?, next(&mut parts)?, next(&mut parts)?))
+            }
             length => {
                 let entries = (0..length).map(|_| next::<_, (ClientId, Session)>(&mut parts));
-                Ok(StoredTable(Activations::default(), entries.collect::<Result<_, _>>()?))
+                let table = entries.collect::<Result<_, _>>()?;
+                Ok(StoredTable(Activations::default(), Extras::default(), table))
             }
         }
     }

@@ -117,6 +117,18 @@ macro_rules! delegate {
                 $inner(self).shown(slot, entry)
             }
 
+            fn check_cut(&self) -> Result<(), String> {
+                $inner(self).check_cut()
+            }
+
+            fn cut(&mut self, first: Slot, archive: &Archive) {
+                $inner_mut(self).cut(first, archive);
+            }
+
+            fn entry_time_ms(&self, entry: &[u8]) -> Option<u64> {
+                $inner(self).entry_time_ms(entry)
+            }
+
             fn snapshot(&self) -> Vec<u8> {
                 $inner(self).snapshot()
             }

@@ -79,6 +79,9 @@ pub(crate) const VERSIONS: u16 = 6;
 /// The first protocol in which a node reports the hashes of its state to a client.
 pub(crate) const STATE_HASHES: u16 = 6;
 
+/// The first protocol in which history can be cut.
+pub(crate) const RETENTION: u16 = 6;
+
 /// The newest protocol that this release supports. Protocols 3 to 5 are released and frozen.
 pub const NEWEST: u16 = 6;
 
@@ -157,6 +160,7 @@ impl Since for Command {
             Command::RequestAfter(..) => LEAVING,
             Command::Members(_) => CHANGING,
             Command::Activate(_) => VERSIONS,
+            Command::Retain(_) => RETENTION,
         }
     }
 }

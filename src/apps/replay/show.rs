@@ -49,7 +49,7 @@ pub(super) fn command(command: &Command) -> String {
             format!("{} after {left} left", name(request))
         }
         Command::Members(members) => format!("members {members}"),
-        Command::Activate(_) => command.to_string(),
+        Command::Activate(_) | Command::Retain(_) => command.to_string(),
     }
 }
 

@@ -213,6 +213,7 @@ fn describe(command: &Command) -> String {
         Command::Wake(time_ms) => format!("wake at {time_ms} ms"),
         Command::Members(members) => format!("members {members}"),
         Command::Activate(version) => format!("activate version {version}"),
+        Command::Retain(order) => order.to_string(),
         Command::Request(request) => {
             format!(
                 "request {} of {}, {} bytes",

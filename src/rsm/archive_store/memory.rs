@@ -14,6 +14,8 @@ use crate::paxos::Slot;
 pub struct MemoryArchive {
     entries: Vec<(Slot, Bytes)>,
     extent: Extent,
+    /// The extents to which the archive has skipped, in ascending order.
+    bases: Vec<Extent>,
     /// The truncated entries, which stay recoverable until the next append.
     above: Vec<(Slot, Bytes)>,
     /// The snapshots, oldest first, each with its slot and the extent of its archive.
@@ -51,12 +53,18 @@ impl ArchiveStore for MemoryArchive {
 
     fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
         let length = self.entries.partition_point(|(slot, _)| *slot < to.end);
-        let held = extent(Extent::default(), &self.entries[..length]);
+        let bases = self.bases.partition_point(|base| base.end <= to.end);
+        let base = self.bases[..bases].last().copied().unwrap_or_default();
+        let start = self.entries.partition_point(|(slot, _)| *slot < base.end);
+        let held = extent(base, &self.entries[start..length]);
         if held != to {
             return Err(ArchiveError::damaged(Path::new("memory"), format!("{held}, not {to}")));
         }
         let cut = self.entries.split_off(length);
         self.above.splice(0..0, cut);
+        if !self.bases.split_off(bases).is_empty() {
+            self.above.clear();
+        }
         self.extent = to;
         self.snapshots.retain(|(_, archive, _)| archive.entries <= to.entries);
         Ok(())
@@ -67,6 +75,13 @@ impl ArchiveStore for MemoryArchive {
         self.extent = extent(self.extent, &piece);
         self.entries.extend_from_slice(&piece);
         Ok(!piece.is_empty())
+    }
+
+    fn skip_to(&mut self, base: Extent) -> Result<(), ArchiveError> {
+        self.above.clear();
+        self.bases.push(base);
+        self.extent = base;
+        Ok(())
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

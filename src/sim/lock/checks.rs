@@ -72,7 +72,8 @@ impl LockChecker {
                 | Command::Noop
                 | Command::Wake(_)
                 | Command::Members(_)
-                | Command::Activate(_),
+                | Command::Activate(_)
+                | Command::Retain(_),
                 _,
             ) => (),
         }

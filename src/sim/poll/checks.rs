@@ -83,7 +83,10 @@ impl PollChecker {
             }
             (Command::End(session), _) => self.leave(*session),
             (Command::Wake(at_ms), _) => self.on_wake(*slot, *at_ms, is_sound),
-            (Command::Noop | Command::Members(_) | Command::Activate(_), _) => (),
+            (
+                Command::Noop | Command::Members(_) | Command::Activate(_) | Command::Retain(_),
+                _,
+            ) => (),
         }
         self.check_notices(*slot, &applied.notices);
     }

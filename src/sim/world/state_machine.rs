@@ -307,6 +307,18 @@ impl StateMachine for SimStateMachine {
         self.all.shown(slot, entry)
     }
 
+    fn check_cut(&self) -> Result<(), String> {
+        self.all.check_cut()
+    }
+
+    fn cut(&mut self, first: Slot, archive: &Archive) {
+        self.all.cut(first, archive);
+    }
+
+    fn entry_time_ms(&self, entry: &[u8]) -> Option<u64> {
+        self.all.entry_time_ms(entry)
+    }
+
     fn snapshot(&self) -> Vec<u8> {
         let mut snapshot = codec::encode(&(self.seen, Bytes::from(self.all.snapshot())));
         snapshot.extend(self.new_commands.into_iter().flat_map(u64::to_le_bytes));

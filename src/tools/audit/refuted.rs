@@ -153,6 +153,7 @@ pub(super) fn value(slot: Slot, command: &Command) -> String {
         Command::Wake(time_ms) => format!("the wake at {time_ms} ms"),
         Command::Members(members) => format!("the members {members}"),
         Command::Activate(version) => format!("the activation of version {version}"),
+        Command::Retain(order) => format!("the command `{order}`"),
         Command::Request(request) | Command::RequestAfter(_, request) => {
             let (number, client) = (request.number, request.client);
             format!("request {number} of {client}, {}", body(slot, &request.body))

@@ -94,7 +94,7 @@ impl Writer {
             self.write(&[LARGE_STATE])?;
             return self.add(&(header, state_bytes));
         }
-        let is_versioned = header.snapshot.sessions.activations.has_any();
+        let is_versioned = header.snapshot.sessions.is_extended();
         self.write(&[if is_versioned { VERSIONED } else { VERSION }])?;
         self.add(header)
     }

@@ -102,7 +102,7 @@ pub fn restore(
         });
         Ok::<(), Error>(stored??)
     })?;
-    if snapshot.sessions.activations.has_any() {
+    if snapshot.sessions.is_extended() {
         Store::mark_versioned_at(store, &identity)?;
     }
     Ok(begin)

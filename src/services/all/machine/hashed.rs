@@ -45,6 +45,13 @@ impl<K: Ord + Serialize, V: Serialize> HashedMap<K, V> {
         Some(value)
     }
 
+    /// Removes the items that fail a test.
+    pub(super) fn retain(&mut self, mut test: impl FnMut(&K, &V) -> bool) {
+        for item in self.map.extract_if(.., |key, value| !test(key, value)) {
+            self.hash = self.hash.wrapping_sub(hash_of(&item));
+        }
+    }
+
     pub(super) fn hash(&self) -> u64 {
         self.hash
     }

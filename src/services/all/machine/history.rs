@@ -52,6 +52,15 @@ impl History {
         self.end = slot.next();
     }
 
+    /// Forgets the entries below a slot. The rest of a partly cut block begins at that slot.
+    pub(super) fn cut(&mut self, first: Slot) {
+        self.hidden.retain(|slot, ()| *slot >= first);
+        self.blocks.retain(|slot, ()| *slot >= first);
+        if first < self.end {
+            self.blocks.insert(first, ());
+        }
+    }
+
     pub(super) fn end(&self) -> Slot {
         self.end
     }

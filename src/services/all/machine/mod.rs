@@ -157,6 +157,16 @@ impl StateMachine for All {
         self.room.history.shown(slot, entry)
     }
 
+    fn cut(&mut self, first: Slot, archive: &Archive) {
+        self.room.cut(first);
+        self.locks.cut(first);
+        self.polls.cut_keeping(first, archive, Polls::owes);
+    }
+
+    fn entry_time_ms(&self, entry: &[u8]) -> Option<u64> {
+        super::Event::decode(entry)?.into_line()?.time_ms
+    }
+
     fn snapshot(&self) -> Vec<u8> {
         let common = (&self.room, self.locks.stored(), self.polls.stored(), self.postponed);
         match self.version {

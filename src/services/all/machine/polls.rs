@@ -141,16 +141,25 @@ impl RoomPolls {
         if let Some((poll, _)) = self.open.get(&id) {
             return Some(poll.clone());
         }
-        let (_, entry) = archive.page(*self.closed.get(&id)?, 0).pop()?;
+        let slot = self.closed.get(&id).filter(|slot| **slot >= archive.first())?;
+        let (_, entry) = archive.page(*slot, 0).pop()?;
         let Event::Closed(polls) = Event::decode(&entry)? else { return None };
         polls.into_iter().find(|poll| poll.id == id)
     }
 
     /// Returns a page of the polls below an id, newest first.
     pub(super) fn page(&self, before: Option<PollId>, archive: &Archive) -> Vec<Poll> {
-        let end = before.map_or(u64::MAX, |id| id.0).min(self.last() + 1);
-        let ids = (1..end).rev().take(PAGE_POLLS_MAX);
-        ids.filter_map(|id| self.find(PollId(id), archive)).collect()
+        let end = before.unwrap_or(PollId(u64::MAX));
+        let closed = self.closed.range(..end).rev().filter(|(_, slot)| **slot >= archive.first());
+        let mut ids: BTreeSet<_> = closed.take(PAGE_POLLS_MAX).map(|(id, _)| *id).collect();
+        ids.extend(self.open.range(..end).map(|(id, _)| *id));
+        ids.iter().rev().take(PAGE_POLLS_MAX).filter_map(|id| self.find(*id, archive)).collect()
+    }
+
+    /// Forgets the polls that closed below a slot. The newest id stays, so that none is used again.
+    pub(super) fn cut(&mut self, first: Slot) {
+        let last = self.last();
+        self.closed.retain(|id, slot| *slot >= first || id.0 == last);
     }
 
     pub(super) fn hash(&self) -> u64 {
@@ -159,7 +168,7 @@ impl RoomPolls {
 
     /// The id of the newest poll, or 0.
     fn last(&self) -> u64 {
-        (self.open.len() + self.closed.len()) as u64
+        self.open.keys().next_back().max(self.closed.keys().next_back()).map_or(0, |id| id.0)
     }
 
     /// Returns an open poll with its asker, or `None` if the poll is closed.

@@ -77,6 +77,12 @@ impl Room {
         }
     }
 
+    /// Shrinks the tables that refer to the history below a slot.
+    pub(super) fn cut(&mut self, first: Slot) {
+        self.history.cut(first);
+        self.polls.cut(first);
+    }
+
     pub(super) fn hash(&self) -> u64 {
         hash_of(&[self.history.hash(), self.names.hash(), self.polls.hash(), self.keys.hash()])
     }

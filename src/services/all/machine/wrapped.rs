@@ -1,26 +1,35 @@
 //! Embeds the lock or poll state machine in [`All`](super::All).
 //!
 //! Both machines assume that they own the whole archive. The wrapper therefore tags a machine's
-//! entries, records their slots, and gives the machine a view with only those slots.
+//! entries, records their slots, and gives the machine a view with only those slots. When the history
+//! is cut, the entries that the machine still needs move from the archive into the state.
 
 use std::cell::OnceCell;
 
 use bytes::Bytes;
 
-use super::hashed::{SlotSet, hash_bytes, hash_of};
+use super::hashed::{HashedMap, SlotSet, hash_bytes, hash_of};
 use crate::paxos::Slot;
 use crate::rsm::archive::Pages;
 use crate::rsm::{Archive, Context, StateMachine};
-use crate::wire::service_tag;
+use crate::wire::{codec, service_tag};
 
 /// The maximum number of entries in a page. Each entry costs a separate archive read.
 const PAGE_ENTRIES_MAX: usize = 16;
+
+/// The maximum size of the cut entries that the state holds, in bytes.
+const SAVED_BYTES_MAX: usize = 8 << 20;
+
+/// The beginning of a stored machine that has saved entries. No machine's snapshot begins so.
+const SAVED_MARKER: [u8; 8] = [0xff; 8];
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Wrapped<M, const TAG: u8> {
     machine: M,
     /// The slots of the machine's archive entries.
     slots: SlotSet,
+    /// The bodies of the cut entries that the machine needs. They directly precede `slots`.
+    saved: HashedMap<Slot, Bytes>,
     /// The cached hash of the machine's snapshot, which each step clears.
     hash: OnceCell<u64>,
 }
@@ -51,29 +60,78 @@ impl<M: StateMachine + Default, const TAG: u8> Wrapped<M, TAG> {
         (result, entry)
     }
 
+    /// Forgets the entries below a slot.
+    pub(super) fn cut(&mut self, first: Slot) {
+        self.slots.retain(|slot, ()| *slot >= first);
+    }
+
+    /// Like [`cut`](Wrapped::cut), but saves the oldest entry that the machine needs and all later
+    /// ones, within a limit. The newest entry is always saved, since it tells how far they reach.
+    pub(super) fn cut_keeping(
+        &mut self,
+        first: Slot,
+        archive: &Archive,
+        needs: impl Fn(&M, &[u8]) -> bool,
+    ) {
+        let mut bytes = 0;
+        for (slot, ()) in self.slots.range(..first).rev() {
+            let Some(body) = read(archive, *slot) else { break };
+            bytes += body.len();
+            self.saved.insert(*slot, body);
+            if bytes > SAVED_BYTES_MAX {
+                break;
+            }
+        }
+        self.cut(first);
+        let mut bytes: usize = self.saved.values().map(Bytes::len).sum();
+        while let Some((slot, body)) = self.saved.first_key_value()
+            && self.saved.len() > 1
+            && (bytes > SAVED_BYTES_MAX || !needs(&self.machine, body))
+        {
+            let slot = *slot;
+            bytes -= body.len();
+            self.saved.remove(&slot);
+        }
+    }
+
     /// Returns the machine's view of the shared archive.
     pub(super) fn view<'a>(&'a self, archive: &'a Archive) -> impl Pages + 'a {
-        View { slots: &self.slots, archive }
+        View { slots: &self.slots, saved: &self.saved, archive }
     }
 
     pub(super) fn hash(&self) -> u64 {
         let machine = *self.hash.get_or_init(|| hash_bytes(&self.machine.snapshot()));
-        hash_of(&[machine, self.slots.hash()])
+        hash_of(&[machine, self.slots.hash().wrapping_add(self.saved.hash())])
     }
 
     /// Returns a value that has the encoding of [`Stored`].
     pub(super) fn stored(&self) -> (Bytes, &SlotSet) {
-        (self.machine.snapshot().into(), &self.slots)
+        let mut snapshot = self.machine.snapshot();
+        if !self.saved.is_empty() {
+            snapshot = codec::encode(&(SAVED_MARKER, &self.saved, Bytes::from(snapshot)));
+        }
+        (snapshot.into(), &self.slots)
     }
 
     pub(super) fn restored((snapshot, slots): Stored) -> Result<Self, String> {
+        let (saved, snapshot) = match snapshot.strip_prefix(&SAVED_MARKER) {
+            Some(rest) => codec::decode(rest).map_err(|error| error.to_string())?,
+            None => (HashedMap::default(), snapshot),
+        };
         let mut machine = M::default();
         machine.try_restore(&snapshot)?;
-        Ok(Wrapped { machine, slots, hash: OnceCell::new() })
+        Ok(Wrapped { machine, slots, saved, hash: OnceCell::new() })
     }
 }
 
+/// Reads the body of an entry, without its tag. If the entry is missing, the archive has already
+/// recorded the read error.
+fn read(archive: &Archive, slot: Slot) -> Option<Bytes> {
+    archive.page(slot, 0).pop().map(|(_, entry)| entry.slice(entry.len().min(1)..))
+}
+
 struct View<'a> {
+    saved: &'a HashedMap<Slot, Bytes>,
     slots: &'a SlotSet,
     archive: &'a Archive,
 }
@@ -81,10 +139,10 @@ struct View<'a> {
 impl Pages for View<'_> {
     fn page(&self, from: Slot, bytes_max: usize) -> Vec<(Slot, Bytes)> {
         let (mut page, mut bytes) = (Vec::new(), 0);
-        for (slot, ()) in self.slots.range(from..).take(PAGE_ENTRIES_MAX) {
-            // If the entry is missing, the archive has already recorded the read error.
-            let Some((_, entry)) = self.archive.page(*slot, 0).pop() else { break };
-            let body = entry.slice(entry.len().min(1)..);
+        let saved = self.saved.range(from..).map(|(slot, body)| (slot, Some(body.clone())));
+        let archived = self.slots.range(from..).map(|(slot, ())| (slot, read(self.archive, *slot)));
+        for (slot, body) in saved.chain(archived).take(PAGE_ENTRIES_MAX) {
+            let Some(body) = body else { break };
             bytes += body.len();
             if page.is_empty() || bytes <= bytes_max {
                 page.push((*slot, body));
@@ -97,6 +155,7 @@ impl Pages for View<'_> {
     }
 
     fn end(&self) -> Slot {
-        self.slots.last_key_value().map_or(Slot(0), |(slot, ())| slot.next())
+        let last = self.slots.keys().next_back().or(self.saved.keys().next_back());
+        last.map_or(Slot(0), |slot| slot.next())
     }
 }

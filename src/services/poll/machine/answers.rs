@@ -19,6 +19,15 @@ impl Polls {
         codec::encode(&answer.unwrap_or(Answer::Unreadable))
     }
 
+    /// Whether an archive entry has a result that an asked name is not known to have stored.
+    pub(crate) fn owes(&self, entry: &[u8]) -> bool {
+        let is_owed = |poll: &Poll| {
+            let mut members = poll.answers.keys().map(|name| self.joined.get(name));
+            members.any(|member| member.is_none_or(|member| member.confirmed < poll.id))
+        };
+        Settled::decode(entry).is_some_and(|settled| settled.0.iter().any(is_owed))
+    }
+
     fn answer(&self, question: Question, archive: &impl Pages) -> Answer {
         match question {
             Question::Show { poll } => Answer::Show(self.show(poll, archive)),
