@@ -12,6 +12,10 @@ tests:
       - {series: 'indelible_missing_slots{instance="b"}', values: "5000x20"}
       - {series: 'indelible_store_free_bytes{instance="a"}', values: "2e9x20"}
       - {series: 'indelible_store_free_bytes{instance="b"}', values: "5e8x20"}
+      - {series: 'indelible_table_fill_ratio{job="e", instance="a", table="names"}', values: "0.8x20"}
+      - {series: 'indelible_table_fill_ratio{job="f", instance="b", table="names"}', values: "0.9x20"}
+      - {series: 'indelible_refuses_history{job="e", instance="a"}', values: "0x20"}
+      - {series: 'indelible_refuses_history{job="f", instance="b"}', values: "1x20"}
       - {series: 'indelible_state_differs_total{instance="a"}', values: "3x20"}
       - {series: 'indelible_state_differs_total{instance="b"}', values: "0x10 1x10"}
       - {series: 'indelible_commit_duration_seconds_bucket{instance="a", le="0.1"}', values: "0+9x20"}
@@ -35,6 +39,8 @@ tests:
           - {labels: '{alertname="IndelibleNodeBehind", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleSlowDisk", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleDiskAlmostFull", instance="b"}', value: 1}
+          - {labels: '{alertname="IndelibleTableAlmostFull", job="f"}', value: 1}
+          - {labels: '{alertname="IndelibleHistoryRefused", job="f"}', value: 1}
           - {labels: '{alertname="IndelibleStateDiffers", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleCertificateEnds", instance="b"}', value: 1}
 

@@ -144,6 +144,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} reports a node whose state differs. Its log names that node."
 
+      # The state
+      - alert: IndelibleTableAlmostFull
+        expr: >
+          max by (job, cluster, service, table) (
+            indelible_table_fill_ratio
+            * on (job, instance) group_left (cluster, service) indelible:node
+          ) > 0.8
+        for: 5m
+        annotations:
+          summary: >-
+            The table {{ $labels.table }} of {{ $labels.cluster }} is
+            {{ $value | humanizePercentage }} full. docs/limits.md says how to get room.
+
       # The disk
       - alert: IndelibleSlowDisk
         expr: >
@@ -158,6 +171,16 @@ groups:
           * on (job, instance) group_left (cluster, service) indelible:node > 300
         annotations:
           summary: "{{ $labels.instance }} cannot finish a snapshot, so its log grows in memory."
+      - alert: IndelibleHistoryRefused
+        expr: >
+          max by (job, cluster, service) (
+            indelible_refuses_history
+            * on (job, instance) group_left (cluster, service) indelible:node
+          ) == 1
+        annotations:
+          summary: >-
+            {{ $labels.cluster }} refuses new lines, because its disks are almost full. Free some
+            space, or run `indelible retention`.
       - alert: IndelibleDiskAlmostFull
         expr: >
           indelible_store_free_bytes

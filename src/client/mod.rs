@@ -62,6 +62,7 @@ use tokio::time::{Instant, timeout};
 use crate::cluster::Cluster;
 use crate::net::tls;
 use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
+use crate::rsm::Shortage;
 use crate::wire::client::Entry;
 use crate::wire::drop::Loss;
 use crate::wire::frame::BODY_BYTES_MAX;
@@ -155,8 +156,8 @@ pub enum Error {
     /// The cluster has forgotten this session, so it is unknown whether the request was applied.
     #[error("the cluster has forgotten this session")]
     UnknownSession,
-    /// The request was not sent, because its size, given in bytes, exceeds the limit. `TooLong(0)`
-    /// has a different meaning: see [`Error::REPLY_TOO_LONG`].
+    /// The request was not sent, because its size, given in bytes, exceeds the limit. Small
+    /// numbers have other meanings: see [`Error::REPLY_TOO_LONG`] and [`Error::is_lack_of_room`].
     #[error("{}", too_long(*.0))]
     TooLong(usize),
     /// The client is closed.
@@ -168,9 +169,32 @@ impl Error {
     /// The reply to a command or query exceeds the frame limit of 1 MiB. **A command was still
     /// applied**, and the session remains usable. This constant also works as a pattern.
     pub const REPLY_TOO_LONG: Error = Error::TooLong(0);
+
+    /// The cluster has refused the command, because its disks are almost full. This constant also
+    /// works as a pattern.
+    pub const DISK_FULL: Error = Error::of_shortage(Shortage::Disk);
+
+    /// Whether the cluster has refused the command, because its disks or one of its tables are
+    /// full. The command has no effect, and may be sent again later. The message names the remedy.
+    #[must_use]
+    pub fn is_lack_of_room(&self) -> bool {
+        self.shortage().is_some()
+    }
+
+    const fn of_shortage(shortage: Shortage) -> Error {
+        Error::TooLong(shortage as usize)
+    }
+
+    /// The resource for whose lack the cluster has refused the command.
+    pub(crate) fn shortage(&self) -> Option<Shortage> {
+        if let Error::TooLong(number) = self { Shortage::of_number(*number) } else { None }
+    }
 }
 
 fn too_long(request_bytes: usize) -> String {
+    if let Some(shortage) = Shortage::of_number(request_bytes) {
+        return shortage.to_string();
+    }
     match request_bytes {
         0 => "the service has executed the request, but its reply exceeds 1 MiB".to_owned(),
         _ => {
@@ -417,7 +441,7 @@ impl Client {
     /// Closes the client. If connected to the leader, also asks the cluster to forget the session
     /// when that is safe: all requests are answered, none was sent over more than one connection,
     /// and the session has no time to live. The effects of the requests remain. Without this call,
-    /// the cluster keeps a session without a time to live for ever.
+    /// the cluster keeps a session without a time to live until it needs the room.
     pub async fn leave(&self) {
         if self.status.borrow().connected.is_none() {
             return;
@@ -548,7 +572,8 @@ impl Ticket {
     ///
     /// # Errors
     ///
-    /// Fails if no reply can arrive. With [`Error::REPLY_TOO_LONG`], the request was still applied.
+    /// Fails if no reply can arrive, or if the cluster [has no room](Error::is_lack_of_room) for
+    /// the command. With [`Error::REPLY_TOO_LONG`], the request was still applied.
     pub async fn reply(self) -> Result<Reply, Error> {
         self.reply.await.unwrap_or(Err(Error::Closed))
     }

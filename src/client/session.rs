@@ -26,6 +26,7 @@ use super::questions::{PendingQueries, PendingQuery};
 use super::retry::{Latency, RetryTimer};
 use super::{Answer, Error, IN_FLIGHT_MAX, Notice, Page, Reply};
 use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Slot};
+use crate::rsm::Shortage;
 use crate::wire::client::{Entry, FromNode, Outcome, Refusal, ToNode};
 
 #[derive(Debug)]
@@ -304,7 +305,10 @@ impl Session {
             FromNode::Leader(leader) => Action::Leader(leader),
             FromNode::Queued(number) => self.on_queued(number),
             FromNode::Reply { number, slot, outcome } => match outcome {
-                Outcome::Applied(body) => self.on_reply(number, slot, Ok(Some(body)), now),
+                Outcome::Applied(body) => {
+                    let refusal = Shortage::of_stand_in(&body).map(Error::of_shortage);
+                    self.on_reply(number, slot, refusal.map_or(Ok(Some(body)), Err), now)
+                }
                 Outcome::Forgotten => self.on_reply(number, slot, Ok(None), now),
                 Outcome::UnknownSession => self.on_session_ended(),
             },

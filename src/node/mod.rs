@@ -15,6 +15,7 @@
 //! | `snapshots`, `log_limit`, `transfer` | log compaction and snapshot transfer |
 //! | `snapshot_job`, `snapshot_codec` | snapshots as streams, written on another thread |
 //! | `leases`, `leasing`, `deadlines` | time: expiry of sessions, wake-ups of the state machine |
+//! | `limits` | refusal of requests for lack of disk space or of room in a table |
 //! | `membership`, `handover` | checks before a reconfiguration or a leadership transfer |
 //! | `peer_versions`, `last_contact` | each peer's protocol version and last message |
 //! | `versions` | activation of a new version of the service |
@@ -33,6 +34,7 @@ mod handover;
 mod last_contact;
 mod leases;
 mod leasing;
+mod limits;
 mod log_limit;
 mod membership;
 mod node_message;
@@ -65,6 +67,7 @@ use disk_watch::DiskWatch;
 use forwarding::{Forwarded, ForwardedQuery, QueryId, Response};
 use last_contact::LastContact;
 use leasing::Leasing;
+use limits::Limits;
 use node_message::NodeMessage;
 use peer_versions::PeerVersions;
 use recovery::{check_missing, recover};
@@ -112,6 +115,7 @@ pub struct Node<W, M> {
     last_contact: LastContact,
     peer_versions: PeerVersions,
     versions: Versions,
+    limits: Limits,
     /// Inputs for the core that precede the next batch of events. For example, the core must know
     /// of an installed snapshot before it can decide any slot below that snapshot.
     first: Vec<Input>,
@@ -208,6 +212,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             last_contact: LastContact::default(),
             peer_versions: PeerVersions::default(),
             versions: Versions::default(),
+            limits: Limits::default(),
             first,
             observer: Listener::default(),
         };
@@ -268,6 +273,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 self.forwarded.tick(elapsed);
                 self.last_contact.tick(elapsed);
                 self.last_contact.record_leader(self.replica.leader());
+                self.update_space();
                 inputs.extend(self.tick_snapshots(elapsed)?);
                 inputs.extend(self.tick_disk(elapsed));
             }
@@ -319,6 +325,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 if had_replies && !opened && self.replica.is_ready() {
                     return Some(self.start_read(PendingRead::Session(client, number)));
                 }
+                let request = self.limit_request(request, outputs)?;
                 Some(Input::Propose { request, applied: last.unwrap_or(RequestNumber(0)) })
             }
         }

@@ -18,6 +18,7 @@ use super::archive_store::{ArchiveError, Extent};
 use super::call::Call;
 use super::frozen::{self, FrozenCheckpoint, FrozenSnapshot, FrozenState, Read};
 use super::hash::Rolling;
+use super::limits::Shortage;
 use super::machine::{Context, Notice, StateMachine};
 use super::sessions::{Outcome, Sessions};
 use super::snapshot::Snapshot;
@@ -190,6 +191,9 @@ impl<M: StateMachine> Executor<M> {
                 (context.session, context.time_ms) = (client, *time_ms);
                 let outcome = sessions.apply(slot, request, |ttl_ms| {
                     context.ttl_ms = ttl_ms;
+                    if let Some(shortage) = Shortage::of_stand_in(&request.body) {
+                        return shortage.stand_in();
+                    }
                     let call = Call::of("apply").at(slot).by(client);
                     Bytes::from(call.run(|| machine.apply(&mut context, &request.body)))
                 });

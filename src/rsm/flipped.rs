@@ -7,8 +7,9 @@ use bytes::Bytes;
 use super::archive::Archive;
 use super::caller::Guard;
 use super::frozen::{FrozenState, Read};
+use super::limits::{Shortage, TableUsage};
 use super::machine::{Context, StateMachine};
-use crate::paxos::Slot;
+use crate::paxos::{ClientId, Slot};
 
 /// A state machine with an optional bit flip.
 #[derive(Clone, Debug)]
@@ -60,6 +61,22 @@ impl<M: StateMachine> StateMachine for Flipped<M> {
 
     fn guard(&self) -> Guard {
         self.machine.guard()
+    }
+
+    fn adds_history(&self, command: &[u8]) -> bool {
+        self.machine.adds_history(command)
+    }
+
+    fn tables(&self) -> Vec<TableUsage> {
+        self.machine.tables()
+    }
+
+    fn shortage(&self, session: ClientId, command: &[u8]) -> Option<Shortage> {
+        self.machine.shortage(session, command)
+    }
+
+    fn is_owner(&self, session: ClientId) -> bool {
+        self.machine.is_owner(session)
     }
 
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::archive::Archive;
 use super::caller::Guard;
 use super::frozen::FrozenState;
+use super::limits::{Shortage, TableUsage};
 use crate::paxos::{ClientId, Slot};
 
 /// A service that can be replicated.
@@ -66,6 +67,32 @@ pub trait StateMachine {
     /// with a certificate, before it proposes them.
     fn guard(&self) -> Guard {
         |_, _| Ok(())
+    }
+
+    /// Whether a command, which may consist of any bytes, adds to the archive and may be refused
+    /// while the disks are almost full. The client then gets
+    /// [`DISK_FULL`](crate::client::Error::DISK_FULL), and [`apply`](StateMachine::apply) never
+    /// sees the command. A state machine that wraps another must forward this method and the next.
+    fn adds_history(&self, _command: &[u8]) -> bool {
+        false
+    }
+
+    /// Reports how full the tables of the state are, for the metric `indelible_table_fill_ratio`.
+    /// Called ten times a second.
+    fn tables(&self) -> Vec<TableUsage> {
+        Vec::new()
+    }
+
+    /// Returns the reason why the leader must refuse a session's command. This method enforces the
+    /// limits that were added to a built-in service after its `apply` was released.
+    #[doc(hidden)]
+    fn shortage(&self, _session: ClientId, _command: &[u8]) -> Option<Shortage> {
+        None
+    }
+
+    /// Whether a session owns something, such as a lock. The cluster never evicts such a session.
+    fn is_owner(&self, _session: ClientId) -> bool {
+        false
     }
 
     /// Applies one command, which may consist of any bytes, and returns the reply. A reply of 1 MiB

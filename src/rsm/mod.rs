@@ -23,6 +23,7 @@ pub mod flipped;
 pub(crate) mod frozen;
 #[doc(hidden)]
 pub mod hash;
+mod limits;
 pub mod machine;
 pub(crate) mod retention;
 #[doc(hidden)]
@@ -47,6 +48,9 @@ pub use flipped::{Flip, Flipped};
 pub use frozen::FrozenState;
 #[doc(hidden)]
 pub use hash::Rolling;
+#[doc(hidden)]
+pub use limits::Shortage;
+pub use limits::TableUsage;
 pub use machine::{Context, Notice, StateMachine};
 #[doc(hidden)]
 pub use sessions::{Outcome, Sessions};

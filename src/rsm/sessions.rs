@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::limits::TableUsage;
 use super::versions::{Activations, Extras, StoredTable};
 use crate::paxos::{ClientId, Request, RequestNumber, Slot};
 
@@ -23,6 +24,15 @@ pub const REPLIES_MAX: usize = 1024;
 /// even later, it starts a new session, which ends after its own time to live.
 pub const ENDED_SLOTS: u64 = 1 << 16;
 
+/// The number of sessions at which the leader refuses new sessions with a time to live.
+const SESSIONS_MAX: usize = 60_000;
+
+/// The size of all stored replies at which the leader refuses new sessions with a time to live.
+const REPLY_BYTES_MAX: usize = 24 << 20;
+
+/// The evictable sessions may use one part in this many of each limit.
+const EVICTABLE_PARTS: usize = 3;
+
 /// The sessions of all clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored", into = "Stored")]
@@ -32,6 +42,8 @@ pub struct Sessions {
     ended: BTreeMap<Slot, ClientId>,
     /// The slots in which sessions have ended, by client.
     ended_at: BTreeMap<ClientId, Slot>,
+    /// The size of all stored replies.
+    reply_bytes: usize,
     /// The versions under which the requests were applied. Snapshots store them with the sessions.
     pub(crate) activations: Activations,
     /// The executor's other state that snapshots store with the sessions.
@@ -51,6 +63,12 @@ pub(crate) struct Session {
     /// The time of silence after which the session ends, in milliseconds; 0 means never.
     ttl_ms: u64,
     replies: BTreeMap<u64, (Slot, Bytes)>,
+}
+
+impl Session {
+    fn reply_bytes(&self) -> usize {
+        self.replies.values().map(|(_, reply)| reply.len()).sum()
+    }
 }
 
 /// The outcome of a request, as far as its session remembers.
@@ -106,6 +124,40 @@ impl Sessions {
         self.table.is_empty()
     }
 
+    /// The usage of the table, by sessions and by the size of their replies.
+    pub(crate) fn tables(&self) -> [TableUsage; 2] {
+        [
+            TableUsage::new("sessions", self.table.len(), SESSIONS_MAX),
+            TableUsage::new("session_replies", self.reply_bytes, REPLY_BYTES_MAX),
+        ]
+    }
+
+    /// Returns the sessions to evict, least recently used first. A session is evictable if it has
+    /// no time to live and `is_in_use` is false for it. The most recently used ones stay, as long
+    /// as they fit their share of the limits.
+    pub(crate) fn surplus(&self, is_in_use: impl Fn(ClientId) -> bool) -> Vec<ClientId> {
+        let (count_max, bytes_max) =
+            (SESSIONS_MAX / EVICTABLE_PARTS, REPLY_BYTES_MAX / EVICTABLE_PARTS);
+        if self.table.len() <= count_max && self.reply_bytes <= bytes_max {
+            return Vec::new();
+        }
+        let mut evictable: Vec<_> = (self.table.iter())
+            .filter(|(client, session)| session.ttl_ms == 0 && !is_in_use(**client))
+            .map(|(client, session)| {
+                let used_at = session.replies.last_key_value().map(|(_, (slot, _))| *slot);
+                (used_at, *client, session.reply_bytes())
+            })
+            .collect();
+        evictable.sort_unstable();
+        let mut bytes = 0;
+        let newest = evictable.iter().rev().take(count_max).take_while(|(_, _, own)| {
+            bytes += own;
+            bytes <= bytes_max
+        });
+        let surplus = evictable.len() - newest.count();
+        evictable[..surplus].iter().map(|(_, client, _)| *client).collect()
+    }
+
     /// The outcome of a request.
     #[must_use]
     pub fn outcome(&self, client: ClientId, number: RequestNumber) -> Outcome {
@@ -137,9 +189,11 @@ impl Sessions {
             while session.replies.len() >= REPLIES_MAX
                 || session.replies.keys().next().is_some_and(is_seen)
             {
-                session.replies.pop_first();
+                self.reply_bytes -= session.replies.pop_first().map_or(0, |(_, (_, it))| it.len());
             }
-            session.replies.insert(request.number.0, (slot, apply(session.ttl_ms)));
+            let reply = apply(session.ttl_ms);
+            self.reply_bytes += reply.len();
+            session.replies.insert(request.number.0, (slot, reply));
         }
         self.outcome(request.client, request.number)
     }
@@ -148,7 +202,7 @@ impl Sessions {
     /// session are not applied. Returns `None` if there is no such session or it lives forever.
     pub fn end(&mut self, slot: Slot, client: ClientId) -> Option<u64> {
         let ttl_ms = self.ttl_ms(client).filter(|ttl_ms| *ttl_ms > 0)?;
-        self.table.remove(&client);
+        self.remove(client);
         self.remember(slot, client);
         Some(ttl_ms)
     }
@@ -162,7 +216,7 @@ impl Sessions {
             if self.ttl_ms(*client) != Some(0) {
                 continue;
             }
-            self.table.remove(client);
+            self.remove(*client);
             // `ended` holds one session per slot, so use the nearest free slot. One always exists,
             // because each departed session has used a slot for a request of its own.
             let held = self.ended.range(..=slot).rev().map(|(held, _)| *held);
@@ -171,6 +225,10 @@ impl Sessions {
                 self.remember(Slot(free), *client);
             }
         }
+    }
+
+    fn remove(&mut self, client: ClientId) {
+        self.reply_bytes -= self.table.remove(&client).map_or(0, |it| it.reply_bytes());
     }
 
     /// Remembers an ended session, and forgets those that ended long ago.
@@ -188,7 +246,8 @@ impl From<Stored> for Sessions {
     fn from(Stored { table, ended }: Stored) -> Sessions {
         let ended_at = ended.iter().map(|(slot, client)| (*client, *slot)).collect();
         let StoredTable(activations, extras, table) = table;
-        Sessions { table, ended, ended_at, activations, extras }
+        let reply_bytes = table.values().map(Session::reply_bytes).sum();
+        Sessions { table, ended, ended_at, reply_bytes, activations, extras }
     }
 }
 
@@ -255,6 +314,26 @@ mod tests {
         }
         sessions.forget(Slot(6), &[ClientId(3)]);
         assert_eq!((sessions.len(), sessions.ended.len()), (1, 4));
+    }
+
+    /// Fails if a leased, used or recent session is evicted, or if replies do not count.
+    #[test]
+    fn the_least_recently_used_sessions_are_surplus() {
+        let mut sessions = Sessions::default();
+        let say = |sessions: &mut Sessions, slot, client, number, bytes| {
+            let (client, ttl_ms) = (ClientId(client), u64::from(client == 1));
+            let request = Request { client, ttl_ms, ..request(number, number) };
+            sessions.apply(Slot(slot), &request, |_| vec![0; bytes].into());
+        };
+        (0..20_004).for_each(|client| say(&mut sessions, client as u64, client, 1, 1));
+        say(&mut sessions, 30_000, 0, 2, 1);
+        let is_in_use = |client| client == ClientId(2);
+        assert_eq!(sessions.surplus(is_in_use), [ClientId(3), ClientId(4)]);
+        say(&mut sessions, 30_001, 9, 2, (8 << 20) - 1);
+        assert_eq!(sessions.surplus(is_in_use).len(), 20_000, "all but sessions 0 and 9");
+        sessions.forget(Slot(30_002), &[ClientId(9)]);
+        assert_eq!(sessions.reply_bytes, 20_003);
+        assert_eq!(Sessions::from(Stored::from(sessions.clone())), sessions);
     }
 
     /// Fails if a session without a time to live is ended, if a copy of request 1 starts an ended

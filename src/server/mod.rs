@@ -274,9 +274,12 @@ where
     let (election, pages, network) = (cluster.election, Arc::clone(&book), Arc::clone(&peers));
     let answers = BulkSender::start()?;
     let own_jobs = jobs.clone();
+    let connections = Connections::default();
+    let connected = connections.clone();
     let thread = NodeThread::spawn(jobs.clone(), move || {
         let node = (node, snapshot_writer);
         let event_loop = EventLoop::new(node, inbox, network, publisher, pages, election, answers);
+        let event_loop = event_loop.with_connections(connected);
         let outcome = event_loop::threads::run(event_loop.with_recorder(recorder), own_jobs)?;
         // A send error means that the server is already shutting down.
         let _ = ended.send(outcome);
@@ -301,7 +304,7 @@ where
         refusals: Arc::default(),
         loss,
         greeted,
-        connections: Connections::default(),
+        connections,
         guard,
     };
     let _asks_for_a_vote = config.is_learner(config.node).then(|| {

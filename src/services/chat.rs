@@ -169,6 +169,10 @@ impl StateMachine for Chat {
         }
     }
 
+    fn adds_history(&self, command: &[u8]) -> bool {
+        Message::is_encoded(command)
+    }
+
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
         if Message::is_encoded(command) {
             context.archive.append_command(context.at, command);

@@ -7,9 +7,9 @@ use super::lock::Locks;
 use super::poll::Polls;
 use super::table;
 use crate::cluster::Service;
-use crate::paxos::Slot;
+use crate::paxos::{ClientId, Slot};
 use crate::rsm::frozen::{FrozenState, Read};
-use crate::rsm::{Archive, Context, Guard, StateMachine};
+use crate::rsm::{Archive, Context, Guard, Shortage, StateMachine, TableUsage};
 
 /// The state machine that a row of the table of services creates.
 pub(crate) type BoxedMachine = Box<dyn StateMachine + Send>;
@@ -91,6 +91,22 @@ macro_rules! delegate {
 
             fn guard(&self) -> Guard {
                 $inner(self).guard()
+            }
+
+            fn adds_history(&self, command: &[u8]) -> bool {
+                $inner(self).adds_history(command)
+            }
+
+            fn tables(&self) -> Vec<TableUsage> {
+                $inner(self).tables()
+            }
+
+            fn shortage(&self, session: ClientId, command: &[u8]) -> Option<Shortage> {
+                $inner(self).shortage(session, command)
+            }
+
+            fn is_owner(&self, session: ClientId) -> bool {
+                $inner(self).is_owner(session)
             }
 
             fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {

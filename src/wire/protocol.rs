@@ -82,6 +82,10 @@ pub(crate) const STATE_HASHES: u16 = 6;
 /// The first protocol in which history can be cut.
 pub(crate) const RETENTION: u16 = 6;
 
+/// The first protocol in which a leader refuses a request for lack of room, with a stand-in for its
+/// command.
+pub(crate) const SHORTAGES: u16 = 6;
+
 /// The newest protocol that this release supports. Protocols 3 to 5 are released and frozen.
 pub const NEWEST: u16 = 6;
 
@@ -156,6 +160,7 @@ fn newest<'a>(commands: impl IntoIterator<Item = &'a Command>) -> u16 {
 impl Since for Command {
     fn since(&self) -> u16 {
         match self {
+            _ if self.is_stand_in() => SHORTAGES,
             Command::Noop | Command::Request(_) | Command::End(_) | Command::Wake(_) => OLDEST,
             Command::RequestAfter(..) => LEAVING,
             Command::Members(_) => CHANGING,

@@ -12,7 +12,7 @@
 //! `batching` groups client requests into commits. `peer_network` sends messages over the
 //! connections in `peers`. `progress` publishes the node's state to client tasks, and
 //! `snapshot_writer` persists snapshots. `fault_injection` executes the orders of `--allow-faults`,
-//! and `empty_slots` logs the effect of `--leave-slot-empty`.
+//! and `empty_slots` logs the effect of `--leave-slot-empty`. `refusals` reports a lack of room.
 
 pub(super) mod batching;
 mod empty_slots;
@@ -22,6 +22,7 @@ pub(super) mod jobs;
 pub(super) mod peer_network;
 pub(super) mod peers;
 pub(super) mod progress;
+mod refusals;
 pub(super) mod snapshot_writer;
 pub(super) mod threads;
 
@@ -33,6 +34,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
 use super::connection::bulk_sender::BulkSender;
+use super::connection::registry::Connections;
 use super::connection::reply_queue::ReplyQueue;
 use super::membership::leadership_transfer::LeadershipTransfers;
 use super::membership::reconfiguration::Reconfigurations;
@@ -54,6 +56,7 @@ use jobs::{Job, PageFilter, QueuedJob};
 use peer_network::{DECIDE_DELAY, PeerNetwork};
 use peers::Peers;
 use progress::Publisher;
+use refusals::Refusals;
 use snapshot_writer::SnapshotWriter;
 use threads::FinishedCommit;
 
@@ -126,6 +129,8 @@ pub(super) struct EventLoop<W: Wal, M> {
     leadership_transfers: LeadershipTransfers,
     reconfigurations: Reconfigurations,
     recorder: StatsRecorder,
+    refusals: Refusals,
+    connections: Connections,
 }
 
 impl<W: Wal, M: StateMachine> EventLoop<W, M> {
@@ -172,7 +177,14 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             leadership_transfers: LeadershipTransfers::default(),
             reconfigurations: Reconfigurations::default(),
             recorder: StatsRecorder::default(),
+            refusals: Refusals::default(),
+            connections: Connections::default(),
         }
+    }
+
+    /// Installs the list of connected clients, whose sessions are never evicted.
+    pub(super) fn with_connections(self, connections: Connections) -> EventLoop<W, M> {
+        EventLoop { connections, ..self }
     }
 
     /// Installs the statistics recorder, and publishes the first statistics.
@@ -272,6 +284,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 }
                 Job::Receiving(from) => self.node.on_partial_message(from),
                 Job::Knows(peer, newest) => self.node.record_version(peer, newest),
+                Job::Space { is_short } => self.node.set_short_of_space(is_short),
                 Job::Client(event, reply) => {
                     let event = self.route(event, reply);
                     self.batcher.add(event, waiting.bytes);
@@ -504,9 +517,9 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     }
 
     fn queue_reply(&mut self, client: ClientId, answer: &FromNode) {
-        if let Some(replies) = self.routes.get(&client).cloned()
-            && !self.add(replies, answer)
-        {
+        let Some(replies) = self.routes.get(&client).cloned() else { return };
+        let translated = self.refusals.translate(client, replies.protocol(), answer);
+        if !self.add(replies, translated.as_ref().unwrap_or(answer)) {
             self.routes.remove(&client);
         }
     }
@@ -557,6 +570,8 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         if is_beat {
             self.last_beat = Instant::now();
             self.book.set_versions(self.node.service_versions());
+            self.node.evict_sessions(|| self.connections.all());
+            self.refusals.log(&self.node);
             self.recorder.publish(&self.node, &self.network);
         }
         self.publisher.publish(self.node.applied(), self.leader(), is_beat);

@@ -104,6 +104,8 @@ pub(super) mod tests {
             snapshot_pending: None,
             archive_bytes: 0,
             sessions: 0,
+            tables: Vec::new(),
+            refuses_history: false,
             service_versions: None,
             waiting: (0, 0),
             sent: Vec::new(),

@@ -93,6 +93,7 @@ impl Scrape {
             requests(page, stats)?;
             peers(page, stats)?;
             store(page, stats)?;
+            limits(page, stats)?;
         }
         if let Some(bytes) = self.free_bytes {
             let help = "Free space on the disk of the store.";
@@ -226,6 +227,14 @@ fn store(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
         "Reports that another member has executed something else.",
         counts.differences,
     )
+}
+
+fn limits(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
+    let help = "1 if this node leads, and refuses new lines because the disks are almost full.";
+    page.gauge("indelible_refuses_history", help, u64::from(stats.refuses_history))?;
+    let help = "Used share of a table of the replicated state; 1 at its limit.";
+    page.group("indelible_table_fill_ratio", help, MetricType::Gauge)?
+        .values("table", stats.tables.iter().map(|table| (table.name, table.ratio())))
 }
 
 fn callers(page: &mut MetricsPage<'_>, callers: &Callers, stats: Option<&Stats>) -> fmt::Result {

@@ -17,6 +17,7 @@ use super::connection::limits::ConnectionLimits;
 use super::connection::refusals::Refusals;
 use crate::client::View;
 use crate::paxos::{NodeId, Slot};
+use crate::rsm::TableUsage;
 use crate::server::transport::outgoing::Traffic;
 use crate::wire::client::NodeStatus;
 use crate::wire::introduction::ServiceVersions;
@@ -52,6 +53,10 @@ pub struct Stats {
     pub archive_bytes: u64,
     /// The number of sessions of clients.
     pub sessions: usize,
+    /// The usage of the tables of the service and of the sessions; empty for a witness.
+    pub tables: Vec<TableUsage>,
+    /// Whether this node leads, and refuses new history because the disks are almost full.
+    pub refuses_history: bool,
     /// The active and the newest known version of the service; `None` for a witness.
     pub service_versions: Option<ServiceVersions>,
     /// The number and total bytes of the requests that wait for room in the proposal window.

@@ -135,6 +135,8 @@ impl StatsRecorder {
             snapshot_pending: counters.snapshots.values().min().copied(),
             archive_bytes: node.executor().archive().extent().bytes,
             sessions: node.executor().sessions().len(),
+            tables: node.tables(),
+            refuses_history: node.refuses_history(),
             service_versions: (!is_witness).then(|| node.service_versions()),
             waiting: replica.waiting(),
             sent: network.traffic().collect(),

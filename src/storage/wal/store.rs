@@ -396,9 +396,10 @@ impl Wal for Store {
     }
 }
 
-/// Whether a record holds an activation, which earlier releases cannot decode.
+/// Whether a record holds an activation or a stand-in, which earlier releases cannot apply.
 fn has_activation(record: &Record) -> bool {
-    let activates = |command: &Command| matches!(command, Command::Activate(_));
+    let activates =
+        |command: &Command| matches!(command, Command::Activate(_)) || command.is_stand_in();
     match record {
         Record::Accepted(run) => run.commands.iter().any(activates),
         Record::Learned { commands, .. } => commands.iter().any(activates),

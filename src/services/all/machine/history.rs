@@ -61,6 +61,10 @@ impl History {
         }
     }
 
+    pub(super) fn block_count(&self) -> usize {
+        self.blocks.len()
+    }
+
     pub(super) fn end(&self) -> Slot {
         self.end
     }

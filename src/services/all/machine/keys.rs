@@ -78,6 +78,15 @@ impl Keys {
         }
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.records.len()
+    }
+
+    /// Whether a name has used this key, and the key is not removed yet.
+    pub(super) fn contains(&self, key: IdempotencyKey, name: &Name) -> bool {
+        self.positions.contains_key(&(key, hash_bytes(&name.folded)))
+    }
+
     pub(super) fn hash(&self) -> u64 {
         self.hash
     }

@@ -7,6 +7,7 @@ mod admission;
 mod hashed;
 mod history;
 mod keys;
+mod limits;
 mod names;
 mod polls;
 mod room;
@@ -21,8 +22,8 @@ use self::hashed::hash_of;
 use self::room::Room;
 use self::wrapped::{Stored, Wrapped};
 use super::{Answer, Command, Query, Refusal, Reply};
-use crate::paxos::Slot;
-use crate::rsm::{Archive, Context, Guard, StateMachine};
+use crate::paxos::{ClientId, Slot};
+use crate::rsm::{Archive, Context, Guard, Shortage, StateMachine, TableUsage};
 use crate::services::chat::{self, HistoryAsk};
 use crate::services::lock::Locks;
 use crate::services::poll::Polls;
@@ -91,6 +92,22 @@ impl StateMachine for All {
 
     fn guard(&self) -> Guard {
         admission::guard
+    }
+
+    fn adds_history(&self, command: &[u8]) -> bool {
+        self.is_new_history(command)
+    }
+
+    fn tables(&self) -> Vec<TableUsage> {
+        self.usage()
+    }
+
+    fn shortage(&self, session: ClientId, command: &[u8]) -> Option<Shortage> {
+        self.full_table(session, command)
+    }
+
+    fn is_owner(&self, session: ClientId) -> bool {
+        self.locks.machine().is_owner(session) || self.polls.machine().is_owner(session)
     }
 
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {

@@ -123,6 +123,10 @@ impl Names {
         later.take(PAGE_ITEMS_MAX).map(row).collect()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
     pub(super) fn hash(&self) -> u64 {
         self.0.hash()
     }

@@ -162,6 +162,11 @@ impl RoomPolls {
         self.closed.retain(|id, slot| *slot >= first || id.0 == last);
     }
 
+    /// Returns the numbers of open polls, of their votes, and of closed polls.
+    pub(super) fn counts(&self) -> (usize, usize, usize) {
+        (self.open.len(), self.votes.len(), self.closed.len())
+    }
+
     pub(super) fn hash(&self) -> u64 {
         hash_of(&[self.open.hash(), self.votes.hash(), self.closed.hash()])
     }

@@ -20,7 +20,7 @@ use crate::rsm::{Archive, Context};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Room {
     pub(super) history: History,
-    names: Names,
+    pub(super) names: Names,
     pub(super) polls: RoomPolls,
     pub(super) keys: Keys,
 }

@@ -42,6 +42,10 @@ impl<M: StateMachine + Default, const TAG: u8> Wrapped<M, TAG> {
         &self.machine
     }
 
+    pub(super) fn entry_count(&self) -> usize {
+        self.slots.len()
+    }
+
     /// Runs a step of the machine on an empty archive. Returns the result, and the tagged entry of
     /// the step, which the caller archives.
     pub(super) fn step<T>(

@@ -2,6 +2,7 @@
 
 mod answers;
 mod graph;
+mod limits;
 pub(super) mod table;
 mod waiting;
 
@@ -19,7 +20,7 @@ use super::messages::{Ask, Broken, Edge, Hold, Line, Mode, Refusal, Said, Servic
 use super::messages::{EDGES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX, NAMES_MAX, REASON_BYTES_MAX};
 use crate::cluster::Service;
 use crate::paxos::{ClientId, Slot};
-use crate::rsm::{Archive, Context, Guard, StateMachine};
+use crate::rsm::{Archive, Context, Guard, Shortage, StateMachine, TableUsage};
 use crate::wire::codec;
 
 /// The state of the lock service: the held locks and the waiting requests.
@@ -49,6 +50,18 @@ impl StateMachine for Locks {
             Some(Ask::Break { .. }) => caller.must_be_admin_to("take a lock away"),
             _ => Ok(()),
         }
+    }
+
+    fn tables(&self) -> Vec<TableUsage> {
+        vec![self.usage()]
+    }
+
+    fn shortage(&self, session: ClientId, command: &[u8]) -> Option<Shortage> {
+        (!self.has_room_for(session, command)).then_some(Shortage::Locks)
+    }
+
+    fn is_owner(&self, session: ClientId) -> bool {
+        self.table.has_session(session) || self.waiting.entry(session).is_some()
     }
 
     /// Applies an [`Ask`], replies with a [`Said`], and notifies other sessions with [`Told`].

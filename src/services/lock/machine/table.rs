@@ -8,6 +8,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use super::limits::lock_bytes;
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::messages::Hold;
 
@@ -16,6 +17,8 @@ pub(crate) struct Table {
     holds: BTreeMap<Bytes, Hold>,
     /// The names of the held locks, by session. No set is empty.
     names: BTreeMap<ClientId, BTreeSet<Bytes>>,
+    /// The sum of the sizes of all holds.
+    bytes: usize,
 }
 
 impl Table {
@@ -24,7 +27,16 @@ impl Table {
         for (name, hold) in &holds {
             names.entry(hold.session).or_default().insert(name.clone());
         }
-        Table { holds, names }
+        let bytes = holds.iter().map(|(name, hold)| lock_bytes(name, &hold.label)).sum();
+        Table { holds, names, bytes }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn has_session(&self, session: ClientId) -> bool {
+        self.names.contains_key(&session)
     }
 
     pub(crate) fn holds(&self) -> &BTreeMap<Bytes, Hold> {
@@ -37,12 +49,14 @@ impl Table {
 
     pub(crate) fn give(&mut self, name: Bytes, hold: Hold) {
         self.names.entry(hold.session).or_default().insert(name.clone());
+        self.bytes += lock_bytes(&name, &hold.label);
         let former = self.holds.insert(name, hold);
         assert_eq!(former, None, "a lock has one holder at most");
     }
 
     pub(crate) fn free(&mut self, name: &[u8]) -> Option<Hold> {
         let hold = self.holds.remove(name)?;
+        self.bytes -= lock_bytes(name, &hold.label);
         if let Some(names) = self.names.get_mut(&hold.session) {
             names.remove(name);
             if names.is_empty() {
@@ -55,7 +69,7 @@ impl Table {
     pub(crate) fn free_all(&mut self, session: ClientId) -> BTreeSet<Bytes> {
         let names = self.names.remove(&session).unwrap_or_default();
         for name in &names {
-            self.holds.remove(name);
+            self.free(name);
         }
         names
     }

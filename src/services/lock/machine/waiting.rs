@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::limits::request_bytes;
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::messages::{Line, Waiter};
 
@@ -33,6 +34,8 @@ pub(super) struct Waiting {
     entries: BTreeMap<ClientId, Entry>,
     queued: ByName,
     trying: ByName,
+    /// The sum of the sizes of all requests.
+    bytes: usize,
 }
 
 /// Sessions by the names they want and the slots of their requests. No inner map is empty.
@@ -56,6 +59,10 @@ impl Waiting {
         waiting
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// All entries, ascending by session.
     pub(super) fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.entries.values()
@@ -73,6 +80,7 @@ impl Waiting {
     pub(super) fn insert(&mut self, entry: Entry) {
         let session = entry.request.session;
         self.remove(session);
+        self.bytes += request_bytes(&entry.request.names, &entry.request.label);
         let by_name = self.by_name_mut(entry.line);
         for name in &entry.request.names {
             by_name.entry(name.clone()).or_default().insert(entry.since, session);
@@ -82,6 +90,7 @@ impl Waiting {
 
     pub(super) fn remove(&mut self, session: ClientId) -> Option<Entry> {
         let entry = self.entries.remove(&session)?;
+        self.bytes -= request_bytes(&entry.request.names, &entry.request.label);
         let by_name = self.by_name_mut(entry.line);
         for name in &entry.request.names {
             if let Some(sessions) = by_name.get_mut(name) {

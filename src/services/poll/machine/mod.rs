@@ -17,7 +17,7 @@ use super::record::{Closed, Member, Poll, PollId, Row, Settled, Why};
 use super::roles::{Office, Server};
 use crate::cluster::Service;
 use crate::paxos::ClientId;
-use crate::rsm::{Archive, Context, Guard, StateMachine};
+use crate::rsm::{Archive, Context, Guard, StateMachine, TableUsage};
 use crate::wire::codec;
 
 /// The state of the poll service: the joined names, and the polls that are not archived yet.
@@ -48,6 +48,21 @@ impl StateMachine for Polls {
             }
             _ => Ok(()),
         }
+    }
+
+    fn adds_history(&self, command: &[u8]) -> bool {
+        matches!(Ask::decode(command), Some(Ask::Open { .. }))
+    }
+
+    fn tables(&self) -> Vec<TableUsage> {
+        vec![
+            TableUsage::new("poll_clients", self.joined.len(), NAMES_MAX),
+            TableUsage::new("unarchived_polls", self.polls.len(), UNSETTLED_MAX),
+        ]
+    }
+
+    fn is_owner(&self, session: ClientId) -> bool {
+        self.names.contains_key(&session)
     }
 
     /// Applies an [`Ask`], replies with a [`Said`], and notifies other sessions with [`Told`].

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{LockHarness, lock, session};
 use crate::paxos::{ClientId, Slot};
-use crate::rsm::StateMachine;
+use crate::rsm::{Shortage, StateMachine};
 use crate::services::lock::{Ask, Locks, Mode, NOTIFIED_MAX, Refusal, Said, ServiceMessage, Told};
 
 /// Fails if a limit is off by one or not checked.
@@ -83,4 +83,36 @@ fn only_the_oldest_retrying_sessions_are_notified() {
     let names = vec![Bytes::from_static(b"a")];
     let free = |who| (who, Told::Free { names: names.clone() });
     assert!(told.into_iter().eq(crowd().rev().take(NOTIFIED_MAX).map(free)));
+}
+
+/// Fails if holds or waiting requests do not count towards the limit, also after a restore, if a
+/// full table refuses a retry or an unlock, or if the end of a session gives no room.
+#[test]
+fn a_full_table_takes_no_new_locks_until_some_are_freed() {
+    let request = |number: u128, mode| Ask::Lock {
+        names: (0..64).map(|at| format!("{number:500} {at:499}").into()).collect(),
+        label: Bytes::new(),
+        mode,
+    };
+    let mut service = LockHarness::default();
+    let shortage = |locks: &Locks, who, ask: &Ask| locks.shortage(ClientId(who), &ask.encode());
+    service.ask(ClientId(0), &request(0, Mode::Now));
+    service.ask(ClientId(1000), &request(0, Mode::Retry));
+    // A request counts 64 * 1,048 bytes, so 8 MiB hold 125.
+    for who in 1..124 {
+        assert_eq!(shortage(&service.locks, who, &request(who, Mode::Now)), None);
+        service.ask(ClientId(who), &request(who, Mode::Now));
+    }
+    let (mut restored, new) = (Locks::default(), request(124, Mode::Now));
+    restored.restore(&service.locks.snapshot());
+    assert_eq!(shortage(&restored, 124, &new), Some(Shortage::Locks));
+    assert_eq!(shortage(&restored, 1000, &request(0, Mode::Retry)), None);
+    assert_eq!(shortage(&restored, 5, &request(5, Mode::Now)), None);
+    assert_eq!(shortage(&restored, 5, &Ask::Cancel), None);
+    assert_eq!([5, 1000, 124].map(|who| restored.is_owner(ClientId(who))), [true, true, false]);
+    service.in_next_slot(ClientId(5), |locks, context| {
+        locks.end(context);
+        None
+    });
+    assert_eq!(shortage(&service.locks, 124, &new), None);
 }

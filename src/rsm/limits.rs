@@ -1,0 +1,89 @@
+//! The limits of a replicated state: how full its tables are, and the refusal of a request that
+//! does not fit.
+//!
+//! A leader that has no room for a request proposes a short *stand-in* for its command. The
+//! stand-in takes the request's slot and number, and the executor stores it as the reply, without
+//! calling the state machine. The refusal is thus as final as any other reply: no copy of the
+//! request can be applied later, and the session goes on.
+
+use bytes::Bytes;
+
+use crate::paxos::stand_in::MARKER;
+
+/// The usage of one table of a service's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TableUsage {
+    /// The name of the table, which becomes the label of a metric.
+    pub name: &'static str,
+    /// The size of the table, in items or in bytes.
+    pub used: usize,
+    /// The size at which the service refuses more, in the same unit.
+    pub limit: usize,
+}
+
+impl TableUsage {
+    /// Describes a table that has `used` of `limit` items or bytes.
+    #[must_use]
+    pub fn new(name: &'static str, used: usize, limit: usize) -> TableUsage {
+        TableUsage { name, used, limit }
+    }
+
+    /// The used share of the table, which is 1 at its limit.
+    #[must_use]
+    pub fn ratio(&self) -> f64 {
+        self.used as f64 / self.limit.max(1) as f64
+    }
+}
+
+/// The resource for whose lack a leader refuses a request. Logs store the numbers.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Shortage {
+    /// The members with free disk space are no majority.
+    #[error(
+        "the disks of the cluster are almost full, so it stores nothing new: an admin must free \
+         disk space, or cut the room's history with `indelible retention`"
+    )]
+    Disk = 1,
+    /// The indexes of the history have reached their limit.
+    #[error(
+        "the index of the history is full, so the cluster stores nothing new: an admin must cut \
+         the history with `indelible retention`"
+    )]
+    HistoryIndex = 2,
+    /// The held and awaited locks have reached their limit.
+    #[error(
+        "the cluster's table of locks is full: release locks, or find unused ones with \
+         `indelible lock list` and break them"
+    )]
+    Locks = 3,
+    /// The sessions have reached their limit.
+    #[error(
+        "the cluster's table of sessions is full: end unused sessions and holds, or wait until \
+         they expire"
+    )]
+    Sessions = 4,
+}
+
+impl Shortage {
+    /// Returns the shortage with this number.
+    pub(crate) fn of_number(number: usize) -> Option<Shortage> {
+        let all = [Shortage::Disk, Shortage::HistoryIndex, Shortage::Locks, Shortage::Sessions];
+        all.into_iter().find(|shortage| *shortage as usize == number)
+    }
+
+    /// Encodes the stand-in for a refused command, which is also the reply to it.
+    pub(crate) fn stand_in(self) -> Bytes {
+        [&MARKER[..], &[self as u8]].concat().into()
+    }
+
+    /// Decodes a command or a reply that is a stand-in.
+    pub(crate) fn of_stand_in(bytes: &[u8]) -> Option<Shortage> {
+        match bytes.strip_prefix(MARKER)? {
+            [number] => Shortage::of_number(usize::from(*number)),
+            _ => None,
+        }
+    }
+}
