@@ -181,11 +181,12 @@ api-schema: build
 	@tests/api-schema
 
 SHARE := target/share
-## Writes the manual pages and shell completions that `cargo deb` packs.
+## Writes the manual pages, shell completions and licences that `cargo deb` packs.
 man: build
 	@mkdir -p $(SHARE)
 	@$(BINARY) man $(SHARE)/man
 	@for shell in bash zsh fish; do $(BINARY) completions $$shell > $(SHARE)/$$shell; done
+	@CARGO=$(CARGO) packaging/third-party-licenses > $(SHARE)/LICENSE-THIRD-PARTY
 	@echo "manual pages: $(SHARE)/man; completions: $(SHARE)/bash, zsh and fish"
 
 ## Builds the newest release from the git history, for the tests of upgrades.

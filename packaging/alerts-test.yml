@@ -64,6 +64,41 @@ tests:
           - {labels: '{alertname="IndelibleNoLeader", cluster="room", service="lock"}', value: 1}
           - {labels: '{alertname="IndelibleNodeDown", cluster="hall", service="chat"}', value: 1}
 
+  # Gateways count as no nodes, in any job. Gateway a is healthy apart from a short outage, b has
+  # every fault, c has never answered, and d has stopped.
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="indelible", instance="a"}', values: "1x20"}
+      - {series: 'up{job="indelible-gateway", instance="c"}', values: "0x20"}
+      - {series: 'up{job="indelible", instance="d"}', values: "1x2 0x17"}
+      - {series: 'indelible_gateway_info{job="indelible", instance="a"}', values: "1x20"}
+      - {series: 'indelible_gateway_info{instance="b"}', values: "1x20"}
+      - {series: 'indelible_gateway_info{job="indelible", instance="d"}', values: "1x2 stale"}
+      - {series: 'indelible_gateway_ready{job="indelible", instance="a"}', values: "1x17 0 1"}
+      - {series: 'indelible_gateway_ready{instance="b"}', values: "0x20"}
+      - {series: 'indelible_gateway_outages_total{job="indelible", instance="a"}', values: "50x17 51 51"}
+      - {series: 'indelible_gateway_outages_total{instance="b"}', values: "0+1x20"}
+      - {series: 'indelible_gateway_in_use{job="indelible", instance="a", kind="tabs"}', values: "900x20"}
+      - {series: 'indelible_gateway_limit{job="indelible", instance="a", kind="tabs"}', values: "1000x20"}
+      - {series: 'indelible_gateway_in_use{instance="b", kind="streams"}', values: "256x20"}
+      - {series: 'indelible_gateway_limit{instance="b", kind="streams"}', values: "256x20"}
+      - {series: 'indelible_gateway_reload_failed{job="indelible", instance="a"}', values: "0x20"}
+      - {series: 'indelible_gateway_reload_failed{instance="b"}', values: "1x20"}
+      - {series: 'indelible_gateway_certificate_expiry_timestamp_seconds{job="indelible", instance="a"}', values: "9e9x20"}
+      - {series: 'indelible_gateway_certificate_expiry_timestamp_seconds{instance="b"}', values: "9e5x20"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="IndelibleNotScraped"}', value: 1}
+          - {labels: '{alertname="IndelibleGatewayNotReady", instance="b"}', value: 1}
+          - {labels: '{alertname="IndelibleGatewayUnstable", instance="b"}', value: 1}
+          - {labels: '{alertname="IndelibleGatewayAlmostFull", instance="b"}', value: 1}
+          - {labels: '{alertname="IndelibleGatewayReloadFailed", instance="b"}', value: 1}
+          - {labels: '{alertname="IndelibleGatewayCertificateEnds", instance="b"}', value: 1}
+          - {labels: '{alertname="IndelibleGatewayDown", instance="c"}', value: 1}
+          - {labels: '{alertname="IndelibleGatewayDown", instance="d"}', value: 1}
+
   # A certificate ends after five minutes. After ten, its node is gone from the targets.
   - interval: 1m
     input_series:

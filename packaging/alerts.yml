@@ -1,17 +1,61 @@
 # Alerts for Prometheus. docs/monitoring.md has the causes and the remedies.
 # The job that scrapes the nodes is called `indelible`. It may scrape several clusters.
+# The job that scrapes the gateways is called `indelible-gateway`.
 groups:
   - name: indelible
     rules:
+      # One series for each gateway, also while it is down.
+      - record: indelible:gateway
+        expr: >
+          group by (job, instance) (
+            indelible_gateway_info
+            or up{job="indelible-gateway"}
+            or indelible:gateway and on (job, instance) up
+          )
+
       # One series for each node, which gives every alert the labels `cluster` and `service`.
       # A node that is down keeps the labels that it had last.
       - record: indelible:node
         expr: >
-          group by (job, instance, cluster, service) (indelible_info)
-          or on (job, instance) topk by (job, instance) (1, indelible:node and on (job, instance) up)
-          or on (job, instance) group by (job, instance, cluster, service) (
-            up{job="indelible"} or {__name__=~"indelible_.+"}
-          )
+          (
+            group by (job, instance, cluster, service) (indelible_info)
+            or on (job, instance) topk by (job, instance) (1, indelible:node and on (job, instance) up)
+            or on (job, instance) group by (job, instance, cluster, service) (
+              up{job="indelible"} or {__name__=~"indelible_.+"}
+            )
+          ) unless on (job, instance) indelible:gateway
+
+      # The gateways
+      - alert: IndelibleGatewayDown
+        expr: up == 0 and on (job, instance) indelible:gateway
+        for: 1m
+        annotations:
+          summary: "The gateway {{ $labels.instance }} does not answer."
+      - alert: IndelibleGatewayNotReady
+        expr: indelible_gateway_ready == 0
+        for: 1m
+        annotations:
+          summary: "The gateway {{ $labels.instance }} cannot serve {{ $labels.cluster }}. Its log says why."
+      - alert: IndelibleGatewayUnstable
+        expr: increase(indelible_gateway_outages_total[15m]) > 10
+        annotations:
+          summary: "The gateway {{ $labels.instance }} loses {{ $labels.cluster }} again and again."
+      - alert: IndelibleGatewayAlmostFull
+        expr: indelible_gateway_in_use / indelible_gateway_limit > 0.9
+        for: 5m
+        annotations:
+          summary: "The gateway {{ $labels.instance }} is close to its limit of {{ $labels.kind }}."
+      - alert: IndelibleGatewayReloadFailed
+        expr: indelible_gateway_reload_failed == 1
+        for: 5m
+        annotations:
+          summary: >-
+            The gateway {{ $labels.instance }} refuses a changed file ({{ $labels.file }}), so the
+            former secrets remain valid.
+      - alert: IndelibleGatewayCertificateEnds
+        expr: indelible_gateway_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        annotations:
+          summary: "The certificate of the gateway {{ $labels.instance }} ends within 14 days, or has ended."
 
       # The process
       - alert: IndelibleNotScraped

@@ -11,17 +11,17 @@ use indelible::services::lock::client::{LockClient, Terms};
 use indelible::tools::backup::Reader;
 use indelible::tools::load::storm::Storm;
 use indelible::tools::local::ports::Ports;
-use indelible::{Client, Cluster, NodeId};
+use indelible::{Cluster, NodeId};
 use libtest_mimic::{Failed, Trial};
 
 use super::{granted, grants_above, lock_cluster};
-use crate::support::exit::{BUSY, CONFIG};
+use crate::support::exit::{BUSY, CONFIG, USAGE};
 use crate::support::history::PACE;
 use crate::support::need::Need;
 use crate::support::released::{checksums, unpack};
 use crate::support::{
-    Output, PROGRAM, Run, TIMEOUT, TestCluster, command, data, final_checks, indelible, test,
-    test_if,
+    Output, PROGRAM, Run, TIMEOUT, TestCluster, command, data, final_checks, indelible, options,
+    test, test_if,
 };
 
 pub(super) fn tests() -> Vec<Trial> {
@@ -39,16 +39,13 @@ const ALL: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
 /// Runs the commands of the manual page that the messages about a lost majority refer to. Fails if
 /// a message does not name that page, or if a command's output differs from the page in more than
-/// digits.
+/// digits. The cluster runs `all`, whose restore needs the most steps.
 async fn manual() -> Result<(), Failed> {
     const PAGE: &str = "docs/lost-majority.md";
-    let mut cluster = TestCluster::by_addresses(3)?;
-    cluster.start_all()?;
-    let client = Client::connect(cluster.cluster());
-    for text in ["hello", "how are you?", "see you"] {
-        let message = Message { sender: "ann".into(), text: text.into() };
-        client.submit(message.encode()).await?.reply().await?;
-    }
+    let named = |it| Cluster { name: "room".to_owned(), ..it }.with_all_services();
+    let mut cluster = TestCluster::new(options(3), named)?;
+    cluster.up().await?;
+    cluster.command("chat --name=ann").run_with("hello\nhow are you?\nsee you\n")?.success()?;
     cluster.ready(TIMEOUT).await?;
     cluster.kill_all(&ALL);
     for line in ["status", "chat --wait=1s", "remove 0", "handover"] {
@@ -59,13 +56,19 @@ async fn manual() -> Result<(), Failed> {
     let (folder, ports) = (cluster.folder(), Ports::reserve(1)?);
     fs::rename(cluster.store(NodeId(2)), folder.join("store-2"))?;
     let address = format!("127.0.0.1:{}", ports.port(0));
-    Cluster::from_addresses("room2", &[address])?.write(&folder.join("room2.toml"))?;
+    Cluster::from_addresses("room2", &[address])?
+        .with_all_services()
+        .write(&folder.join("room2.toml"))?;
     let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(PAGE))?;
     let plain = |text: &str| text.replace(|it: char| it.is_ascii_digit() || it.is_whitespace(), "");
-    let (mut nodes, mut steps) = (Vec::new(), 0);
+    let (mut nodes, mut steps, mut suggested) = (Vec::new(), 0, String::new());
     for step in page.split("$ indelible ").skip(1) {
         let step = step.split("```").next().unwrap_or_default();
         let (line, shown) = step.split_once('\n').ok_or("a line")?;
+        // The page asks for the reader's own number.
+        let line = line
+            .split_once("--first-slot")
+            .map_or(line.to_owned(), |(start, _)| format!("{start} --first-slot {suggested}"));
         let mut shell = command("sh", "-c");
         let script = format!("exec \"$0\" {}", line.trim_end_matches('&'));
         shell.args([&script, PROGRAM]).current_dir(folder).env("INDELIBLE_BALLAST", "0");
@@ -73,13 +76,17 @@ async fn manual() -> Result<(), Failed> {
             nodes.push(shell.stderr(Stdio::null()).start()?);
             continue;
         }
-        let output = shell.run()?.fails(0, "")?;
+        let output =
+            shell.run()?.fails(if shown.contains("Add --first-slot") { USAGE } else { 0 }, "")?;
+        if let Some((_, rest)) = output.err.split_once("Add --first-slot ") {
+            suggested = rest.chars().take_while(char::is_ascii_digit).collect();
+        }
         // On a slow machine, a client also reports that it waits for the node.
         let printed = output.out + if nodes.is_empty() { &output.err } else { "" };
         assert_eq!(plain(&printed), plain(shown), "{line}: {printed}");
         steps += 1;
     }
-    assert_eq!((steps, nodes.len()), (4, 1), "the commands of the page");
+    assert_eq!((steps, nodes.len()), (5, 1), "the commands of the page");
     Ok(())
 }
 

@@ -22,6 +22,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("cli::local_command::a_cluster_in_a_folder", cluster),
         test("cli::local_command::one_command_serves_the_page_and_the_api", one_command),
         test("cli::local_command::mistakes_get_a_remedy", mistakes),
+        test("cli::local_command::sighup_reloads_the_secrets", hangup),
     ]
 }
 
@@ -140,6 +141,24 @@ fn get(printed: &[String], line: &str, path: &str, token: &str) -> Result<String
     let mut response = String::new();
     socket.read_to_string(&mut response)?;
     Ok(response)
+}
+
+/// Fails if SIGHUP ends a `local` that serves the page, or if it ignores a new secret.
+async fn hangup() -> Result<(), Failed> {
+    let (folder, ports) = (data()?, Ports::reserve(2)?);
+    let (code, page) = (folder.path().join("code"), ports.port(1));
+    fs::write(&code, "swordfish")?;
+    let line = format!(
+        "indelible local team --members 1 --port {} --web 127.0.0.1:{page} --join-code-file code",
+        ports.port(0)
+    );
+    let (mut local, _, _lines) = start_with(folder.path(), &line)?;
+    fs::write(&code, "")?;
+    local.signal(Signal::HUP)?;
+    let has_failed = async || Ok(http::get(page, "/metrics")?.1.contains("\"join_code\"} 1"));
+    until("the file is read again", has_failed).await?;
+    http::wait_for(page, "/readyz", 200).await?;
+    local.stop(Signal::INT).await
 }
 
 /// Fails if a printed link is dead, if the API ignores its tokens or serves another cluster, if a

@@ -8,6 +8,7 @@ mod demonstrations;
 mod environment;
 mod local_cluster;
 mod local_command;
+mod readme;
 
 use libtest_mimic::Trial;
 
@@ -20,6 +21,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         environment::tests(),
         local_cluster::tests(),
         local_command::tests(),
+        readme::tests(),
     ];
     parts.into_iter().flatten().collect()
 }

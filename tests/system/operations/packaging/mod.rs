@@ -1,11 +1,14 @@
-//! Tests of the package's other contents: completions, manual pages, the systemd unit, and the
-//! maintainer scripts.
+//! Tests of the package's other contents: completions, manual pages, the systemd units, the
+//! documents, and the maintainer scripts.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::TcpListener;
+use std::path::{Component, Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
+use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 
@@ -14,11 +17,13 @@ use crate::support::need::{self, Need};
 use crate::support::{PROGRAM, Run, TestCluster, command, data, entries, indelible, test};
 
 const UNIT: &str = include_str!("../../../../packaging/indelible@.service");
+const GATEWAY_UNIT: &str = include_str!("../../../../packaging/indelible-web.service");
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("operations::packaging::bash_reads_its_completions", completions),
         Trial::test("operations::packaging::the_summary_fits_into_a_line", summary),
+        Trial::test("operations::packaging::the_documents_are_complete", documents),
         need::test(
             "operations::packaging::man_reads_the_manual_pages",
             &[Need::Program("man")],
@@ -62,6 +67,52 @@ fn summary() -> Result<(), Failed> {
     if summary.len() < 80 { Ok(()) } else { Err(format!("too long: {summary}").into()) }
 }
 
+/// Fails if a packaged page links to a file that the package lacks, if the sample cluster file is
+/// missing or invalid, or if the changelog is that of another version.
+fn documents() -> Result<(), Failed> {
+    let (root, folder) =
+        (Path::new(env!("CARGO_MANIFEST_DIR")), Path::new("usr/share/doc/indelible"));
+    let manifest: toml::Table = fs::read_to_string(root.join("Cargo.toml"))?.parse()?;
+    let assets = manifest["package"]["metadata"]["deb"]["assets"].clone();
+    let mut sources = BTreeMap::new();
+    for [pattern, target, _] in assets.try_into::<Vec<[String; 3]>>()? {
+        if !pattern.starts_with("target/") {
+            let mut list = command("sh", "-c");
+            for source in
+                list.arg(format!("ls -d {pattern}")).current_dir(root).run()?.success()?.lines()
+            {
+                let name = Path::new(source).file_name().ok_or("a file")?;
+                sources.insert(Path::new(&target).join(name), root.join(source));
+            }
+        }
+    }
+    for (page, source) in sources.iter().filter(|(page, _)| page.extension() == Some("md".as_ref()))
+    {
+        for rest in fs::read_to_string(source)?.split("](").skip(1) {
+            let link = rest.split([')', '#']).next().unwrap_or_default();
+            if link.is_empty() || link.contains("://") {
+                continue;
+            }
+            let mut target = PathBuf::new();
+            for part in page.with_file_name(link).components() {
+                if part == Component::ParentDir {
+                    target.pop();
+                } else {
+                    target.push(part);
+                }
+            }
+            assert!(
+                sources.contains_key(&target),
+                "{page:?} links to {link}: add it to `assets` in Cargo.toml"
+            );
+        }
+    }
+    assert!(Cluster::read(&sources[&folder.join("examples/cluster.toml")])?.runs_all());
+    let changelog = include_str!("../../../../packaging/debian/changelog");
+    assert!(changelog.starts_with(concat!("indelible (", env!("CARGO_PKG_VERSION"), "-")));
+    Ok(())
+}
+
 /// Fails if a page has a line that `man` takes for a command, or if a command has no page.
 fn manual() -> Result<(), Failed> {
     let folder = data()?;
@@ -77,13 +128,16 @@ fn manual() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if systemd does not know a setting of the unit.
+/// Fails if systemd does not know a setting of a unit.
 fn unit() -> Result<(), Failed> {
     let folder = data()?;
-    // The program of the unit is not installed here.
-    let file = folder.path().join("indelible@0.service");
-    fs::write(&file, UNIT.replace("/usr/bin/indelible", PROGRAM))?;
-    quiet(Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(file)).map(drop)
+    for (name, unit) in [("indelible@0.service", UNIT), ("indelible-web.service", GATEWAY_UNIT)] {
+        // The program of the unit is not installed here.
+        let file = folder.path().join(name);
+        fs::write(&file, unit.replace("/usr/bin/indelible", PROGRAM))?;
+        quiet(Command::new("systemd-analyze").args(["verify", "--man=no"]).arg(file))?;
+    }
+    Ok(())
 }
 
 /// Fails if a temporary cause gets a status in `RestartPreventExitStatus`, if the unit has a start

@@ -19,6 +19,7 @@ use crate::support::{Run, TestCluster, command, data, exit, indelible, options, 
 
 mod benchmarks;
 mod room;
+mod service;
 mod tab;
 
 use tab::{Web, random_id};
@@ -35,7 +36,11 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("web::gateway::tabs_that_ask_together_all_get_their_lines", burst),
         test("web::gateway::a_poll_cluster_loses_and_reveals_nothing", poll_cluster),
     ];
-    own.into_iter().chain(room::tests()).chain(benchmarks::tests()).collect()
+    own.into_iter()
+        .chain(room::tests())
+        .chain(service::tests())
+        .chain(benchmarks::tests())
+        .collect()
 }
 
 /// Starts a cluster of one node.

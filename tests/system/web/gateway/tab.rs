@@ -43,7 +43,7 @@ impl Web {
         let port = ports.port(0);
         command.arg(format!("--listen=127.0.0.1:{port}"));
         let mut child = command.stdout(Stdio::piped()).stderr(File::create(&log)?).start()?;
-        let line = BufReader::new(child.stdout.take().ok_or("a pipe")?).lines().next();
+        let line = BufReader::new(child.stdout.as_mut().ok_or("a pipe")?).lines().next();
         let web = Web { child, port, log, _ports: ports };
         line.ok_or_else(|| format!("the gateway ended: {}", web.log()))??;
         Ok(web)
