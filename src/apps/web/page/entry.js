@@ -103,7 +103,9 @@ export class Entry {
     if (you.name && !this.room.login) browser.set("name", you.name);
     const isClaimed = you.name && this.claim &&
       (you.name !== before.name || folded(you.name) === folded(this.claim));
-    if (!isFirst && this.secret && (you.moderator || you.sorry)) this.onModerate(you);
+    const isAnswer = this.secret && (you.moderator || you.sorry);
+    const isDemoted = before.moderator && !you.moderator;
+    if (!isFirst && (isAnswer || isDemoted)) this.onModerate(you);
     else if (this.claim && (isClaimed || (you.sorry && !isFirst))) this.onClaim(isClaimed);
     else if (!you.name && !this.claim && (before.name || !this.wasAsked)) this.onNameless(you);
     this.draw();

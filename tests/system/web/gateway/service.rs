@@ -127,8 +127,7 @@ async fn join_code() -> Result<(), Failed> {
     let cluster = running(Cluster::with_all_services).await?;
     let write = |text: &str| fs::write(cluster.path("code"), text);
     write("blue tiger 42\n")?;
-    let mut web = cluster.command("web --join-code-file");
-    let mut web = Web::start(web.arg(cluster.path("code")))?;
+    let mut web = Web::start(&mut cluster.command("web --join-code-file=code"))?;
     let mut ann = web.tab(json!({ "code": "blue tiger 42" })).await?;
     let pass = ann.next("room").await?["pass"].clone();
 
@@ -158,8 +157,8 @@ async fn join_code() -> Result<(), Failed> {
 async fn moderators() -> Result<(), Failed> {
     let cluster = running(Cluster::with_all_services).await?;
     fs::write(cluster.path("secret"), "the-old-words\n")?;
-    let mut web = cluster.command("web --trusted-proxy=127.0.0.1 --moderator-secret-file");
-    let mut web = Web::start(web.arg(cluster.path("secret")))?;
+    let flags = "--trusted-proxy=127.0.0.1 --moderator-secret-file=secret";
+    let mut web = Web::start(&mut cluster.command(&format!("web {flags}")))?;
     let mut ann = member(&web, "ann").await?;
     let (first, second) = (ann.say("ann", "one").await?, ann.say("ann", "two").await?);
     let proxy = [("x-forwarded-for", "10.2.2.2:4711")];

@@ -22,6 +22,7 @@ mod load;
 mod outages;
 mod person;
 mod proxies;
+mod secrets;
 
 use person::Person;
 
@@ -44,6 +45,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("web::pages::a_class_uses_each_feature", NEEDS, features::features),
         test_if("web::pages::nothing_is_lost_offline_or_with_another_log", NEEDS, outages::offline),
         test_if("web::pages::blocked_storage_and_a_slow_link_work", NEEDS, outages::poor_browser),
+        test_if("web::pages::replaced_secrets_are_asked_for_again", NEEDS, secrets::replaced),
     ]
 }
 

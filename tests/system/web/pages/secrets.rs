@@ -1,0 +1,41 @@
+//! The operator replaces both secrets under an open page.
+
+use std::fs;
+
+use indelible::tools::local::ports::Ports;
+use libtest_mimic::Failed;
+
+use super::person::Person;
+use super::{Gateway, running_all};
+use crate::support::browser::Browser;
+
+/// Fails if a moderator loses the rights without a word, if the browser keeps the former secret, or
+/// if the new join code costs the person's name or draft.
+pub(super) async fn replaced() -> Result<(), Failed> {
+    let (cluster, ports) = (running_all(1).await?, Ports::reserve(1)?);
+    fs::write(cluster.path("code"), "blue heron")?;
+    fs::write(cluster.path("secret"), "chalk-and-talk")?;
+    let flags = "--join-code-file=code --moderator-secret-file=secret";
+    let _gateway = Gateway::with_flags(&cluster, ports.port(0), flags)?;
+    let browser = Browser::start()?;
+    let _ann = Person::open(&browser, &format!("http://127.0.0.1:{}/", ports.port(0)))?;
+    browser.submit("#code", "blue heron")?;
+    browser.join("ann")?;
+    browser.click("#me")?;
+    browser.click("#moderating summary")?;
+    browser.submit("#moderator", "chalk-and-talk")?;
+    browser.sees("#me", "(moderator)")?;
+
+    fs::write(cluster.path("secret"), "pen-and-paper")?;
+    browser.sees("#notices", "new moderator secret")?;
+    browser.forgets("chalk-and-talk")?;
+
+    browser.fill("#text", "a draft")?;
+    fs::write(cluster.path("code"), "grey heron")?;
+    browser.sees("#code-error", "new join code")?;
+    browser.submit("#code", "grey heron")?;
+    browser.sees_no("#entering")?;
+    browser.click("#form .box button")?;
+    browser.slot_of("a draft")?;
+    browser.sees("#me", "You are ann")
+}
