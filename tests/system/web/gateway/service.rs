@@ -173,11 +173,12 @@ async fn moderators() -> Result<(), Failed> {
     kim.act(json!({ "close": 99 })).await?;
     web.wait_for_log("Close(99) has failed").await?;
 
-    kim.unread.clear();
     fs::write(cluster.path("secret"), "the-new-words\n")?;
     web.child.signal(Signal::HUP)?;
     let you = kim.when("you", |you| you["moderator"] == false).await?;
     assert_says(&you["sorry"], "new moderator secret");
+    // The block has caused a report from before the reload.
+    kim.unread.clear();
     assert_says(&kim.act(json!({ "hide": second })).await?, "Only its author");
     for (secret, is_right) in [("the-old-words", false), ("the-new-words", true)] {
         assert_eq!(kim.call(json!({ "moderate": secret }), "you").await?["moderator"], is_right);
