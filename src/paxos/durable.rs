@@ -310,6 +310,12 @@ pub trait Wal {
         None
     }
 
+    /// The folder of the log, if it has one. A server watches the free space on that disk. A wrapper
+    /// around a log must forward this method.
+    fn folder(&self) -> Option<&std::path::Path> {
+        None
+    }
+
     /// The cluster's initial members, with true for each witness. `None` if the log does not list
     /// them, in which case the configured members apply.
     fn first_members(&self) -> Option<BTreeMap<NodeId, bool>> {

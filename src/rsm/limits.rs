@@ -56,7 +56,7 @@ pub enum Shortage {
     /// The held and awaited locks have reached their limit.
     #[error(
         "the cluster's table of locks is full: release locks, or find unused ones with \
-         `indelible lock list` and break them"
+         `indelible lock ls` and break them"
     )]
     Locks = 3,
     /// The sessions have reached their limit.

@@ -21,12 +21,14 @@
 //! | `monitoring` | metrics, health checks and systemd, from these statistics |
 //!
 //! This file starts and connects the parts. `options` has the settings, and [`Server`].
-//! `node_thread` stops the event loop when the server's future is dropped.
+//! `node_thread` stops the event loop when the server's future is dropped, and `disk_space` watches
+//! the free space of the store.
 //!
 //! **Architecture invariant:** tasks that wait for IO never change the node's state. Only the event
 //! loop changes that state. The loop blocks only on the disk, and only briefly.
 
 mod connection;
+mod disk_space;
 mod event_loop;
 pub(crate) mod membership;
 #[cfg(feature = "cli")]
@@ -228,6 +230,7 @@ where
     M: StateMachine + Send + 'static,
 {
     let (meter, trace_at_once) = (server.meter.clone(), server.trace_at_once);
+    let (min_free, folder) = (server.min_free, storage.wal.folder().map(ToOwned::to_owned));
     let own_address = own_address(server.cluster, &server.options, &storage.wal)?;
     let config = config(&server, &storage.wal);
     let Server { cluster, options, clients_per_address, log_bytes, reopen_log_file, tls, .. } =
@@ -266,6 +269,8 @@ where
     let book = Arc::new(book.restored_with(node.wal().restored()));
     let (jobs, peer_jobs, inbox) = event_loop::jobs::queue(meter.is_some());
     let snapshot_writer = event_loop::snapshot_writer::start(archive, jobs.clone())?;
+    let _watches_the_space =
+        folder.map(|it| disk_space::start(it, min_free, jobs.clone())).transpose()?;
     let (publisher, progress) = event_loop::progress::channel(node.applied());
     let present = config.present().seats.into_iter().map(|member| member.id);
     let peers = Peers::new(present, identity.clone(), options.loss, Arc::clone(&book));

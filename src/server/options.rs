@@ -81,6 +81,7 @@ pub struct Server<'c> {
     pub(super) options: Options,
     pub(super) clients_per_address: usize,
     pub(super) log_bytes: Option<u64>,
+    pub(super) min_free: Option<u64>,
     pub(super) reopen_log_file: Arc<Notify>,
     pub(super) listen: Option<String>,
     pub(super) meter: Option<Meter>,
@@ -104,6 +105,7 @@ impl<'c> Server<'c> {
             options,
             clients_per_address: CLIENTS_PER_ADDRESS,
             log_bytes: None,
+            min_free: None,
             reopen_log_file: Arc::default(),
             listen: None,
             meter: None,
@@ -126,6 +128,14 @@ impl<'c> Server<'c> {
     #[must_use]
     pub fn log_bytes(self, log_bytes: u64) -> Server<'c> {
         Server { log_bytes: Some(log_bytes), ..self }
+    }
+
+    /// Sets the free space in bytes below which the store's disk counts as almost full: see
+    /// [`adds_history`](crate::StateMachine::adds_history). The default is a quarter of the disk,
+    /// but at most 256 MiB.
+    #[must_use]
+    pub fn min_free(self, min_free: Option<u64>) -> Server<'c> {
+        Server { min_free, ..self }
     }
 
     /// Listens at this address of the member's machine. Other members still use the address in the

@@ -6,6 +6,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::rsm::Shortage;
 use crate::services::all::Refusal;
 
 /// The kind of an error. Only `unavailable` leaves the outcome of a call unknown.
@@ -30,6 +31,7 @@ pub(super) enum Code {
     Waiting,
     Limit,
     Unavailable,
+    StorageFull,
     /// The HTTP server sends this code itself.
     #[expect(dead_code, reason = "it completes the schema")]
     Overloaded,
@@ -63,6 +65,7 @@ impl Code {
             Code::KeyReused => StatusCode::UNPROCESSABLE_ENTITY,
             Code::Waiting => StatusCode::LOCKED,
             Code::Limit => StatusCode::TOO_MANY_REQUESTS,
+            Code::StorageFull => StatusCode::INSUFFICIENT_STORAGE,
             Code::Unavailable | Code::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
@@ -93,6 +96,16 @@ impl From<Refusal> for Error {
             _ => Code::BadRequest,
         };
         code.with(refusal.to_string())
+    }
+}
+
+impl From<Shortage> for Error {
+    fn from(shortage: Shortage) -> Error {
+        let code = match shortage {
+            Shortage::Disk | Shortage::HistoryIndex => Code::StorageFull,
+            Shortage::Locks | Shortage::Sessions => Code::Limit,
+        };
+        code.with(shortage.to_string())
     }
 }
 

@@ -126,7 +126,7 @@ pub(super) struct Locks {
 
 /// Acquire locks
 ///
-/// Repeat the call with the same id after 423 and 503. After 409 and 410, draw a new id.
+/// Repeat the call with the same id after 423 and 503. After 409, 410 and 429, draw a new id.
 #[utoipa::path(
     put, path = "/v1/locks/{names}/holds/{id}", params(HoldPath, AcquireParams),
     responses(
@@ -296,18 +296,20 @@ impl<'a> Hold<'a> {
     /// Sends the lock request, the session's only command. A retry gets the cached reply.
     async fn request(&self, caller: &Caller, mode: Mode) -> Result<(), Error> {
         let ask = Ask::Lock { names: self.names.clone(), label: caller.name.clone().into(), mode };
-        let reply = self.call(self.client.call(ask.encode()));
-        let (name, by) = match decode(&reply.await?.body.unwrap_or_default())? {
-            Said::Granted { .. } | Said::Queued { .. } => return Ok(()),
-            Said::Busy { name, by } => (lossy(&name), by),
-            _ => return Err(Error::unexpected()),
+        let refusal = match self.call(self.client.call(ask.encode())).await {
+            Ok(reply) => match decode(&reply.body.unwrap_or_default())? {
+                Said::Granted { .. } | Said::Queued { .. } => return Ok(()),
+                Said::Busy { name, by } => busy(&lossy(&name), by),
+                _ => return Err(Error::unexpected()),
+            },
+            Err(Error { error: Code::Limit, message }) => {
+                Code::Limit.with(format!("{message}. Then PUT a hold with a new id"))
+            }
+            Err(error) => return Err(error),
         };
         // Ending the session may fail: it holds no lock, and expires anyway.
         let _ = self.call(self.client.end()).await;
-        Err(Code::Busy.with(match by {
-            By::Held(holder) => format!("{name} is held by {}", lossy(&holder.label)),
-            By::Reserved(waiter) => format!("{name} is reserved for {}", lossy(&waiter.label)),
-        }))
+        Err(refusal)
     }
 
     /// Renews the lease, and then checks that the session holds all its locks.
@@ -344,9 +346,17 @@ impl<'a> Hold<'a> {
         match self.client.within(CALL_TIMEOUT, call).await {
             Some(Ok(done)) => Ok(done),
             Some(Err(client::Error::UnknownSession)) => Err(over()),
+            Some(Err(error)) if error.is_lack_of_room() => Err(Code::Limit.with(error.to_string())),
             Some(Err(_)) | None => Err(unavailable(&self.client)),
         }
     }
+}
+
+fn busy(name: &str, by: By) -> Error {
+    Code::Busy.with(match by {
+        By::Held(holder) => format!("{name} is held by {}", lossy(&holder.label)),
+        By::Reserved(waiter) => format!("{name} is reserved for {}", lossy(&waiter.label)),
+    })
 }
 
 fn over() -> Error {

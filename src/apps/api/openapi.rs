@@ -23,8 +23,11 @@ const ERRORS: [(&str, &str); 7] = [
 ];
 
 /// The additional error responses of routes that take a body.
-const BODY_ERRORS: [(&str, &str); 2] =
-    [("408", "The body has not arrived in time."), ("415", "The content type is wrong.")];
+const BODY_ERRORS: [(&str, &str); 3] = [
+    ("408", "The body has not arrived in time."),
+    ("415", "The content type is wrong."),
+    ("507", "The cluster has no room for more history. The call has no effect."),
+];
 
 #[derive(OpenApi)]
 #[openapi(

@@ -18,6 +18,7 @@ use super::error::{Code, Error};
 use crate::client::{self, Client, Lease, Options, Probe};
 use crate::cluster::Cluster;
 use crate::paxos::{ClientId, Slot};
+use crate::rsm::Shortage;
 use crate::wire::codec;
 
 /// The time that a call waits for the cluster before it fails.
@@ -141,11 +142,16 @@ async fn call_shared<T>(
     limit: Duration,
     call: impl Future<Output = Result<T, client::Error>>,
 ) -> Result<T, Error> {
-    if let Some(Ok(done)) = client.within(limit, call).await {
-        return Ok(done);
+    let shortage = match client.within(limit, call).await {
+        Some(Ok(done)) => return Ok(done),
+        Some(Err(error)) => error.shortage(),
+        None => None,
+    };
+    // A session outlives the refusal of a command, unless the session itself had no room.
+    if matches!(shortage, None | Some(Shortage::Sessions)) {
+        lock(shared).take_if(|current| Arc::ptr_eq(current, client));
     }
-    lock(shared).take_if(|current| Arc::ptr_eq(current, client));
-    Err(unavailable(client))
+    Err(shortage.map_or_else(|| unavailable(client), Error::from))
 }
 
 /// Returns the 503 error for a call that timed out or that the nodes refused.

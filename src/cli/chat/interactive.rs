@@ -188,9 +188,16 @@ impl Interactive<'_> {
     }
 
     async fn on_reply(&mut self, reply: Result<Reply, Error>) -> Result<(), Failure> {
-        let reply = reply.map_err(|error| unanswered::by_error(&self.client, &error))?;
         self.acknowledged_at = Instant::now();
         let pending = self.pending.take();
+        let reply = match reply {
+            Err(error) if error.is_lack_of_room() => {
+                self.terminal.print(&format!("-- not taken: {error}")).await;
+                self.send_next().await;
+                return Ok(());
+            }
+            reply => reply.map_err(|error| unanswered::by_error(&self.client, &error))?,
+        };
         self.own_last = self.own_last.max(Some(super::accepted(&reply)?));
         if let Some(pending) = pending
             && self.args.verbose

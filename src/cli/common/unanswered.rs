@@ -77,6 +77,7 @@ pub(crate) fn by_error(client: &Client, error: &Error) -> Failure {
         return Failure::new(status(&refused), harmless(refused.cause.as_bytes()));
     }
     let status = match error {
+        error if error.is_lack_of_room() => Status::Disk,
         Error::TooLong(_) => Status::Usage,
         Error::UnknownSession | Error::Closed => Status::Unavailable,
     };

@@ -389,6 +389,7 @@ impl From<&Error> for Status {
             Error::Silent(_) => Status::Unavailable,
             Error::Over => Status::LockLost,
             Error::Foreign => Status::Config,
+            Error::Client(error) if error.is_lack_of_room() => Status::Disk,
             Error::Client(crate::client::Error::TooLong(_)) => Status::Usage,
             Error::Client(_) => Status::Internal,
         }

@@ -152,6 +152,10 @@ pub(super) struct RunArgs {
     #[arg(default_value_t = LOG_BYTES)]
     #[arg(value_parser = clap::value_parser!(u64).range(1 << 20..))]
     log_bytes: u64,
+    /// Free space below which the disk counts as almost full. The cluster refuses new lines unless
+    /// a majority has more. By default a quarter of the disk, but at most 256 MiB
+    #[arg(long, env = "INDELIBLE_MIN_FREE", value_name = "BYTES")]
+    min_free: Option<u64>,
     /// For a witness: number of slots that its log may hold. A longer log (or one above
     /// --log-bytes) means that a replica is down; the witness then copies a snapshot from another
     /// and compacts its log
@@ -273,6 +277,7 @@ impl RunArgs {
             format!("--log-bytes={}", self.log_bytes).into(),
         ];
         run.extend((self.commit == Commit::Sled).then(|| "--commit=sled".into()));
+        run.extend(self.min_free.map(|bytes| format!("--min-free={bytes}").into()));
         run.extend(self.faults.to_flags().map(OsString::from));
         let revival = self.revive.revival(own, &run)?;
         let is_needed =
@@ -375,6 +380,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
         .configuration(own.named.configuration()?)
         .clients_per_address(args.clients_per_address)
         .log_bytes(args.log_bytes)
+        .min_free(args.min_free)
         .reopen_log_file(Arc::clone(&reopen))
         .trace_at_once(args.trace_at_once)
         .meter(is_watched.then(|| monitor.meter.clone()))

@@ -131,6 +131,7 @@ impl From<Error> for Failure {
             Error::Refused(refused) => unanswered::status(refused),
             Error::Silent(_) => Status::Unavailable,
             Error::Foreign => Status::Config,
+            Error::Client(error) if error.is_lack_of_room() => Status::Disk,
             Error::Client(crate::client::Error::TooLong(_)) => Status::Usage,
             Error::Over | Error::Client(_) => Status::Internal,
         };

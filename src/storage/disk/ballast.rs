@@ -1,14 +1,69 @@
 //! The ballast: reserved disk space, to be freed when the disk is full.
 //!
 //! sled writes during recovery, so it cannot even be opened on a full disk. The ballast is a file
-//! of allocated blocks. On a full disk, the node or an operator deletes the file to free space.
+//! of allocated blocks. On a full disk, an operator deletes the file to free space. A second file
+//! records its size, so that the node can restore it.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
+
+/// The name of the ballast in a store.
+pub(crate) const FILE_NAME: &str = "ballast";
+
+/// The name of the file with the size of the ballast: the bytes as a decimal number.
+pub(crate) const SIZE_FILE_NAME: &str = "ballast-size";
+
+/// The ballast that a store should have.
+#[derive(Debug)]
+pub(crate) struct Ballast {
+    pub(crate) path: PathBuf,
+    pub(crate) bytes: u64,
+}
+
+impl Ballast {
+    /// Creates the ballast of a new store, unless `bytes` is 0.
+    pub(crate) fn create(store: &Path, bytes: u64) -> io::Result<()> {
+        hold(&store.join(FILE_NAME), bytes)?;
+        if bytes > 0 { record_size(store, bytes) } else { Ok(()) }
+    }
+
+    /// Returns the ballast that a store should have, if any. Without a recorded size, the size of
+    /// the existing ballast counts, and is recorded.
+    pub(crate) fn of_store(store: &Path) -> Option<Ballast> {
+        let path = store.join(FILE_NAME);
+        let recorded = fs::read_to_string(store.join(SIZE_FILE_NAME)).ok();
+        let bytes = recorded.and_then(|text| text.trim().parse().ok()).or_else(|| {
+            let bytes = fs::metadata(&path).ok()?.len();
+            // After an error, the next start records the size.
+            let _ = record_size(store, bytes);
+            Some(bytes)
+        })?;
+        (bytes > 0).then_some(Ballast { path, bytes })
+    }
+
+    /// Whether the file is gone, or was truncated.
+    pub(crate) fn is_missing(&self) -> bool {
+        fs::metadata(&self.path).map_or(0, |file| file.len()) < self.bytes
+    }
+
+    /// Allocates the file again. Leaves no file after an error.
+    pub(crate) fn restore(&self) -> io::Result<()> {
+        hold(&self.path, self.bytes).inspect_err(|_| drop(free(&self.path)))
+    }
+}
+
+fn record_size(store: &Path, bytes: u64) -> io::Result<()> {
+    super::sync::replace(&store.join(SIZE_FILE_NAME), format!("{bytes}\n").as_bytes())
+}
+
+/// Whether `path` is a store with a ballast, or a file or a folder of such a store.
+pub(super) fn is_near(path: &Path) -> bool {
+    path.ancestors().take(3).any(|folder| folder.join(FILE_NAME).is_file())
+}
 
 /// Ensures that the file at `path` has `bytes` of allocated blocks; 0 removes the file.
 ///
@@ -68,6 +123,20 @@ mod tests {
         let metadata = file.metadata().expect("there");
         assert_eq!(metadata.len(), (2 << 20) + 5);
         assert!(metadata.blocks() * 512 >= 2 << 20);
+    }
+
+    /// Fails if a store without a ballast gets one, or if the size of an existing one is forgotten.
+    #[test]
+    fn a_store_remembers_the_size_of_its_ballast() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let store = folder.path();
+        Ballast::create(store, 0).expect("nothing to do");
+        assert!(Ballast::of_store(store).is_none());
+        hold(&store.join(FILE_NAME), 4096).expect("a ballast without a recorded size");
+        assert!(!Ballast::of_store(store).expect("found").is_missing());
+        free(&store.join(FILE_NAME)).expect("removed");
+        let ballast = Ballast::of_store(store).expect("remembered");
+        assert_eq!((ballast.bytes, ballast.is_missing()), (4096, true));
     }
 
     #[test]

@@ -10,6 +10,7 @@ pub mod hook;
 pub mod lock;
 pub mod presence;
 pub mod slots;
+pub(crate) mod space;
 pub mod stderr;
 pub mod sync;
 pub mod verdict;

@@ -5,6 +5,10 @@ use std::path::Path;
 
 use rustix::io::Errno;
 
+use super::ballast;
+
+const REMOVE_BALLAST: &str = ", or remove the file `ballast` in the store";
+
 /// The kind of an operating system error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -33,12 +37,12 @@ impl Verdict {
 /// Returns one line with the file or folder, the problem and the remedy.
 #[must_use]
 pub fn line(path: &Path, error: &Error) -> String {
+    let ballast = if ballast::is_near(path) { REMOVE_BALLAST } else { "" };
     let path = path.display();
     match Verdict::of(error) {
-        Verdict::Full => format!(
-            "{path}: the disk is full ({error}). Free some space, or remove the file `ballast` in \
-             the store, and start again"
-        ),
+        Verdict::Full => {
+            format!("{path}: the disk is full ({error}). Free some space{ballast}, and start again")
+        }
         Verdict::Failed => format!(
             "{path}: the disk failed ({error}). Check the disk and the log of the system, and \
              start again"
@@ -50,6 +54,17 @@ pub fn line(path: &Path, error: &Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Fails if a message names a ballast that the store lacks, or omits one that it has.
+    #[test]
+    fn the_ballast_is_named_only_if_it_exists() {
+        let store = tempfile::tempdir().expect("a folder");
+        let is_named =
+            || line(&store.path().join("log/db"), &Errno::NOSPC.into()).contains("ballast");
+        assert!(!is_named());
+        ballast::hold(&store.path().join("ballast"), 1).expect("room");
+        assert!(is_named());
+    }
 
     #[test]
     fn each_error_names_its_remedy() {

@@ -32,8 +32,9 @@ use super::sled_log::SledLog;
 use super::store::{Options, Store, take_lock};
 use super::tail;
 use crate::paxos::{self, AcceptorState, Digest, Incarnation, NodeId, Record, Slot};
+use crate::storage::disk::ballast::{self, Ballast};
 use crate::storage::disk::lock::Lock;
-use crate::storage::disk::{ballast, sync};
+use crate::storage::disk::{space, sync};
 use crate::wire::introduction::Members;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -297,10 +298,11 @@ fn make<E: From<Error>>(
     } else if STORE_FILES.iter().any(|part| path.join(part).exists()) {
         return Err(Error::Exists(path.to_owned()).into());
     }
+    space::check_for_store(path, options.ballast_bytes).map_err(io)?;
     let unfinished = path.join(kind.marker());
     File::create(&unfinished).map_err(io)?;
     sync::folder(path).map_err(io)?;
-    ballast::hold(&path.join("ballast"), options.ballast_bytes).map_err(io)?;
+    Ballast::create(path, options.ballast_bytes).map_err(io)?;
     let high_water_path = path.join("high-water");
     HighWater::create(&high_water_path)?;
     let log = SledLog::open(&path.join("log"))?;
@@ -328,7 +330,8 @@ fn make<E: From<Error>>(
 }
 
 /// The files and folders of a store, except the lock.
-const STORE_FILES: [&str; 4] = ["log", "high-water", "ballast", "identity"];
+const STORE_FILES: [&str; 5] =
+    ["log", "high-water", ballast::FILE_NAME, ballast::SIZE_FILE_NAME, "identity"];
 
 /// The extra files and folders that a restored store has before its first start.
 const RESTORED_FILES: [&str; 5] =

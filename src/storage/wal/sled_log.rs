@@ -409,7 +409,7 @@ mod tests {
                     message: \"No space left on device\" })";
         let message = explain(folder, full);
         assert!(message.starts_with("/s/log: the disk is full (No space left"), "{message}");
-        assert!(message.contains("remove the file `ballast`"), "{message}");
+        assert!(message.contains("Free some space"), "{message}");
         let message = explain(folder, "something else");
         assert!(message.starts_with("/s/log: sled: something else; this node stops"), "{message}");
     }

@@ -13,7 +13,7 @@
 //! | `service-name` | the service, if the identity does not name it; written at the first start |
 //! | `restored` | the state with which the cluster began, if it was restored from a backup |
 //! | `replacement` | marks a store that `replace` has created, and so may resume |
-//! | `ballast` | reserved disk space; may be removed when the disk is full |
+//! | `ballast`, `ballast-size` | reserved disk space, for removal on a full disk; its size |
 //! | `unfinished` | marks a store that is being created: no node has used it |
 //! | `unfinished-replacement` | the same for a store that joins a running cluster |
 //! | `unfinished-restore` | the same for a store that is restored from a backup |
@@ -361,6 +361,10 @@ impl Wal for Store {
 
     fn admit_service(&mut self, name: &str, state: &AcceptorState) -> Result<(), Error> {
         service::admit(&self.path, &self.identity.cluster, name, state)
+    }
+
+    fn folder(&self) -> Option<&Path> {
+        Some(&self.path)
     }
 
     fn restored(&self) -> Option<Digest> {

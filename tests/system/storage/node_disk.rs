@@ -79,7 +79,7 @@ async fn full() -> Result<(), Failed> {
         .success()?;
     let mut messages = Messages::default();
     for room in ["the ballast", "a larger disk"] {
-        let mut node = start(&mut cluster.node(NODE, ""))?;
+        let mut node = start(&mut cluster.node(NODE, "--min-free=0"))?;
         let count = messages.send_until_it_ends(&cluster, &mut node, FILLING).await?;
         ended_for(&cluster, node, "the disk is full").await?;
         assert!(count > 0, "it acknowledged nothing before it was full");
@@ -252,7 +252,8 @@ async fn disk_error(mut node: Child) -> Result<String, Failed> {
 async fn ended_for(cluster: &TestCluster, node: Child, trouble: &str) -> Result<(), Failed> {
     let (log, store) = (disk_error(node).await?, cluster.store(NODE).display().to_string());
     let is_clear = [trouble, &store, "start again"].iter().all(|words| log.contains(words));
-    assert!(is_clear && log.lines().count() == 1, "{log:?}, not \"{store}: {trouble}\"");
+    let lines = log.lines().filter(|line| !line.contains("ballast is missing"));
+    assert!(is_clear && lines.count() == 1, "{log:?}, not \"{store}: {trouble}\"");
     Ok(())
 }
 
@@ -345,7 +346,7 @@ impl Messages {
     /// Starts the node on its store. Checks that all acknowledged messages can be read, that
     /// another message is decided, and that the node ends when asked to.
     async fn survives_restart(&mut self, cluster: &TestCluster) -> Result<(), Failed> {
-        let node = cluster.spawn(NODE, &mut cluster.node(NODE, ""))?;
+        let node = cluster.spawn(NODE, &mut cluster.node(NODE, "--min-free=0"))?;
         let (last, _) =
             self.send(cluster, 0).await.map_err(|failed| cluster.with_log(NODE, &failed))?;
         let client = Client::connect(cluster.cluster());

@@ -226,16 +226,19 @@ impl AdmittedPage<'_> {
     async fn answer_lines(self, mut lines: mpsc::Receiver<Submitted>, out: &Out) -> End {
         while let Some((ticket, refusal)) = lines.recv().await {
             let number = ticket.number;
-            let reply = match ticket.reply().await {
-                Ok(reply) => reply,
-                // The page has numbered its lines for another log.
+            let (slot, refused) = match ticket.reply().await {
+                Ok(client::Reply { slot, body }) => {
+                    let refused = body.as_deref().and_then(Refusal::of_reply);
+                    (body.map(|_| slot.0), refused.map(sentence))
+                }
+                Err(error) if error.is_lack_of_room() => (None, Some(sentence(error))),
+                // The page has numbered its lines for another log, or its session was evicted.
                 Err(client::Error::UnknownSession) => return End::anew(),
                 Err(_) => break,
             };
             self.hub.line_sent.notify_one();
-            let refused = reply.body.as_deref().and_then(Refusal::of_reply);
-            let Some(why) = refusal.or(refused.map(sentence)) else {
-                out.send(&ToPage::Taken(number, reply.body.map(|_| reply.slot.0))).await;
+            let Some(why) = refusal.or(refused) else {
+                out.send(&ToPage::Taken(number, slot)).await;
                 continue;
             };
             if self.visitor.key.is_none() {

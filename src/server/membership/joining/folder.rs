@@ -10,10 +10,8 @@ use std::path::Path;
 use tempfile::NamedTempFile;
 
 use crate::storage::disk::ballast;
+use crate::storage::disk::space::{self, STORE_BYTES};
 use crate::storage::wal::{Error, Options, Store};
-
-/// The space for a new store without its ballast, and for its first commits.
-const STORE_BYTES: u64 = 16 << 20;
 
 /// Checks that `path` holds no part of a store, that it can be written, and that there is space.
 pub(super) fn check(path: &Path, options: Options) -> Result<(), Error> {
@@ -21,16 +19,15 @@ pub(super) fn check(path: &Path, options: Options) -> Result<(), Error> {
         return Err(Error::Exists(path.to_owned()));
     }
     // The ballast of an unfinished store is freed first.
-    let held = fs::metadata(path.join("ballast")).map_or(0, |ballast| ballast.len());
-    let bytes = options.ballast_bytes.saturating_sub(held).saturating_add(STORE_BYTES);
-    reserve(path, bytes).map_err(|error| {
+    let held = fs::metadata(path.join(ballast::FILE_NAME)).map_or(0, |ballast| ballast.len());
+    reserve(path, options.ballast_bytes.saturating_sub(held)).map_err(|error| {
         let error = io::Error::other(format!("no store can be created here: {error}"));
         Error::Io { path: path.to_owned(), error }
     })
 }
 
-/// Allocates a temporary file of this size in the nearest folder of `path` that exists.
-fn reserve(path: &Path, bytes: u64) -> io::Result<()> {
+/// Allocates a temporary file as large as a new store, in the nearest existing folder of `path`.
+fn reserve(path: &Path, ballast_bytes: u64) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let is_missing = |folder: &&Path| {
         fs::symlink_metadata(folder).is_err_and(|error| error.kind() == ErrorKind::NotFound)
@@ -39,16 +36,7 @@ fn reserve(path: &Path, bytes: u64) -> io::Result<()> {
     if !fs::metadata(folder)?.is_dir() {
         return Err(io::Error::other("it is a file, not a folder"));
     }
-    // An allocation that fails would first fill the disk for all its users.
-    let disk = rustix::fs::statvfs(folder)?;
-    let free = disk.f_bfree.saturating_mul(disk.f_frsize);
-    // Some file systems report no size at all.
-    if disk.f_blocks > 0 && free < bytes {
-        return Err(io::Error::other(format!(
-            "it needs {bytes} bytes, and the disk has {free} free. Free some space, or give a \
-             smaller --ballast"
-        )));
-    }
+    space::check_for_store(folder, ballast_bytes)?;
     let file = NamedTempFile::new_in(folder).map_err(|error| io::Error::from(error.kind()))?;
-    ballast::hold(file.path(), bytes)
+    ballast::hold(file.path(), ballast_bytes.saturating_add(STORE_BYTES))
 }
