@@ -175,9 +175,10 @@ async fn moderators() -> Result<(), Failed> {
 
     fs::write(cluster.path("secret"), "the-new-words\n")?;
     web.child.signal(Signal::HUP)?;
-    let you = kim.when("you", |you| you["moderator"] == false).await?;
+    let you = kim.when("you", |you| you["sorry"].is_string()).await?;
+    assert_eq!(you["moderator"], false);
     assert_says(&you["sorry"], "new moderator secret");
-    // The block has caused a report from before the reload.
+    // Earlier reports must not count as the answers below.
     kim.unread.clear();
     assert_says(&kim.act(json!({ "hide": second })).await?, "Only its author");
     for (secret, is_right) in [("the-old-words", false), ("the-new-words", true)] {
