@@ -28,6 +28,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.apply_slot(slot, &command, outputs);
         self.schedule.applied_bytes += command.weight() as u64;
         if self.schedule.log_limit.count(slot, &command) {
+            self.spill_if_large();
             self.take_snapshot(outputs)?;
         }
         Ok(())

@@ -6,8 +6,8 @@
 //! are decided while a snapshot is written.
 //!
 //! A node with a large state skips due snapshots until the log has grown by the size of its last
-//! snapshot, so that snapshots write no more than the log. The log spans two snapshots, so memory
-//! caps that interval: at the size limit plus a tenth of the state.
+//! snapshot, so that snapshots write no more than the log. Such a log goes to disk (`spill`). For a
+//! node that cannot spill, memory caps the interval: at the size limit plus a tenth of the state.
 //!
 //! Invariant: snapshots are due at the same slots on all replicas, so that stores can be compared.
 //! The byte count therefore depends only on the log. The count restarts at each slot
@@ -35,17 +35,20 @@ pub(super) struct LogLimit {
     uncovered: u64,
     /// The size of the newest snapshot, or 0 if it is small.
     large_bytes: u64,
+    /// The size up to which a snapshot is small.
+    pub(super) small_bytes: u64,
 }
 
 impl LogLimit {
     pub(super) fn new(pace: Pace, log_bytes: u64) -> LogLimit {
-        LogLimit { slots: pace.snapshot_slots, log_bytes, counted: 0, uncovered: 0, large_bytes: 0 }
+        let (slots, small_bytes) = (pace.snapshot_slots, SMALL_SNAPSHOT_BYTES);
+        LogLimit { slots, log_bytes, counted: 0, uncovered: 0, large_bytes: 0, small_bytes }
     }
 
     /// Counts an applied command. Returns whether a snapshot is due after its slot.
     pub(super) fn count(&mut self, slot: Slot, command: &Command) -> bool {
         self.counted += command.weight() as u64;
-        self.uncovered += command.weight() as u64;
+        self.uncovered = self.uncovered.saturating_add(command.weight() as u64);
         let is_due = slot.next().0.is_multiple_of(self.slots) || self.counted >= self.share();
         if is_due {
             self.counted = 0;
@@ -60,12 +63,22 @@ impl LogLimit {
 
     /// Records the size of the newest snapshot.
     pub(super) fn set_snapshot_bytes(&mut self, bytes: u64) {
-        self.large_bytes = if bytes > SMALL_SNAPSHOT_BYTES { bytes } else { 0 };
+        self.large_bytes = if bytes > self.small_bytes { bytes } else { 0 };
     }
 
     /// Whether the log has grown enough to take a snapshot that is due.
-    pub(super) fn has_grown(&self) -> bool {
-        self.uncovered >= self.interval()
+    pub(super) fn has_grown(&self, spills: bool) -> bool {
+        self.uncovered >= if spills { self.large_bytes } else { self.interval() }
+    }
+
+    /// Makes the node take the next snapshot that is due.
+    pub(super) fn force_next(&mut self) {
+        self.uncovered = u64::MAX;
+    }
+
+    /// Whether a log as large as the state would exceed the size limit.
+    pub(super) fn is_state_large(&self) -> bool {
+        self.large_bytes > self.log_bytes
     }
 
     /// Whether the log between two snapshots is too long to be freed at once.
@@ -89,7 +102,7 @@ impl LogLimit {
         3 * self.interval() / Command::Noop.weight() as u64
     }
 
-    /// The least size of the commands between two snapshots.
+    /// The least size of the commands between two snapshots, for a log that stays in memory.
     fn interval(&self) -> u64 {
         self.large_bytes.min(self.log_bytes.saturating_add(self.large_bytes / 10))
     }
@@ -159,11 +172,12 @@ mod tests {
     #[test]
     fn snapshots_become_rarer_as_the_state_grows() {
         let megabyte = command(1 << 20);
-        for (state, interval) in [(1, 8), (20, 24), (32, 32), (1000, 136)] {
+        let in_memory = [(1, 8), (20, 24), (32, 32), (1000, 136)].map(|case| (false, case));
+        for (spills, (state, interval)) in in_memory.into_iter().chain([(true, (900, 904))]) {
             let mut limit = LogLimit::new(Pace::NEVER, LOG_BYTES);
             limit.set_snapshot_bytes(state << 20);
             let mut is_taken =
-                |slot: &u64| limit.count(Slot(*slot), &megabyte) && limit.has_grown();
+                |slot: &u64| limit.count(Slot(*slot), &megabyte) && limit.has_grown(spills);
             assert_eq!((1..1000).find(&mut is_taken), Some(interval), "{state} MiB");
         }
     }

@@ -14,6 +14,7 @@
 //! | `storage`, `recovery` | opening a store, and recovery at the start |
 //! | `snapshots`, `log_limit`, `transfer` | log compaction and snapshot transfer |
 //! | `snapshot_job`, `snapshot_codec` | snapshots as streams, written on another thread |
+//! | `spill` | the log of a large state, in files |
 //! | `leases`, `leasing`, `deadlines` | time: expiry of sessions, wake-ups of the state machine |
 //! | `limits` | refusal of requests for lack of disk space or of room in a table |
 //! | `membership`, `handover` | checks before a reconfiguration or a leadership transfer |
@@ -43,6 +44,7 @@ mod recovery;
 pub(crate) mod snapshot_codec;
 mod snapshot_job;
 mod snapshots;
+mod spill;
 mod status;
 mod storage;
 #[doc(hidden)]
@@ -72,6 +74,7 @@ use node_message::NodeMessage;
 use peer_versions::PeerVersions;
 use recovery::{check_missing, recover};
 use snapshots::SnapshotSchedule;
+use spill::Spill;
 use transfer::Offered;
 use versions::Versions;
 use witness::recover_copy;
@@ -79,6 +82,7 @@ use witness::recover_copy;
 pub(crate) use handover::grouped;
 pub(crate) use recovery::{StoredFiles, replay_stored};
 pub(crate) use snapshot_job::SnapshotJob;
+pub(crate) use spill::{SpillJob, replay_spilled};
 #[cfg(feature = "sim")]
 pub(crate) use {node_message::decode_transfer, transfer::TransferMessage};
 
@@ -110,6 +114,7 @@ pub struct Node<W, M> {
     reads: u64,
     forwarded: Forwarded,
     schedule: SnapshotSchedule,
+    spill: Spill,
     leasing: Leasing,
     deadlines: Deadlines,
     last_contact: LastContact,
@@ -153,15 +158,16 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Like [`open`](Node::open), for a node that never holds a large snapshot in memory. Each
-    /// [`Output::Draft`] comes without bytes: the caller runs its [job](Node::snapshot_job), and
-    /// the [frozen checkpoints](Node::take_frozen_checkpoint).
+    /// [`Output::Draft`] comes without bytes: the caller runs its [job](Node::snapshot_job), the
+    /// [frozen checkpoints](Node::take_frozen_checkpoint), and [spills](Node::take_spill_job).
     pub(crate) fn open_streaming(
         config: Config,
         wal: W,
         files: StoredFiles,
         machine: M,
     ) -> Result<Node<W, M>, Error<W::Error>> {
-        let mut node = Node::open_stored(config, wal, files, machine)?;
+        let spill = Spill::on(&*files.archive);
+        let mut node = Node { spill, ..Node::open_stored(config, wal, files, machine)? };
         node.schedule.is_streaming = true;
         node.executor.defer_hashes();
         Ok(node)
@@ -207,6 +213,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             reads: 0,
             forwarded: Forwarded::default(),
             schedule,
+            spill: Spill::default(),
             leasing: Leasing::default(),
             deadlines: Deadlines::default(),
             last_contact: LastContact::default(),
@@ -249,7 +256,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         match event {
             Event::Message(envelope) => {
                 self.last_contact.on_message(envelope.from);
-                self.schedule.on_message(&envelope);
+                self.on_message(&envelope)?;
                 inputs.push(Input::Message(envelope));
             }
             Event::Request(request) => {

@@ -1,8 +1,8 @@
 //! Recovery of a node: from its newest intact snapshot, and from the log after it.
 //!
 //! The log is trimmed only below the older of two snapshots, so one snapshot may be damaged. If no
-//! intact snapshot reaches the start of the log, the node does not start. Nor does it start if the
-//! service cannot read an intact snapshot.
+//! intact snapshot reaches the start of the log, directly or through the spilled log, the node does
+//! not start. Nor does it start if the service cannot read an intact snapshot.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::snapshot_codec::Opened;
 use super::snapshots::Pace;
+use super::spill::replay_spilled;
 use super::transfer::Offered;
 use crate::cluster::LOST_MAJORITY;
 use crate::paxos::{AcceptorState, Config, Difference, NodeId, Slot};
@@ -226,7 +227,7 @@ fn rebuild<M: StateMachine, E>(
     files: StoredFiles,
     machine: M,
 ) -> Result<(Executor<M>, Option<Opened>), Error<E>> {
-    let newest = files.newest()?.filter(|newest| newest.head.applied >= state.trimmed());
+    let newest = files.newest()?;
     let mut executor = Executor::on(machine, Archive::on(files.archive))
         .with_checkpoints(files.pace.checkpoint_slots);
     match &newest {
@@ -236,6 +237,10 @@ fn rebuild<M: StateMachine, E>(
         }
         None if state.trimmed() == Slot(0) => executor.archive_mut().cut(Extent::default())?,
         None => return Err(Error::NoSnapshot(state.trimmed())),
+    }
+    replay_spilled(&mut executor, state.trimmed())?;
+    if executor.applied() < state.trimmed() {
+        return Err(Error::NoSnapshot(state.trimmed()));
     }
     let decided = state.votes(executor.applied()).take_while(|(slot, _)| *slot < state.mark());
     for (slot, vote) in decided {

@@ -140,13 +140,6 @@ impl SnapshotSchedule {
             now: 0,
         }
     }
-
-    /// Records a snapshot receiver's position in the log, if the message is a catch-up request.
-    pub(super) fn on_message(&mut self, envelope: &Envelope) {
-        if let Message::CatchUpAsk(ask) = &envelope.message {
-            self.receivers.on_catch_up_ask(envelope.from, ask.from, self.now);
-        }
-    }
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
@@ -155,6 +148,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// nodes, so that they take their snapshots at the same slots.
     pub fn keep_log_within(&mut self, log_bytes: u64) {
         self.schedule.log_limit = LogLimit::new(self.schedule.pace, log_bytes);
+        self.count_log();
+    }
+
+    /// Like [`keep_log_within`](Node::keep_log_within), and treats even tiny snapshots as large.
+    #[cfg(feature = "sim")]
+    pub(crate) fn keep_large_log_within(&mut self, log_bytes: u64) {
+        self.schedule.log_limit = LogLimit::new(self.schedule.pace, log_bytes);
+        self.schedule.log_limit.small_bytes = 0;
         self.count_log();
     }
 
@@ -178,6 +179,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     pub(super) fn count_log(&mut self) {
         let bytes = self.schedule.offered.as_ref().map_or(0, Offered::length);
         self.schedule.log_limit.set_snapshot_bytes(bytes);
+        self.count_spilled();
         let (votes, applied) =
             (self.replica.state().votes(self.durable_slot()), self.executor.applied());
         for (slot, vote) in votes.take_while(|(slot, _)| *slot < applied) {
@@ -227,7 +229,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         &mut self,
         outputs: &mut Vec<Output>,
     ) -> Result<(), Arc<ArchiveError>> {
-        if self.schedule.pending.is_empty() && self.schedule.log_limit.has_grown() {
+        if self.schedule.pending.is_empty() && self.schedule.log_limit.has_grown(self.spills()) {
             self.schedule.log_limit.restart();
             let (slot, archive) = (self.executor.applied(), self.executor.archive().extent());
             let content = Content::Own(Box::new(self.executor.freeze()));
@@ -292,6 +294,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             if !self.is_witness() {
                 self.schedule.trim_below = self.below_margin(older);
                 self.trim();
+                self.spill.on_older_snapshot(older, self.schedule.receivers.first_needed());
             }
         }
         Ok(())
@@ -318,6 +321,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         *next_at = self.schedule.now + TRIM_STEP_TICKS;
     }
 
+    /// For a catch-up request, records a snapshot receiver's position, and loads spilled commands.
+    pub(super) fn on_message(&mut self, envelope: &Envelope) -> Result<(), ArchiveError> {
+        let Message::CatchUpAsk(ask) = &envelope.message else { return Ok(()) };
+        self.schedule.receivers.on_catch_up_ask(envelope.from, ask.from, self.schedule.now);
+        self.load_spilled(envelope.from, ask.from)
+    }
+
     /// Restarts the timeouts for a peer, because a part of a long message from it has arrived.
     pub(crate) fn on_partial_message(&mut self, from: NodeId) {
         self.last_contact.on_message(from);
@@ -335,6 +345,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if self.is_witness() {
             self.tick_witness();
         }
+        self.tick_spill();
         if self.schedule.now >= self.schedule.trim_steps.1 {
             self.step_trim();
         }
@@ -401,10 +412,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ) -> Result<Vec<Input>, Arc<ArchiveError>> {
         let operations = self.replica.decided().0.saturating_add(self.reads);
         let load = Load { operations, bytes: self.schedule.applied_bytes };
-        // A witness must not offer a snapshot if it has trimmed the slots that follow it.
-        let is_followed = |newest: &&Offered| newest.slot() >= self.replica.state().trimmed();
+        // A node must not offer a snapshot without the slots that follow it.
+        let first_served = self.first_served();
+        let is_followed = |newest: &&Offered| newest.slot() >= first_served;
         let SnapshotSchedule { offered, receivers, pace, now, .. } = &mut self.schedule;
-        receivers.retain(|first| first >= self.replica.state().trimmed());
+        receivers.retain(|first| first >= first_served);
         if let Some(newest) = offered.as_ref().filter(is_followed)
             && let offered = receivers.on_request(from, &message, newest, *now)
             && let archive = (self.executor.archive(), receivers.encoder(from, *now))

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use super::archive_store::{ArchiveError, ArchiveStore, Extent, MemoryArchive, PrefixTest};
 use super::hash::Rolling;
 use super::snapshot_bytes::Spool;
-use crate::paxos::Slot;
+use crate::paxos::{Command, Slot};
 
 /// An append-only list of entries in ascending order, at most one per slot.
 #[derive(Clone, Debug)]
@@ -213,6 +213,11 @@ impl Archive {
     /// Returns a place beside the archive for an arriving snapshot of this length.
     pub(crate) fn spool(&self, length: u64) -> Result<Spool, ArchiveError> {
         self.store.spool(length)
+    }
+
+    /// Returns [spilled commands](ArchiveStore::read_spilled) of the store.
+    pub(crate) fn read_spilled(&self, from: Slot) -> Result<Vec<Command>, ArchiveError> {
+        self.store.read_spilled(from)
     }
 
     /// Returns the value of a result, or leaves its error for the next [`check`](Archive::check).

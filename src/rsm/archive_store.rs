@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 
 use super::hash::Rolling;
 use super::snapshot_bytes::{SnapshotBytes, Spool, WriteSnapshot};
-use crate::paxos::Slot;
+use crate::paxos::{Command, Slot};
 
 #[cfg(feature = "sim")]
 pub mod contract;
@@ -194,6 +194,38 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
     #[doc(hidden)]
     fn check_base(&self, _base: Extent) -> Result<(), ArchiveError> {
         Ok(())
+    }
+
+    /// Whether this store implements [`spill`](ArchiveStore::spill), which any clone may call.
+    #[doc(hidden)]
+    fn can_spill(&self) -> bool {
+        false
+    }
+
+    /// Durably replaces the spilled log from slot `first` on with these decided commands. May drop
+    /// the slots below `keep_from`.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails; such an error is final.
+    #[doc(hidden)]
+    fn spill(
+        &mut self,
+        _first: Slot,
+        _commands: &[Command],
+        _keep_from: Slot,
+    ) -> Result<(), ArchiveError> {
+        Err(ArchiveError::of_snapshot(io::ErrorKind::Unsupported.into()))
+    }
+
+    /// Returns some spilled commands from a slot on; none if that slot is missing or damaged.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails.
+    #[doc(hidden)]
+    fn read_spilled(&self, _from: Slot) -> Result<Vec<Command>, ArchiveError> {
+        Ok(Vec::new())
     }
 
     /// A copy of the archive; for an archive on disk, a second handle to the same files.

@@ -32,6 +32,8 @@ pub(crate) struct Learner {
     trimmed_by: Option<NodeId>,
     /// The last chunk for each peer that fetches a long stretch of the log from this node.
     served: BTreeMap<NodeId, ServedChunk>,
+    /// Trimmed commands with their first slot, for each peer whose request comes next.
+    pub(super) loaded: BTreeMap<NodeId, (Slot, Vec<Command>)>,
 }
 
 /// The sizes of full catch-up chunks that adapt to the link. A smaller chunk says nothing about the
@@ -61,14 +63,15 @@ impl Learner {
     /// Creates a learner for which all slots below `mark` are decided.
     pub(crate) fn new(mark: Slot) -> Learner {
         let (ahead, asked, stranded) = (BTreeMap::new(), None, None);
-        Learner { decided: mark, ahead, asked, stranded, trimmed_by: None, served: BTreeMap::new() }
+        let (served, loaded) = (BTreeMap::new(), BTreeMap::new());
+        Learner { decided: mark, ahead, asked, stranded, trimmed_by: None, served, loaded }
     }
 
     /// The learner's part of [`Replica::search_key`](crate::paxos::Replica::search_key).
     #[cfg(feature = "sim")]
     pub(crate) fn search_key(&self, now: u64) -> String {
-        // The commands of a search are too small for `served`.
-        let Learner { decided, ahead, asked, stranded, trimmed_by, served: _ } = self;
+        // The commands of a search are too small for `served`, and are never trimmed.
+        let Learner { decided, ahead, asked, stranded, trimmed_by, served: _, loaded: _ } = self;
         let lately = asked.map(|asked| (asked.peer, asked.first, asked.contact_at == now));
         format!("{decided} {ahead:?} {lately:?} {stranded:?} {trimmed_by:?}")
     }
@@ -277,19 +280,22 @@ impl Learner {
     ) -> CatchUp {
         let bytes_max = self.chunk_bytes(peer, from, config, now);
         let decided = self.decided;
-        let trimmed = state.trimmed();
+        let loaded = self.loaded.remove(&peer).filter(|(first, _)| *first == from);
+        let trimmed = if loaded.is_some() { from } else { state.trimmed() };
         let mut chunk = CatchUp { first: from, commands: Vec::new(), decided, trimmed };
         let mut bytes = 0;
         let mut next = from;
         if from < trimmed {
             return chunk;
         }
-        for (slot, vote) in state.votes(from).take_while(|(slot, _)| *slot < decided) {
+        let loaded = (from.0..).map(Slot).zip(loaded.iter().flat_map(|(_, commands)| commands));
+        let logged = state.votes(from).map(|(slot, vote)| (slot, &vote.command));
+        for (slot, command) in loaded.chain(logged).take_while(|(slot, _)| *slot < decided) {
             if slot != next || bytes >= bytes_max {
                 break;
             }
-            bytes += vote.command.weight();
-            chunk.commands.push(vote.command.clone());
+            bytes += command.weight();
+            chunk.commands.push(command.clone());
             next = slot.next();
         }
         assert!(next <= decided.max(from), "catch-up serves only decided slots");

@@ -1,9 +1,9 @@
 //! Trimming (log compaction): which slots a replica or a witness may drop from its log.
 //!
-//! A log may drop a slot once the slot is decided here and a durable snapshot covers it. The `Node`
-//! owns the snapshots, and requests a trim with [`Input::Trim`](super::Input::Trim). The trim
-//! record repeats the promise, the decided mark, the chain and the incarnations, and is durable
-//! before any old record is removed.
+//! A log may drop a slot once the slot is decided here and a durable snapshot or the spilled log
+//! covers it. The `Node` owns those files, and requests a trim with
+//! [`Input::Trim`](super::Input::Trim). The trim record repeats the promise, the decided mark, the
+//! chain and the incarnations, and is durable before any old record is removed.
 //!
 //! A replica is *stranded* if its peers have trimmed its next slot. Until a snapshot arrives, a
 //! stranded replica votes for nothing new and does not try to lead.
@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 
 use super::Replica;
 use crate::paxos::ballot::{Incarnation, NodeId, Slot};
+use crate::paxos::command::Command;
 use crate::paxos::config::Config;
 use crate::paxos::durable::Effects;
 use crate::paxos::message::{Holds, HoldsAmong};
@@ -85,6 +86,13 @@ impl Replica {
         if state.trimmed() < below {
             state.trim(below).into_iter().for_each(|record| fx.record(state, record));
             assert!(state.trimmed() <= state.mark(), "only decided slots are trimmed");
+        }
+    }
+
+    /// Supplies trimmed commands from slot `first` on, for the peer's next catch-up request.
+    pub(crate) fn serve_trimmed(&mut self, peer: NodeId, first: Slot, commands: Vec<Command>) {
+        if !commands.is_empty() {
+            self.learner.loaded.insert(peer, (first, commands));
         }
     }
 

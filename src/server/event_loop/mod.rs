@@ -352,6 +352,9 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         if let Some(checkpoint) = self.node.take_frozen_checkpoint() {
             self.snapshot_writer.hash(checkpoint);
         }
+        if let Some(job) = self.node.take_spill_job() {
+            self.snapshot_writer.spill(job);
+        }
         self.flush();
         if !self.node.is_blocked() {
             self.record_peer_stores();

@@ -4,6 +4,8 @@
 //! The writer has its own handle of the archive store. It makes the archive and the snapshot
 //! durable, and then notifies the event loop, which trims the log. Any error stops the node, like
 //! every failed write or sync.
+//!
+//! Each job of the spilled log gets a thread of its own, because it must not wait for a snapshot.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -12,7 +14,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
 use super::jobs::{Job, JobQueue};
-use crate::node::SnapshotJob;
+use crate::node::{SnapshotJob, SpillJob};
 use crate::rsm::frozen::FrozenCheckpoint;
 use crate::rsm::{ArchiveError, SnapshotStore};
 
@@ -29,8 +31,10 @@ const SYNC_AHEAD_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct SnapshotWriter {
     tasks: Sender<Task>,
     is_cancelled: Arc<AtomicBool>,
-    /// A channel that closes when the writer has dropped its store.
+    jobs: JobQueue,
+    /// A channel that closes when all threads have dropped their stores, and its sender for them.
     ended: Receiver<Infallible>,
+    running: Option<Sender<Infallible>>,
 }
 
 #[derive(Debug)]
@@ -51,6 +55,21 @@ impl SnapshotWriter {
         self.submit(Task::Hash(checkpoint));
     }
 
+    /// Starts a job of the spilled log. The node has one at a time.
+    pub(crate) fn spill(&self, job: SpillJob) {
+        let fail = |jobs: &JobQueue, error| {
+            jobs.push_now(Job::Fail(Arc::new(error)));
+        };
+        let (jobs, running) = (self.jobs.clone(), self.running.clone());
+        let started = std::thread::Builder::new().name("spill".to_owned()).spawn(move || {
+            job.run().unwrap_or_else(|error| fail(&jobs, error));
+            drop(running);
+        });
+        if let Err(error) = started {
+            fail(&self.jobs, ArchiveError::of_snapshot(error));
+        }
+    }
+
     fn submit(&self, task: Task) {
         // If the writer has failed, it has already reported that to the event loop.
         let _ = self.tasks.send(task);
@@ -61,6 +80,7 @@ impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
         self.submit(Task::Stop);
+        self.running = None;
         let _ = self.ended.recv_timeout(STOP_TIMEOUT);
     }
 }
@@ -71,8 +91,14 @@ pub(crate) fn start<K: SnapshotStore + Send + 'static>(
     jobs: JobQueue,
 ) -> std::io::Result<SnapshotWriter> {
     let ((tasks, inbox), (running, ended)) = (channel(), channel());
-    let writer = SnapshotWriter { tasks, is_cancelled: Arc::default(), ended };
-    let is_cancelled = Arc::clone(&writer.is_cancelled);
+    let is_cancelled = Arc::new(AtomicBool::new(false));
+    let writer = SnapshotWriter {
+        tasks,
+        is_cancelled: Arc::clone(&is_cancelled),
+        jobs: jobs.clone(),
+        ended,
+        running: Some(running.clone()),
+    };
     std::thread::Builder::new().name("keeper".to_owned()).spawn(move || {
         if let Err(error) = run(store, &inbox, &jobs, || is_cancelled.load(Ordering::Relaxed)) {
             jobs.push_now(Job::Fail(Arc::new(error)));

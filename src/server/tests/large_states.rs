@@ -21,6 +21,8 @@ struct Control {
     /// A view can be written only while nobody holds this lock for writing.
     gate: RwLock<()>,
     restores: AtomicU64,
+    /// The size limit of the log, if it is not the default.
+    log_bytes: Option<u64>,
 }
 
 /// Counts commands. The snapshot repeats the count, and the methods for whole snapshots panic.
@@ -93,10 +95,12 @@ fn start(
     let pace = Pace { snapshot_slots: 4, margin_slots: 0, ..Pace::default() };
     let options = Options { pace, ..Options::of(&storage) };
     let (cluster, machine) = (cluster.clone(), Counter(0, Arc::clone(control)));
+    let log_bytes = control.log_bytes.unwrap_or(crate::node::LOG_BYTES);
     let (stop, stopped) = oneshot::channel();
     let run = async move {
         let stopped = async { stopped.await.unwrap_or_default() };
-        let run = serve(port, Server::new(&cluster, options), storage, machine, stopped);
+        let server = Server::new(&cluster, options).log_bytes(log_bytes);
+        let run = serve(port, server, storage, machine, stopped);
         run.await.expect("runs until it is stopped");
     };
     (stop, tokio::spawn(run))
@@ -164,4 +168,46 @@ async fn a_frozen_state_is_stored_sent_and_restored_as_a_stream() {
     tokio::time::timeout(6 * TEST_TIMEOUT, scenario).await.expect("in time");
     stop(first).await;
     stop(second).await;
+}
+
+/// Fails if the server runs no jobs of the spilled log, if a replay of the store ignores that log,
+/// or if snapshots come before the log has grown by their size.
+#[tokio::test]
+async fn the_log_of_a_large_state_is_spilled() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let port = listen("127.0.0.1:0").expect("a port");
+    let address = port.local_addr().expect("bound").to_string();
+    let cluster = Cluster::from_addresses("room", &[address]).expect("a cluster");
+    let control = Arc::new(Control { log_bytes: Some(512 << 10), ..Control::default() });
+    let server = start(&cluster, folder.path(), port, 0, &control);
+    let (client, store) = (Client::open(&cluster, ClientId(7)), folder.path().join("0"));
+    let snapshots = || {
+        let files = std::fs::read_dir(store.join("snapshots")).expect("a folder").flatten();
+        let slot = |name: &str| name.strip_suffix(".snap")?.parse::<u64>().ok();
+        let mut slots: Vec<_> = files.filter_map(|it| slot(it.file_name().to_str()?)).collect();
+        slots.sort_unstable();
+        slots
+    };
+    let scenario = async {
+        loop {
+            let count = write(&client).await;
+            // A job ends without an event, so the node needs a tick to see the result.
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            let trimmed = status(&cluster, 0).await.trimmed;
+            if let [.., older, newest] = snapshots()[..]
+                && trimmed > Slot(newest)
+            {
+                assert!(newest - older >= BLOCKS, "snapshots at {older} and {newest}");
+                break count;
+            }
+        }
+    };
+    let count = tokio::time::timeout(6 * TEST_TIMEOUT, scenario).await.expect("in time");
+    stop(server).await;
+
+    let storage = Storage::read(&store).expect("readable");
+    let files = storage.stored::<()>(Pace::NEVER).expect("readable");
+    let machine = Counter(0, control);
+    let replayed = crate::node::replay_stored::<_, ()>(&storage.wal.state(), files, machine);
+    assert_eq!(replayed.expect("the log has no gap").machine().0, count);
 }

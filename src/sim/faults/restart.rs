@@ -69,7 +69,11 @@ impl World {
                     opened.listen(observer);
                 }
                 if self.scenario.snapshot_slots > 0 {
-                    opened.keep_log_within(self.scenario.log_bytes);
+                    let is_limited = self.scenario.log_bytes < u64::MAX;
+                    match is_limited && self.has_late_snapshots && self.divergence.freezes() {
+                        true => opened.keep_large_log_within(self.scenario.log_bytes),
+                        false => opened.keep_log_within(self.scenario.log_bytes),
+                    }
                 }
                 self.log(node, "starts", String::new);
                 self.checks.on_restart(node, &self.disks[index], opened.replica().state());

@@ -3,6 +3,7 @@
 pub(super) mod departing_clients;
 mod founding;
 mod scripted;
+mod spilled_log;
 mod topologies;
 mod transfers;
 mod witness_trim;

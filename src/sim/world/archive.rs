@@ -10,7 +10,7 @@ use fastrand::Rng;
 use tracing::dispatcher::{self, Dispatch};
 
 use crate::node::SnapshotJob;
-use crate::paxos::Slot;
+use crate::paxos::{Command, Slot};
 use crate::rsm::{
     ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore, Spool, WriteSnapshot,
 };
@@ -128,7 +128,7 @@ impl SimArchive {
             files.flip_bit(paths.iter().rev().nth(usize::from(is_older))?, rng)?;
             return Some("a bit of a snapshot flips");
         }
-        let path = rng.choice(files.paths(".seg"))?;
+        let path = rng.choice([files.paths(".seg"), files.paths(".log")].concat())?;
         files.flip_bit(&path, rng)?;
         Some("a bit of the archive flips")
     }
@@ -178,6 +178,23 @@ impl ArchiveStore for SimArchive {
 
     fn spool(&self, length: u64) -> Result<Spool, ArchiveError> {
         self.state().store.spool(length)
+    }
+
+    fn can_spill(&self) -> bool {
+        true
+    }
+
+    fn spill(
+        &mut self,
+        first: Slot,
+        commands: &[Command],
+        keep_from: Slot,
+    ) -> Result<(), ArchiveError> {
+        self.state().store.spill(first, commands, keep_from)
+    }
+
+    fn read_spilled(&self, from: Slot) -> Result<Vec<Command>, ArchiveError> {
+        without_logging(|| self.state().store.read_spilled(from))
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

@@ -8,7 +8,7 @@ use super::archive::SimArchive;
 use super::disk::Disk;
 use super::late_commits::InFlight;
 use super::state_machine::SimStateMachine;
-use crate::node::{Event, Node, SnapshotJob};
+use crate::node::{Event, Node, SnapshotJob, SpillJob};
 use crate::paxos::NodeId;
 use crate::rsm::Flipped;
 
@@ -24,6 +24,7 @@ pub(crate) struct Machine {
     pub(crate) commit: Option<InFlight>,
     /// Snapshots that are being written and are not durable yet.
     pub(crate) pending_snapshots: VecDeque<SnapshotJob>,
+    pending_spill: Option<SpillJob>,
     /// The events that arrived while the node was busy. The node handles all of them in one turn.
     inbox: Vec<Event>,
     /// The time until which the node is paused or waits for its disk.
@@ -51,6 +52,7 @@ impl Machine {
             archive,
             commit: None,
             pending_snapshots: VecDeque::new(),
+            pending_spill: None,
             inbox: Vec::new(),
             busy_until: 0,
             rate,
@@ -75,6 +77,11 @@ impl Machine {
         if self.node.take().is_none() {
             return false;
         }
+        if let Some(job) = self.pending_spill.take() {
+            self.archive.plan_crash();
+            // The node crashes, so it never sees the result.
+            let _ = job.run();
+        }
         // The crash may interrupt the oldest pending snapshot, or come just after it is durable.
         self.archive.crash(self.pending_snapshots.front().filter(|_| rng.bool()));
         self.pending_snapshots.clear();
@@ -93,6 +100,15 @@ impl Machine {
         if let Some(checkpoint) = self.node.as_mut().and_then(Node::take_frozen_checkpoint) {
             checkpoint.run().expect("a simulated view can be written");
         }
+    }
+
+    /// Finishes the pending job of the spilled log, and takes the next one.
+    pub(crate) fn spill(&mut self) {
+        if let Some(job) = self.pending_spill.take() {
+            self.archive.cancel_crash();
+            job.run().expect("no crash is planned");
+        }
+        self.pending_spill = self.node.as_mut().and_then(Node::take_spill_job);
     }
 
     pub(crate) fn is_busy(&self, now: u64) -> bool {

@@ -256,6 +256,7 @@ impl World {
         let now = self.now;
         let machine = self.machine(node);
         machine.hash_frozen_state();
+        machine.spill();
         if machine.node.is_some() && !machine.is_busy(now) {
             let events = self.tick_of(node);
             self.handle(node, events);

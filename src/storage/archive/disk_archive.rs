@@ -15,7 +15,7 @@ use super::file_system::{FileSystem, Os};
 use super::large_snapshot::SpoolFile;
 use super::segments::Segments;
 use super::snapshots::{Folder, Snapshots};
-use crate::paxos::Slot;
+use crate::paxos::{Command, Slot};
 use crate::rsm::{
     ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore, Spool, WriteSnapshot,
 };
@@ -250,6 +250,23 @@ impl ArchiveStore for DiskArchive {
             file,
             failure: self.failure(),
         })))
+    }
+
+    fn can_spill(&self) -> bool {
+        true
+    }
+
+    fn spill(
+        &mut self,
+        first: Slot,
+        commands: &[Command],
+        keep_from: Slot,
+    ) -> Result<(), ArchiveError> {
+        self.write(|| self.shared.snapshot_folder.spill(first, commands, keep_from))
+    }
+
+    fn read_spilled(&self, from: Slot) -> Result<Vec<Command>, ArchiveError> {
+        self.shared.snapshot_folder.read_spilled(from)
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

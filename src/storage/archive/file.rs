@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::file_system::FileSystem;
 use crate::paxos::Slot;
 
-/// A kind of file: an archive segment or a snapshot.
+/// A kind of file: an archive segment, a snapshot, or a part of the spilled log.
 #[derive(Debug)]
 pub(super) struct FileKind {
     magic: [u8; 8],
@@ -19,6 +19,8 @@ pub(super) struct FileKind {
 pub(super) const SEGMENT: FileKind = FileKind { magic: *b"INDELARC", suffix: "seg" };
 
 pub(super) const SNAPSHOT: FileKind = FileKind { magic: *b"INDELSNP", suffix: "snap" };
+
+pub(super) const SPILLED_LOG: FileKind = FileKind { magic: *b"INDELLOG", suffix: "log" };
 
 pub(super) const SEAL_BYTES: usize = 8 + 1 + 4;
 

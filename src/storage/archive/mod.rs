@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `archive/SLOT.seg` | the entries from this slot up to the start of the next segment |
 //! | `snapshots/SLOT.snap` | the state before this slot, and the extent of the archive then |
+//! | `snapshots/SLOT.log` | beside a large state: decided commands from this slot on |
 //!
 //! Segments are small, so their file names are a sufficient index. Opening reads one segment, and a
 //! page reads only the segments that hold its entries, however long the history is. All data has a
@@ -46,6 +47,7 @@ mod segments;
 #[cfg(feature = "sim")]
 pub(crate) mod sim;
 mod snapshots;
+mod spilled_log;
 #[cfg(test)]
 mod tests;
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::disk_archive::{DiskArchive, SEGMENT_BYTES};
 use super::file_system::{FileSystem, Os};
-use crate::paxos::Slot;
+use crate::paxos::{Command, Slot};
 use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore};
 
 /// A read-only view of an archive store. All clones share the same view.
@@ -138,6 +138,10 @@ impl ArchiveStore for ReadOnlyArchive {
         let regained = layers.on_disk.as_ref().map_or(Ok(false), DiskArchive::regain_unsynced)?;
         layers.extent = layers.base();
         Ok(regained)
+    }
+
+    fn read_spilled(&self, from: Slot) -> Result<Vec<Command>, ArchiveError> {
+        self.layers().on_disk.as_ref().map_or(Ok(Vec::new()), |it| it.read_spilled(from))
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

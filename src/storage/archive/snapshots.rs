@@ -46,7 +46,7 @@ pub(super) struct Snapshot {
 pub(super) struct Folder {
     pub(super) files: Arc<dyn FileSystem>,
     pub(super) path: PathBuf,
-    fingerprint: u32,
+    pub(super) fingerprint: u32,
     /// The maximum length of a state that is held in memory.
     pub(super) small_bytes: u64,
 }

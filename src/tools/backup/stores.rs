@@ -301,6 +301,7 @@ impl Stores {
                 Err(node::Error::Shelf(error)) => return Err(Failed::Archive(error)),
                 Err(error) => unreachable!("an empty log needs no snapshot: {error:?}"),
             };
+        node::replay_spilled(&mut executor, Slot(u64::MAX)).map_err(Failed::Archive)?;
         let mut members = self.logs.members_at(executor.applied());
         for command in self.logs.decided(executor.applied())? {
             apply(&mut executor, command)?;

@@ -1,0 +1,178 @@
+//! Spills the log of a node with a large state: moves decided commands to plain files.
+//!
+//! Snapshots of a large state are rare, so the log between them is too long for memory and for the
+//! tail file. Whenever a snapshot is due, such a node therefore copies its applied commands to the
+//! *spilled log* on another thread, and then trims them from the write-ahead log. A restart replays
+//! the spilled log after the snapshot, and lagging peers catch up from it.
+//!
+//! A cluster with witnesses does not spill, because a witness trims only by the replicas' snapshots.
+//!
+//! Invariant: the spilled log and the write-ahead log together hold every slot from the older
+//! snapshot on, unless a peer's snapshot has replaced those slots.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::Node;
+use crate::paxos::{Command, Input, NodeId, Slot, Wal};
+use crate::rsm::{ArchiveError, ArchiveStore, Executor, StateMachine};
+
+/// The state of the spilled log.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Spill {
+    /// The store of the files; `None` if it has none, or if nobody would run the jobs.
+    store: Option<Box<dyn ArchiveStore>>,
+    /// The slot after the last one that this process has spilled durably.
+    end: Slot,
+    /// The first slot that the files must retain.
+    keep_from: Slot,
+    /// The slot of the older snapshot.
+    older: Slot,
+    /// The slot below which damaged files have left gaps.
+    gaps_below: Slot,
+    /// Whether no files exist. An earlier process may have left some.
+    is_empty: bool,
+    is_due: bool,
+    /// The end of the running job's commands, and whether that job has finished.
+    running: Option<(Slot, Arc<AtomicBool>)>,
+}
+
+/// One update of the spilled log, which the caller of a streaming node runs on another thread.
+#[derive(Debug)]
+pub(crate) struct SpillJob {
+    store: Box<dyn ArchiveStore>,
+    first: Slot,
+    commands: Vec<Command>,
+    keep_from: Slot,
+    is_done: Arc<AtomicBool>,
+}
+
+impl SpillJob {
+    /// Writes and syncs the files. The node sees the result at its next tick.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails. The node must then stop.
+    pub(crate) fn run(mut self) -> Result<(), ArchiveError> {
+        self.store.spill(self.first, &self.commands, self.keep_from)?;
+        self.is_done.store(true, Ordering::Release);
+        Ok(())
+    }
+}
+
+impl Spill {
+    pub(super) fn on(store: &dyn ArchiveStore) -> Spill {
+        Spill { store: store.can_spill().then(|| store.clone_box()), ..Spill::default() }
+    }
+
+    /// Advances the first retained slot to the older snapshot. For the receiver of a transfer, which
+    /// `needs` earlier slots, the files are retained for one more snapshot.
+    pub(super) fn on_older_snapshot(&mut self, older: Slot, needs: Option<Slot>) {
+        self.keep_from = needs.unwrap_or(older).max(self.older).min(older);
+        self.older = older;
+        self.is_due |= !self.is_empty;
+    }
+}
+
+/// Applies the spilled commands below `to`, up to the first missing one.
+pub(crate) fn replay_spilled<M: StateMachine>(
+    executor: &mut Executor<M>,
+    to: Slot,
+) -> Result<(), Arc<ArchiveError>> {
+    while executor.applied() < to {
+        let commands = executor.archive().read_spilled(executor.applied())?;
+        if commands.is_empty() {
+            break;
+        }
+        for command in commands.iter().take(to.since(executor.applied()) as usize) {
+            executor.check_version(command)?;
+            executor.apply(executor.applied(), command);
+        }
+        executor.archive_mut().flush()?;
+    }
+    Ok(())
+}
+
+impl<W: Wal, M: StateMachine> Node<W, M> {
+    /// Whether the log between two snapshots goes to the spilled log.
+    pub(super) fn spills(&self) -> bool {
+        self.spill.store.is_some()
+            && self.replica.config().witnesses.is_empty()
+            && self.schedule.log_limit.is_state_large()
+    }
+
+    /// Adds the spilled commands since the newest snapshot to the log's byte count.
+    pub(super) fn count_spilled(&mut self) {
+        let (mut slot, trimmed) = (self.durable_slot(), self.replica.state().trimmed());
+        while slot < trimmed
+            && let Ok(commands) = self.executor.archive().read_spilled(slot)
+            && !commands.is_empty()
+        {
+            for command in commands.iter().take(trimmed.since(slot) as usize) {
+                self.schedule.log_limit.count(slot, command);
+                slot = slot.next();
+            }
+        }
+    }
+
+    /// Schedules a job, because a snapshot is due.
+    pub(super) fn spill_if_large(&mut self) {
+        self.spill.is_due |= self.spills();
+    }
+
+    /// Returns a job that the caller of a [streaming](Node::open_streaming) node must run.
+    pub(crate) fn take_spill_job(&mut self) -> Option<SpillJob> {
+        if self.spill.running.is_some() || !std::mem::take(&mut self.spill.is_due) {
+            return None;
+        }
+        let (store, state) = (self.spill.store.clone()?, self.replica.state());
+        let first = self.spill.end.max(state.trimmed());
+        let to = if self.spills() { self.executor.applied() } else { first };
+        let commands: Vec<Command> = (first.0..to.0)
+            .map_while(|slot| Some(state.vote(Slot(slot))?.command.clone()))
+            .collect();
+        let (keep_from, is_done) = (self.spill.keep_from, Arc::default());
+        self.spill.is_empty = commands.is_empty() && (self.spill.is_empty || first <= keep_from);
+        let end =
+            if commands.is_empty() { self.spill.end } else { first.plus(commands.len() as u64) };
+        self.spill.running = Some((end, Arc::clone(&is_done)));
+        Some(SpillJob { store, first, commands, keep_from, is_done })
+    }
+
+    /// Trims the slots that a finished job has spilled, except for the margin.
+    pub(super) fn tick_spill(&mut self) {
+        let done = self.spill.running.take_if(|(_, is_done)| is_done.load(Ordering::Acquire));
+        if let Some((end, _)) = done.filter(|(end, _)| *end > self.spill.end) {
+            self.spill.end = end;
+            // An earlier release would report the trimmed slots as lost.
+            self.persister.mark_versioned();
+            self.first.push(Input::Trim(self.below_margin(end)));
+        }
+    }
+
+    /// Returns the first slot from which this node can serve the whole log to a peer.
+    pub(super) fn first_served(&self) -> Slot {
+        let trimmed = self.replica.state().trimmed();
+        match self.is_witness() || self.spill.store.is_none() || self.spill.is_empty {
+            true => trimmed,
+            false => trimmed.min(self.spill.keep_from.max(self.spill.gaps_below)),
+        }
+    }
+
+    /// Prepares the answer to a catch-up request for a trimmed slot, if the files hold that slot.
+    pub(super) fn load_spilled(&mut self, peer: NodeId, from: Slot) -> Result<(), ArchiveError> {
+        let trimmed = self.replica.state().trimmed();
+        if !(self.first_served()..trimmed).contains(&from) {
+            return Ok(());
+        }
+        let mut commands = self.executor.archive().read_spilled(from)?;
+        if commands.is_empty() && from >= self.durable_slot() {
+            // The newest snapshot is of no use without the slots after it.
+            self.spill.gaps_below = trimmed;
+            self.schedule.log_limit.force_next();
+        }
+        commands.truncate(trimmed.since(from) as usize);
+        self.replica.serve_trimmed(peer, from, commands);
+        Ok(())
+    }
+}

@@ -1,0 +1,166 @@
+//! The files of the spilled log: decided commands that a node with a large state has moved out of
+//! its write-ahead log (see `node/spill.rs`).
+//!
+//! `snapshots/SLOT.log` holds the node's fingerprint, the slot, and the commands from that slot on.
+//! A file is written once. Files may overlap, because a restarted node spills again from the start
+//! of its log. A slot is read from the last file that begins at or below it.
+//!
+//! Invariant: only slots that the write-ahead log still holds are in torn or replaced files.
+
+use std::io;
+use std::path::Path;
+
+use super::file::SPILLED_LOG;
+use super::snapshots::Folder;
+use crate::paxos::{Command, Slot};
+use crate::rsm::ArchiveError;
+use crate::wire::codec;
+
+const LOG_TARGET: &str = "indelible::shelf::snapshots";
+
+impl Folder {
+    /// Implements [`ArchiveStore::spill`](crate::rsm::ArchiveStore::spill).
+    pub(super) fn spill(
+        &self,
+        first: Slot,
+        commands: &[Command],
+        keep_from: Slot,
+    ) -> Result<(), ArchiveError> {
+        let spill = || {
+            let has_removed = self.remove_spilled(first, keep_from)?;
+            self.write_spilled(first, commands)?;
+            let has_changed = has_removed || !commands.is_empty();
+            if has_changed { self.files.sync_folder(&self.path) } else { Ok(()) }
+        };
+        spill().map_err(|error| ArchiveError::io(&self.path, error))
+    }
+
+    /// Implements [`ArchiveStore::read_spilled`](crate::rsm::ArchiveStore::read_spilled).
+    pub(super) fn read_spilled(&self, from: Slot) -> Result<Vec<Command>, ArchiveError> {
+        let slots = SPILLED_LOG.list(&*self.files, &self.path);
+        let slots = slots.map_err(|error| ArchiveError::io(&self.path, error))?;
+        let Some(first) = slots.into_iter().rfind(|first| *first <= from) else {
+            return Ok(Vec::new());
+        };
+        let path = SPILLED_LOG.path(&self.path, first);
+        let mut commands = match self.files.read(&path) {
+            Ok(sealed) => self.decode_spilled(&path, first, &sealed),
+            // The writer's thread may remove an old file at any time.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(error) => return Err(ArchiveError::io(&path, error)),
+        };
+        Ok(commands.split_off(from.since(first).min(commands.len() as u64) as usize))
+    }
+
+    /// Removes the files that begin at or above `first`, and those that are not read for any slot
+    /// from `keep_from` on. Returns whether there were any.
+    fn remove_spilled(&self, first: Slot, keep_from: Slot) -> io::Result<bool> {
+        let slots = SPILLED_LOG.list(&*self.files, &self.path)?;
+        let ends = slots.iter().skip(1).map(|next| first.min(*next)).chain([first]);
+        let mut has_removed = false;
+        for (slot, end) in slots.iter().zip(ends) {
+            if *slot >= first || end <= keep_from {
+                self.files.remove(&SPILLED_LOG.path(&self.path, *slot))?;
+                has_removed = true;
+            }
+        }
+        Ok(has_removed)
+    }
+
+    /// Writes and syncs files of about a segment's size, because a read takes a whole file.
+    fn write_spilled(&self, mut first: Slot, mut commands: &[Command]) -> io::Result<()> {
+        while !commands.is_empty() {
+            let mut bytes = 0;
+            let is_full = |command: &Command| {
+                bytes += command.weight() as u64;
+                bytes >= self.small_bytes
+            };
+            let count = commands.iter().position(is_full).map_or(commands.len(), |last| last + 1);
+            let (part, rest) = commands.split_at(count);
+            let file = self.files.open(&SPILLED_LOG.path(&self.path, first), true)?;
+            file.write(&SPILLED_LOG.seal(&codec::encode(&(self.fingerprint, first, part))), 0)?;
+            file.sync()?;
+            (first, commands) = (first.plus(count as u64), rest);
+        }
+        Ok(())
+    }
+
+    /// Returns the commands of a file. A damaged file has none, and gets a warning.
+    fn decode_spilled(&self, path: &Path, first: Slot, sealed: &[u8]) -> Vec<Command> {
+        let decoded = SPILLED_LOG.unseal(sealed).and_then(|content| {
+            let (fingerprint, slot, commands): (u32, Slot, Vec<Command>) =
+                codec::decode(content).map_err(|error| error.to_string())?;
+            let is_ours = (fingerprint, slot) == (self.fingerprint, first);
+            is_ours.then_some(commands).ok_or_else(|| "it is of another node or slot".to_owned())
+        });
+        decoded.unwrap_or_else(|what| {
+            let path = path.display();
+            tracing::warn!(target: LOG_TARGET, "{path}: this node ignores the damaged file: {what}");
+            Vec::new()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::ops::Range;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::storage::archive::file_system::Os;
+
+    /// Returns a folder whose files hold ten commands each.
+    fn folder(path: &Path, fingerprint: u32) -> Folder {
+        Folder::new(Arc::new(Os), path, fingerprint, 10 * Command::Wake(0).weight() as u64)
+    }
+
+    fn commands(slots: Range<u64>) -> Vec<Command> {
+        slots.map(Command::Wake).collect()
+    }
+
+    /// Fails if a stale file hides a longer one, if a needed file is removed, or if any file stays
+    /// after its slots are covered by snapshots.
+    #[test]
+    fn files_are_replaced_and_removed() {
+        let temporary = tempfile::tempdir().expect("a folder");
+        let folder = folder(temporary.path(), 7);
+        let spill = |slots: Range<u64>, keep_from| {
+            folder.spill(Slot(slots.start), &commands(slots), Slot(keep_from)).expect("written");
+            let files = SPILLED_LOG.list(&Os, temporary.path()).expect("listed");
+            files.into_iter().map(|slot| slot.0).collect::<Vec<_>>()
+        };
+        let read = |from| folder.read_spilled(Slot(from)).expect("read");
+
+        assert_eq!(spill(5..28, 0), [5, 15, 25]);
+        assert_eq!([read(4), read(5), read(17)], [vec![], commands(5..15), commands(17..25)]);
+        assert_eq!(spill(22..31, 14), [5, 15, 22]);
+        assert_eq!([read(21), read(29), read(31)], [commands(21..25), commands(29..31), vec![]]);
+        assert_eq!(spill(31..32, 15), [15, 22, 31]);
+        assert_eq!(spill(32..32, 32), [0; 0]);
+    }
+
+    /// Fails if the commands of a damaged, renamed or foreign file are used.
+    #[test]
+    fn a_wrong_file_has_no_commands() {
+        let temporary = tempfile::tempdir().expect("a folder");
+        let read = |node, from| folder(temporary.path(), node).read_spilled(Slot(from));
+        let path = |slot| SPILLED_LOG.path(temporary.path(), Slot(slot));
+        folder(temporary.path(), 7).spill(Slot(0), &commands(0..3), Slot(0)).expect("written");
+        assert_eq!(read(8, 0).expect("read"), []);
+        fs::copy(path(0), path(1)).expect("copied");
+        assert_eq!(read(7, 1).expect("read"), []);
+        let mut bytes = fs::read(path(0)).expect("read");
+        *bytes.last_mut().expect("not empty") ^= 1;
+        fs::write(path(0), bytes).expect("written");
+        assert_eq!(read(7, 0).expect("read"), []);
+    }
+
+    /// Fails if the format changes.
+    #[test]
+    fn the_fixture_is_read() {
+        let (path, file) =
+            (Path::new(""), include_bytes!("../../../tests/fixtures/spilled-log.v1"));
+        assert_eq!(folder(path, 7).decode_spilled(path, Slot(5), file), commands(5..8));
+    }
+}
