@@ -91,6 +91,8 @@ enum Command {
     Status(admin::status::StatusArgs),
     #[command(about = "Transfer the leadership to another member")]
     Handover(admin::handover::HandoverArgs),
+    #[command(about = "Compare the members' clocks, or set log time back")]
+    Clock(admin::clock::ClockArgs),
     #[command(about = "Cut or heal the link between two members that allow faults")]
     Link(admin::link::LinkArgs),
     #[command(about = "Back up a cluster to a file")]
@@ -221,6 +223,7 @@ fn dispatch(
         Command::Tied(args) => lock::run_tied(args),
         Command::Status(args) => admin::status::run(&args),
         Command::Handover(args) => admin::handover::run(&args),
+        Command::Clock(args) => admin::clock::run(&args),
         Command::Link(args) => admin::link::run(&args),
         Command::Backup(args) => admin::backup::run(&args),
         Command::Restore(args) => admin::backup::restore(&args),

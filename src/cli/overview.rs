@@ -11,7 +11,7 @@ const GROUPS: [(&str, &[&str]); 4] = [
         "Operate",
         &[
             "format", "node", "status", "handover", "members", "join", "remove", "replace",
-            "backup", "restore", "certs",
+            "backup", "restore", "certs", "clock",
         ],
     ),
     ("Check", &["verify", "audit", "inspect", "bench", "sim"]),

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::{LinkError, Present, Probe, View};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::Ballot;
-use crate::wire::client::{NodeStatus, Role};
+use crate::wire::client::{ClockStatus, NodeStatus, Role};
 use crate::wire::introduction::{Connections, Introduction};
 
 /// The default timeout for a member's answer.
@@ -91,6 +91,8 @@ pub(crate) struct MemberReport {
     pub(crate) member: Member,
     pub(crate) status: Result<NodeStatus, LinkError>,
     pub(crate) view: Option<View>,
+    /// The member's comparison of the clocks, if it has one.
+    pub(crate) clocks: Option<ClockStatus>,
     /// The member's connection counts; zero if it does not answer. Release 0.1.0 reports no counts,
     /// and is assumed to have an unencrypted connection from every peer.
     pub(crate) connections: Connections,
@@ -115,19 +117,27 @@ async fn reports_of(cluster: &Cluster, members: &[Member], timeout: Duration) ->
     let query = async |mut probe: Probe| {
         let status = probe.status().await;
         let view = if let Ok(status) = &status { probe.view(status).await } else { None };
-        Ok((probe, status, view))
+        let clocks = if status.is_ok() { probe.clocks().await.ok().flatten() } else { None };
+        Ok((probe, status, view, clocks))
     };
     let plain = Connections { links: (u32::from(cluster.members()) - 1, 0), ..Default::default() };
-    let report = |(mut member, answer): (Member, Result<(Probe, _, _), _>)| match answer {
-        Ok((probe, status, view)) => {
+    let report = |(mut member, answer): (Member, Result<(Probe, _, _, _), _>)| match answer {
+        Ok((probe, status, view, clocks)) => {
             probe.address().clone_into(&mut member.address);
             let connections = probe.connections().unwrap_or(plain);
             let introduction = Some(probe.introduction().clone());
-            MemberReport { member, status, view, connections, introduction }
+            MemberReport { member, status, view, clocks, connections, introduction }
         }
         Err(error) => {
             let connections = Connections::default();
-            MemberReport { member, status: Err(error), view: None, connections, introduction: None }
+            MemberReport {
+                member,
+                status: Err(error),
+                view: None,
+                clocks: None,
+                connections,
+                introduction: None,
+            }
         }
     };
     let answers = ask_all(cluster, members, timeout, query).await;

@@ -1,5 +1,6 @@
 //! A connection to one specific node, for the status queries and admin commands of tools and tests.
 
+mod clocks;
 pub(crate) mod download;
 
 use std::collections::BTreeSet;

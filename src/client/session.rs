@@ -345,6 +345,7 @@ impl Session {
             | FromNode::Done { .. }
             | FromNode::Guests { .. }
             | FromNode::StateHashes { .. }
+            | FromNode::Clocks { .. }
             | FromNode::Snapshot { .. }
             | FromNode::Members { .. } => Action::Leave("it answers what was not asked"),
         }

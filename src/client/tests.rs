@@ -104,6 +104,8 @@ impl MockConnection {
                 | ToNode::SubscribeRaw { .. }
                 | ToNode::Entry { .. }
                 | ToNode::StateHashes { .. }
+                | ToNode::Clocks { .. }
+                | ToNode::SetTimeBack { .. }
                 | ToNode::Change { .. } => panic!("not from a client"),
                 ToNode::Leave => panic!("not while there is a next request"),
             }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::deadlines::Deadlines;
 use super::{Node, Output};
 use crate::paxos::{Command, Observed, Observer, Slot, Wal};
 use crate::rsm::{ArchiveError, Outcome, SlotEffect, StateMachine};
@@ -37,6 +38,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     fn apply_slot(&mut self, slot: Slot, command: &Command, outputs: &mut Vec<Output>) {
         self.observer.hear(Observed::Applied(slot));
         let applied = self.executor.apply(slot, command);
+        // A later deadline may equal one that had its wake-up before log time went back.
+        if matches!(command, Command::SetTime(_)) {
+            self.deadlines = Deadlines::default();
+        }
         match applied.fate {
             SlotEffect::Nothing => (),
             SlotEffect::Request { client, number, outcome } => {

@@ -1,10 +1,9 @@
 //! Deadlines of the state machine: the leader proposes a wake-up after each one.
 //!
 //! Deadlines expire through a wake-up command in the log, so they expire in the same slot on every
-//! node. The leader's clock decides only when that command is proposed. As with leases, the
+//! node. The clocks decide only when that command is proposed (see `clocks`). As with leases, the
 //! leadership must be confirmed first (see `leasing`). Otherwise a partitioned leader would fill
-//! its queue with wake-ups that its successor has already decided. A slow clock delays a wake-up
-//! and a fast clock makes it early, but log time never goes back.
+//! its queue with wake-ups that its successor has already decided.
 //!
 //! Duplicate wake-ups from two leaders are harmless: the second finds the deadline already handled.
 
@@ -12,19 +11,11 @@ use super::Node;
 use crate::paxos::{Ballot, Command, Input, Wal};
 use crate::rsm::StateMachine;
 
-/// The clock of a node, and its last wake-up.
+/// The last wake-up of a node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deadlines {
-    /// The last reported clock time, in milliseconds since 1970.
-    clock_ms: u64,
     /// The ballot and the deadline of the last proposed wake-up.
     proposed: Option<(Ballot, u64)>,
-}
-
-impl Deadlines {
-    pub(super) fn set_clock(&mut self, time_ms: u64) {
-        self.clock_ms = time_ms;
-    }
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
@@ -37,8 +28,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     /// Proposes a wake-up if the deadline has passed, at most once per deadline and ballot.
     pub(super) fn propose_due_wakeup(&mut self) -> Option<Input> {
-        let deadline = self.deadline()?;
-        if self.deadlines.clock_ms < deadline {
+        let (deadline, clock_ms) = (self.deadline()?, self.time_ms());
+        if clock_ms < deadline {
             return None;
         }
         let proposed = Some((self.confirmed_ballot()?, deadline));
@@ -46,7 +37,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             return None;
         }
         self.deadlines.proposed = proposed;
-        Some(Input::Own(Command::Wake(self.deadlines.clock_ms)))
+        Some(Input::Own(Command::Wake(clock_ms)))
     }
 }
 

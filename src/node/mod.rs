@@ -17,6 +17,7 @@
 //! | `spill` | the log of a large state, in files |
 //! | `leases`, `leasing`, `deadlines` | time: expiry of sessions, wake-ups of the state machine |
 //! | `limits` | refusal of requests for lack of disk space or of room in a table |
+//! | `reports`, `clocks` | periodic reports between members; the time that a majority has reached |
 //! | `membership`, `handover` | checks before a reconfiguration or a leadership transfer |
 //! | `peer_versions`, `last_contact` | each peer's protocol version and last message |
 //! | `versions` | activation of a new version of the service |
@@ -26,6 +27,7 @@
 //! **Architecture invariant:** synchronous, without clocks or sockets, so the simulator can run it.
 
 mod apply;
+mod clocks;
 mod commits;
 mod deadlines;
 mod disk_watch;
@@ -41,6 +43,7 @@ mod membership;
 mod node_message;
 mod peer_versions;
 mod recovery;
+mod reports;
 pub(crate) mod snapshot_codec;
 mod snapshot_job;
 mod snapshots;
@@ -64,6 +67,7 @@ use crate::paxos::{
 };
 use crate::rsm::{ArchiveError, Executor, Outcome, StateMachine};
 use crate::wire::client::{self, Refusal};
+use clocks::Clocks;
 use deadlines::Deadlines;
 use disk_watch::DiskWatch;
 use forwarding::{Forwarded, ForwardedQuery, QueryId, Response};
@@ -73,6 +77,7 @@ use limits::Limits;
 use node_message::NodeMessage;
 use peer_versions::PeerVersions;
 use recovery::{check_missing, recover};
+use reports::Reports;
 use snapshots::SnapshotSchedule;
 use spill::Spill;
 use transfer::Offered;
@@ -81,6 +86,7 @@ use witness::recover_copy;
 
 pub(crate) use handover::grouped;
 pub(crate) use recovery::{StoredFiles, replay_stored};
+pub(crate) use reports::is_report;
 pub(crate) use snapshot_job::SnapshotJob;
 pub(crate) use spill::{SpillJob, replay_spilled};
 #[cfg(feature = "sim")]
@@ -117,6 +123,8 @@ pub struct Node<W, M> {
     spill: Spill,
     leasing: Leasing,
     deadlines: Deadlines,
+    reports: Reports,
+    clocks: Clocks,
     last_contact: LastContact,
     peer_versions: PeerVersions,
     versions: Versions,
@@ -216,6 +224,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             spill: Spill::default(),
             leasing: Leasing::default(),
             deadlines: Deadlines::default(),
+            reports: Reports::default(),
+            clocks: Clocks::default(),
             last_contact: LastContact::default(),
             peer_versions: PeerVersions::default(),
             versions: Versions::default(),
@@ -254,6 +264,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         outputs: &mut Vec<Output>,
     ) -> Result<(), Arc<ArchiveError>> {
         match event {
+            Event::Message(envelope) if self.record_report(&envelope) => (),
             Event::Message(envelope) => {
                 self.last_contact.on_message(envelope.from);
                 self.on_message(&envelope)?;
@@ -277,6 +288,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             Event::Tick { elapsed } => {
                 inputs.push(Input::Tick { elapsed });
                 self.leasing.tick(elapsed);
+                self.clocks.tick(elapsed);
+                self.tick_reports(elapsed);
                 self.forwarded.tick(elapsed);
                 self.last_contact.tick(elapsed);
                 self.last_contact.record_leader(self.replica.leader());
@@ -284,11 +297,16 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 inputs.extend(self.tick_snapshots(elapsed)?);
                 inputs.extend(self.tick_disk(elapsed));
             }
-            Event::Clock(time_ms) => self.deadlines.set_clock(time_ms),
+            Event::Clock(time_ms) => self.set_clock(time_ms),
             Event::Skip(count) => inputs.push(Input::Skip(count)),
             Event::Heal => inputs.push(Input::Heal),
             Event::Kept(slot, older) => self.on_snapshot_durable(slot, older, outputs)?,
-            Event::Speaks(node, protocol) => self.peer_versions.record(node, protocol),
+            Event::Speaks(node, protocol) => {
+                if !self.peer_versions.has_connected(node) {
+                    self.reports.schedule(node);
+                }
+                self.peer_versions.record(node, protocol);
+            }
             Event::Leave(client) => inputs.extend(self.admit_leave(client)),
             Event::Handover(target) => inputs.push(Input::Handover(target)),
             Event::Change(members) => inputs.push(Input::Change(members)),
@@ -333,6 +351,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                     return Some(self.start_read(PendingRead::Session(client, number)));
                 }
                 let request = self.limit_request(request, outputs)?;
+                let request = self.with_corrected_time(request);
                 Some(Input::Propose { request, applied: last.unwrap_or(RequestNumber(0)) })
             }
         }
@@ -379,7 +398,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                         self.on_leader_response(id, response)
                     }
                     Some(NodeMessage::End(client)) => ends.push(client),
-                    None => (),
+                    Some(NodeMessage::Report(_)) | None => (),
                 },
                 Notice::Moved(peer, address) => outputs.push(Output::Moved(peer, address)),
                 Notice::Rejoined => outputs.push(Output::Rejoined),

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::forwarding::{ForwardedQuery, QueryId, Response};
+use super::reports::Report;
 use super::transfer::TransferMessage;
 use super::{Node, Output};
 use crate::paxos::{ClientId, Input, Request, Wal};
@@ -24,6 +25,8 @@ pub(super) enum NodeMessage {
     Response(QueryId, Response),
     /// A client's request to end its session, forwarded to the leader.
     End(ClientId),
+    /// A periodic report, for nodes that support [`REPORTS`](crate::wire::protocol::REPORTS).
+    Report(Report),
 }
 
 impl NodeMessage {
@@ -33,6 +36,12 @@ impl NodeMessage {
 
     pub(super) fn decode(bytes: &[u8]) -> Option<NodeMessage> {
         codec::decode(bytes).ok()
+    }
+
+    /// Decodes only a report. Other messages may be large, so their variant is checked first.
+    pub(super) fn decode_report(bytes: &[u8]) -> Option<Report> {
+        const REPORT_VARIANT: u32 = 5;
+        codec::decode(bytes.strip_prefix(&REPORT_VARIANT.to_le_bytes())?).ok()
     }
 }
 
@@ -44,7 +53,8 @@ pub(crate) fn decode_transfer(body: &[u8]) -> Option<TransferMessage> {
         NodeMessage::Post(_)
         | NodeMessage::ForwardedQuery(..)
         | NodeMessage::Response(..)
-        | NodeMessage::End(_) => None,
+        | NodeMessage::End(_)
+        | NodeMessage::Report(_) => None,
     }
 }
 
@@ -61,6 +71,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let me = self.replica.config().node;
         match self.replica.leader() {
             Some(leader) if leader != me && !is_known => {
+                let request = self.with_corrected_time(request);
                 Some(Input::Transfer(leader, NodeMessage::Post(request).encode()))
             }
             Some(_) | None => self.admit_request(request, outputs),

@@ -57,6 +57,8 @@ pub enum Command {
     Activate(u32),
     /// Limits the history in the archive.
     Retain(Retain),
+    /// Sets log time back to this time in milliseconds since 1970, if log time is later.
+    SetTime(u64),
 }
 
 impl Command {
@@ -68,6 +70,7 @@ impl Command {
             Command::Noop
             | Command::End(_)
             | Command::Wake(_)
+            | Command::SetTime(_)
             | Command::Members(_)
             | Command::Activate(_)
             | Command::Retain(_) => None,
@@ -86,9 +89,11 @@ impl Command {
         /// An upper bound for the fixed part of an encoded command.
         const FIXED_BYTES: usize = 96;
         match self {
-            Command::Noop | Command::End(_) | Command::Wake(_) | Command::Activate(_) => {
-                FIXED_BYTES
-            }
+            Command::Noop
+            | Command::End(_)
+            | Command::Wake(_)
+            | Command::SetTime(_)
+            | Command::Activate(_) => FIXED_BYTES,
             Command::Retain(order) => FIXED_BYTES + order.variable_bytes(),
             Command::Request(request) => FIXED_BYTES + request.body.len(),
             Command::RequestAfter(left, request) => {
@@ -129,6 +134,7 @@ impl fmt::Display for Command {
             Command::Request(request) => write!(f, "{}#{}", request.client, request.number),
             Command::End(client) => write!(f, "{client} ends"),
             Command::Wake(time_ms) => write!(f, "wake at {time_ms}"),
+            Command::SetTime(time_ms) => write!(f, "set time back to {time_ms}"),
             Command::RequestAfter(left, request) => {
                 let (client, number) = (request.client, request.number);
                 write!(f, "{client}#{number} after {} left", left.len())

@@ -32,7 +32,7 @@ pub struct Executor<M> {
     archive: Archive,
     sessions: Sessions,
     applied: Slot,
-    /// The log time: the highest timestamp of any command applied.
+    /// The log time: the highest timestamp applied since log time was last set back.
     time_ms: u64,
     hash: Rolling,
     checkpoint_slots: u64,
@@ -207,6 +207,10 @@ impl<M: StateMachine> Executor<M> {
                 }
                 SlotEffect::Ended(*client)
             }
+            Command::SetTime(to_ms) => {
+                set_time_back(machine, time_ms, *to_ms);
+                SlotEffect::Nothing
+            }
             Command::Wake(at_ms) => {
                 *time_ms = (*at_ms).max(*time_ms);
                 context.time_ms = *time_ms;
@@ -317,6 +321,11 @@ impl<M: StateMachine> Executor<M> {
     #[must_use]
     pub fn applied(&self) -> Slot {
         self.applied
+    }
+
+    /// The log time, in milliseconds since 1970.
+    pub(crate) fn time_ms(&self) -> u64 {
+        self.time_ms
     }
 
     /// The rolling hash over all commands and replies.
@@ -455,13 +464,21 @@ impl<M: StateMachine> Executor<M> {
     }
 }
 
+/// Sets the log time `time_ms` back to `to_ms`, unless that is later.
+fn set_time_back(machine: &mut impl StateMachine, time_ms: &mut u64, to_ms: u64) {
+    if to_ms < *time_ms {
+        Call::of("set_time_back").run(|| machine.set_time_back(*time_ms, to_ms));
+        *time_ms = to_ms;
+    }
+}
+
 /// Hashes a slot number and its command, except for the body of a request.
 fn hash_head(hash: &mut Rolling, slot: Slot, command: &Command) {
     hash.mix(&slot.0.to_le_bytes());
     match command {
         Command::Noop | Command::Request(_) => (),
         Command::End(client) => hash.mix(&client.0.to_le_bytes()),
-        Command::Wake(at_ms) => hash.mix(&at_ms.to_le_bytes()),
+        Command::Wake(at_ms) | Command::SetTime(at_ms) => hash.mix(&at_ms.to_le_bytes()),
         Command::Members(members) => hash.mix(&members.number.to_le_bytes()),
         Command::Activate(version) => hash.mix(&version.to_le_bytes()),
         Command::Retain(order) => hash.mix(&retention::hash(order).to_le_bytes()),

@@ -102,6 +102,10 @@ impl<M: StateMachine> StateMachine for Flipped<M> {
         self.machine.wake(context);
     }
 
+    fn set_time_back(&mut self, from_ms: u64, to_ms: u64) {
+        self.machine.set_time_back(from_ms, to_ms);
+    }
+
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
         self.machine.query(query, archive)
     }

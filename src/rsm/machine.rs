@@ -104,7 +104,7 @@ pub trait StateMachine {
     /// of that session follows.
     fn end(&mut self, _context: &mut Context<'_>) {}
 
-    /// Returns the time of the next deadline in milliseconds since 1970. Once its clock has passed
+    /// Returns the time of the next deadline in milliseconds since 1970. Once the clocks have passed
     /// the deadline, the leader adds a [`wake`](StateMachine::wake) to the log. Called often.
     fn deadline(&self) -> Option<u64> {
         None
@@ -114,6 +114,11 @@ pub trait StateMachine {
     /// repeated, and the deadline may have changed since: handle whatever is due now, and stop
     /// returning it from [`deadline`](StateMachine::deadline).
     fn wake(&mut self, _context: &mut Context<'_>) {}
+
+    /// Called when an admin sets log time back, after wrong clocks have pushed it ahead. Subtract
+    /// `from_ms - to_ms` from each deadline, so that it keeps its remaining time. A state machine
+    /// that wraps another must forward this method.
+    fn set_time_back(&mut self, _from_ms: u64, _to_ms: u64) {}
 
     /// Answers a query, which may consist of any bytes, without changing anything. The answer must
     /// be shorter than 1 MiB, like a reply.
@@ -214,7 +219,8 @@ pub struct Context<'a> {
     /// The session's time to live in milliseconds; 0 means forever.
     pub ttl_ms: u64,
     /// Log time in milliseconds since 1970: the highest timestamp of this or any earlier command; 0
-    /// if there is none. Log time never decreases. A single fast clock can push log time ahead.
+    /// if there is none. Log time follows the clocks of a majority of the members, and decreases
+    /// only with a call of [`set_time_back`](StateMachine::set_time_back).
     pub time_ms: u64,
     /// The archive: the history, to which clients can subscribe.
     pub archive: &'a mut Archive,

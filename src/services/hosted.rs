@@ -125,6 +125,10 @@ macro_rules! delegate {
                 $inner_mut(self).wake(context);
             }
 
+            fn set_time_back(&mut self, from_ms: u64, to_ms: u64) {
+                $inner_mut(self).set_time_back(from_ms, to_ms);
+            }
+
             fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
                 $inner(self).query(query, archive)
             }

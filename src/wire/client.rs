@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use super::clocks::ClockStatus;
 use crate::paxos::{
     Ballot, Change, ClientId, Digest, Incarnation, Members, NodeId, Request, RequestNumber, Slot,
 };
@@ -118,6 +119,17 @@ pub enum ToNode {
         /// An identifier that the answer repeats.
         id: u64,
     },
+    /// Asks how the members' clocks compare. Answered by `Clocks`.
+    Clocks {
+        /// An identifier that the answer repeats.
+        id: u64,
+    },
+    /// Asks the leader to set log time back to the clocks of a majority. Answered by `Done` before
+    /// the command is decided, which `Clocks` then shows.
+    SetTimeBack {
+        /// An identifier that the answer repeats.
+        id: u64,
+    },
 }
 
 impl ToNode {
@@ -197,7 +209,7 @@ pub enum FromNode {
         /// The status of this node.
         status: NodeStatus,
     },
-    /// The answer to `Order` or `Handover`, or the refusal of `SubscribeRaw`.
+    /// The answer to `Order`, `Handover` or `SetTimeBack`, or the refusal of `SubscribeRaw`.
     Done {
         /// The identifier from the request.
         id: u64,
@@ -271,6 +283,13 @@ pub enum FromNode {
         id: u64,
         /// The hashes at the recent checkpoints and at the applied slot, or the reason for none.
         result: Result<Vec<Digest>, String>,
+    },
+    /// The answer to `Clocks`.
+    Clocks {
+        /// The identifier from the request.
+        id: u64,
+        /// The comparison; `None` while too few members report their clocks.
+        status: Option<ClockStatus>,
     },
 }
 

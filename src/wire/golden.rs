@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::client::{
-    Entry, FromNode, NodeStatus, Order, Outcome, Refusal, Role, SnapshotPart, ToNode,
+    ClockStatus, Entry, FromNode, NodeStatus, Order, Outcome, Refusal, Role, SnapshotPart, ToNode,
 };
 use super::frame;
 use super::hello::{Caller, Greeting, Hello};
@@ -247,6 +247,7 @@ fn records(examples: &mut Examples) {
     examples.add_versioned("command request after", &after);
     examples.add_versioned("command members", &Command::Members(members()));
     examples.add_versioned("command activate", &Command::Activate(2));
+    examples.add_versioned("command set time", &Command::SetTime(1_700_000_000_002));
 }
 
 fn members() -> crate::paxos::Members {
@@ -330,6 +331,8 @@ fn to_node(examples: &mut Examples) {
         ToNode::Change { id: 13, seen: 2, change: Change::Remove(NODE) },
         ToNode::SubscribeRaw { from: Slot(9) },
         ToNode::StateHashes { id: 15 },
+        ToNode::Clocks { id: 16 },
+        ToNode::SetTimeBack { id: 17 },
         ToNode::Entry { id: 14, slot: Slot(9), from: 5 },
     ];
     for message in others.into_iter().chain(orders) {
@@ -356,6 +359,8 @@ fn to_node(examples: &mut Examples) {
             ToNode::SubscribeRaw { .. } => "subscribe raw",
             ToNode::StateHashes { .. } => "state hashes",
             ToNode::Entry { .. } => "entry",
+            ToNode::Clocks { .. } => "clocks",
+            ToNode::SetTimeBack { .. } => "set time back",
         };
         examples.add_versioned(&format!("to node {name}"), &message);
     }
@@ -398,6 +403,15 @@ fn from_node(examples: &mut Examples) {
         FromNode::AnswerTooLong { id: 4 },
         FromNode::EntryTooLong { slot: Slot(9) },
         FromNode::StateHashes { id: 15, result: Ok(vec![DIGEST]) },
+        FromNode::Clocks {
+            id: 16,
+            status: Some(ClockStatus {
+                majority_ms: 1_700_000_000_003,
+                is_agreed: true,
+                offsets_ms: vec![(NODE, -7)],
+                log_ahead_ms: 9,
+            }),
+        },
     ];
     for message in all {
         examples.add_versioned(&format!("from node {}", name_from_node(&message)), &message);
@@ -442,6 +456,7 @@ fn name_from_node(message: &FromNode) -> &'static str {
         FromNode::AnswerTooLong { .. } => "answer too long",
         FromNode::EntryTooLong { .. } => "entry too long",
         FromNode::StateHashes { .. } => "state hashes",
+        FromNode::Clocks { .. } => "clocks",
     }
 }
 

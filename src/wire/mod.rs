@@ -6,6 +6,7 @@
 #![warn(clippy::wildcard_enum_match_arm)]
 
 pub mod client;
+pub(crate) mod clocks;
 pub mod codec;
 pub mod drop;
 pub mod frame;

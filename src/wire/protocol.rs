@@ -86,6 +86,9 @@ pub(crate) const RETENTION: u16 = 6;
 /// command.
 pub(crate) const SHORTAGES: u16 = 6;
 
+/// The first protocol in which members report their clocks, and log time can be set back.
+pub(crate) const REPORTS: u16 = 6;
+
 /// The newest protocol that this release supports. Protocols 3 to 5 are released and frozen.
 pub const NEWEST: u16 = 6;
 
@@ -164,6 +167,7 @@ impl Since for Command {
             Command::Noop | Command::Request(_) | Command::End(_) | Command::Wake(_) => OLDEST,
             Command::RequestAfter(..) => LEAVING,
             Command::Members(_) => CHANGING,
+            Command::SetTime(_) => REPORTS,
             Command::Activate(_) => VERSIONS,
             Command::Retain(_) => RETENTION,
         }
@@ -192,6 +196,7 @@ impl Since for ToNode {
             ToNode::SubscribeRaw { .. } => RAW_ARCHIVE,
             ToNode::StateHashes { .. } => STATE_HASHES,
             ToNode::Entry { .. } => RANGES,
+            ToNode::Clocks { .. } | ToNode::SetTimeBack { .. } => REPORTS,
         }
     }
 }
@@ -221,6 +226,7 @@ impl Since for FromNode {
             | FromNode::AnswerTooLong { .. }
             | FromNode::EntryTooLong { .. } => TOO_LONG,
             FromNode::StateHashes { .. } => STATE_HASHES,
+            FromNode::Clocks { .. } => REPORTS,
         }
     }
 }

@@ -48,6 +48,7 @@ pub(super) fn command(command: &Command) -> String {
             let left: String = left.iter().copied().map(letter).collect();
             format!("{} after {left} left", name(request))
         }
+        Command::SetTime(time_ms) => format!("set time back to {time_ms}"),
         Command::Members(members) => format!("members {members}"),
         Command::Activate(_) | Command::Retain(_) => command.to_string(),
     }

@@ -2,6 +2,7 @@
 
 pub(super) mod backup;
 pub(super) mod certs;
+pub(super) mod clock;
 pub(super) mod handover;
 pub(super) mod link;
 pub(super) mod members;

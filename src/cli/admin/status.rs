@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
+use super::clock;
 use crate::cli::common::exit::Failure;
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::table::table;
@@ -17,10 +18,10 @@ use crate::wire::introduction::{Connections, Introduction, ServiceVersions};
 
 /// Show the state of each member of a cluster.
 ///
-/// Prints a row for each member. Lines below the table report that nobody leads, the version of a
-/// service that has several, and the progress of snapshot transfers. If any member has a
-/// certificate, the last line counts the encrypted connections: the links between members, and the
-/// clients. Exit status 69 if no majority answered.
+/// Prints a row for each member. Lines below the table report that nobody leads, wrong clocks, the
+/// version of a service that has several, and the progress of snapshot transfers. If any member has
+/// a certificate, the last line counts the encrypted connections: the links between members, and
+/// the clients. Exit status 69 if no majority answered.
 ///
 /// The table includes reconfigurations since the cluster file was written, as long as one member in
 /// the file still answers.
@@ -76,6 +77,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
         let leaderless = leaderless.map(|line| format!("\n{line}")).unwrap_or_default();
         to_table(&reports)
             + &leaderless
+            + &clocks(&reports)
             + &versions(&reports)
             + &transfers(&reports)
             + &encryption(&reports)
@@ -103,6 +105,13 @@ fn leaderless(cluster: &Cluster, answers: &[&NodeStatus]) -> Option<String> {
         "an election is under way, or the members cannot reach each other".to_owned()
     };
     Some(format!("nobody leads, so clients wait: {cause}. The logs of the members say more"))
+}
+
+/// Returns the warnings about clocks and log time, from the member that has applied the most.
+fn clocks(reports: &[MemberReport]) -> String {
+    let known = reports.iter().filter_map(|it| it.status.as_ref().ok().zip(it.clocks.as_ref()));
+    let best = known.max_by_key(|(status, clocks)| (status.applied, clocks.offsets_ms.len()));
+    best.map(|(_, clocks)| clock::warnings(clocks)).unwrap_or_default()
 }
 
 /// Returns a line with the number of encrypted connections, and a line for each certificate that
@@ -260,7 +269,7 @@ fn pairs(ranges: &[(Slot, Slot)]) -> Vec<[u64; 2]> {
 
 fn to_json(reports: &[MemberReport]) -> String {
     let one = |report: &MemberReport| -> Value {
-        let MemberReport { member, status, view, connections, introduction } = report;
+        let MemberReport { member, status, view, clocks, connections, introduction } = report;
         let (id, address) = (member.id.0, &member.address);
         match status {
             Err(error) => json!({ "node": id, "address": address, "error": error.to_string() }),
@@ -271,6 +280,8 @@ fn to_json(reports: &[MemberReport]) -> String {
                 "protocol": introduction.as_ref().map(|it| it.protocol),
                 "service_version": versions_of(report).map(|it| it.active),
                 "service_version_newest": versions_of(report).map(|it| it.newest),
+                "clock_offset_ms": clocks.as_ref().and_then(|it| it.offset_ms(member.id)),
+                "log_time_ahead_ms": clocks.as_ref().map(|it| it.log_ahead_ms),
                 "incarnation": it.incarnation.0,
                 "role": role(it),
                 "votes": it.votes,

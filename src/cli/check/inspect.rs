@@ -211,6 +211,7 @@ fn describe(command: &Command) -> String {
         Command::Noop => "no-op".to_owned(),
         Command::End(client) => format!("end of session {client}"),
         Command::Wake(time_ms) => format!("wake at {time_ms} ms"),
+        Command::SetTime(time_ms) => format!("set time back to {time_ms} ms"),
         Command::Members(members) => format!("members {members}"),
         Command::Activate(version) => format!("activate version {version}"),
         Command::Retain(order) => order.to_string(),

@@ -170,6 +170,21 @@ impl Reader {
                 };
                 return self.replies.send(&FromNode::StateHashes { id, result }).then_some(());
             }
+            ToNode::Clocks { id } => {
+                let (answer, status) = oneshot::channel();
+                self.shared.jobs.push(Job::Clocks(answer), bytes).await?;
+                let status = status.await.ok()?;
+                return self.replies.send(&FromNode::Clocks { id, status }).then_some(());
+            }
+            ToNode::SetTimeBack { id } => {
+                let mut result = self.must_be_admin_to("set log time back");
+                if result.is_ok() {
+                    let (answer, proposed) = oneshot::channel();
+                    self.shared.jobs.push(Job::SetTimeBack(answer), bytes).await?;
+                    result = proposed.await.ok()?;
+                }
+                return self.replies.send(&FromNode::Done { id, result }).then_some(());
+            }
             ToNode::Guests { id } => {
                 let sessions = self.shared.connections.all();
                 return self.replies.send(&FromNode::Guests { id, sessions }).then_some(());

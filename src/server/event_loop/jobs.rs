@@ -16,7 +16,7 @@ use crate::rsm::frozen::FrozenCheckpoint;
 use crate::rsm::frozen::FrozenSnapshot;
 use crate::server::connection::reply_queue::ReplyQueue;
 use crate::server::transport::incoming::Sink;
-use crate::wire::client::{Entry, NoChange, NodeStatus, Order, Refusal};
+use crate::wire::client::{ClockStatus, Entry, NoChange, NodeStatus, Order, Refusal};
 
 /// The maximum size of waiting client jobs in bytes.
 const CLIENTS_BYTES_MAX: usize = 8 << 20;
@@ -49,6 +49,10 @@ pub(crate) enum Job {
     Snapshot(oneshot::Sender<Result<FrozenSnapshot, Refusal>>),
     /// A request for the hashes of the recent checkpoints, and for the state to hash.
     StateHashes(oneshot::Sender<Option<(Vec<Digest>, FrozenCheckpoint)>>),
+    /// A request for the comparison of the members' clocks.
+    Clocks(oneshot::Sender<Option<ClockStatus>>),
+    /// A request to propose that log time is set back.
+    SetTimeBack(oneshot::Sender<Result<(), String>>),
     /// An order to inject a fault. The connection has already checked `--allow-faults`.
     Order(Order, oneshot::Sender<Result<(), String>>),
     /// A request to transfer leadership to the given member, or by default to the next eligible

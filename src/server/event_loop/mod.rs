@@ -38,6 +38,7 @@ use super::connection::registry::Connections;
 use super::connection::reply_queue::ReplyQueue;
 use super::membership::leadership_transfer::LeadershipTransfers;
 use super::membership::reconfiguration::Reconfigurations;
+use super::output::clock_log::ClockLog;
 use super::output::recovery_log::RecoveryLog;
 use super::output::status_log::{self, StatusLog};
 use super::stats::recorder::StatsRecorder;
@@ -125,6 +126,7 @@ pub(super) struct EventLoop<W: Wal, M> {
     last_beat: Instant,
     is_settled: bool,
     status_log: StatusLog,
+    clock_log: ClockLog,
     empty_slots: EmptySlots,
     leadership_transfers: LeadershipTransfers,
     reconfigurations: Reconfigurations,
@@ -135,7 +137,7 @@ pub(super) struct EventLoop<W: Wal, M> {
 
 impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     pub(super) fn new(
-        (node, snapshot_writer): (Node<W, M>, SnapshotWriter),
+        (mut node, snapshot_writer): (Node<W, M>, SnapshotWriter),
         inbox: mpsc::UnboundedReceiver<QueuedJob>,
         peers: Arc<Peers>,
         publisher: Publisher,
@@ -144,6 +146,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         bulk_sender: BulkSender,
     ) -> EventLoop<W, M> {
         let stores = node.replica().config().peers().map(|peer| (peer, None)).collect();
+        node.start_reports(now_ms());
         let inbox = Inbox::new(inbox);
         peers.reading_runtime.set(inbox.runtime()).expect("a node has one event loop");
         EventLoop {
@@ -174,6 +177,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             last_beat: Instant::now(),
             is_settled: false,
             status_log: StatusLog::default(),
+            clock_log: ClockLog::default(),
             leadership_transfers: LeadershipTransfers::default(),
             reconfigurations: Reconfigurations::default(),
             recorder: StatsRecorder::default(),
@@ -272,7 +276,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         }
         let mut events = Vec::with_capacity(turn.len() + 1);
         events.extend(self.tick());
-        if !events.is_empty() && self.node.deadline().is_some() {
+        if !events.is_empty() {
             events.push(Event::Clock(now_ms()));
         }
         for waiting in turn.drain(..) {
@@ -304,6 +308,8 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 job @ (Job::Page(..)
                 | Job::Status(_)
                 | Job::StateHashes(_)
+                | Job::Clocks(_)
+                | Job::SetTimeBack(_)
                 | Job::Snapshot(_)
                 | Job::Members(_)
                 | Job::Disconnected(_)) => self.deferred.push(job),
@@ -311,7 +317,9 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         }
         self.turn = turn;
         self.is_settled &= self.batcher.is_empty() && events.iter().all(is_time_event);
-        self.handle(events)
+        self.handle(events)?;
+        self.network.send_reports(self.node.take_reports());
+        Ok(())
     }
 
     /// Passes the batched client events to the node, unless the batch should wait for more.
@@ -420,6 +428,12 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             }
             Job::StateHashes(hashes) => {
                 let _ = hashes.send(self.node.state_hashes());
+            }
+            Job::Clocks(status) => {
+                let _ = status.send(self.node.clock_status());
+            }
+            Job::SetTimeBack(done) => {
+                let _ = done.send(self.node.set_time_back());
             }
             Job::Members(members) => {
                 let config = self.node.replica().config();
@@ -572,6 +586,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         let is_beat = self.last_beat.elapsed() >= LIVENESS_INTERVAL;
         if is_beat {
             self.last_beat = Instant::now();
+            self.node.clock_status().inspect(|status| self.clock_log.log(status));
             self.book.set_versions(self.node.service_versions());
             self.node.evict_sessions(|| self.connections.all());
             self.refusals.log(&self.node);
@@ -596,10 +611,10 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
 
 /// Returns whether the event only reports the time.
 fn is_time_event(event: &Event) -> bool {
-    matches!(event, Event::Tick { .. } | Event::Clock(_))
+    matches!(event, Event::Tick { .. } | Event::Clock(_)) || node::is_report(event)
 }
 
-/// Stamps a request with the wall-clock time. The consensus protocol never relies on that time.
+/// Stamps a request with the wall-clock time, which the node compares with the other clocks.
 fn with_timestamp(request: Request) -> Request {
     Request { time_ms: now_ms(), ..request }
 }

@@ -87,6 +87,18 @@ impl PeerNetwork {
         }
     }
 
+    /// Sends reports, which bypass the Paxos core.
+    pub(crate) fn send_reports(&mut self, reports: Vec<Envelope>) {
+        for report in reports {
+            self.refresh_peers();
+            if !self.loses(&report)
+                && let Some(peer) = self.peers.iter().find(|peer| peer.id == report.to)
+            {
+                peer.outgoing.send(report);
+            }
+        }
+    }
+
     /// Kills the process after this number of Prepares and Accepts to other nodes. 0 means now.
     pub(crate) fn arm_crash(&mut self, fuse: u64) {
         if fuse == 0 {

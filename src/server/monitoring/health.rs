@@ -102,6 +102,7 @@ pub(super) mod tests {
             missing_slots: 0,
             snapshot: Slot(0),
             snapshot_pending: None,
+            clocks: None,
             archive_bytes: 0,
             sessions: 0,
             tables: Vec::new(),

@@ -93,6 +93,7 @@ impl Scrape {
             requests(page, stats)?;
             peers(page, stats)?;
             store(page, stats)?;
+            clocks(page, stats)?;
             limits(page, stats)?;
         }
         if let Some(bytes) = self.free_bytes {
@@ -235,6 +236,21 @@ fn limits(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     let help = "Used share of a table of the replicated state; 1 at its limit.";
     page.group("indelible_table_fill_ratio", help, MetricType::Gauge)?
         .values("table", stats.tables.iter().map(|table| (table.name, table.ratio())))
+}
+
+fn clocks(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
+    let clocks = stats.clocks.as_ref();
+    let offset_ms = clocks.and_then(|it| it.offset_ms(stats.status.node)).unwrap_or(0);
+    page.gauge(
+        "indelible_clock_offset_seconds",
+        "How far the clock of this node is ahead of the clocks of a majority.",
+        offset_ms as f64 / 1000.0,
+    )?;
+    page.gauge(
+        "indelible_log_time_ahead_seconds",
+        "How far log time is ahead of the clocks of a majority.",
+        clocks.map_or(0, |it| it.log_ahead_ms) as f64 / 1000.0,
+    )
 }
 
 fn callers(page: &mut MetricsPage<'_>, callers: &Callers, stats: Option<&Stats>) -> fmt::Result {

@@ -19,7 +19,7 @@ use crate::client::View;
 use crate::paxos::{NodeId, Slot};
 use crate::rsm::TableUsage;
 use crate::server::transport::outgoing::Traffic;
-use crate::wire::client::NodeStatus;
+use crate::wire::client::{ClockStatus, NodeStatus};
 use crate::wire::introduction::ServiceVersions;
 
 /// The place where a server publishes its statistics. Clones share it.
@@ -49,6 +49,8 @@ pub struct Stats {
     /// The time at which the oldest pending snapshot was taken.
     #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
     pub(crate) snapshot_pending: Option<Instant>,
+    /// The members' clocks and log time; `None` while too few members report their clocks.
+    pub clocks: Option<ClockStatus>,
     /// The size of the archive in bytes.
     pub archive_bytes: u64,
     /// The number of sessions of clients.

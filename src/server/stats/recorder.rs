@@ -133,6 +133,7 @@ impl StatsRecorder {
             missing_slots: replica.lag() + unapplied,
             snapshot: node.snapshot_slot(),
             snapshot_pending: counters.snapshots.values().min().copied(),
+            clocks: node.clock_status(),
             archive_bytes: node.executor().archive().extent().bytes,
             sessions: node.executor().sessions().len(),
             tables: node.tables(),

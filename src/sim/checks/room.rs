@@ -39,6 +39,12 @@ impl RoomModel {
         if let paxos::Command::Wake(at_ms) = command {
             self.time_ms = self.time_ms.max(*at_ms);
         }
+        if let paxos::Command::SetTime(to_ms) = command {
+            let by_ms = self.time_ms.saturating_sub(*to_ms);
+            self.time_ms -= by_ms;
+            let deadlines = self.keys.values_mut().chain(self.open.values_mut());
+            deadlines.for_each(|at_ms| *at_ms = at_ms.saturating_sub(by_ms));
+        }
         let request = command.request()?;
         self.time_ms = self.time_ms.max(request.time_ms);
         match Command::decode(&request.body)? {

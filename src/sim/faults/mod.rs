@@ -6,6 +6,7 @@
 //! - `founding` empties the volumes of nodes that create their own stores.
 //! - `reconfiguration` adds and removes members, in every fourth seed.
 //! - `rollout` upgrades the service node by node, in every seventh seed.
+//! - `leaps` puts wall clocks wrong by years.
 //! - `late_duplicates` delivers an old reply again when it could pass for a new one.
 //! - `bare_majority` ends some runs with all but a majority of the machines dead.
 //! - `lasting` demands progress under permanently slow disks, partitions and slow links.
@@ -15,6 +16,7 @@ pub(super) mod bit_rot;
 pub(super) mod founding;
 pub(super) mod lasting;
 pub(super) mod late_duplicates;
+pub(super) mod leaps;
 pub(super) mod reconfiguration;
 pub(super) mod restart;
 pub(super) mod rollout;

@@ -71,6 +71,7 @@ impl LockChecker {
                 | Command::RequestAfter(..)
                 | Command::Noop
                 | Command::Wake(_)
+                | Command::SetTime(_)
                 | Command::Members(_)
                 | Command::Activate(_)
                 | Command::Retain(_),

@@ -83,6 +83,7 @@ impl PollChecker {
             }
             (Command::End(session), _) => self.leave(*session),
             (Command::Wake(at_ms), _) => self.on_wake(*slot, *at_ms, is_sound),
+            (Command::SetTime(to_ms), _) => self.set_time_back(*to_ms),
             (
                 Command::Noop | Command::Members(_) | Command::Activate(_) | Command::Retain(_),
                 _,
@@ -216,6 +217,15 @@ impl PollChecker {
         let due: Vec<PollId> =
             self.ids().filter(|poll| self.held(*poll).is_some_and(is_due)).collect();
         due.into_iter().for_each(|poll| self.close(poll, Why::Deadline));
+    }
+
+    /// Moves all deadlines with log time, so that each keeps its remaining time.
+    fn set_time_back(&mut self, to_ms: u64) {
+        let by_ms = self.time_ms.saturating_sub(to_ms);
+        self.time_ms -= by_ms;
+        let open = self.polls.iter_mut().filter(|held| held.closed.is_none());
+        let deadlines = open.filter_map(|held| held.closes_ms.as_mut()).chain(&mut self.earliest);
+        deadlines.for_each(|at_ms| *at_ms = at_ms.saturating_sub(by_ms));
     }
 
     fn close_if_complete(&mut self, poll: PollId) {

@@ -139,7 +139,7 @@ impl World {
             return 0;
         }
         let late = self.scenario.election_ticks * LATE_ELECTIONS;
-        let lasts = self.clocks.was_ahead(self.now) + polling.for_ticks;
+        let lasts = self.clocks.was_ahead(self.now) + self.leaps.delay_ticks() + polling.for_ticks;
         late + lasts + polling.ttl_ticks * 2 + polling.turn_ticks * 2 * VOTER_TURNS_MAX
     }
 
@@ -148,9 +148,10 @@ impl World {
     }
 
     /// Whether all polls with deadlines are closed and all living voters are finished. Also true
-    /// under a leader whose state has diverged, since its clients never receive an answer.
+    /// under a leader whose state has diverged, since its clients never receive an answer, and
+    /// while log time is years ahead and cannot be set back.
     pub(super) fn polls_are_settled(&self) -> bool {
-        if self.has_diverged_leader() {
+        if self.has_diverged_leader() || self.leaps.is_admin_blocked() {
             return true;
         }
         // The polls of the room have deadlines too.

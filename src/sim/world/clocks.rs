@@ -2,7 +2,7 @@
 //! elapsed between two ticks (`machine`).
 //!
 //! Each clock has an offset, drifts, and sometimes jumps, as the scenario configures. When the
-//! faults stop, all clocks show the true time.
+//! faults stop, all clocks show the true time. `faults::leaps` adds errors of years.
 
 use fastrand::Rng;
 
@@ -17,7 +17,7 @@ pub(crate) struct Clocks {
     polling: PollWorkload,
     errors: Vec<ClockError>,
     are_right: bool,
-    /// The latest time that any clock has ever shown.
+    /// The latest time that any clock has ever shown, apart from leaps.
     latest: u64,
 }
 
@@ -77,15 +77,21 @@ impl Clocks {
 }
 
 impl World {
-    /// Returns a tick event for a machine, and a clock event if its node waits for a deadline.
+    /// Reads the wall clock of a machine.
+    pub(crate) fn wall_clock(&mut self, node: NodeId) -> u64 {
+        let leap = if self.clocks.are_right { 0 } else { self.leaps.offset(node, self.now) };
+        self.clocks.show(node, self.now).saturating_add_signed(leap)
+    }
+
+    /// Returns a tick event for a machine, and a clock event if its node needs one.
     pub(crate) fn tick_of(&mut self, node: NodeId) -> Vec<Event> {
         let now = self.now;
         let machine = self.machine(node);
         let tick = machine.tick(now);
         let is_asked = machine.node.as_ref().is_some_and(|node| node.deadline().is_some());
         let mut events = vec![tick];
-        if is_asked {
-            events.push(Event::Clock(self.clocks.show(node, now)));
+        if is_asked || self.leaps.are_on() {
+            events.push(Event::Clock(self.wall_clock(node)));
         }
         events
     }
@@ -93,7 +99,7 @@ impl World {
     /// Delivers a client's request to a node, which puts a timestamp on it.
     pub(crate) fn asked(&mut self, node: NodeId, mut event: Event) {
         if let Event::Request(request) | Event::Post(request) = &mut event {
-            request.time_ms = self.clocks.show(node, self.now);
+            request.time_ms = self.wall_clock(node);
         }
         self.arrive(node, event);
     }

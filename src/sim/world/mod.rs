@@ -32,6 +32,7 @@ use super::checks::snapshot_schedule::SnapshotSchedule;
 use super::faults::Fault;
 use super::faults::founding::is_founding_seed;
 use super::faults::late_duplicates::LateDuplicates;
+use super::faults::leaps::Leaps;
 use super::faults::rollout::Rollout;
 use super::faults::scenario::Scenario;
 use super::faults::stores::{IsolatedLeader, StaleNode, Stores};
@@ -81,6 +82,7 @@ pub(super) struct World {
     pub(super) voters: Vec<Voter>,
     pub(super) poll_checker: PollChecker,
     pub(super) clocks: Clocks,
+    pub(super) leaps: Leaps,
     pub(super) net: Net,
     pub(super) late_duplicates: LateDuplicates,
     pub(super) late_commits: LateCommits,
@@ -158,6 +160,7 @@ impl World {
             voters: Vec::new(),
             poll_checker: PollChecker::default(),
             clocks: Clocks::new(seed, machines_max, scenario.polling),
+            leaps: Leaps::new(seed, &scenario),
             net: Net::new(machines_max, scenario.election_ticks, scenario.network.clone())
                 .with_bandwidth(seed),
             late_duplicates: LateDuplicates::new(scenario.network.kept),
@@ -260,6 +263,7 @@ impl World {
         if machine.node.is_some() && !machine.is_busy(now) {
             let events = self.tick_of(node);
             self.handle(node, events);
+            self.exchange_reports(node);
         }
     }
 
@@ -397,6 +401,7 @@ impl World {
                 commit.into_iter().for_each(|commit| self.begin_commit(node, commit));
                 self.check_activations();
                 self.check_decisions();
+                self.check_log_time();
                 let outputs = outputs.into_iter().filter_map(|it| self.check_refusal(node, it));
                 self.reply(node, busy, outputs.collect());
                 None

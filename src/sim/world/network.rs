@@ -130,6 +130,13 @@ impl Net {
         route
     }
 
+    /// Whether a link carries a report now. Reports take no part in the link's queue.
+    pub(crate) fn carries(&mut self, rng: &mut Rng, now: u64, report: &Envelope) -> bool {
+        let is_lost = rng.f64() < self.now().loss;
+        let link = self.link(report.from, report.to);
+        !is_lost && !link.absent && link.cut_until.max(link.clogged_until) <= now
+    }
+
     /// Returns the delay of a message between a client and a node, or `None` if it is lost.
     pub(crate) fn client_delay(&self, rng: &mut Rng) -> Option<u64> {
         let lost = self.scenario.loss > 0.0 && rng.f64() < self.scenario.loss;

@@ -299,6 +299,10 @@ impl StateMachine for SimStateMachine {
         self.all.wake(context);
     }
 
+    fn set_time_back(&mut self, from_ms: u64, to_ms: u64) {
+        self.all.set_time_back(from_ms, to_ms);
+    }
+
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
         if query.is_empty() { codec::encode(&self.seen) } else { self.all.query(query, archive) }
     }

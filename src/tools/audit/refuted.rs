@@ -151,6 +151,7 @@ pub(super) fn value(slot: Slot, command: &Command) -> String {
         Command::Noop => "a no-op".to_owned(),
         Command::End(client) => format!("the end of session {client}"),
         Command::Wake(time_ms) => format!("the wake at {time_ms} ms"),
+        Command::SetTime(time_ms) => format!("the setting of log time to {time_ms} ms"),
         Command::Members(members) => format!("the members {members}"),
         Command::Activate(version) => format!("the activation of version {version}"),
         Command::Retain(order) => format!("the command `{order}`"),

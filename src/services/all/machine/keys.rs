@@ -1,6 +1,6 @@
 //! The table of idempotency keys.
 //!
-//! All keys have the same lifetime and log time never decreases, so keys expire in insertion order.
+//! All keys have the same lifetime and move back with log time, so they expire in insertion order.
 //! No key is evicted before it expires.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -87,8 +87,18 @@ impl Keys {
         self.positions.contains_key(&(key, hash_bytes(&name.folded)))
     }
 
+    /// Makes all keys expire this much earlier, because log time goes back.
+    pub(super) fn move_back(&mut self, by_ms: u64) {
+        self.update(|record| record.expires_ms = record.expires_ms.saturating_sub(by_ms));
+    }
+
     pub(super) fn hash(&self) -> u64 {
         self.hash
+    }
+
+    fn update(&mut self, change: impl Fn(&mut Record)) {
+        self.records.iter_mut().for_each(change);
+        self.hash = self.records.iter().map(hash_of).fold(0, u64::wrapping_add);
     }
 
     fn look_up(&self, key_use: KeyUse) -> Result<Option<u64>, Refusal> {

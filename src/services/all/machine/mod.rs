@@ -155,6 +155,12 @@ impl StateMachine for All {
         self.archive(context, entry);
     }
 
+    fn set_time_back(&mut self, from_ms: u64, to_ms: u64) {
+        self.room.keys.move_back(from_ms - to_ms);
+        self.room.polls.set_time_back(from_ms, to_ms);
+        self.polls.set_time_back(from_ms, to_ms);
+    }
+
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
         match query.split_first() {
             Some((&LOCK, ask)) => self.locks.machine().query_in(ask, &self.locks.view(archive)),

@@ -119,6 +119,15 @@ impl RoomPolls {
         self.close(context, &due, ClosedBy::Deadline)
     }
 
+    /// Moves the times of the open polls back with log time.
+    pub(super) fn set_time_back(&mut self, from_ms: u64, to_ms: u64) {
+        for (mut poll, asker) in self.open.values().cloned().collect::<Vec<_>>() {
+            poll.opened_ms = poll.opened_ms.min(to_ms);
+            poll.closes_ms = poll.closes_ms.map(|at_ms| at_ms.saturating_sub(from_ms - to_ms));
+            self.open.insert(poll.id, (poll, asker));
+        }
+    }
+
     pub(super) fn deadline(&self) -> Option<u64> {
         self.all_open().filter_map(|poll| poll.closes_ms).min()
     }

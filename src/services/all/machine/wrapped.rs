@@ -98,6 +98,11 @@ impl<M: StateMachine + Default, const TAG: u8> Wrapped<M, TAG> {
         }
     }
 
+    pub(super) fn set_time_back(&mut self, from_ms: u64, to_ms: u64) {
+        self.hash.take();
+        self.machine.set_time_back(from_ms, to_ms);
+    }
+
     /// Returns the machine's view of the shared archive.
     pub(super) fn view<'a>(&'a self, archive: &'a Archive) -> impl Pages + 'a {
         View { slots: &self.slots, saved: &self.saved, archive }

@@ -109,6 +109,13 @@ impl StateMachine for Polls {
         self.settle(context);
     }
 
+    fn set_time_back(&mut self, from_ms: u64, to_ms: u64) {
+        for poll in self.polls.values_mut().filter(|poll| poll.closed.is_none()) {
+            poll.opened_ms = poll.opened_ms.min(to_ms);
+            poll.closes_ms = poll.closes_ms.map(|at_ms| at_ms.saturating_sub(from_ms - to_ms));
+        }
+    }
+
     /// Answers a [`Question`](super::Question) with an [`Answer`](super::Answer).
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
         self.query_in(query, archive)

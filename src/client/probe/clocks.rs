@@ -1,0 +1,35 @@
+//! The queries and commands of a probe about the members' clocks.
+
+#![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "they serve `clock` and `status`"))]
+
+use super::{LinkError, Probe};
+use crate::wire::client::{ClockStatus, FromNode, ToNode};
+use crate::wire::protocol::REPORTS;
+
+impl Probe {
+    /// Returns the node's comparison of the clocks. Returns `None` while too few members report
+    /// their clocks, and from earlier releases.
+    pub(crate) async fn clocks(&mut self) -> Result<Option<ClockStatus>, LinkError> {
+        if self.link.protocol() < REPORTS {
+            return Ok(None);
+        }
+        self.asked += 1;
+        let asked = self.asked;
+        self.ask(ToNode::Clocks { id: asked }, Some(self.timeout / 10), |answer| {
+            let FromNode::Clocks { id, status } = answer else { return None };
+            (id == asked).then_some(status)
+        })
+        .await
+    }
+
+    /// Asks the leader to propose that log time is set back. The inner error is its refusal.
+    pub(crate) async fn set_time_back(&mut self) -> Result<Result<(), String>, LinkError> {
+        self.asked += 1;
+        let asked = self.asked;
+        self.ask(ToNode::SetTimeBack { id: asked }, None, |answer| {
+            let FromNode::Done { id, result } = answer else { return None };
+            (id == asked).then_some(result)
+        })
+        .await
+    }
+}

@@ -1,0 +1,182 @@
+//! Tests of log time under wrong clocks, on three nodes that exchange messages in memory.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::node::{Event, RecoveredFiles};
+use crate::paxos::doubles::SharedWal;
+use crate::paxos::{ClientId, Config, Envelope, Incarnation, RequestNumber, Timing};
+use crate::services::poll::{Ask, Polls, ServiceMessage};
+use crate::wire::protocol::NEWEST;
+
+const YEAR_MS: i64 = 365 * 86_400_000;
+
+const STEP_MS: u64 = 5;
+
+struct TestCluster {
+    nodes: BTreeMap<u16, Node<SharedWal, Polls>>,
+    offsets_ms: [i64; 3],
+    now_ms: u64,
+    messages: Vec<Envelope>,
+    requests: u64,
+}
+
+impl TestCluster {
+    /// Starts three nodes, of which node 0 leads. The `released` ones neither report nor correct.
+    fn new(offsets_ms: [i64; 3], released: &[u16]) -> TestCluster {
+        let (nodes, messages) = (BTreeMap::new(), Vec::new());
+        let mut cluster = TestCluster { nodes, offsets_ms, now_ms: 1 << 40, messages, requests: 0 };
+        for id in 0..3 {
+            let config = Config::new(NodeId(id), Incarnation(1), 3, Timing::from_election(100));
+            let files = RecoveredFiles::default();
+            let mut node =
+                Node::open(config, SharedWal::default(), files, Polls::default()).expect("opens");
+            if !released.contains(&id) {
+                node.start_reports(cluster.clock(id));
+            }
+            cluster.nodes.insert(id, node);
+            for peer in (0..3).filter(|peer| *peer != id) {
+                let protocol = if released.contains(&peer) { REPORTS - 1 } else { NEWEST };
+                cluster.handle(id, [Event::Speaks(NodeId(peer), protocol)]);
+            }
+        }
+        cluster.run(1500);
+        assert!(cluster.nodes[&0].replica.is_ready());
+        cluster
+    }
+
+    fn clock(&self, id: u16) -> u64 {
+        self.now_ms.saturating_add_signed(self.offsets_ms[usize::from(id)])
+    }
+
+    fn handle(&mut self, id: u16, events: impl IntoIterator<Item = Event>) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        node.handle(events, &mut self.messages).expect("memory takes all");
+        self.messages.extend(node.take_reports());
+    }
+
+    fn run(&mut self, millis: u64) {
+        for _ in 0..millis / STEP_MS {
+            self.now_ms += STEP_MS;
+            for id in 0..3 {
+                self.handle(id, [Event::Tick { elapsed: STEP_MS }, Event::Clock(self.clock(id))]);
+            }
+            for envelope in std::mem::take(&mut self.messages) {
+                self.handle(envelope.to.0, [Event::Message(envelope)]);
+            }
+        }
+    }
+
+    /// Sends a command through a node, and returns how far log time is then ahead, in seconds.
+    fn send(&mut self, through: u16, ask: &Ask) -> i64 {
+        self.requests += 1;
+        let (client, number) = (ClientId(1), RequestNumber(self.requests));
+        let (time_ms, body) = (self.clock(through), ask.encode());
+        let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms, body };
+        self.handle(through, [Event::Post(request)]);
+        self.run(50);
+        assert_eq!(self.nodes[&0].executor.sessions().last(client), Some(number));
+        self.nodes[&0].executor.time_ms().wrapping_sub(self.now_ms).cast_signed() / 1000
+    }
+
+    fn open_poll(&mut self, for_ms: u64) {
+        self.send(0, &Ask::Join { name: "ann".into() });
+        self.send(0, &Ask::Open { question: "lunch?".into(), for_ms: Some(for_ms) });
+    }
+
+    fn has_open_poll(&self) -> bool {
+        self.nodes[&0].deadline().is_some()
+    }
+
+    fn status(&self) -> ClockStatus {
+        self.nodes[&0].clock_status().expect("a majority reports")
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let status = self.status();
+        status.offsets_ms.iter().filter_map(|offset| status.clock_warning(*offset)).collect()
+    }
+
+    fn set_time_back(&mut self) -> Result<(), String> {
+        self.nodes.get_mut(&0).expect("runs").set_time_back()
+    }
+}
+
+/// Fails if a request or a wake-up carries the time of one clock, whether that clock is wrong from
+/// the start or jumps between two reports. Also fails if another node is blamed.
+#[test]
+fn one_wrong_clock_neither_moves_nor_stops_log_time() {
+    for (wrong, offset_ms) in [(0, YEAR_MS), (0, -YEAR_MS), (1, YEAR_MS), (1, -YEAR_MS)] {
+        for jumps in [false, true] {
+            let mut offsets_ms = [0; 3];
+            offsets_ms[usize::from(wrong)] = offset_ms;
+            let mut cluster = TestCluster::new(if jumps { [0; 3] } else { offsets_ms }, &[]);
+            cluster.offsets_ms = offsets_ms;
+            assert_eq!(cluster.send(wrong, &Ask::Leave), 0);
+            cluster.open_poll(3000);
+            cluster.run(2500);
+            assert!(cluster.has_open_poll());
+            cluster.run(1000);
+            assert!(!cluster.has_open_poll());
+            let side = if offset_ms > 0 { "ahead of" } else { "behind" };
+            let warning = format!("the clock of node {wrong} is 365 days {side} the majority");
+            assert!(matches!(&cluster.warnings()[..], [only] if only.starts_with(&warning)));
+        }
+    }
+}
+
+/// Fails if the last report of a dead member counts for ever, or if one of two clocks is blamed.
+#[test]
+fn the_earlier_of_two_clocks_decides() {
+    let mut cluster = TestCluster::new([0, 0, YEAR_MS], &[]);
+    cluster.nodes.remove(&2);
+    cluster.run(11_000);
+    cluster.offsets_ms[0] = YEAR_MS;
+    cluster.run(50);
+    assert_eq!(cluster.send(0, &Ask::Leave), 0);
+    assert!(cluster.warnings()[0].contains("that of node 1, and no majority of clocks agrees"));
+    assert!(cluster.set_time_back().is_err_and(|why| why.contains("no majority agree")));
+}
+
+/// Fails if a released member stops log time, if its timestamp passes the leader unchecked, if a
+/// follower forwards its wrong time to a released leader, or if such a cluster gets a new command.
+#[test]
+fn released_members_neither_stop_nor_move_log_time() {
+    for (released, wrong) in [(&[1, 2][..], 1), (&[2], 0), (&[2], 2), (&[0], 1)] {
+        let mut offsets_ms = [0; 3];
+        offsets_ms[usize::from(wrong)] = YEAR_MS;
+        let mut cluster = TestCluster::new(offsets_ms, released);
+        assert_eq!(cluster.send(wrong, &Ask::Leave), 0, "{released:?}, {wrong}");
+    }
+    let refused = TestCluster::new([0; 3], &[2]).set_time_back();
+    assert!(refused.is_err_and(|why| why.ends_with("upgrade, start or remove node 2")));
+}
+
+/// Fails if log time stays ahead, if that is not reported, or if a deadline is not moved with it.
+#[test]
+fn a_poll_keeps_its_remaining_time_when_log_time_is_set_back() {
+    let mut cluster = TestCluster::new([YEAR_MS; 3], &[]);
+    cluster.open_poll(3000);
+    cluster.offsets_ms = [0; 3];
+    cluster.run(5000);
+    assert!(cluster.status().log_warning().is_some_and(|it| it.contains("is 365 days ahead")));
+    assert_eq!(cluster.set_time_back(), Ok(()));
+    cluster.run(2500);
+    assert!(cluster.has_open_poll() && cluster.status().log_warning().is_none());
+    cluster.run(1000);
+    assert!(!cluster.has_open_poll());
+}
+
+/// Fails if a report that waited in a queue is taken for a slow clock.
+#[test]
+fn a_late_report_blames_no_clock() {
+    let mut cluster = TestCluster::new([0; 3], &[]);
+    let mut paused = cluster.nodes.remove(&1).expect("runs");
+    paused.reports.expire_timer();
+    let late = paused.take_reports();
+    cluster.run(8000);
+    cluster.messages.extend(late);
+    cluster.run(STEP_MS);
+    assert_eq!(cluster.nodes[&0].reports.of(NodeId(1)).map(|last| last.age_ms), Some(0));
+    assert_eq!(cluster.warnings(), [""; 0]);
+}

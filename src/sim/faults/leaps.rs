@@ -1,0 +1,171 @@
+//! Wall clocks that leap by years, in half of the seeds whose clocks jump.
+//!
+//! In these runs the nodes exchange the reports of their clocks. One machine's clock is years ahead
+//! or behind from time to time, and log time must not follow it. In half of the runs, a bad time
+//! server also puts all clocks ahead once. An admin then sets log time back, and the checks of
+//! polls and of the room demand that each deadline keeps its remaining time.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use fastrand::Rng;
+
+use super::scenario::Scenario;
+use crate::paxos::{Envelope, NodeId};
+use crate::sim::world::World;
+use crate::sim::world::clocks::Clocks;
+
+const YEAR_TICKS: i64 = 365 * 86_400_000;
+
+/// A bound on the error of the majority time without any leap. A node with a wrong monotonic clock
+/// extrapolates reports wrongly until they expire.
+const ERROR_TICKS: u64 = 30_000;
+
+/// A time during which a clock is wrong.
+#[derive(Debug)]
+struct Leap {
+    during: Range<u64>,
+    /// The machine of the clock; `None` for all machines.
+    node: Option<NodeId>,
+    offset: i64,
+}
+
+/// The leaps of a run, and the reports in flight.
+#[derive(Debug)]
+pub(crate) struct Leaps {
+    rng: Rng,
+    leaps: Vec<Leap>,
+    /// The reports that each node gets after its next tick.
+    inboxes: BTreeMap<NodeId, Vec<Envelope>>,
+    /// The time of the admin's next check of log time.
+    admin_due: u64,
+    /// Whether the leader has refused the admin's last command while a machine was down.
+    is_admin_blocked: bool,
+}
+
+impl Leaps {
+    pub(crate) fn new(seed: u64, scenario: &Scenario) -> Leaps {
+        let mut rng = Rng::with_seed(seed ^ 0x1EA9_5EED);
+        let mut leaps = Vec::new();
+        if scenario.polling.steps > 0.0 && scenario.process.released.is_empty() && rng.bool() {
+            let wrong = Some(NodeId(rng.u16(0..scenario.members)));
+            for node in [wrong, wrong, wrong, wrong.filter(|_| rng.bool())] {
+                let start = rng.u64(0..scenario.storm_ticks);
+                let during = start..start + 1 + rng.u64(0..=scenario.storm_ticks / 4);
+                let sign = if node.is_some() && rng.bool() { -1 } else { 1 };
+                leaps.push(Leap { during, node, offset: sign * rng.i64(1..=10) * YEAR_TICKS });
+            }
+        }
+        Leaps { rng, leaps, inboxes: BTreeMap::new(), admin_due: 0, is_admin_blocked: false }
+    }
+
+    pub(crate) fn are_on(&self) -> bool {
+        !self.leaps.is_empty()
+    }
+
+    /// Returns the offset that a leap adds to a machine's clock now.
+    pub(crate) fn offset(&self, node: NodeId, now: u64) -> i64 {
+        let applies = |it: &&Leap| it.during.contains(&now) && it.node.is_none_or(|it| it == node);
+        self.leaps.iter().find(applies).map_or(0, |leap| leap.offset)
+    }
+
+    /// The additional time that a poll may need to close after the faults have stopped.
+    pub(crate) fn delay_ticks(&self) -> u64 {
+        if self.are_on() { ERROR_TICKS } else { 0 }
+    }
+
+    /// Whether log time is ahead, and cannot be set back until a lost machine is removed.
+    pub(crate) fn is_admin_blocked(&self) -> bool {
+        self.is_admin_blocked
+    }
+
+    /// Whether the clocks of all machines have leapt, now or earlier.
+    fn have_all_leapt(&self, now: u64) -> bool {
+        self.leaps.iter().any(|leap| leap.node.is_none() && leap.during.start <= now)
+    }
+}
+
+impl World {
+    /// Delivers the waiting reports to a node that has just ticked, and sends its own.
+    pub(crate) fn exchange_reports(&mut self, id: NodeId) {
+        if !self.leaps.are_on() {
+            return;
+        }
+        let inbox = self.leaps.inboxes.remove(&id).unwrap_or_default();
+        let Some(node) = self.machines[usize::from(id.0)].node.as_mut() else { return };
+        for report in &inbox {
+            node.record_report(report);
+        }
+        for report in node.take_reports() {
+            let is_up = |node: NodeId| self.machines[usize::from(node.0)].node.is_some();
+            if is_up(report.to) && self.net.carries(&mut self.leaps.rng, self.now, &report) {
+                self.leaps.inboxes.entry(report.to).or_default().push(report);
+            }
+        }
+        self.run_admin(id);
+    }
+
+    /// Sets log time back if this node leads, and warns that log time is ahead.
+    fn run_admin(&mut self, id: NodeId) {
+        let is_one_down = self.machines.iter().any(|machine| machine.node.is_none());
+        let Some(node) = self.machines[usize::from(id.0)].node.as_mut() else { return };
+        if self.now < self.leaps.admin_due || !node.replica().is_ready() {
+            return;
+        }
+        self.leaps.admin_due = self.now + 2 * self.scenario.election_ticks;
+        let is_ahead = node.clock_status().is_some_and(|status| status.log_warning().is_some());
+        let outcome = is_ahead.then(|| node.set_time_back());
+        let is_refused = |why: &String| why.starts_with("every member must know");
+        self.leaps.is_admin_blocked =
+            is_one_down && outcome.as_ref().is_some_and(|it| it.as_ref().is_err_and(is_refused));
+        if outcome == Some(Ok(())) {
+            self.log(id, "sets time back", String::new);
+        }
+    }
+
+    /// Checks that the leaps of one clock have not moved log time.
+    ///
+    /// # Panics
+    ///
+    /// Panics if log time is ahead of all other clocks.
+    pub(crate) fn check_log_time(&self) {
+        if !self.leaps.are_on() || self.leaps.have_all_leapt(self.now) {
+            return;
+        }
+        let ahead = self.divergence.reference().time_ms().saturating_sub(Clocks::right(self.now));
+        assert!(
+            ahead <= self.clocks.was_ahead(self.now) + ERROR_TICKS
+                || self.checks.had_one_member_since(0),
+            "one wrong clock: it has moved log time ahead by {ahead}"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::run_many;
+    use crate::test_counts::count;
+
+    fn run_seeds(has_time_server: bool) {
+        let fits = |seed: &u64| {
+            let leaps = Leaps::new(*seed, &Scenario::draw(*seed, Some(3)));
+            leaps.are_on() && leaps.have_all_leapt(u64::MAX) == has_time_server
+        };
+        let findings = run_many((0..).filter(fits).take(count(12, 60)), Some(3), |_| true);
+        assert_eq!(findings.failed, None);
+        assert!(findings.total.sum.polls > 0);
+    }
+
+    /// Fails if the latest clock counts in place of those of a majority (planted bug 240).
+    #[test]
+    fn leaps_of_one_clock_do_not_move_log_time() {
+        run_seeds(false);
+    }
+
+    /// Fails if a deadline stays in the future when log time is set back (planted bug 241).
+    #[test]
+    fn polls_close_after_a_leap_of_all_clocks() {
+        run_seeds(true);
+    }
+}
