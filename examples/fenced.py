@@ -9,18 +9,23 @@ If the gateways need a token, put its secret into the variable API_SECRET.
 """
 
 import http.client
-import itertools
 import json
 import os
+import socket
 import sqlite3
 import sys
 import time
 import urllib.error
+import urllib.parse
 import urllib.request
 import uuid
 from typing import Any
 
 TTL_MS = 10_000
+# A gateway may hang. Each attempt ends within a third of the time to live, so that another gateway
+# can still renew the hold. A wait for the lock must end before the attempt does.
+TIMEOUT_MS = 3_000
+WAIT_MS = 2_000
 STEPS = 3
 ATTEMPTS = 8
 
@@ -29,22 +34,28 @@ class Failed(Exception):
     """The work cannot go on."""
 
 
-def call(gateways: list[str], method: str, path: str) -> tuple[int, Any]:
-    """Returns the status and the JSON of the answer. Any gateway serves any call."""
+def call(gateways: list[str], method: str, path: str) -> tuple[int, Any, float]:
+    """Returns the status and the JSON of the answer, and the time at which its request was sent.
+
+    Any gateway serves any call. One that fails goes to the end of the list.
+    """
     secret = os.environ.get("API_SECRET")
     headers = {"Authorization": f"Bearer {secret}"} if secret else {}
     cause = ""
-    for gateway in itertools.islice(itertools.cycle(gateways), ATTEMPTS):
-        request = urllib.request.Request(gateway.rstrip("/") + path, None, headers, method=method)
+    for _ in range(ATTEMPTS * len(gateways)):
+        url = gateways[0].rstrip("/") + path
+        request = urllib.request.Request(url, None, headers, method=method)
+        sent = time.monotonic()
         try:
-            with urllib.request.urlopen(request, timeout=15) as answer:
-                return answer.status, json.loads(answer.read() or "null")
+            with urllib.request.urlopen(request, timeout=TIMEOUT_MS / 1000) as answer:
+                return answer.status, json.loads(answer.read() or "null"), sent
         except urllib.error.HTTPError as error:
             if error.code < 500 and error.code != 429:
-                return error.code, json.load(error)
+                return error.code, json.load(error), sent
             cause = str(error)
         except (OSError, http.client.HTTPException) as error:
             cause = str(error)
+        gateways.append(gateways.pop(0))
         time.sleep(0.5)  # The outcome is unknown, but every call for a hold is safe to repeat.
     raise Failed(f"no gateway answers: {cause}")
 
@@ -52,8 +63,7 @@ def call(gateways: list[str], method: str, path: str) -> tuple[int, Any]:
 def confirm(gateways: list[str], method: str, path: str) -> int:
     """Acquires or renews a hold, and returns its fencing token."""
     while True:
-        sent = time.monotonic()
-        status, answer = call(gateways, method, path)
+        status, answer, sent = call(gateways, method, path)
         if status == 200 and time.monotonic() < sent + answer["ttl_ms"] / 1000:
             return int(answer["token"])
         if status not in (200, 423):  # 423: still in the queue.
@@ -73,8 +83,9 @@ def count(database: sqlite3.Connection, token: int) -> int:
 
 def work(database: sqlite3.Connection, gateways: list[str]) -> None:
     hold = f"/v1/locks/counter/holds/{uuid.uuid4()}"  # Each hold needs a new id.
+    terms = {"ttl_ms": TTL_MS, "wait_ms": WAIT_MS, "label": socket.gethostname()}
     try:
-        token = confirm(gateways, "PUT", f"{hold}?ttl_ms={TTL_MS}&wait_ms={TTL_MS}")
+        token = confirm(gateways, "PUT", f"{hold}?{urllib.parse.urlencode(terms)}")
         for _ in range(STEPS):
             print(f"token {token}: the counter is {count(database, token)}", flush=True)
             confirm(gateways, "POST", hold)

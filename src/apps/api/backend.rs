@@ -6,9 +6,10 @@ use futures_util::future::BoxFuture;
 
 use super::error::{Code, Error};
 use super::input::{Body, Key, check_text};
-use super::lines::{Line, Page, TEXT_BYTES_MAX};
+use super::lines::{LIMIT_DEFAULT, Line, Page, TEXT_BYTES_MAX};
 use super::polls::{Poll, new_poll};
 use super::service::{ServiceClient, decode};
+use super::stream::Batch;
 use crate::paxos::Slot;
 use crate::services::all::{self, Actor, Answer, Command, Event, Query, Refusal, Reply};
 use crate::services::chat::{History, HistoryAsk, Message};
@@ -27,6 +28,12 @@ pub(super) trait Backend: Debug + Send + Sync {
     fn append(&self, by: Actor, key: Key, text: String) -> Call<'_, Slot>;
     /// Reads up to `limit` lines from a slot on.
     fn page(&self, from: Slot, limit: usize) -> Call<'_, Page>;
+    /// Reads the events of a stream from a slot on. By default, these are only the lines.
+    fn batch(&self, from: Slot) -> Call<'_, Batch> {
+        Box::pin(async move { self.page(from, LIMIT_DEFAULT).await.map(Batch::from) })
+    }
+    /// Hides a line of the actor.
+    fn hide(&self, by: Actor, line: Slot) -> Call<'_, ()>;
     /// Decodes an archive entry from a subscription.
     fn event(&self, entry: &[u8]) -> Option<Event>;
     /// Reserves the actor's name, if the cluster has owned names.
@@ -71,7 +78,7 @@ impl Backend for RoomBackend {
 
     fn page(&self, from: Slot, limit: usize) -> Call<'_, Page> {
         Box::pin(async move {
-            let mut page = Page { lines: Vec::new(), next: from.0, more: true };
+            let mut page = Page { next: from.0, more: true, ..Page::default() };
             for _ in 0..QUERIES_MAX {
                 let query = Query::From { from: Slot(page.next), limit: limit as u32 };
                 let Answer::Lines(found) = self.0.query_page(query.encode()).await? else {
@@ -84,6 +91,18 @@ impl Backend for RoomBackend {
                 }
             }
             Ok(page)
+        })
+    }
+
+    fn hide(&self, by: Actor, line: Slot) -> Call<'_, ()> {
+        Box::pin(async move {
+            let query = Query::From { from: line, limit: 1 };
+            let Answer::Lines(mut found) = self.0.query_page(query.encode()).await? else {
+                return Err(Error::unexpected());
+            };
+            let found = found.lines.pop().filter(|(slot, _)| *slot == line);
+            let claim = found.ok_or(Refusal::NoSuchLine)?.1.claim;
+            self.command(Command::Hide { by, line, claim }).await.map(drop)
         })
     }
 
@@ -137,8 +156,14 @@ impl Backend for SingleBackend {
             let more = next.is_some() || entries.len() > limit;
             let line = |it: &Entry| Some(Line::new(it.slot, self.event(&it.body)?.into_line()?));
             let lines: Vec<_> = entries.iter().take(limit).filter_map(line).collect();
-            Ok(Page { next: lines.last().map_or(from.0, |it| it.slot + 1), lines, more })
+            let next = lines.last().map_or(from.0, |it| it.slot + 1);
+            Ok(Page { lines, next, more, ..Page::default() })
         })
+    }
+
+    fn hide(&self, _: Actor, _: Slot) -> Call<'_, ()> {
+        let why = "only a cluster with service = \"all\" can hide lines";
+        Box::pin(async move { Err(Code::Unsupported.with(why)) })
     }
 
     fn event(&self, entry: &[u8]) -> Option<Event> {

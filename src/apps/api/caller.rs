@@ -5,47 +5,37 @@ use std::sync::Arc;
 use axum::extract::FromRequestParts;
 use axum::http::header;
 use axum::http::request::Parts;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 
 use super::Gateway;
+use super::charset::Charset;
 use super::error::{Code, Error};
-use super::input::{self, Segments};
+use super::input::{self, Segments, lossy};
+use super::rights::{Access, Area, Rights};
 use super::tokens::{SecretHash, Token, check_name};
 use crate::services::all::{Actor, Proof};
 
 /// The name of a caller that has no token and gives no name.
 const NAME_DEFAULT: &str = "api";
 
-/// A caller that may read.
+/// An authenticated caller. Each route checks its rights with [`Caller::may`].
 #[derive(Clone, Debug)]
 pub(super) struct Caller {
     pub(super) name: String,
-    may_write: bool,
+    rights: Rights,
     /// The hash of the token's secret; `None` if the gateway has no tokens file.
     secret: Option<SecretHash>,
 }
 
-/// A caller that may write.
-pub(super) struct Writer(pub(super) Caller);
-
-/// A webhook caller that may write. The URL path carries its secret.
+/// A webhook caller. The URL path carries its secret, or else the header does.
 pub(super) struct HookCaller(pub(super) Caller);
 
 impl FromRequestParts<Arc<Gateway>> for Caller {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, gateway: &Arc<Gateway>) -> Result<Self, Error> {
-        let credentials = parts.headers.get(header::AUTHORIZATION);
-        let credentials = credentials.and_then(|it| it.to_str().ok()?.split_once(' '));
-        let bearer = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        Caller::of(gateway, parts, bearer.map(|(_, secret)| secret.trim()))
-    }
-}
-
-impl FromRequestParts<Arc<Gateway>> for Writer {
-    type Rejection = Error;
-
-    async fn from_request_parts(parts: &mut Parts, gateway: &Arc<Gateway>) -> Result<Self, Error> {
-        Caller::from_request_parts(parts, gateway).await?.writer().map(Writer)
+        Caller::of(gateway, parts, secret_in_header(parts).as_deref())
     }
 }
 
@@ -54,14 +44,33 @@ impl FromRequestParts<Arc<Gateway>> for HookCaller {
 
     async fn from_request_parts(parts: &mut Parts, gateway: &Arc<Gateway>) -> Result<Self, Error> {
         let Segments::<String>(secret) = Segments::from_request_parts(parts, gateway).await?;
-        Caller::of(gateway, parts, Some(&secret))?.writer().map(HookCaller)
+        let caller = Caller::of(gateway, parts, Some(&secret));
+        let caller = caller.or_else(|error| match secret_in_header(parts) {
+            Some(secret) => Caller::of(gateway, parts, Some(&secret)),
+            None => Err(error),
+        });
+        caller.map(HookCaller)
     }
+}
+
+/// Returns a bearer token, or the password of Basic authentication. Without a password, the user
+/// name is the secret.
+fn secret_in_header(parts: &Parts) -> Option<String> {
+    let (scheme, value) =
+        parts.headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return scheme.eq_ignore_ascii_case("bearer").then(|| value.trim().to_owned());
+    }
+    let pair = lossy(&BASE64_STANDARD.decode(value.trim()).ok()?);
+    // `echo ann:SECRET | base64` encodes a line end, too.
+    let (user, password) = pair.trim_end().split_once(':')?;
+    Some(if password.is_empty() { user } else { password }.to_owned())
 }
 
 impl Caller {
     /// Looks the caller up by its secret. Without a tokens file, uses the parameter `name` instead.
     fn of(gateway: &Gateway, parts: &Parts, secret: Option<&str>) -> Result<Caller, Error> {
-        let given = input::field(parts.uri.query().unwrap_or_default(), "name")?;
+        let given = input::field(parts.uri.query().unwrap_or_default(), "name", Charset::Unicode)?;
         let Some(tokens) = &gateway.tokens else {
             if ["forwarded", "x-forwarded-for"].iter().any(|it| parts.headers.contains_key(*it)) {
                 let message = "a proxy has forwarded this call: start the gateway with --tokens";
@@ -69,26 +78,37 @@ impl Caller {
             }
             let name = given.as_deref().unwrap_or(NAME_DEFAULT);
             check_name(name).map_err(|why| Code::BadRequest.with(why))?;
-            return Ok(Caller { name: name.trim().to_owned(), may_write: true, secret: None });
+            return Ok(Caller {
+                name: name.trim().to_owned(),
+                rights: Rights::default(),
+                secret: None,
+            });
         };
         let secret = secret.map(SecretHash::of).ok_or_else(|| {
-            Code::Unauthorized.with("send a token in the header `Authorization: Bearer SECRET`")
+            Code::Unauthorized.with(
+                "send a token in the header `Authorization: Bearer SECRET`, or as the password of \
+                 Basic authentication",
+            )
         })?;
-        let Token { name, may_write } = tokens.borrow().get(&secret).cloned().ok_or_else(|| {
+        let Token { name, rights } = tokens.borrow().get(&secret).cloned().ok_or_else(|| {
             Code::Unauthorized.with("the gateway's tokens file has no token with this secret")
         })?;
         if given.is_some_and(|given| given.trim() != name) {
             let message = format!("this token has the name {name:?}: leave out `name`");
             return Err(Code::Forbidden.with(message));
         }
-        Ok(Caller { name, may_write, secret: Some(secret) })
+        Ok(Caller { name, rights, secret: Some(secret) })
     }
 
-    fn writer(self) -> Result<Caller, Error> {
-        if self.may_write {
-            return Ok(self);
+    /// Refuses a call that the caller's token does not allow.
+    pub(super) fn may(&self, access: Access, area: Area<'_>) -> Result<(), Error> {
+        if self.rights.allow(access, area) {
+            return Ok(());
         }
-        Err(Code::Forbidden.with("this token may only read: use one without `read` in the file"))
+        Err(Code::Forbidden.with(format!(
+            "this token lacks the right `{access} {area}`: use another token, or change the words \
+             after its secret in the tokens file"
+        )))
     }
 
     /// Returns the caller's name and proof, for commands to the room.
@@ -96,12 +116,13 @@ impl Caller {
         Actor::new(&self.name, if self.secret.is_some() { Proof::Token } else { Proof::None })
     }
 
-    /// Resolves when the caller's token is removed.
+    /// Resolves when the caller's token is removed, or gets another name or other rights.
     pub(super) async fn revoked(&self, gateway: &Gateway) {
         match (gateway.tokens.clone(), &self.secret) {
             (Some(mut tokens), Some(secret)) => {
+                let is_same = |it: &Token| it.name == self.name && it.rights == self.rights;
                 // The sender is dropped when the gateway stops.
-                let _ = tokens.wait_for(|tokens| !tokens.contains_key(secret)).await;
+                let _ = tokens.wait_for(|tokens| !tokens.get(secret).is_some_and(is_same)).await;
             }
             _ => std::future::pending().await,
         }

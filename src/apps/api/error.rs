@@ -9,6 +9,9 @@ use utoipa::ToSchema;
 use crate::rsm::Shortage;
 use crate::services::all::Refusal;
 
+/// The challenges of a 401. Some clients send a password only after the second one.
+const CHALLENGES: [&str; 2] = [r#"Bearer realm="indelible""#, r#"Basic realm="indelible""#];
+
 /// The kind of an error. Only `unavailable` leaves the outcome of a call unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -24,6 +27,7 @@ pub(super) enum Code {
     Timeout,
     Busy,
     BeyondEnd,
+    OtherLog,
     HoldOver,
     TooLong,
     UnsupportedType,
@@ -58,7 +62,7 @@ impl Code {
             Code::NotFound | Code::NoService => StatusCode::NOT_FOUND,
             Code::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Code::Timeout => StatusCode::REQUEST_TIMEOUT,
-            Code::Busy | Code::BeyondEnd => StatusCode::CONFLICT,
+            Code::Busy | Code::BeyondEnd | Code::OtherLog => StatusCode::CONFLICT,
             Code::HoldOver => StatusCode::GONE,
             Code::TooLong => StatusCode::PAYLOAD_TOO_LARGE,
             Code::UnsupportedType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
@@ -85,12 +89,14 @@ impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Error {
         let code = match refusal {
             Refusal::NameTaken | Refusal::NameOfToken | Refusal::NameBlocked => Code::NameTaken,
-            Refusal::NotAsker => Code::Forbidden,
-            Refusal::NoSuchPoll => Code::NotFound,
+            Refusal::NotAsker | Refusal::NotAuthor => Code::Forbidden,
+            Refusal::NoSuchPoll | Refusal::NoSuchLine => Code::NotFound,
             Refusal::KeyReused => Code::KeyReused,
             Refusal::KeyQuota
             | Refusal::TooManyKeys
             | Refusal::TooManyNames
+            | Refusal::HiddenQuota
+            | Refusal::TooManyHidden
             | Refusal::PollQuota
             | Refusal::TooManyPolls => Code::Limit,
             _ => Code::BadRequest,
@@ -111,15 +117,15 @@ impl From<Shortage> for Error {
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        let extra = match self.error {
-            Code::Unauthorized => Some((header::WWW_AUTHENTICATE, "Bearer")),
-            Code::Limit | Code::Unavailable => Some((header::RETRY_AFTER, "1")),
-            _ => None,
+        let (name, values): (_, &[&'static str]) = match self.error {
+            Code::Unauthorized => (header::WWW_AUTHENTICATE, &CHALLENGES),
+            Code::Limit | Code::Unavailable => (header::RETRY_AFTER, &["1"]),
+            _ => (header::RETRY_AFTER, &[]),
         };
         let mut response = (self.error.status(), Json(self)).into_response();
-        response
-            .headers_mut()
-            .extend(extra.map(|(name, value)| (name, HeaderValue::from_static(value))));
+        for value in values {
+            response.headers_mut().append(&name, HeaderValue::from_static(value));
+        }
         response
     }
 }

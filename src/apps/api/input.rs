@@ -1,4 +1,7 @@
 //! Extractors for a request's path, query and body. Invalid input becomes a JSON error.
+//!
+//! No input is ignored in silence. Each route takes [`Params`] of a type that denies unknown
+//! fields, and either a [`Body`] or [`NoBody`].
 
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts;
@@ -9,11 +12,11 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use utoipa::IntoParams;
 
+use super::charset::Charset;
 use super::digest;
 use super::error::{Code, Error};
 use crate::net::http::{GRACE, READ_TIMEOUT};
 use crate::services::all::messages::IdempotencyKey;
-use crate::text;
 
 /// The maximum body size. The longest allowed text fits even if every character is JSON-escaped.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -46,7 +49,12 @@ pub(super) struct Key(
 pub(super) struct Body {
     pub(super) kind: Kind,
     pub(super) text: String,
+    /// The declared encoding, which also applies to the escapes of a form.
+    pub(super) charset: Charset,
 }
+
+/// The body of a route that takes none. Some clients send `{}` or `null` in its place.
+pub(super) struct NoBody;
 
 /// The content type of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +78,11 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
+        let conditions = ["if-match", "if-none-match", "if-unmodified-since"];
+        if !parts.method.is_safe() && conditions.iter().any(|it| parts.headers.contains_key(*it)) {
+            return Err(Code::BadRequest
+                .with("`If-` headers are not supported: use a lock, or `if_last` of a topic"));
+        }
         let pairs = parts.uri.query().unwrap_or_default().split('&');
         let pairs: Vec<&str> = pairs.filter(|pair| !pair.starts_with("name=")).collect();
         // Removing parameters from a valid query leaves a valid query.
@@ -86,24 +99,58 @@ impl<S: Send + Sync> FromRequestParts<S> for Key {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Key, Error> {
-        let Some(key) = parts.headers.get("idempotency-key") else { return Ok(Key(None)) };
-        check_id("an Idempotency-Key", key.as_bytes())?;
-        Ok(Key(Some(IdempotencyKey(digest([key.as_bytes()])))))
+        let mut keys = parts.headers.get_all("idempotency-key").iter();
+        let Some(key) = keys.next() else { return Ok(Key(None)) };
+        if keys.any(|other| other != key) {
+            return Err(Code::BadRequest.with("send only one Idempotency-Key"));
+        }
+        let key = unquote(key.as_bytes());
+        check_id("an Idempotency-Key", &key)?;
+        Ok(Key(Some(IdempotencyKey(digest([&key[..]])))))
     }
+}
+
+/// Decodes a quoted string of HTTP, the form that the header's standard gives a key. Any other
+/// value stays as it is.
+fn unquote(value: &[u8]) -> Vec<u8> {
+    let [b'"', inner @ .., b'"'] = value else { return value.to_vec() };
+    let mut bytes = inner.iter().copied();
+    std::iter::from_fn(|| {
+        bytes.next().and_then(|it| if it == b'\\' { bytes.next() } else { Some(it) })
+    })
+    .collect()
 }
 
 impl<S: Send + Sync> FromRequest<S> for Body {
     type Rejection = Error;
 
     async fn from_request(request: Request, _: &S) -> Result<Body, Error> {
-        let kind = Kind::of(request.headers())?;
-        let bytes = timeout(READ_TIMEOUT, read(request)).await.map_err(|_| {
-            Code::Timeout.with(format!("the body has not arrived within {READ_TIMEOUT:?}"))
-        })??;
-        let text = text::decode(&bytes)
-            .map_err(|why| Code::BadRequest.with(format!("the body is not text: {why}")))?;
-        Ok(Body { kind, text })
+        let declared = request.headers().get(header::CONTENT_TYPE);
+        let declared = declared.map(|it| lossy(it.as_bytes()).to_ascii_lowercase());
+        let declared = declared.unwrap_or_default();
+        let (kind, charset) = (Kind::of(request.headers(), &declared)?, Charset::of(&declared));
+        Ok(Body { kind, text: charset.decode(&read_in_time(request).await?)?, charset })
     }
+}
+
+impl<S: Send + Sync> FromRequest<S> for NoBody {
+    type Rejection = Error;
+
+    async fn from_request(request: Request, _: &S) -> Result<NoBody, Error> {
+        let mut body = read_in_time(request).await?;
+        body.retain(|byte| !byte.is_ascii_whitespace());
+        if let b"" | b"{}" | b"null" = &body[..] {
+            return Ok(NoBody);
+        }
+        Err(Code::BadRequest
+            .with("this call takes no body: put its parameters into the URL, as in ?NAME=VALUE"))
+    }
+}
+
+async fn read_in_time(request: Request) -> Result<Vec<u8>, Error> {
+    timeout(READ_TIMEOUT, read(request)).await.map_err(|_| {
+        Code::Timeout.with(format!("the body has not arrived within {READ_TIMEOUT:?}"))
+    })?
 }
 
 async fn read(request: Request) -> Result<Vec<u8>, Error> {
@@ -123,14 +170,15 @@ async fn read(request: Request) -> Result<Vec<u8>, Error> {
 }
 
 impl Kind {
-    fn of(headers: &HeaderMap) -> Result<Kind, Error> {
+    fn of(headers: &HeaderMap, declared: &str) -> Result<Kind, Error> {
         if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
             return Err(Code::UnsupportedType.with("send the body without a Content-Encoding"));
         }
-        let declared = headers.get(header::CONTENT_TYPE).map_or(&[][..], |it| it.as_bytes());
-        let declared = String::from_utf8_lossy(declared).to_ascii_lowercase();
         match declared.split(';').next().unwrap_or_default().trim() {
             "application/json" => Ok(Kind::Json),
+            other if other.starts_with("application/") && other.ends_with("+json") => {
+                Ok(Kind::Json)
+            }
             "text/plain" => Ok(Kind::Text),
             "" | "application/x-www-form-urlencoded" => Ok(Kind::Undeclared),
             other => Err(Code::UnsupportedType.with(format!(
@@ -149,7 +197,7 @@ pub(super) fn json<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
 }
 
 /// Returns the value of a field in a query or a form.
-pub(super) fn field(form: &str, name: &str) -> Result<Option<String>, Error> {
+pub(super) fn field(form: &str, name: &str, charset: Charset) -> Result<Option<String>, Error> {
     let mut values = form.split('&').filter_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
@@ -168,8 +216,12 @@ pub(super) fn field(form: &str, name: &str) -> Result<Option<String>, Error> {
             bytes.push(if *first == b'+' { b' ' } else { *first });
         }
     }
-    let value = String::from_utf8(bytes);
-    value.map(Some).map_err(|_| Code::BadRequest.with(format!("`{name}` is not UTF-8")))
+    // Escapes are UTF-8 in all but old forms, whose other characters are ASCII.
+    let value = String::from_utf8(bytes).or_else(|error| match charset {
+        Charset::Latin1 => charset.decode(error.as_bytes()).map_err(drop),
+        _ => Err(()),
+    });
+    value.map(Some).map_err(|()| Code::BadRequest.with(format!("`{name}` is not UTF-8")))
 }
 
 /// Checks the length of a key or an id that the caller has chosen.

@@ -1,23 +1,29 @@
-//! The routes that append and read lines, on `all` and `chat` clusters.
+//! The routes that append, read and hide lines, on `all` and `chat` clusters.
 
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
 
-use super::caller::{Caller, Writer};
+use super::caller::Caller;
 use super::error::{Code, Error};
-use super::input::{self, Body, Key, Kind, NoParams, Params, lossy};
-use super::{Gateway, stream};
+use super::input::{self, Body, Key, Kind, NoBody, NoParams, Params, Segments, lossy};
+use super::position::{self, LogName, Position};
+use super::rights::{Access, Area};
+use super::service::ServiceClient;
+use super::stream::{self, Batch, Feed, Item, Source};
+use super::{Gateway, sse};
 use crate::paxos::Slot;
-use crate::services::all::{self, messages::PAGE_ITEMS_MAX};
-use crate::wire::frame;
+use crate::services::all::{self, Event, Proof, messages::PAGE_ITEMS_MAX};
+use crate::wire::{client::Entry, frame};
 
 /// The maximum length of a line's text: 191 KiB. A command also holds the name and the key.
 pub(super) const TEXT_BYTES_MAX: usize = frame::BODY_BYTES_MAX - 1024;
@@ -44,7 +50,11 @@ pub(super) struct Appended {
 #[into_params(parameter_in = Query)]
 pub(super) struct ReadParams {
     /// The first slot. By default, a page begins at 0, and a stream at the end of the log.
-    from: Option<u64>,
+    #[param(value_type = Option<u64>)]
+    from: Option<Position>,
+    /// The `log` of the answer that gave `from`. A position of another log is then refused.
+    #[param(value_type = Option<String>, pattern = "^([0-9a-f]{6})+$")]
+    log: Option<LogName>,
     /// The maximum number of lines in a page.
     #[param(minimum = 1, maximum = 1000, default = 100)]
     limit: Option<usize>,
@@ -71,14 +81,19 @@ pub(super) struct Line {
 }
 
 /// A page of lines, ascending by slot.
-#[derive(Serialize, ToSchema)]
+#[derive(Default, Serialize, ToSchema)]
 pub(super) struct Page {
     pub(super) lines: Vec<Line>,
     /// The value of `from` for the next page, or for a stream.
     pub(super) next: u64,
     /// Whether the log goes on after this page. A page may be short or empty although it does.
     pub(super) more: bool,
+    /// The name of the log: the value of `log` for the next page.
+    pub(super) log: String,
 }
+
+/// The lines of the room, and the hiding of lines, as the source of a stream.
+struct LineSource;
 
 /// Append a line
 #[utoipa::path(
@@ -91,17 +106,44 @@ pub(super) struct Page {
 )]
 pub(super) async fn append(
     State(gateway): State<Arc<Gateway>>,
-    Writer(caller): Writer,
+    caller: Caller,
     _: Params<NoParams>,
     key: Key,
-    Body { kind, mut text }: Body,
-) -> Result<Json<Appended>, Error> {
+    Body { kind, mut text, .. }: Body,
+) -> Result<(HeaderMap, Json<Appended>), Error> {
+    caller.may(Access::Write, Area::Room)?;
     if kind == Kind::Json {
         text = input::json::<NewLine>(&text)?.text.replace("\r\n", "\n");
     }
     // Files and program output usually end with a newline, which is not part of the line.
     text.truncate(text.trim_end_matches('\n').len());
-    Ok(Json(Appended { slot: gateway.lines()?.append(caller.actor(), key, text).await?.0 }))
+    let backend = gateway.lines()?;
+    let slot = backend.append(caller.actor(), key, text).await?.0;
+    Ok((backend.service().log_headers().await, Json(Appended { slot })))
+}
+
+/// Hide a line of the token's name
+///
+/// Readers no longer get its text. The text stays in the stores and in backups.
+#[utoipa::path(
+    delete, path = "/v1/lines/{slot}", params(("slot" = u64, Path, example = 4)),
+    responses((status = 204, description = "The line is hidden, now or earlier."))
+)]
+pub(super) async fn hide(
+    State(gateway): State<Arc<Gateway>>,
+    caller: Caller,
+    Segments(slot): Segments<u64>,
+    _: Params<NoParams>,
+    _: NoBody,
+) -> Result<StatusCode, Error> {
+    caller.may(Access::Write, Area::Room)?;
+    let by = caller.actor();
+    if by.proof != Proof::Token {
+        let why = "only a token proves who wrote a line: start the gateway with --tokens";
+        return Err(Code::Forbidden.with(why));
+    }
+    gateway.lines()?.hide(by, Slot(slot)).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// Read a page of lines, or follow them
@@ -110,55 +152,82 @@ pub(super) async fn append(
 /// data of each unnamed event is a `Line`. Named events are no lines: `start` gives the position of
 /// a stream without `from`, and `hidden` the slot of a line that was hidden. `unavailable` repeats
 /// while the gateway reaches no majority, so that lines may be missing, and `available` ends that.
+/// `error` ends the stream.
 #[utoipa::path(
     get, path = "/v1/lines",
     params(
         ReadParams,
-        ("Last-Event-ID" = Option<u64>, Header, nullable = false,
-            description = "Resumes a stream, in place of `from`."),
+        ("Last-Event-ID" = Option<String>, Header, nullable = false,
+            description = "The id of an event: resumes a stream, in place of `from`."),
     ),
     responses(
         (status = 200, description = "Every line that was acknowledged before the call counts.",
             content((Page = "application/json"), ("text/event-stream"))),
-        (status = 409, description = "`from` is beyond the end of the log.", body = Error),
+        (status = 409, description = "The position is of another log.", body = Error),
     )
 )]
 pub(super) async fn read(
     State(gateway): State<Arc<Gateway>>,
     caller: Caller,
-    Params(ReadParams { from, limit }): Params<ReadParams>,
+    Params(ReadParams { from, log, limit }): Params<ReadParams>,
     headers: HeaderMap,
+    _: NoBody,
 ) -> Result<Response, Error> {
+    caller.may(Access::Read, Area::Room)?;
+    let from = Position::requested(&headers, from, log)?;
+    if sse::is_wanted(&headers) {
+        sse::refuse_limit(limit)?;
+        return stream::open(gateway, caller, LineSource, from).await;
+    }
     let (backend, limit) = (gateway.lines()?, limit.unwrap_or(LIMIT_DEFAULT));
     if !(1..=PAGE_ITEMS_MAX).contains(&limit) {
         return Err(Code::BadRequest.with(format!("limit is from 1 to {PAGE_ITEMS_MAX}")));
     }
-    let header = |name| headers.get(name).map(|value| lossy(value.as_bytes()));
-    let resumed = header("last-event-id").filter(|id| !id.is_empty()).map(|id| id.parse());
-    let resumed = resumed.transpose().map_err(|_| Code::BadRequest.with("bad Last-Event-ID"))?;
-    let from = resumed.or(from).map(Slot);
-    let accepted = header(header::ACCEPT.as_str()).unwrap_or_default().to_ascii_lowercase();
-    // Clients generated from the OpenAPI document accept both types, but expect JSON.
-    if accepted.contains(stream::CONTENT_TYPE) && !accepted.starts_with("application/json") {
-        return stream::open(gateway, caller, from).await;
-    }
-    let from = from.unwrap_or_default();
-    let page = backend.page(from, limit).await?;
-    if page.lines.is_empty() && !page.more && from > Slot(0) {
-        check_within(from, backend.service().end_of_log().await?)?;
-    }
-    Ok(Json(page).into_response())
+    let page = backend.page(from.as_ref().map_or(Slot(0), |from| from.slot), limit).await?;
+    let is_at_end = page.lines.is_empty() && !page.more;
+    let log = position::check(backend.service(), from.as_ref(), is_at_end).await?;
+    Ok(([("indelible-log", log.clone())], Json(Page { log, ..page })).into_response())
 }
 
-/// Rejects a read position beyond the end of the log.
-pub(super) fn check_within(from: Slot, end: Slot) -> Result<(), Error> {
-    if from <= end {
-        return Ok(());
+impl Source for LineSource {
+    fn service<'a>(&self, gateway: &'a Gateway) -> Result<&'a ServiceClient, Error> {
+        Ok(gateway.lines()?.service())
     }
-    Err(Code::BeyondEnd.with(format!(
-        "the log ends at {end}, so position {from} is of another log, or from before a restore: \
-         begin again with from=0"
-    )))
+
+    fn feed<'a>(&self, gateway: &'a Gateway) -> &'a Feed {
+        &gateway.feed
+    }
+
+    fn decode(&self, gateway: &Gateway, entry: &Entry) -> Vec<Item> {
+        let event = gateway.lines().ok().and_then(|backend| backend.event(&entry.body));
+        event.map(|event| items(entry.slot, event)).unwrap_or_default()
+    }
+
+    fn wants(&self, _: &[u8]) -> bool {
+        true
+    }
+
+    fn read<'a>(&'a self, gateway: &'a Gateway, from: Slot) -> BoxFuture<'a, Result<Batch, Error>> {
+        Box::pin(async move { gateway.lines()?.batch(from).await })
+    }
+}
+
+/// Returns what a stream sends for an event of the room.
+pub(super) fn items(slot: Slot, event: Event) -> Vec<Item> {
+    let hidden =
+        |line: Slot| Item { name: Some("hidden"), ..Item::new(slot, &json!({ "slot": line.0 })) };
+    match event {
+        Event::Line(line) => vec![Item::new(slot, &Line::new(slot, line))],
+        Event::Hidden { line, .. } => vec![hidden(line)],
+        _ => Vec::new(),
+    }
+}
+
+impl From<Page> for Batch {
+    fn from(Page { lines, next, more, .. }: Page) -> Batch {
+        let items = lines.iter().map(|line| Item::new(Slot(line.slot), line)).collect();
+        Batch { items, next: Slot(next), more }
+    }
 }
 
 impl Line {

@@ -13,16 +13,19 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use utoipa::{IntoParams, ToSchema};
 
-use super::caller::{Caller, Writer};
+use super::caller::Caller;
 use super::error::{Code, Error};
-use super::input::{NoParams, Params, Segments, check_id, check_text, lossy};
+use super::input::{NoBody, NoParams, Params, Segments, check_id, check_text, lossy};
+use super::rights::{Access, Area};
 use super::service::{CALL_TIMEOUT, ServiceClient, decode, unavailable};
+use super::sse::{self, Output, RETRY_DELAY};
 use super::{Gateway, digest};
 use crate::client::{self, Client};
 use crate::net::tls;
@@ -39,6 +42,12 @@ const WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// The interval at which a waiting call polls its hold, since another call may get the notice.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval at which a stream reads its lock. Grants leave no entries to subscribe to.
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The maximum length of a hold's label. The lock service stores it with the caller's name.
+const LABEL_BYTES_MAX: usize = 100;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Path)]
@@ -60,6 +69,9 @@ pub(super) struct AcquireParams {
     ttl_ms: Option<u64>,
     /// Queues the hold, and waits this long, but at most 8 s and a third of the time to live.
     wait_ms: Option<u64>,
+    /// Shows others who holds the lock, such as a host name. The first value of a hold stays.
+    #[param(min_length = 1, max_length = 100)]
+    label: Option<String>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -92,8 +104,11 @@ pub(super) struct Grant {
 /// The holder of a lock.
 #[derive(Serialize, ToSchema)]
 struct Holder {
-    /// The name of a caller of this API, or the label of `indelible lock`.
+    /// The label of the hold or of `indelible lock`, or else the name of the caller.
     label: String,
+    /// The name of the caller, if the hold has a label.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    by: Option<String>,
     /// The fencing token.
     token: u64,
     /// The time of the grant, in milliseconds since 1970.
@@ -138,10 +153,15 @@ pub(super) struct Locks {
 )]
 pub(super) async fn acquire(
     State(gateway): State<Arc<Gateway>>,
-    Writer(caller): Writer,
+    caller: Caller,
     Segments(path): Segments<HoldPath>,
-    Params(AcquireParams { ttl_ms, wait_ms }): Params<AcquireParams>,
+    Params(AcquireParams { ttl_ms, wait_ms, label }): Params<AcquireParams>,
+    _: NoBody,
 ) -> Result<Json<Grant>, Error> {
+    caller.may(Access::Write, Area::Locks)?;
+    label.iter().try_for_each(|label| check_text("the label", label, LABEL_BYTES_MAX, &[]))?;
+    let label =
+        label.map_or_else(|| caller.name.clone(), |it| format!("{it} (by {})", caller.name));
     if ttl_ms.is_some_and(|ttl_ms| !TTL_MS.contains(&ttl_ms)) {
         let message = format!("ttl_ms is from {} to {}", TTL_MS.start(), TTL_MS.end());
         return Err(Code::BadRequest.with(message));
@@ -152,7 +172,7 @@ pub(super) async fn acquire(
     let _permit = wait_ms.map(|_| gateway.waits.enter()).transpose()?;
     let hold = Hold::open(gateway.locks()?, &caller, &path, ttl)?;
     let mut notices = hold.client.notices();
-    hold.request(&caller, if wait_ms.is_some() { Mode::Queue } else { Mode::Now }).await?;
+    hold.request(label, if wait_ms.is_some() { Mode::Queue } else { Mode::Now }).await?;
     loop {
         let waiting = match hold.renew().await {
             Err(error) if error.error == Code::Waiting && Instant::now() < until => error,
@@ -179,10 +199,12 @@ pub(super) async fn acquire(
 )]
 pub(super) async fn renew(
     State(gateway): State<Arc<Gateway>>,
-    Writer(caller): Writer,
+    caller: Caller,
     Segments(path): Segments<HoldPath>,
     _: Params<NoParams>,
+    _: NoBody,
 ) -> Result<Json<Grant>, Error> {
+    caller.may(Access::Write, Area::Locks)?;
     Hold::open(gateway.locks()?, &caller, &path, TTL_DEFAULT)?.renew().await
 }
 
@@ -193,10 +215,12 @@ pub(super) async fn renew(
 )]
 pub(super) async fn release(
     State(gateway): State<Arc<Gateway>>,
-    Writer(caller): Writer,
+    caller: Caller,
     Segments(path): Segments<HoldPath>,
     _: Params<NoParams>,
+    _: NoBody,
 ) -> Result<StatusCode, Error> {
+    caller.may(Access::Write, Area::Locks)?;
     let hold = Hold::open(gateway.locks()?, &caller, &path, TTL_DEFAULT)?;
     hold.call(hold.client.end()).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -209,9 +233,11 @@ pub(super) async fn release(
 )]
 pub(super) async fn list(
     State(gateway): State<Arc<Gateway>>,
-    _: Caller,
+    caller: Caller,
     Params(ListParams { prefix, after }): Params<ListParams>,
+    _: NoBody,
 ) -> Result<Json<Locks>, Error> {
+    caller.may(Access::Read, Area::Locks)?;
     let (prefix, after) = (prefix.unwrap_or_default().into(), after.map(Bytes::from));
     let answer = gateway.locks()?.query_page(Question::List { after, prefix }.encode()).await?;
     let Answer::List { locks, next } = answer else { return Err(Error::unexpected()) };
@@ -224,34 +250,72 @@ pub(super) async fn list(
     Ok(Json(Locks { locks: locks.collect(), next: next.as_deref().map(lossy) }))
 }
 
-/// Show a lock, or check a fencing token
+/// Show or watch a lock, or check a fencing token
+///
+/// With `Accept: text/event-stream`, the answer is an endless stream of server-sent events. The
+/// data of each unnamed event is a `Lock`: first the current state, and then each new state.
 #[utoipa::path(
     get, path = "/v1/locks/{lock}", operation_id = "show_lock",
     params(("lock" = String, Path, min_length = 1, example = "backup"), ShowParams),
-    responses((status = 200, description = "The lock, held or free.", body = Lock))
+    responses((status = 200, description = "The lock, held or free.",
+        content((Lock = "application/json"), ("text/event-stream"))))
 )]
 pub(super) async fn show(
     State(gateway): State<Arc<Gateway>>,
-    _: Caller,
+    caller: Caller,
     Segments(name): Segments<String>,
     Params(ShowParams { token }): Params<ShowParams>,
-) -> Result<Json<Lock>, Error> {
+    headers: HeaderMap,
+    _: NoBody,
+) -> Result<Response, Error> {
+    caller.may(Access::Read, Area::Locks)?;
     let Ok([name]) = <[Bytes; 1]>::try_from(lock_names(&name)?) else {
         return Err(Code::BadRequest.with("ask for one lock at a time"));
     };
-    let answer =
-        gateway.locks()?.query_page(Question::Show { name: name.clone() }.encode()).await?;
+    let locks = gateway.locks()?;
+    if !sse::is_wanted(&headers) {
+        return Ok(Json(read(locks, &name, token).await?).into_response());
+    }
+    let permit = gateway.streams.enter()?;
+    Ok(sse::respond(gateway, caller, permit, move |gateway, output| async move {
+        watch(gateway.locks().ok()?, &name, token, output).await
+    }))
+}
+
+/// Sends the state of a lock whenever it differs from the last one.
+async fn watch(locks: &ServiceClient, name: &Bytes, token: Option<u64>, to: Output) -> Option<()> {
+    let mut sent = String::new();
+    loop {
+        let state = read(locks, name, token).await.ok().map(|lock| sse::data(&lock));
+        to.report(state.is_some()).await?;
+        let delay = if state.is_some() { WATCH_INTERVAL } else { RETRY_DELAY };
+        // After `unavailable`, the client gets the state even if it is the same.
+        let state = state.unwrap_or_default();
+        if !state.is_empty() && state != sent {
+            to.send(format!("data: {state}\n\n")).await?;
+        }
+        sent = state;
+        sleep(delay).await;
+    }
+}
+
+async fn read(locks: &ServiceClient, name: &Bytes, token: Option<u64>) -> Result<Lock, Error> {
+    let answer = locks.query_page(Question::Show { name: name.clone() }.encode()).await?;
     let Answer::Show { holder, waiting, left_out } = answer else {
         return Err(Error::unexpected());
     };
     let current = token.map(|token| holder.as_ref().is_some_and(|it| it.token == Slot(token)));
     let (holder, waiting) = (holder.map(Holder::from), waiting.len() as u64 + left_out);
-    Ok(Json(Lock { name: lossy(&name), holder, waiting, current }))
+    Ok(Lock { name: lossy(name), holder, waiting, current })
 }
 
 impl From<lock::Hold> for Holder {
     fn from(lock::Hold { label, token, since_ms, ttl_ms, .. }: lock::Hold) -> Holder {
-        Holder { label: lossy(&label), token: token.0, since_ms, ttl_ms }
+        let stored = lossy(&label);
+        let parts = stored.strip_suffix(')').and_then(|it| it.rsplit_once(" (by "));
+        let (label, by) =
+            parts.map_or((&*stored, None), |(label, by)| (label, Some(by.to_owned())));
+        Holder { label: label.to_owned(), by, token: token.0, since_ms, ttl_ms }
     }
 }
 
@@ -294,8 +358,8 @@ impl<'a> Hold<'a> {
     }
 
     /// Sends the lock request, the session's only command. A retry gets the cached reply.
-    async fn request(&self, caller: &Caller, mode: Mode) -> Result<(), Error> {
-        let ask = Ask::Lock { names: self.names.clone(), label: caller.name.clone().into(), mode };
+    async fn request(&self, label: String, mode: Mode) -> Result<(), Error> {
+        let ask = Ask::Lock { names: self.names.clone(), label: label.into(), mode };
         let refusal = match self.call(self.client.call(ask.encode())).await {
             Ok(reply) => match decode(&reply.body.unwrap_or_default())? {
                 Said::Granted { .. } | Said::Queued { .. } => return Ok(()),

@@ -3,9 +3,10 @@
 //! | module | content |
 //! |---|---|
 //! | `lines`, `stream`, `hook`, `locks`, `polls` | the routes |
+//! | `sse`, `position`, `slack` | server-sent events; read positions; Slack's messages as text |
 //! | `openapi` | the OpenAPI document, generated from the routes |
-//! | `input`, `caller`, `error` | the parts of a request, its sender, and the errors |
-//! | `tokens` | the tokens file |
+//! | `input`, `charset`, `caller`, `error` | the parts of a request, its sender, and the errors |
+//! | `tokens`, `rights` | the tokens file, and what a token may do |
 //! | `service`, `backend` | the shared cluster clients; the commands for each kind of cluster |
 //!
 //! **Architecture invariant:** gateways are stateless, so any call may go to any gateway.
@@ -15,6 +16,7 @@
 
 mod backend;
 mod caller;
+mod charset;
 mod error;
 mod hook;
 mod input;
@@ -22,7 +24,11 @@ mod lines;
 mod locks;
 mod openapi;
 mod polls;
+mod position;
+mod rights;
 mod service;
+mod slack;
+mod sse;
 mod stream;
 mod tokens;
 
@@ -33,7 +39,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderValue, Method, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post, put};
+use axum::routing::{delete, get, post, put};
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
@@ -140,6 +146,7 @@ fn routes(gateway: &Arc<Gateway>) -> Router {
     let no_route = async || Code::NotFound.with("no such route: /v1/openapi.json lists the routes");
     Router::new()
         .route("/v1/lines", get(lines::read).post(lines::append))
+        .route("/v1/lines/{slot}", delete(lines::hide))
         .route("/v1/locks", get(locks::list))
         .route("/v1/locks/{names}", get(locks::show))
         .route("/v1/locks/{names}/holds/{id}", hold)
@@ -183,7 +190,7 @@ impl Gateway {
         self.polls.as_deref().ok_or_else(|| no_service("poll"))
     }
 
-    /// Resolves when a long call must end: the gateway stops, or the caller's token is removed.
+    /// Resolves when a long call must end: the gateway stops, or the caller's token changes.
     async fn interrupted(&self, caller: &Caller) {
         self.ending.run_until_cancelled(caller.revoked(self)).await;
     }

@@ -12,20 +12,20 @@ use utoipa::{OpenApi, PartialSchema};
 use super::{Gateway, hook, lines, locks, polls};
 
 /// The error responses that any route may return.
-const ERRORS: [(&str, &str); 7] = [
+const ERRORS: [(&str, &str); 8] = [
     ("400", "Bad input, or a feature that this cluster lacks."),
     ("401", "The token is missing or unknown."),
     ("403", "The caller lacks the right, or its name belongs to somebody else."),
-    ("404", "No such route or poll, or the gateway lacks the service."),
+    ("404", "No such route, line or poll, or the gateway lacks the service."),
+    ("408", "The body has not arrived in time."),
     ("413", "The body, a text or a name is too long."),
     ("429", "A limit is reached. Retry later."),
     ("503", "No majority has answered. The outcome is unknown."),
 ];
 
 /// The additional error responses of routes that take a body.
-const BODY_ERRORS: [(&str, &str); 3] = [
-    ("408", "The body has not arrived in time."),
-    ("415", "The content type is wrong."),
+const BODY_ERRORS: [(&str, &str); 2] = [
+    ("415", "The content type or the charset is wrong."),
     ("507", "The cluster has no room for more history. The call has no effect."),
 ];
 
@@ -35,6 +35,7 @@ const BODY_ERRORS: [(&str, &str); 3] = [
     paths(
         lines::append,
         lines::read,
+        lines::hide,
         locks::acquire,
         locks::renew,
         locks::release,
@@ -52,10 +53,15 @@ struct Document;
 pub(super) async fn document(State(gateway): State<Arc<Gateway>>) -> Json<openapi::OpenApi> {
     let (mut document, has_tokens) = (Document::openapi(), gateway.tokens.is_some());
     if has_tokens {
-        let scheme = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
-        document.components.get_or_insert_default().add_security_scheme("token", scheme);
-        document.security = Some(vec![SecurityRequirement::new("token", [""; 0])]);
+        for (name, scheme) in [("token", HttpAuthScheme::Bearer), ("basic", HttpAuthScheme::Basic)]
+        {
+            let scheme = SecurityScheme::Http(Http::new(scheme));
+            document.components.get_or_insert_default().add_security_scheme(name, scheme);
+            document.security.get_or_insert_default().push(SecurityRequirement::new(name, [""; 0]));
+        }
     }
+    // The address is relative to the document, so that it is right under a proxy's sub-path.
+    document.servers = Some(vec![openapi::Server::new("..")]);
     for item in document.paths.paths.values_mut() {
         let operations = [&mut item.get, &mut item.put, &mut item.post, &mut item.delete];
         operations.into_iter().flatten().for_each(|operation| complete(operation, has_tokens));

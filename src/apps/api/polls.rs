@@ -5,14 +5,17 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Gateway;
 use super::backend::Backend;
-use super::caller::{Caller, Writer};
+use super::caller::Caller;
 use super::error::{Code, Error};
-use super::input::{self, Body, Key, Kind, NoParams, Params, Segments, check_text, lossy};
+use super::input::{self, Body, Key, Kind, NoBody, NoParams, Params, Segments, check_text, lossy};
+use super::rights::{Access, Area};
 use crate::services::all::messages::{self, CHOICE_BYTES_MAX, FOR_MS_MAX, QUESTION_BYTES_MAX};
 use crate::services::all::{self, Refusal};
 use crate::services::poll::{self, PollId};
@@ -59,11 +62,12 @@ pub(super) struct Poll {
 )]
 pub(super) async fn open(
     State(gateway): State<Arc<Gateway>>,
-    Writer(caller): Writer,
+    caller: Caller,
     _: Params<NoParams>,
     key: Key,
     body: Body,
 ) -> Result<Json<Poll>, Error> {
+    caller.may(Access::Write, Area::Polls)?;
     let backend = gateway.polls()?;
     read(backend, backend.open_poll(caller.actor(), key, body).await?).await
 }
@@ -76,10 +80,12 @@ pub(super) async fn open(
 )]
 pub(super) async fn show(
     State(gateway): State<Arc<Gateway>>,
-    _: Caller,
+    caller: Caller,
     Segments(id): Segments<u64>,
     _: Params<NoParams>,
+    _: NoBody,
 ) -> Result<Json<Poll>, Error> {
+    caller.may(Access::Read, Area::Polls)?;
     read(gateway.polls()?, PollId(id)).await
 }
 
@@ -89,17 +95,26 @@ pub(super) async fn show(
 #[utoipa::path(
     post, path = "/v1/polls/{id}/close", operation_id = "close_poll",
     params(("id" = u64, Path, example = 1)),
-    responses((status = 200, description = "The poll is closed, now or earlier.", body = Poll))
+    responses(
+        (status = 200, description = "The poll is closed, now or earlier.", body = Poll),
+        (status = 204, description = "The same, for a token that may not read polls."),
+    )
 )]
 pub(super) async fn close(
     State(gateway): State<Arc<Gateway>>,
-    Writer(caller): Writer,
+    caller: Caller,
     Segments(id): Segments<u64>,
     _: Params<NoParams>,
-) -> Result<Json<Poll>, Error> {
+    _: NoBody,
+) -> Result<Response, Error> {
+    caller.may(Access::Write, Area::Polls)?;
     let (backend, poll) = (gateway.polls()?, PollId(id));
     backend.close_poll(caller.actor(), poll).await?;
-    read(backend, poll).await
+    // Closing a closed poll succeeds for anybody, and must not reveal its result.
+    if caller.may(Access::Read, Area::Polls).is_err() {
+        return Ok(StatusCode::NO_CONTENT.into_response());
+    }
+    Ok(read(backend, poll).await?.into_response())
 }
 
 pub(super) fn new_poll(body: &Body) -> Result<messages::NewPoll, Error> {

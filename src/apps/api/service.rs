@@ -6,15 +6,17 @@
 //! A semaphore limits the page queries in flight, so that their answers never overflow the node's
 //! send queue. A call that waits for a permit times out only if no pages arrive meanwhile.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use axum::http::HeaderMap;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{Code, Error};
+use super::position::LogName;
 use crate::client::{self, Client, Lease, Options, Probe};
 use crate::cluster::Cluster;
 use crate::paxos::{ClientId, Slot};
@@ -41,6 +43,12 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between attempts to ask the leader for the end of the log.
 const PROBE_BACKOFF: Duration = Duration::from_millis(50);
 
+/// The time for which the name of the log is cached. A replaced store changes a part of the name.
+const LOG_NAME_TTL: Duration = Duration::from_secs(10);
+
+/// The same time while the name lacks the store of a member, as in a cluster's first moments.
+const PARTIAL_LOG_NAME_TTL: Duration = Duration::from_millis(500);
+
 /// The gateway's connections to one service of a cluster.
 #[derive(Debug)]
 pub(super) struct ServiceClient {
@@ -54,6 +62,15 @@ pub(super) struct ServiceClient {
     pages: Semaphore,
     /// The time at which the last page arrived.
     page_at: Mutex<Instant>,
+    log: Mutex<Option<CachedLogName>>,
+}
+
+/// The name of the log that one client reads. A client refuses the nodes of any other log.
+#[derive(Debug)]
+struct CachedLogName {
+    name: LogName,
+    reader: Weak<Client>,
+    expires: Instant,
 }
 
 type Shared = Mutex<Option<Arc<Client>>>;
@@ -62,7 +79,15 @@ impl ServiceClient {
     pub(super) fn new(name: &'static str, cluster: &Cluster) -> ServiceClient {
         let (writer, reader) = (None.into(), None.into());
         let (pages, page_at) = (Semaphore::new(PAGES_MAX), Instant::now().into());
-        ServiceClient { name, cluster: cluster.clone(), writer, reader, pages, page_at }
+        ServiceClient {
+            name,
+            cluster: cluster.clone(),
+            writer,
+            reader,
+            pages,
+            page_at,
+            log: None.into(),
+        }
     }
 
     pub(super) fn cluster(&self) -> &Cluster {
@@ -107,23 +132,55 @@ impl ServiceClient {
         decode(&page)
     }
 
-    /// Returns a slot above that of every acknowledged command.
-    pub(super) async fn end_of_log(&self) -> Result<Slot, Error> {
+    /// Returns the headers that name the log in the answer to a write, which has succeeded even if
+    /// the name is unknown.
+    pub(super) async fn log_headers(&self) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        if let Ok(name) = self.log_name().await {
+            name.add_to(&mut headers);
+        }
+        headers
+    }
+
+    /// Returns the name of the log, from the cache if possible.
+    pub(super) async fn log_name(&self) -> Result<LogName, Error> {
+        let (reader, now) =
+            (Arc::downgrade(&self.client(&self.reader, Duration::ZERO)), Instant::now());
+        let stale = match lock(&self.log).as_mut().filter(|it| it.reader.ptr_eq(&reader)) {
+            Some(cached) if now < cached.expires => return Ok(cached.name.clone()),
+            Some(cached) => {
+                // Other calls use the cached name while this one asks.
+                cached.expires = now + LOG_NAME_TTL;
+                Some(cached.name.clone())
+            }
+            None => None,
+        };
+        self.end_of_log().await.map(|(name, _)| name).or_else(|error| stale.ok_or(error))
+    }
+
+    /// Returns the name of the log, and a slot above that of every acknowledged command.
+    pub(super) async fn end_of_log(&self) -> Result<(LogName, Slot), Error> {
         let client = self.client(&self.reader, Duration::ZERO);
         let ask = async || {
             let node = client.status().borrow().connected?;
             let mut probe = Probe::find_node(&self.cluster, node, PROBE_TIMEOUT).await.ok()?;
-            Some(probe.status_after_read().await.ok()??.applied)
+            probe.status_after_read().await.ok()?
         };
         let asking = async {
             loop {
-                if let Ok(Some(end)) = timeout(PROBE_TIMEOUT, ask()).await {
-                    return Ok(end);
+                if let Ok(Some(status)) = timeout(PROBE_TIMEOUT, ask()).await {
+                    return Ok(status);
                 }
                 sleep(PROBE_BACKOFF).await;
             }
         };
-        call_shared(&self.reader, &client, CALL_TIMEOUT, asking).await
+        let status = call_shared(&self.reader, &client, CALL_TIMEOUT, asking).await?;
+        let name = LogName::of(&self.cluster.identity(), &status);
+        let is_partial = name.parts().len() < usize::from(status.members);
+        let expires = Instant::now() + if is_partial { PARTIAL_LOG_NAME_TTL } else { LOG_NAME_TTL };
+        let reader = Arc::downgrade(&client);
+        *lock(&self.log) = Some(CachedLogName { name: name.clone(), reader, expires });
+        Ok((name, status.applied))
     }
 
     fn client(&self, shared: &Shared, ttl: Duration) -> Arc<Client> {

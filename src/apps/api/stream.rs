@@ -1,67 +1,85 @@
-//! Streams of lines as server-sent events. The id of an event is the slot after its line.
+//! Streams of the log as server-sent events. The id of an event is the position after it.
 //!
-//! The gateway has one subscription, the [`Feed`], and encodes its events once for all streams. A
+//! All streams of one kind share a subscription, the [`Feed`], which encodes each event once. A
 //! stream that lags behind the feed queries pages instead, one at a time as its client reads them.
 //! Streams therefore cost the nodes little, and a stalled client uses little memory.
 //!
-//! A subscription cannot distinguish an idle room from a lost majority. The feed therefore also
+//! A subscription cannot distinguish an idle log from a lost majority. The feed therefore also
 //! sends periodic queries, and streams report `unavailable` when those time out.
 //!
-//! Invariant: a stream has sent exactly the lines from its start to its cursor, in order.
+//! Invariant: a stream has sent exactly the events from its start to its cursor, in order, and all
+//! of one log.
 
-use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::fmt::Write;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{Semaphore, broadcast, mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Semaphore, broadcast, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Gateway;
-use super::backend::Backend;
 use super::caller::Caller;
-use super::error::Error;
-use super::lines::{self, Line, check_within};
-use super::service::{CALL_TIMEOUT, lock};
-use crate::client::{self, Client, Page};
+use super::error::{Code, Error};
+use super::position::{LogName, Position};
+use super::service::{CALL_TIMEOUT, ServiceClient, lock};
+use super::sse::{self, Output, RETRY_DELAY};
+use crate::client::{self, Client};
 use crate::paxos::Slot;
-use crate::services::all::Event;
-
-pub(super) const CONTENT_TYPE: &str = "text/event-stream";
-
-/// The event that repeats while no majority answers. It has no id, since it is no part of the log.
-const UNAVAILABLE: &[u8] = b"event: unavailable\ndata: {\"message\":\"no majority of the cluster \
-    answers this gateway, so lines may be missing: wait, or resume at another gateway\"}\n\n";
-
-/// The event that follows the last [`UNAVAILABLE`].
-const AVAILABLE: &[u8] = b"event: available\ndata: {}\n\n";
-
-/// The interval between SSE comments, which stop proxies from closing an idle stream.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+use crate::wire::client::Entry;
 
 /// The timeout for checking a stream's start position. After a timeout the status is still 200,
 /// because an `EventSource` never reconnects after an error status.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The delay before a failed read is retried; also the interval of the feed's health checks.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
-
 /// The number of feed chunks that are buffered for slow streams.
 const CHUNKS_MAX: usize = 32;
 
-/// The target size of a chunk while a stream catches up. A chunk has at least one line.
+/// The target size of a chunk while a stream catches up. A chunk has at least one slot.
 const CATCH_UP_BYTES: usize = 32 << 10;
 
 /// The maximum number of streams that read a page at the same time.
 const READS_MAX: usize = 4;
 
-/// The subscription that all streams share. It runs only while there are streams.
+/// The part of the log that a stream follows.
+pub(super) trait Source: Send + Sync + 'static {
+    fn service<'a>(&self, gateway: &'a Gateway) -> Result<&'a ServiceClient, Error>;
+    /// Returns the feed that all sources of this type share.
+    fn feed<'a>(&self, gateway: &'a Gateway) -> &'a Feed;
+    /// Decodes an archive entry for the feed, and so for all sources of this type.
+    fn decode(&self, gateway: &Gateway, entry: &Entry) -> Vec<Item>;
+    /// Whether the stream gets the items of the feed that have this [`Item::topic`].
+    fn wants(&self, topic: &[u8]) -> bool;
+    /// Reads the stream's first items from a slot on.
+    fn read<'a>(&'a self, gateway: &'a Gateway, from: Slot) -> BoxFuture<'a, Result<Batch, Error>>;
+}
+
+/// An event of a stream.
+#[derive(Debug)]
+pub(super) struct Item {
+    pub(super) slot: Slot,
+    /// The name of the event; `None` for the stream's content.
+    pub(super) name: Option<&'static str>,
+    /// The key by which streams select items of the feed.
+    pub(super) topic: Bytes,
+    pub(super) data: String,
+}
+
+/// All items of a stream from some slot up to `next`.
+pub(super) struct Batch {
+    pub(super) items: Vec<Item>,
+    pub(super) next: Slot,
+    /// Whether the log goes on after `next`.
+    pub(super) more: bool,
+}
+
+/// The subscription that streams share. It runs only while there are streams.
 #[derive(Debug)]
 pub(super) struct Feed {
     /// The channel of the running subscription, and the slot at which its next chunk begins.
@@ -71,96 +89,105 @@ pub(super) struct Feed {
     has_majority: watch::Sender<bool>,
 }
 
-/// The encoded events of the slots `first..next`.
+/// The encoded events of some slots.
 #[derive(Debug)]
 struct Chunk {
-    first: Slot,
-    next: Slot,
+    slots: Range<Slot>,
     bytes: Bytes,
-    /// The slot of each event, and its offset in `bytes`.
-    offsets: Vec<(Slot, usize)>,
+    /// The slot and the topic of each event, and its place in `bytes`.
+    events: Vec<(Slot, Bytes, Range<usize>)>,
 }
 
 /// The task that produces one event stream.
-struct Stream<'a> {
-    gateway: &'a Arc<Gateway>,
-    backend: &'a dyn Backend,
-    output: &'a mpsc::Sender<Bytes>,
-    /// Whether the last report to the client was [`UNAVAILABLE`].
-    is_unavailable: AtomicBool,
+struct Stream {
+    gateway: Arc<Gateway>,
+    source: Arc<dyn Source>,
+    output: Output,
 }
 
-/// Answers with a stream that begins at this slot, or at the end of the log.
+/// Answers with a stream that begins at this position, or at the end of the log.
 pub(super) async fn open(
     gateway: Arc<Gateway>,
     caller: Caller,
-    from: Option<Slot>,
+    source: impl Source,
+    from: Option<Position>,
 ) -> Result<Response, Error> {
-    let permit = gateway.streams.enter()?;
-    let end = timeout(CHECK_TIMEOUT, gateway.lines()?.service().end_of_log()).await;
+    let (permit, deadline) = (gateway.streams.enter()?, Instant::now() + CHECK_TIMEOUT);
+    let end = timeout_at(deadline, source.service(&gateway)?.end_of_log()).await;
     let end = end.ok().and_then(Result::ok);
-    if let (Some(from), Some(end)) = (from, end) {
-        check_within(from, end)?;
-    }
-    let (output, events) = mpsc::channel(1);
-    tokio::spawn(async move {
-        let (_permit, Ok(backend)) = (permit, gateway.lines()) else { return };
-        let stream =
-            Stream { gateway: &gateway, backend, output: &output, is_unavailable: false.into() };
-        tokio::select! {
-            biased;
-            () = gateway.interrupted(&caller) => {}
-            () = output.closed() => {}
-            _ = stream.run(from, end) => {}
+    if let (Some(from), Some((log, end))) = (&from, &end) {
+        from.check(log, Some(*end))?;
+        // A refusal of the first page becomes the status, which ends a client's attempts.
+        if from.slot < *end
+            && let Ok(Err(error)) = timeout_at(deadline, source.read(&gateway, from.slot)).await
+            && error.error != Code::Unavailable
+        {
+            return Err(error);
         }
+    }
+    let log = end.as_ref().map(|(log, _)| log.clone());
+    let mut response = sse::respond(gateway, caller, permit, |gateway, output| async move {
+        Stream { gateway, source: Arc::new(source), output }.run(from, end).await
     });
-    let events = futures_util::stream::unfold(events, async |mut events| {
-        let heartbeat = Some(Bytes::from_static(b":\n\n"));
-        let next = timeout(KEEP_ALIVE_INTERVAL, events.recv()).await.unwrap_or(heartbeat)?;
-        Some((Ok::<_, Infallible>(next), events))
-    });
-    // The second header keeps nginx from buffering the events.
-    let headers = [("content-type", CONTENT_TYPE), ("x-accel-buffering", "no")];
-    Ok((headers, Body::from_stream(events)).into_response())
+    if let Some(log) = log {
+        log.add_to(response.headers_mut());
+    }
+    Ok(response)
 }
 
-impl Stream<'_> {
-    /// Sends events until the client disconnects, or its start position proves to be beyond the end
-    /// of the log. In that case the client gets the error when it reconnects.
-    async fn run(&self, from: Option<Slot>, mut end: Option<Slot>) -> Option<()> {
-        self.send(Bytes::from_static(b"retry: 1000\n\n")).await?;
-        let end = loop {
+impl Item {
+    pub(super) fn new(slot: Slot, data: &impl Serialize) -> Item {
+        Item { slot, name: None, topic: Bytes::new(), data: sse::data(data) }
+    }
+
+    fn write(&self, text: &mut String, id: Slot, log: &LogName) {
+        if let Some(name) = self.name {
+            text.extend(["event: ", name, "\n"]);
+        }
+        // Writing to a string cannot fail.
+        let _ = write!(text, "id: {id}-{log}\ndata: {}\n\n", self.data);
+    }
+}
+
+impl Stream {
+    /// Sends events until the client disconnects, or its position proves to be unusable.
+    async fn run(&self, from: Option<Position>, mut end: Option<(LogName, Slot)>) -> Option<()> {
+        let service = self.source.service(&self.gateway).ok()?;
+        let (log, end) = loop {
             match end {
                 Some(end) => break end,
-                None => end = self.backend.service().end_of_log().await.ok(),
+                None => end = service.end_of_log().await.ok(),
             }
-            self.report(end.is_some()).await?;
+            self.output.report(end.is_some()).await?;
         };
-        let cursor = from.unwrap_or(end);
-        check_within(cursor, end).ok()?;
-        if from.is_none() {
-            // Without an id, a client that reconnects before the first line would skip lines.
-            let mut start = b"event: start\n".to_vec();
-            write_event(&mut start, cursor, &json!({ "next": cursor.0 }));
-            self.send(start.into()).await?;
+        let slot = from.as_ref().map_or(end, |from| from.slot);
+        if let Some(Err(error)) = from.as_ref().map(|from| from.check(&log, Some(end))) {
+            return self.output.fail(&error).await;
         }
-        let mut has_majority = self.gateway.feed.has_majority.subscribe();
+        if from.is_none() {
+            // Without an id, a client that reconnects before the first event would skip events.
+            let (data, mut text) =
+                (json!({ "next": end.0, "log": log.to_string() }), String::new());
+            Item { name: Some("start"), ..Item::new(end, &data) }.write(&mut text, end, &log);
+            self.output.send(text).await?;
+        }
+        let mut has_majority = self.source.feed(&self.gateway).has_majority.subscribe();
         let reporting = async {
             loop {
                 has_majority.changed().await.ok()?;
                 let is_available = *has_majority.borrow_and_update();
-                self.report(is_available).await?;
+                self.output.report(is_available).await?;
             }
         };
         tokio::select! {
-            ended = self.follow(cursor, end) => ended,
+            ended = self.follow(Position { slot, log: Some(log) }, end) => ended,
             ended = reporting => ended,
         }
     }
 
-    /// Sends the lines from `cursor` on. All slots below `end` are known to be decided.
-    async fn follow(&self, mut cursor: Slot, end: Slot) -> Option<()> {
-        let (mut chunks, fed) = self.gateway.feed.join(self.gateway, end);
+    /// Sends the events from `cursor` on. All slots below `end` are known to be decided.
+    async fn follow(&self, mut cursor: Position, end: Slot) -> Option<()> {
+        let (mut chunks, fed) = self.join_feed(cursor.log.clone()?, end);
         self.catch_up(&mut cursor, end.max(fed)).await?;
         loop {
             let chunk = match chunks.recv().await {
@@ -168,53 +195,67 @@ impl Stream<'_> {
                 Err(RecvError::Lagged(_)) => continue,
                 Err(RecvError::Closed) => return None,
             };
-            self.catch_up(&mut cursor, chunk.first).await?;
-            if let Some((_, offset)) = chunk.offsets.iter().find(|(slot, _)| *slot >= cursor) {
-                self.send(chunk.bytes.slice(offset..)).await?;
-            }
-            cursor = cursor.max(chunk.next);
+            self.catch_up(&mut cursor, chunk.slots.start).await?;
+            let is_wanted = |slot, topic: &[u8]| slot >= cursor.slot && self.source.wants(topic);
+            self.output.send(chunk.select(is_wanted)).await?;
+            cursor.slot = cursor.slot.max(chunk.slots.end);
         }
     }
 
     /// Reads and sends pages until the cursor reaches `target`, below which all slots are decided.
-    async fn catch_up(&self, cursor: &mut Slot, target: Slot) -> Option<()> {
-        while *cursor < target {
-            // Wait for room in the channel without holding it, since `report` may need that room.
-            drop(self.output.reserve().await.ok()?);
-            let permit = self.gateway.feed.reads.acquire().await.ok()?;
-            let page = self.backend.page(*cursor, lines::LIMIT_DEFAULT).await;
-            drop(permit);
-            self.report(page.is_ok()).await?;
-            let Ok(page) = page else {
-                sleep(RETRY_DELAY).await;
-                continue;
-            };
-            *cursor = if page.more { Slot(page.next) } else { target.max(Slot(page.next)) };
-            let mut bytes = Vec::new();
-            for line in &page.lines {
-                if bytes.len() >= CATCH_UP_BYTES {
-                    *cursor = Slot(line.slot);
-                    break;
+    async fn catch_up(&self, cursor: &mut Position, target: Slot) -> Option<()> {
+        while cursor.slot < target {
+            self.output.wait_for_room().await?;
+            let (Batch { mut items, next, more }, log) = match self.read(cursor).await {
+                Ok(read) => read,
+                Err(error) if error.error == Code::Unavailable => {
+                    self.output.report(false).await?;
+                    sleep(RETRY_DELAY).await;
+                    continue;
                 }
-                write_event(&mut bytes, Slot(line.slot).next(), line);
+                Err(error) => return self.output.fail(&error).await,
+            };
+            let (mut next, mut bytes) = (if more { next } else { target.max(next) }, 0);
+            let cut = items.windows(2).position(|pair| {
+                bytes += pair[0].data.len();
+                bytes >= CATCH_UP_BYTES && pair[0].slot < pair[1].slot
+            });
+            if let Some(last) = cut {
+                next = items[last + 1].slot;
+                items.truncate(last + 1);
             }
-            drop(page);
-            self.send(bytes.into()).await?;
+            let bytes = Chunk::new(cursor.slot..next, items, &log).bytes;
+            *cursor = Position { slot: next, log: Some(log) };
+            self.output.report(true).await?;
+            self.output.send(bytes).await?;
         }
         Some(())
     }
 
-    /// Sends `unavailable` for each failure to reach a majority, and `available` on recovery.
-    async fn report(&self, is_available: bool) -> Option<()> {
-        let was_unavailable = self.is_unavailable.swap(!is_available, Ordering::Relaxed);
-        if is_available && !was_unavailable {
-            return Some(());
-        }
-        self.send(Bytes::from_static(if is_available { AVAILABLE } else { UNAVAILABLE })).await
+    /// Reads one page. The cluster may have been replaced since the last one.
+    async fn read(&self, cursor: &Position) -> Result<(Batch, LogName), Error> {
+        let permit = self.source.feed(&self.gateway).reads.acquire().await;
+        let batch = self.source.read(&self.gateway, cursor.slot).await?;
+        drop(permit);
+        let log = self.source.service(&self.gateway)?.log_name().await?;
+        cursor.check(&log, None)?;
+        Ok((batch, log))
     }
 
-    async fn send(&self, bytes: Bytes) -> Option<()> {
-        self.output.send(bytes).await.ok()
+    /// Returns future chunks and their first slot. Starts the subscription at `end` if needed.
+    fn join_feed(&self, log: LogName, end: Slot) -> (broadcast::Receiver<Arc<Chunk>>, Slot) {
+        let mut running = lock(&self.source.feed(&self.gateway).running);
+        let (chunks, next) = running.get_or_insert_with(|| {
+            let (gateway, source) = (Arc::clone(&self.gateway), Arc::clone(&self.source));
+            tokio::spawn(async move {
+                let feed = source.feed(&gateway);
+                feed.run(&gateway, &*source, log, end).await;
+                // Dropping the sender ends the remaining streams, whose clients then reconnect.
+                *lock(&feed.running) = None;
+            });
+            (broadcast::Sender::new(CHUNKS_MAX), end)
+        });
+        (chunks.subscribe(), *next)
     }
 }
 
@@ -226,29 +267,25 @@ impl Default for Feed {
 }
 
 impl Feed {
-    /// Returns future chunks and their first slot. Starts the subscription at `end` if needed.
-    fn join(&self, gateway: &Arc<Gateway>, end: Slot) -> (broadcast::Receiver<Arc<Chunk>>, Slot) {
-        let mut running = lock(&self.running);
-        let (chunks, next) = running.get_or_insert_with(|| {
-            let gateway = Arc::clone(gateway);
-            tokio::spawn(async move {
-                gateway.feed.run(&gateway, end).await;
-                // Dropping the sender ends the remaining streams, whose clients then reconnect.
-                *lock(&gateway.feed.running) = None;
-            });
-            (broadcast::Sender::new(CHUNKS_MAX), end)
-        });
-        (chunks.subscribe(), *next)
-    }
-
     /// Runs the subscription until no stream is left, or until the nodes refuse the gateway
     /// permanently. That happens after a restore from backup.
-    async fn run(&self, gateway: &Gateway, from: Slot) -> Option<()> {
-        let backend = gateway.lines().ok()?;
-        let client = backend.service().open(client::new_id(), Duration::ZERO);
+    async fn run(
+        &self,
+        gateway: &Gateway,
+        source: &dyn Source,
+        log: LogName,
+        from: Slot,
+    ) -> Option<()> {
+        let service = source.service(gateway).ok()?;
+        let (client, log) = (service.open(client::new_id(), Duration::ZERO), Mutex::new(log));
+        let encode = |page: client::Page| {
+            let items = page.entries.iter().flat_map(|entry| source.decode(gateway, entry));
+            Chunk::new(page.first..page.next, items.collect(), &lock(&log))
+        };
         tokio::select! {
-            ended = self.publish_chunks(backend, &client, from) => ended,
+            ended = self.publish_chunks(&client, from, encode) => ended,
             ended = self.watch_majority(&client) => ended,
+            ended = watch_log_name(service, &log) => ended,
         }
     }
 
@@ -264,20 +301,20 @@ impl Feed {
 
     async fn publish_chunks(
         &self,
-        backend: &dyn Backend,
         client: &Client,
         from: Slot,
+        encode: impl Fn(client::Page) -> Chunk,
     ) -> Option<()> {
         let mut pages = client.subscribe(from).await.ok()?;
         while !client.refusal().is_some_and(|refusal| refusal.is_final) {
             let chunk = match timeout(RETRY_DELAY, pages.recv()).await {
-                Ok(page) => Some(Chunk::of(backend, &page?)),
+                Ok(page) => Some(encode(page?)),
                 Err(_) => None,
             };
             let mut running = lock(&self.running);
             let (chunks, next) = running.as_mut().filter(|(it, _)| it.receiver_count() > 0)?;
             if let Some(chunk) = chunk {
-                *next = chunk.next;
+                *next = chunk.slots.end;
                 chunks.send(Arc::new(chunk)).ok()?;
             }
         }
@@ -285,30 +322,37 @@ impl Feed {
     }
 }
 
-impl Chunk {
-    fn of(backend: &dyn Backend, page: &Page) -> Chunk {
-        let (mut bytes, mut offsets) = (Vec::new(), Vec::new());
-        for entry in &page.entries {
-            let (offset, id) = (bytes.len(), entry.slot.next());
-            match backend.event(&entry.body) {
-                Some(Event::Line(line)) => {
-                    write_event(&mut bytes, id, &Line::new(entry.slot, line));
-                }
-                Some(Event::Hidden { line, .. }) => {
-                    bytes.extend(b"event: hidden\n");
-                    write_event(&mut bytes, id, &json!({ "slot": line.0 }));
-                }
-                Some(_) | None => continue,
-            }
-            offsets.push((entry.slot, offset));
+/// Keeps the name of a log current while its stores are replaced. Returns if the log is replaced.
+async fn watch_log_name(service: &ServiceClient, log: &Mutex<LogName>) -> Option<()> {
+    loop {
+        sleep(RETRY_DELAY).await;
+        if let Ok(current) = service.log_name().await {
+            let mut log = lock(log);
+            *log = log.is_same_log(&current).then_some(current)?;
         }
-        Chunk { first: page.first, next: page.next, bytes: bytes.into(), offsets }
     }
 }
 
-/// Appends one server-sent event. The data fits one line, since JSON escapes newlines.
-fn write_event(bytes: &mut Vec<u8>, id: Slot, data: &impl Serialize) {
-    bytes.extend(format!("id: {id}\ndata: ").as_bytes());
-    serde_json::to_writer(&mut *bytes, data).expect("strings and numbers, written to memory");
-    bytes.extend(b"\n\n");
+impl Chunk {
+    fn new(slots: Range<Slot>, items: Vec<Item>, log: &LogName) -> Chunk {
+        let (mut text, mut events) = (String::new(), Vec::with_capacity(items.len()));
+        let mut items = items.into_iter().peekable();
+        while let Some(item) = items.next() {
+            // A client that resumes amid the events of one slot gets all of them again.
+            let is_last = items.peek().is_none_or(|next| next.slot != item.slot);
+            let start = text.len();
+            item.write(&mut text, if is_last { item.slot.next() } else { item.slot }, log);
+            events.push((item.slot, item.topic, start..text.len()));
+        }
+        Chunk { slots, bytes: text.into(), events }
+    }
+
+    /// Returns the wanted events. A stream that wants all shares the bytes with the others.
+    fn select(&self, is_wanted: impl Fn(Slot, &[u8]) -> bool) -> Bytes {
+        if self.events.iter().all(|(slot, topic, _)| is_wanted(*slot, topic)) {
+            return self.bytes.clone();
+        }
+        let wanted = self.events.iter().filter(|(slot, topic, _)| is_wanted(*slot, topic));
+        wanted.map(|(.., place)| &self.bytes[place.clone()]).collect::<Vec<_>>().concat().into()
+    }
 }

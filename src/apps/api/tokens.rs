@@ -1,4 +1,4 @@
-//! The tokens file, whose lines are `NAME SECRET [read]`.
+//! The tokens file, whose lines are `NAME SECRET [RIGHT...]`.
 //!
 //! Only hashes of secrets stay in memory. Errors never quote a line, as it may hold a secret.
 
@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use super::backend::Backend;
 use super::digest;
 use super::error::Code;
+use super::rights::Rights;
 use crate::apps::web::monitor::GatewayMonitor;
 use crate::apps::web::watched_file::WatchedFile;
 use crate::services::all::{Actor, Name, Proof};
@@ -24,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum length of a secret that causes no warning.
 const SECRET_BYTES_SAFE: usize = 16;
 
-const FORMAT: &str = "a line is `NAME SECRET` or `NAME SECRET read`, with blanks between the words";
+const FORMAT: &str = "a line is `NAME SECRET` and perhaps rights, with blanks between the words";
 
 /// The tokens, keyed by the hash of their secret.
 pub(super) type Tokens = BTreeMap<SecretHash, Token>;
@@ -36,7 +37,7 @@ pub(super) struct SecretHash(u128);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Token {
     pub(super) name: String,
-    pub(super) may_write: bool,
+    pub(super) rights: Rights,
 }
 
 /// A tokens file and its last valid content.
@@ -162,18 +163,16 @@ fn parse(file: &[u8]) -> Result<Tokens, String> {
 }
 
 fn parse_line<'a>(words: &[&'a str]) -> Result<(&'a str, Token), String> {
-    let is_read = |word: &str| word.eq_ignore_ascii_case("read");
-    let (name, secret, may_write) = match *words {
-        [name, secret] => (name, secret, true),
-        [name, secret, right] if is_read(right) => (name, secret, false),
-        _ => return Err(FORMAT.to_owned()),
-    };
+    let [name, secret, ref rights @ ..] = *words else { return Err(FORMAT.to_owned()) };
     let has_separator = name.ends_with([',', ';', ':', '=']) || secret.ends_with([',', ';']);
     // Reject a header line such as `NAME SECRET`, which would become a guessable token.
     let is_header = ["secret", "token"].iter().any(|it| secret.eq_ignore_ascii_case(it))
         && name.eq_ignore_ascii_case("name");
-    if has_separator || is_header || is_read(secret) {
+    if has_separator || is_header {
         return Err(FORMAT.to_owned());
+    }
+    if Rights::parse(&[secret]).is_ok() {
+        return Err(format!("a right stands in the place of the secret: {FORMAT}"));
     }
     if [name, secret].iter().any(|word| word.starts_with(['"', '\'', '“', '„', '‘'])) {
         return Err("write name and secret without quotes".to_owned());
@@ -182,7 +181,7 @@ fn parse_line<'a>(words: &[&'a str]) -> Result<(&'a str, Token), String> {
         return Err("the secret has a character outside of ASCII, perhaps an invisible one".into());
     }
     check_name(name)?;
-    Ok((secret, Token { name: name.to_owned(), may_write }))
+    Ok((secret, Token { name: name.to_owned(), rights: Rights::parse(rights)? }))
 }
 
 #[cfg(test)]
@@ -192,10 +191,11 @@ mod tests {
     /// Fails if the file's encoding, line ends or spacing change the parsed tokens.
     #[test]
     fn files_as_people_save_them_give_the_same_tokens() {
-        let token = |secret, name: &str, may_write| {
-            (SecretHash::of(secret), Token { name: name.to_owned(), may_write })
+        let token = |secret, name: &str, rights: &[&str]| {
+            let rights = Rights::parse(rights).expect("rights");
+            (SecretHash::of(secret), Token { name: name.to_owned(), rights })
         };
-        let expected = Tokens::from([token("s#1=", "zoë", true), token("s2", "bob", false)]);
+        let expected = Tokens::from([token("s#1=", "zoë", &[]), token("s2", "bob", &["read"])]);
         let clean = "zoë s#1=\nbob s2 read\n";
         let utf16 = "\u{feff}zoë s#1=\r\nbob s2 read".encode_utf16().flat_map(u16::to_le_bytes);
         let files = [
@@ -223,6 +223,12 @@ mod tests {
             "Bob Lee hunter2",
             "bob hunter2 readonly",
             "bob read",
+            "bob write room",
+            "bob hunter2 read write",
+            "bob hunter2 room,locks",
+            "bob hunter2 topic:a,b",
+            "bob hunter2 topic: a",
+            "bob hunter2 topic:*.log",
             "bob #hunter2",
             "bob \"hunter2\"",
             "bob hunter2\u{200b}",

@@ -127,7 +127,8 @@ pub(crate) async fn serve_tabs<F>(
     // A page cannot read why its WebSocket was refused, so it asks with a plain request.
     let open = tabs.clone();
     let diagnose = move || async move {
-        let no_upgrade = (StatusCode::UPGRADE_REQUIRED, guard::NO_UPGRADE);
+        let headers = [("upgrade", "websocket"), ("connection", "upgrade")];
+        let no_upgrade = (StatusCode::UPGRADE_REQUIRED, headers, guard::NO_UPGRADE);
         if open.len() >= TABS_MAX { full() } else { no_upgrade.into_response() }
     };
     let routes = routes.route(SOCKET, get(connect).post(diagnose));

@@ -9,7 +9,11 @@
 //! | [`Limits::connections`] | a connection without a request gives way; else 503 |
 //! | [`Limits::bytes_per_second`] from one connection, WebSockets too | reading pauses |
 //! | `WRITE_TIMEOUT` for a client that reads nothing | the connection closes |
+//!
+//! A request is cancelled soon after its client has hung up. A client that has only shut down its
+//! sending side gets its response.
 
+mod socket;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -33,6 +37,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::limits::{RateLimit, raise_file_limit};
+use socket::SharedSocket;
 use stream::LimitedStream;
 
 /// The time in which a client must send the headers of a request. Use it for bodies, too.
@@ -99,9 +104,11 @@ pub(crate) async fn serve(
         };
         // Disable Nagle's algorithm, because messages are short and must not be delayed.
         let _ = stream.set_nodelay(true);
-        let stream = LimitedStream::new(stream, permit, limits.bytes_per_second);
+        let socket = SharedSocket::new(stream);
+        let stream = LimitedStream::new(socket.clone(), permit, limits.bytes_per_second);
         let has_request = CancellationToken::new();
-        let serving = answer(stream, from, routes.clone(), has_request.clone(), ending.clone());
+        let serving =
+            answer(stream, socket, from, routes.clone(), has_request.clone(), ending.clone());
         let task = connections.spawn(serving);
         permits.fresh.push_back(Fresh { since: Instant::now(), has_request, task });
     }
@@ -159,6 +166,7 @@ impl Permits {
 /// Answers the requests of one connection, until it closes or becomes a WebSocket.
 async fn answer(
     stream: LimitedStream,
+    socket: SharedSocket,
     from: SocketAddr,
     routes: Router,
     has_request: CancellationToken,
@@ -168,10 +176,18 @@ async fn answer(
     let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         has_request.cancel();
         request.extensions_mut().insert(ConnectInfo(from));
-        routes.call(request)
+        let (responding, socket) = (routes.call(request), socket.clone());
+        async move {
+            tokio::select! {
+                biased;
+                Ok(response) = responding => Ok(response),
+                error = socket.hung_up() => Err(error),
+            }
+        }
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT).max_buf_size(BUFFER_BYTES);
+    builder.half_close(true);
     let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
     let mut connection = std::pin::pin!(connection);
     // An error concerns only this client.

@@ -6,10 +6,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Sleep, sleep};
 
+use super::socket::SharedSocket;
 use crate::net::limits::RateLimit;
 
 /// The time after which a write fails if the client has read nothing.
@@ -19,7 +19,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const BURST_SECONDS: u32 = 4;
 
 pub(super) struct LimitedStream {
-    stream: TcpStream,
+    socket: SharedSocket,
     rate: Option<RateLimit>,
     /// The timer that pauses reading after the client has exceeded its rate.
     pause: Option<Pin<Box<Sleep>>>,
@@ -30,13 +30,13 @@ pub(super) struct LimitedStream {
 
 impl LimitedStream {
     pub(super) fn new(
-        stream: TcpStream,
+        socket: SharedSocket,
         permit: OwnedSemaphorePermit,
         bytes_per_second: Option<u32>,
     ) -> LimitedStream {
         let period = Duration::from_secs(BURST_SECONDS.into());
         let rate = bytes_per_second.map(|bytes| RateLimit::new(bytes * BURST_SECONDS, period));
-        LimitedStream { stream, rate, pause: None, stall: None, _permit: permit }
+        LimitedStream { socket, rate, pause: None, stall: None, _permit: permit }
     }
 }
 
@@ -51,7 +51,7 @@ impl AsyncRead for LimitedStream {
             self.pause = None;
         }
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
+        ready!(Pin::new(&mut self.socket.lock().stream).poll_read(context, buffer))?;
         let read = u32::try_from(buffer.filled().len() - before).unwrap_or(u32::MAX);
         let wait = self.rate.as_mut().map(|rate| rate.take(read));
         self.pause = wait.filter(|wait| !wait.is_zero()).map(|wait| Box::pin(sleep(wait)));
@@ -73,7 +73,7 @@ impl AsyncWrite for LimitedStream {
         context: &mut Context<'_>,
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write_vectored(context, bytes);
+        let written = self.socket.lock().poll_write(context, bytes);
         if written.is_ready() {
             self.stall = None;
             return written;
@@ -86,11 +86,11 @@ impl AsyncWrite for LimitedStream {
         true
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket.lock().stream).poll_flush(context)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket.lock().stream).poll_shutdown(context)
     }
 }

@@ -16,6 +16,11 @@ async fn start(connections: usize, bytes_per_second: Option<u32>) -> SocketAddr 
     let chunk = Ok::<_, Infallible>(Bytes::from_static(&[0; 1 << 16]));
     let endless = async move || Body::from_stream(futures_util::stream::repeat(chunk));
     let routes = Router::new().route("/", get(async || "page")).route("/endless", get(endless));
+    let slow = async || {
+        sleep(Duration::from_millis(700)).await;
+        "slow"
+    };
+    let routes = routes.route("/slow", get(slow));
     let limits = Limits { connections, bytes_per_second };
     tokio::spawn(serve(listener, routes, limits, CancellationToken::new()));
     address
@@ -64,6 +69,20 @@ async fn headers_have_a_timeout_and_a_size_limit() {
     assert!(response(&mut send(address, &long).await).await.starts_with("HTTP/1.1 431"));
     for stream in &mut streams {
         assert_eq!(response(stream).await, "");
+    }
+}
+
+/// Fails if a half-closed connection is taken for a closed one, or if the byte that distinguishes
+/// them is missing from the response or is there twice.
+#[tokio::test]
+async fn a_half_closed_connection_gets_its_response() {
+    let address = start(8, None).await;
+    for (path, body) in [("/", "page"), ("/slow", "slow")] {
+        let mut stream = send(address, &format!("GET {path} HTTP/1.1\r\nHost: a\r\n\r\n")).await;
+        stream.shutdown().await.expect("a shutdown");
+        let mut text = String::new();
+        stream.read_to_string(&mut text).await.expect("a response");
+        assert!(text.starts_with("HTTP/1.1 200 OK\r\n") && text.ends_with(body), "{text}");
     }
 }
 

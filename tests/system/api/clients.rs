@@ -79,7 +79,7 @@ assert WebhookClient(sys.argv[1] + "x").send(text="no").status_code == 401
     let url = format!("http://{}/hooks/with/slash+plus=", gateway.http.address);
     command(PYTHON, "-c").args([SCRIPT, &url]).env("no_proxy", "*").run_async().await?.success()?;
     let lines = gateway.http.bearer("with/slash+plus=").lines(10).await?;
-    assert_eq!(super::texts(&lines), ["grün blau", "firing", "a block"]);
+    assert_eq!(super::texts(&lines), ["grün\nblau", "firing", "a block"]);
     assert!(
         lines.iter().all(|line| line["sender"] == "alerts") && !gateway.log().contains("slash")
     );

@@ -165,10 +165,15 @@ impl Http {
         }
     }
 
-    /// Opens a stream. Fails unless the answer is 200.
+    /// Opens a stream of lines. Fails unless the answer is 200.
     pub(super) async fn follow(&self, query: &str) -> io::Result<EventStream> {
+        self.stream(&format!("/v1/lines{query}")).await
+    }
+
+    /// Opens the stream of any route.
+    pub(super) async fn stream(&self, path: &str) -> io::Result<EventStream> {
         let accepting = self.with("Accept: text/event-stream");
-        let (answer, stream) = accepting.begin(&format!("GET /v1/lines{query}"), b"").await?;
+        let (answer, stream) = accepting.begin(&format!("GET {path}"), b"").await?;
         if answer.status != 200 || !answer.head.contains("x-accel-buffering: no") {
             return Err(io::Error::other(answer.head));
         }

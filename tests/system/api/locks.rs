@@ -92,6 +92,29 @@ async fn holds(cluster: &TestCluster, flags: &str) -> Result<ApiGateway, Failed>
     Ok(gateways.0)
 }
 
+/// Fails if replicas with one name look alike, if a label hides the caller's name, or if a stream
+/// misses a change of the holder or repeats a state.
+pub(super) async fn watch() -> Result<(), Failed> {
+    let cluster = running("lock", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let http = &gateway.http;
+    let mut stream = http.stream("/v1/locks/lead").await?;
+    assert_eq!(stream.event().await?.data, json!({ "name": "lead", "holder": null, "waiting": 0 }));
+    for (label, shown) in [("web-1", "web-1"), ("x%20(by%20root)", "x (by root)")] {
+        let hold = "/v1/locks/lead/holds/".to_owned() + label;
+        let grant = http.send(&format!("PUT {hold}?ttl_ms=600000&label={label}"), "{}").await?.ok();
+        let holder = &stream.event().await?.data["holder"];
+        let expected = json!([shown, "api", grant["token"]]);
+        assert_eq!(json!([holder["label"], holder["by"], holder["token"]]), expected);
+        http.call(&format!("DELETE {hold}")).await?;
+        assert!(stream.event().await?.data["holder"].is_null());
+    }
+    // These names nearly fill the longest URL that the manual allows.
+    let names: Vec<String> = (0..58).map(|number| format!("{number:01024}")).collect();
+    http.call(&format!("PUT /v1/locks/{}/holds/1", names.join(","))).await?.ok();
+    Ok(())
+}
+
 /// Fails if a repeated PUT does not renew, or if the gateway renews between calls.
 async fn expiry(http: &Http) -> Result<(), Failed> {
     let mut id = 0;

@@ -7,7 +7,9 @@ mod locks;
 mod outages;
 mod page;
 mod partitions;
+mod positions;
 mod released;
+mod rights;
 
 use std::fs;
 
@@ -29,6 +31,10 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::bad_calls_get_json_errors_and_change_nothing", bad_calls),
         test("api::lines_keys_and_polls", lines_keys_and_polls),
         test("api::tokens_give_names_and_rights_until_they_are_removed", tokens),
+        test("api::narrow_tokens_reach_only_their_routes", rights::narrow_tokens),
+        test("api::a_token_hides_its_lines_and_closes_its_polls", rights::own_lines_and_polls),
+        test("api::positions_of_another_log_are_refused", positions::another_log),
+        test("api::replicas_watch_who_leads", locks::watch),
         test("api::slow_streams_miss_nothing_and_delay_nobody", slow_streams),
         test("api::chat_and_poll_clusters_serve_their_routes", single_services),
         test("api::without_a_majority_calls_fail_and_streams_wait", no_majority),
@@ -123,6 +129,15 @@ async fn bad_calls() -> Result<(), Failed> {
         ("PUT /v1/locks/a/holds/1?ttl_ms=0", "", b"", BAD),
         ("PUT /v1/locks/a/holds/1?ttl_ms=86400001", "", b"", BAD),
         ("PUT /v1/locks/a/holds/1?ttl=5000", "", b"", BAD),
+        ("PUT /v1/locks/a/holds/1", JSON, br#"{"ttl_ms":600000}"#, BAD),
+        ("PUT /v1/locks/a/holds/1?label=a%0Ab", "", b"", BAD),
+        ("GET /v1/lines", "", b"from=1", BAD),
+        ("GET /v1/lines?limit=5", "Accept: text/event-stream", b"", BAD),
+        ("GET /v1/lines?log=abcdef", "", b"", BAD),
+        ("POST /v1/lines", "If-Match: \"4\"", b"hi", BAD),
+        ("POST /v1/lines", "Idempotency-Key: a\r\nIdempotency-Key: b", b"hi", BAD),
+        ("POST /hooks/any?nam=ann", "", br#"{"text":"hi"}"#, BAD),
+        ("DELETE /v1/lines/0", "", b"", "403 forbidden"),
         ("PUT /v1/locks/a,,b/holds/1", "", b"", BAD),
         ("PUT /v1/locks/%ff/holds/1", "", b"", BAD),
         (&long_id, "", b"", BAD),
@@ -143,7 +158,8 @@ async fn bad_calls() -> Result<(), Failed> {
 
     let document = http.call("GET /v1/openapi.json").await?.ok();
     let paths = document["paths"].as_object().ok_or("no paths")?;
-    assert_eq!((document["openapi"].as_str(), paths.len()), (Some("3.1.0"), 8));
+    assert_eq!((document["openapi"].as_str(), paths.len()), (Some("3.1.0"), 9));
+    assert_eq!(document["servers"], json!([{ "url": ".." }]));
     for (path, item) in paths {
         for method in ["get", "put", "post", "delete", "patch"] {
             let request = format!("{} {}", method.to_uppercase(), path.replace(['{', '}'], ""));
@@ -183,6 +199,7 @@ async fn lines_keys_and_polls() -> Result<(), Failed> {
     http.call("PUT /v1/locks/a/holds/1").await?.ok();
     let slot = http.key("k").append("once").await?;
     assert_eq!(http.key("k").append("once").await?, slot);
+    assert_eq!(http.key("\"k\"").append("once").await?, slot);
     http.key("k").send("POST /v1/lines", "other").await?.fails("422 key_reused");
     http.key("k").send("POST /v1/lines?name=zo%C3%AB", "other").await?.ok();
     let form = "payload=%7B%22text%22%3A%22a+form%22%7D";
@@ -241,7 +258,7 @@ async fn tokens() -> Result<(), Failed> {
         assert_eq!(stream.event().await?.data["sender"], "cron");
     }
 
-    write("cron secret-1\nlate secret-3 write\n")?;
+    write("cron secret-1\nlate secret-3 writes\n")?;
     gateway.process.signal(Signal::HUP)?;
     until("the error is logged", async || Ok(gateway.log().contains("line 2: a line is"))).await?;
     board.call("GET /v1/locks").await?.ok();

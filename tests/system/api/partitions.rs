@@ -91,7 +91,8 @@ pub(super) async fn abandoned_calls() -> Result<(), Failed> {
         )
     };
     assert!(timeout(Duration::from_secs(1), calls).await.is_err(), "no node answers");
-    // The gateway has seen the hang-ups when it answers a later call.
+    // The gateway checks five times a second whether a caller has hung up.
+    tokio::time::sleep(Duration::from_secs(1)).await;
     http.call("GET /v1/openapi.json").await?.ok();
     cluster.restart(&[NodeId(0)]).await?;
 

@@ -1,0 +1,91 @@
+//! The socket of a connection, which can find out whether a client still waits for its response.
+//!
+//! A client that has closed its connection looks like one that has only shut down its sending side,
+//! as `nc -N` does, until the server writes: then the first one answers with a reset. The socket
+//! therefore writes the first byte of the coming response ahead, which is always the `H` of `HTTP`.
+
+use std::io::{self, ErrorKind, IoSlice};
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use socket2::SockRef;
+use tokio::io::AsyncWrite;
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+
+/// The interval at which a slow request checks its client. Quicker responses are written whole.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The time for a reset to arrive from a client nearby. The next check sees a later one.
+const RESET_DELAY: Duration = Duration::from_millis(5);
+
+/// A socket that a connection shares with its current request.
+#[derive(Clone)]
+pub(super) struct SharedSocket(Arc<Mutex<Socket>>);
+
+pub(super) struct Socket {
+    pub(super) stream: TcpStream,
+    /// Whether the first byte of the next response is already written.
+    is_ahead: bool,
+    /// Whether the last write has left bytes over, which must precede the next response.
+    has_backlog: bool,
+}
+
+impl SharedSocket {
+    pub(super) fn new(stream: TcpStream) -> SharedSocket {
+        SharedSocket(Arc::new(Mutex::new(Socket { stream, is_ahead: false, has_backlog: false })))
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Socket> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Resolves when the client cannot get a response any more. Drop the future before writing one.
+    pub(super) async fn hung_up(&self) -> io::Error {
+        let mut delay = CHECK_INTERVAL;
+        loop {
+            sleep(delay).await;
+            delay = match self.lock().probe() {
+                Ok(true) => RESET_DELAY,
+                Ok(false) => CHECK_INTERVAL,
+                Err(error) => return error,
+            };
+        }
+    }
+}
+
+impl Socket {
+    /// Fails after a reset. Writes ahead once the input has ended, and returns whether it did now.
+    fn probe(&mut self) -> io::Result<bool> {
+        self.stream.take_error()?.map_or(Ok(()), Err)?;
+        let written = match SockRef::from(&self.stream).peek(&mut [MaybeUninit::uninit()]) {
+            Ok(0) if !self.is_ahead && !self.has_backlog => self.stream.try_write(b"H"),
+            peeked => peeked.map(|_| 0),
+        };
+        match written {
+            Ok(count) => {
+                self.is_ahead |= count > 0;
+                Ok(count > 0)
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(super) fn poll_write(
+        &mut self,
+        context: &mut Context<'_>,
+        bytes: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let length: usize = bytes.iter().map(|part| part.len()).sum();
+        let written = match length > 0 && std::mem::take(&mut self.is_ahead) {
+            true => Poll::Ready(Ok(1)),
+            false => Pin::new(&mut self.stream).poll_write_vectored(context, bytes),
+        };
+        self.has_backlog = !matches!(written, Poll::Ready(Ok(count)) if count == length);
+        written
+    }
+}

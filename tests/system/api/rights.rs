@@ -1,0 +1,75 @@
+//! Narrowed tokens, Basic authentication, and what a token may do with its own lines and polls.
+
+use std::fs;
+
+use libtest_mimic::Failed;
+
+use super::http_client::ApiGateway;
+use super::running;
+
+/// Fails if a route lacks its check or checks another right, or if a stream outlives its right.
+pub(super) async fn narrow_tokens() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let routes = [
+        ("read room", "GET /v1/lines"),
+        ("write room", "POST /v1/lines"),
+        ("write room", "POST /hooks/any"),
+        ("write room", "DELETE /v1/lines/999"),
+        ("read locks", "GET /v1/locks"),
+        ("read locks", "GET /v1/locks/a"),
+        ("write locks", "PUT /v1/locks/a/holds/1"),
+        ("write locks", "POST /v1/locks/a/holds/1"),
+        ("write locks", "DELETE /v1/locks/a/holds/1"),
+        ("read polls", "GET /v1/polls/1"),
+        ("write polls", "POST /v1/polls"),
+        ("write polls", "POST /v1/polls/1/close"),
+    ];
+    let secret = |rights: &str| rights.replace(' ', "-");
+    let line = |(rights, _): (&str, &str)| format!("ann {} {rights}\n", secret(rights));
+    fs::write(cluster.path("tokens"), routes.map(line).concat() + "bob all\n")?;
+    let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
+    let http = &gateway.http;
+    for (needed, request) in routes {
+        for (rights, _) in routes {
+            let answer = http.bearer(&secret(rights)).call(request).await?;
+            assert_eq!(answer.status == 403, rights != needed, "{request}, {rights}: {answer:?}");
+        }
+    }
+
+    let head = http.call("GET /v1/lines").await?.head;
+    assert!(head.contains(": bearer realm=\"") && head.contains(": basic realm=\""), "{head}");
+    // These are `x:all`, `all:` and `all:x`.
+    for (credentials, status) in [("eDphbGw=", 200), ("YWxsOg==", 200), ("YWxsOng=", 401)] {
+        let basic = http.with(&format!("Authorization: Basic {credentials}"));
+        assert_eq!(basic.call("GET /v1/lines").await?.status, status, "{credentials}");
+    }
+
+    http.bearer("all").send("POST /v1/polls", r#"{"question":"Secret?"}"#).await?.ok();
+    http.bearer("all").call("POST /v1/polls/1/close").await?.ok();
+    assert_eq!(http.bearer("write-polls").call("POST /v1/polls/1/close").await?.status, 204);
+
+    let mut stream = http.bearer("all").follow("?from=0").await?;
+    fs::write(cluster.path("tokens"), "bob all write\n")?;
+    assert_eq!(stream.next().await?, None);
+    Ok(())
+}
+
+/// Fails if a token hides another's line, or if a stream that resumes misses the hiding.
+pub(super) async fn own_lines_and_polls() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    fs::write(cluster.path("tokens"), "cron one\nbob two\n")?;
+    let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
+    let (cron, bob) = (gateway.http.bearer("one"), gateway.http.bearer("two"));
+    let slot = cron.key("1").append("a password").await?;
+    let id = cron.follow("?from=0").await?.event().await?.id;
+    let hide = format!("DELETE /v1/lines/{slot}");
+    bob.call(&hide).await?.fails("403 forbidden");
+    cron.call("DELETE /v1/lines/999").await?.fails("404 not_found");
+    for _twice in 0..2 {
+        assert_eq!(cron.call(&hide).await?.status, 204);
+    }
+    cron.key("2").append("later").await?;
+    assert_eq!(bob.lines(10).await?[0]["hidden"], true);
+    let _resumed = bob.with(&format!("Last-Event-ID: {id}")).follow("").await?;
+    Ok(())
+}
