@@ -8,6 +8,7 @@
 
 pub mod escape;
 pub(crate) mod holes;
+pub(crate) mod search;
 #[cfg(feature = "cli")]
 pub(crate) mod terminal;
 

@@ -1,4 +1,4 @@
-//! Folding: the Unicode normalisation with which names and search terms are compared.
+//! Folding: the Unicode normalisation with which names are compared.
 //!
 //! Folding uses Unicode tables, which change between releases of Rust and of a crate. So `apply`
 //! never folds: the node that admits a command writes the folded name into it. Unicode keeps the
@@ -34,15 +34,6 @@ pub(crate) fn fold_chars(text: &str) -> impl Iterator<Item = char> {
     let visible = text.nfkd().filter(|char| !is_invisible(*char));
     // Normalise again, to reorder combining marks that an invisible character had separated.
     visible.nfkd().flat_map(fold_case).nfkc()
-}
-
-/// Returns a text in the form that searches compare: case-folded, in Unicode NFC.
-pub(super) fn fold_text(text: &[u8]) -> String {
-    let text = String::from_utf8_lossy(text);
-    if text.is_ascii() {
-        return text.to_ascii_lowercase();
-    }
-    text.chars().flat_map(fold_case).nfc().collect()
 }
 
 /// Folds a character's case. Going through upper case unifies `ß` with `ss`, and both sigmas.

@@ -7,6 +7,7 @@
 
 pub(crate) mod authority;
 pub(crate) mod browser;
+pub(crate) mod checkers;
 mod cluster;
 pub(crate) mod faults;
 pub(crate) mod final_checks;

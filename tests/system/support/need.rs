@@ -48,6 +48,8 @@ pub(crate) enum Need {
     Program(&'static str),
     /// The program of a release, at this path.
     Released(&'static str),
+    /// A file that `make tools` installs, at this path.
+    Tool(&'static str),
     /// Root privileges.
     Root,
     /// Loop devices, to make a file system in a file.
@@ -75,7 +77,7 @@ impl Need {
         };
         match self {
             Need::Program(name) => on_path(name),
-            Need::Released(program) => Path::new(program).exists(),
+            Need::Released(path) | Need::Tool(path) => Path::new(path).exists(),
             Need::Root => rustix::process::geteuid().is_root(),
             Need::Loop => Path::new("/dev/loop-control").exists(),
             Need::Container => succeeds(&mut container("true")),
@@ -96,6 +98,7 @@ impl Need {
             Need::Program(name) => (name, INSTALL),
             Need::Released(PROGRAM_0_3) => ("the newest release", "run `make released`"),
             Need::Released(_) => ("an older release", "run `make released-all` or `make soak`"),
+            Need::Tool(_) => ("packages from npm", "run `make tools`"),
             Need::Root => ("root", "run the tests as root"),
             Need::Loop => ("loop devices", HOST),
             Need::Container => ("process namespaces", HOST),

@@ -17,13 +17,12 @@ use tokio_tungstenite::connect_async;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 use crate::support::browser::Browser;
-use crate::support::need::Need;
+use crate::support::checkers::NEEDS;
 use crate::support::{Child, Output, Run, TIMEOUT, data, exit, indelible, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let needs = &[Need::Browser, Need::Program("chromedriver")];
     vec![
-        test_if("web::live::a_person_breaks_nodes_and_checks_their_disks", needs, breaks),
+        test_if("web::live::a_person_breaks_nodes_and_checks_their_disks", NEEDS, breaks),
         test("web::live::the_banner_counts_only_nodes_that_vote", wipes),
         test("web::live::a_run_is_a_page_and_its_traces_are_too", plays_traces),
     ]
@@ -107,6 +106,7 @@ async fn breaks() -> Result<(), Failed> {
     browser.command("Emulation.setDeviceMetricsOverride", &laptop)?;
     browser
         .wait_for("(it => it.scrollHeight <= it.clientHeight)(document.querySelector('main'))")?;
+    browser.check_accessibility()?;
     click(&browser, "Send one line, slowly")?;
     let current = "document.querySelector('#steps [aria-current]').textContent";
     browser.wait_for(&format!("{current}.includes('You send one line')"))?;
@@ -118,6 +118,7 @@ async fn breaks() -> Result<(), Failed> {
     let phone = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
     browser.command("Emulation.setDeviceMetricsOverride", &phone)?;
     assert_eq!(browser.run("return document.documentElement.scrollWidth")?, json!(320));
+    browser.check_accessibility()?;
     browser.command("Emulation.clearDeviceMetricsOverride", &json!({}))?;
 
     click(&browser, "Kill all")?;
@@ -135,6 +136,7 @@ async fn breaks() -> Result<(), Failed> {
     click(&browser, "Check the disks")?;
     click(&browser, "Check")?;
     browser.wait_for("document.querySelector('dialog pre')?.textContent.includes('proved')")?;
+    browser.check_accessibility()?;
     click(&browser, "Close")?;
     browser.wait_for(&banner("leads. 5 of 5"))?;
     drop(browser);

@@ -7,6 +7,8 @@ use indelible::apps::replay::book::BOOK;
 use libtest_mimic::{Failed, Trial};
 use serde_json::{Value, json};
 
+use crate::support::browser::Browser;
+use crate::support::checkers::NEEDS;
 use crate::support::need::{self, Need, page};
 use crate::support::{PROGRAM, Run, TIMEOUT, exit, indelible};
 
@@ -25,6 +27,7 @@ const RUN_BYTES_MAX: usize = 2_000_000;
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
         need::test("web::replay::every_scene_plays_in_a_browser", &[Need::Browser], plays),
+        need::test("web::replay::the_book_is_accessible_and_hides_coming_steps", NEEDS, predicts),
         Trial::test("web::replay::a_run_of_the_simulator_is_a_small_page", plays_a_run),
         Trial::test("web::replay::a_terminal_gets_no_page", || {
             let command = format!("{PROGRAM} replay");
@@ -69,6 +72,28 @@ fn plays() -> Result<(), Failed> {
         }
     }
     Ok(())
+}
+
+/// Fails if a later step shows while a class predicts it, or if axe-core finds a fault, on a wide
+/// page or on a phone.
+fn predicts() -> Result<(), Failed> {
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().join("book.html");
+    fs::write(&path, indelible("replay").run()?.success()?)?;
+    let browser = Browser::start()?;
+    browser.go(&format!("file://{}", path.display()))?;
+    browser.check_accessibility()?;
+    let shown = "[...steps.children].filter(it => it.checkVisibility()).length";
+    browser.click("#predict")?;
+    browser.click("#on")?;
+    browser.wait_for(&format!("{shown} === 2"))?;
+    browser.press("h")?;
+    browser.wait_for(&format!("{shown} === steps.children.length"))?;
+    let phone = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
+    browser.command("Emulation.setDeviceMetricsOverride", &phone)?;
+    browser.check_accessibility()?;
+    browser.click("#contents")?;
+    browser.check_accessibility()
 }
 
 /// Fails if the page of a run is empty or huge, does not name its seed, or has other nodes than the

@@ -4,6 +4,8 @@ import { Attention } from "./attention.js";
 import { Composer } from "./composer.js";
 import { $ } from "./dom.js";
 import { Entry } from "./entry.js";
+import { Export } from "./export.js";
+import { Invitation } from "./invitation.js";
 import { Link } from "./link.js";
 import { Moderation } from "./moderation.js";
 import { showLocks, showLocksIfAny, showPeople, showRoom, showSilence } from "./panels.js";
@@ -50,6 +52,8 @@ const reading = new Reading({
 });
 const polls = new Polls({ send, act, hasName, waiting: (all, news) => attention.onPolls(all, news) });
 const search = new Search({ send, visible: lines => reading.visible(lines), go: goToLine });
+const invitation = new Invitation(send);
+const exporter = new Export(send);
 const composer = new Composer(texts => {
   if (!hasName()) return false;
   for (const text of texts) session.say(entry.you.name, text);
@@ -101,13 +105,12 @@ const on = {
     link.learn(room.others);
     showRoom(room);
     composer.setMultiline(room.all);
-    polls.onRoom(room);
-    entry.onRoom(room);
+    for (const part of [polls, entry, invitation, exporter]) part.onRoom(room);
     drawReader();
     if (!isNew) return;
     hasState = false;
     for (const action of session.expire(Date.now())) report(action, "may not have arrived.");
-    for (const part of [reading, search, polls]) part.resume();
+    for (const part of [reading, search, polls, invitation, exporter]) part.resume();
     sendDue();
   },
   you(you) {
@@ -159,6 +162,8 @@ const on = {
   },
   polls: news => polls.onPolls(news),
   results: answer => polls.onResults(answer),
+  exported: part => exporter.onPart(part),
+  qr: answer => invitation.onQr(answer),
   people(news) {
     people = news;
     showPeople(people, entry.you.name);
@@ -216,6 +221,7 @@ function beginAnew() {
   reading.reset(null);
   search.reset();
   polls.reset();
+  exporter.reset();
   $("hiding").close();
   entry.onAnew();
   drawWaiting();

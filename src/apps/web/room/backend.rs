@@ -13,6 +13,7 @@ use crate::paxos::{ClientId, Slot};
 use crate::services::all::client::{Error, RoomClient};
 use crate::services::all::{self, Actor, Command, Member, Proof, Query, Refusal};
 use crate::services::chat::Message;
+use crate::text::search::Terms;
 
 /// The number of slots that one search query scans in a chat cluster.
 const SEARCHED_SLOTS: u32 = 1000;
@@ -30,7 +31,7 @@ pub(super) trait Backend: Send + Sync {
     fn older(&self, slot: u64, count: u32) -> Read<'_>;
     /// Returns a page of lines from a slot on. The page is empty only at the end of the log.
     fn newer(&self, first: u64) -> Read<'_>;
-    /// Returns a page of the lines that contain `term`, before a slot or the end of the log.
+    /// Returns a page of the lines that match `term`, before a slot or the end of the log.
     fn search<'a>(&'a self, hub: &'a Hub, term: &'a str, before: Option<u64>) -> Read<'a>;
     /// Checks that the actor may use its name, and returns the name's claim if it has one.
     fn check_name(&self, by: Actor, claims: bool) -> BoxFuture<'_, Result<Option<Member>, String>>;
@@ -113,9 +114,10 @@ impl Backend for QueryClient {
     fn search<'a>(&'a self, hub: &'a Hub, term: &'a str, before: Option<u64>) -> Read<'a> {
         Box::pin(async move {
             let before = if let Some(slot) = before { slot } else { hub.lines.end().await };
-            let term = term.to_lowercase();
-            let has = |text: &String| text.to_lowercase().contains(&term);
-            chat_before(self, before, SEARCHED_SLOTS, |it| has(&it.text) || has(&it.name)).await
+            let terms = Terms::new(term);
+            let matches =
+                |line: &Line| terms.match_line(line.name.as_bytes(), line.text.as_bytes());
+            chat_before(self, before, SEARCHED_SLOTS, matches).await
         })
     }
 

@@ -26,5 +26,6 @@ macro_rules! with_scripts {
 
 pub(super) const FILES: &[File] = with_scripts! {
     "room", "session", "link", "log", "panels", "texts", "dom", "storage", "entry", "polls",
-    "search", "composer", "words", "moderation", "status", "reading", "attention", "fragment"
+    "search", "composer", "words", "moderation", "status", "reading", "attention", "fragment",
+    "invitation", "export"
 };

@@ -14,6 +14,7 @@
 use axum::extract::ws::Utf8Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::export::{Part, Table};
 use super::nodes::State;
 
 /// The version of these messages. A page with another version must be loaded again.
@@ -42,6 +43,11 @@ pub(super) enum FromPage {
     Search { text: String, before: Option<u64> },
     /// Asks for closed polls: the newest, or those at a `next` cursor. Answered by one `results`.
     Results(Option<u64>),
+    /// Asks for a CSV file, from its start or from a `next` cursor. Answered by `exported`, up to a
+    /// part that `pauses`.
+    Export { table: Table, from: Option<u64> },
+    /// Asks for the QR code of a text. Answered by `qr`.
+    Qr(String),
     /// Chooses a name, and on an `all` cluster claims it for the secret. Answered by `you`.
     Name(String),
     /// Presents the moderator secret, once for each connection. Answered by `you`.
@@ -153,6 +159,10 @@ pub(super) enum ToPage {
     Polls { open: Vec<OpenPoll>, past: Vec<PastPoll> },
     /// The answer to `results`, with the newest poll first. `next` is null on the last page.
     Results { before: Option<u64>, past: Vec<PastPoll>, next: Option<u64> },
+    /// A part of the answer to `export`.
+    Exported(Part),
+    /// The answer to `qr`: rows in which `1` is a dark module, or none if the text is too long.
+    Qr { text: String, rows: Vec<String> },
     /// The people in the room.
     People(People),
     /// The held locks.
@@ -300,9 +310,14 @@ pub(super) struct PastPoll {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct People {
+    /// The number of names.
     pub(super) count: usize,
     /// The first few names, in sorted order.
     pub(super) names: Vec<String>,
+    /// The number of browsers without a name at this gateway.
+    pub(super) readers: usize,
+    /// Whether other gateways may have people who are not counted.
+    pub(super) partial: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

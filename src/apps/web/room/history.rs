@@ -1,15 +1,18 @@
-//! Answers a page's history queries: older and newer lines, search, and poll results.
+//! Answers a page's history queries: older and newer lines, search, poll results, exports, and
+//! the QR code of an invitation.
 //!
 //! Each answer costs the nodes a bounded amount of work, and a tab runs one query at a time.
 
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc};
+use tokio::task::spawn_blocking;
 
-use super::Hub;
+use super::export::{self, Table};
 use super::frames::{Line, PART_BYTES, ToPage};
 use super::socket::{Out, throttle};
 use super::text::{shown, shown_with_line_ends};
+use super::{Hub, qr};
 use crate::net::limits::RateLimit;
 use crate::paxos::Slot;
 use crate::services::all;
@@ -32,6 +35,8 @@ pub(super) enum HistoryQuery {
     Around(u64),
     Search { text: String, before: Option<u64> },
     Results(Option<u64>),
+    Export(Table, Option<u64>),
+    Qr(String),
 }
 
 /// All visible lines in the slots `first..next`.
@@ -128,13 +133,22 @@ async fn answer_one(hub: &Hub, query: HistoryQuery, out: &Out) -> Option<()> {
             ToPage::Found { text, before, lines: found.lines, next }
         }
         HistoryQuery::Results(before) => hub.polls.results(before).await,
+        HistoryQuery::Export(table, from) => return export::send(hub, table, from, out).await,
+        HistoryQuery::Qr(text) => {
+            // A large code takes some milliseconds, during which other tabs must go on.
+            let _permit = hub.searches.acquire().await.ok()?;
+            spawn_blocking(|| ToPage::Qr { rows: qr::rows(&text), text }).await.ok()?
+        }
     };
     out.send(&answer).await;
     Some(())
 }
 
 /// Runs a read once a permit is free.
-async fn limited(permits: &Semaphore, read: impl Future<Output = Option<Span>>) -> Option<Span> {
+pub(super) async fn limited(
+    permits: &Semaphore,
+    read: impl Future<Output = Option<Span>>,
+) -> Option<Span> {
     let _permit = permits.acquire().await.ok()?;
     read.await
 }

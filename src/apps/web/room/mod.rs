@@ -11,6 +11,7 @@
 //! | `session`, `person`, `voter`, `history` | a tab's lines, actions, votes and queries |
 //! | `feed`, `lines`, `nodes`, `polls`, `people`, `locks` | ask the clusters once for all tabs |
 //! | `query_client`, `cached` | the shared client for queries; a value with its cached JSON |
+//! | `export`, `qr` | CSV files of the log and of poll results; the QR code of an invitation |
 //! | `backend` | the operations that differ between `chat` and `all` clusters |
 //! | `log_id` | detects that the cluster's log was replaced |
 
@@ -18,6 +19,7 @@ mod admission;
 mod audit;
 mod backend;
 mod cached;
+mod export;
 mod feed;
 mod files;
 mod frames;
@@ -29,6 +31,7 @@ mod nodes;
 mod people;
 mod person;
 mod polls;
+mod qr;
 mod query_client;
 mod session;
 mod socket;
@@ -146,11 +149,13 @@ impl Hub {
         let (publish_people, people) = watch::channel(Cached::default());
         let (publish_locks, locks) = watch::channel(Cached::default());
         let (publish_unreachable, unreachable) = watch::channel(Cached::default());
-        let (publish_people, publish_unreachable) =
-            (Arc::new(publish_people), Arc::new(publish_unreachable));
-        let presence = Presence::new(Arc::clone(&publish_people));
+        let (presence, publish_unreachable) =
+            (Arc::new(Presence::default()), Arc::new(publish_unreachable));
+        tasks.spawn(Arc::clone(&presence).publish(publish_people));
         let polls = Arc::new(Polls::new(clusters.polls.as_ref(), room.clone(), changed));
-        tasks.spawn(Arc::clone(&polls).watch(publish_people, Arc::clone(&publish_unreachable)));
+        tasks.spawn(
+            Arc::clone(&polls).watch(Arc::clone(&presence), Arc::clone(&publish_unreachable)),
+        );
         if let Some(cluster) = clusters.locks.clone() {
             tasks.spawn(locks::watch(cluster, publish_locks, publish_unreachable));
         }

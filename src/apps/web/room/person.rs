@@ -14,7 +14,6 @@ use super::Hub;
 use super::admission::{Secret, Visitor};
 use super::audit;
 use super::frames::{Action, ToPage, You};
-use super::people::PresenceGuard;
 use super::session;
 use super::socket::{ActionId, Out};
 use super::text::{check_name, shown};
@@ -76,7 +75,6 @@ pub(super) struct UserActions<'a> {
     person: &'a watch::Sender<Person>,
     out: &'a Out,
     to_voter: mpsc::Sender<VoterRequest>,
-    presence: Option<PresenceGuard>,
     /// The secret that has made the user a moderator.
     moderator_secret: Option<Secret>,
     names: RateLimit,
@@ -98,7 +96,6 @@ impl<'a> UserActions<'a> {
             person,
             out,
             to_voter,
-            presence: None,
             moderator_secret: None,
             names,
             questions,
@@ -221,8 +218,6 @@ impl<'a> UserActions<'a> {
         if self.hub.clusters.polls.is_some() {
             self.send_to_voter(VoterRequest::Name { name: name.map(Bytes::from), takes_over })
                 .await;
-        } else {
-            self.presence = name.map(|name| self.hub.presence.enter(&shown(name.as_bytes())));
         }
         Ok(())
     }

@@ -13,9 +13,9 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cached::Cached;
-use super::frames::{OpenPoll, PastPoll, People, ToPage, Unreachable};
+use super::frames::{OpenPoll, PastPoll, ToPage, Unreachable};
 use super::nodes::now_ms;
-use super::people;
+use super::people::Presence;
 use super::person::Person;
 use super::text::shown;
 use crate::cluster::Cluster;
@@ -160,7 +160,7 @@ impl Polls {
     /// Refreshes the polls and the people about once a second, and soon after each notification.
     pub(super) async fn watch(
         self: Arc<Polls>,
-        publish_people: Arc<watch::Sender<Cached<People>>>,
+        presence: Arc<Presence>,
         publish_unreachable: Arc<watch::Sender<Cached<Unreachable>>>,
     ) {
         let Some(client) = &self.client else { return };
@@ -178,7 +178,7 @@ impl Polls {
                     *shown = snapshot;
                     has_changed
                 });
-                people::publish(&publish_people, joined.iter().map(|name| shown(name)));
+                presence.set_joined(joined.iter().map(|name| shown(name)));
                 self.joined.send_replace(Some((asked_at, joined)));
             }
             sleep(REFRESH_DELAY.0).await;

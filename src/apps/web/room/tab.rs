@@ -146,6 +146,7 @@ impl AdmittedPage<'_> {
                 () = history::answer(hub, asked, &lines) => {}
                 () = actions.run((&hello.name, hello.elsewhere), requested) => {}
                 () = voting => {}
+                () = hub.presence.count_tab(person.subscribe()) => {}
             }
         };
         let end = tokio::select! {
@@ -346,6 +347,8 @@ impl Reader<'_> {
                 self.ask(HistoryQuery::Search { text, before }).await
             }
             FromPage::Results(before) => self.ask(HistoryQuery::Results(before)).await,
+            FromPage::Export { table, from } => self.ask(HistoryQuery::Export(table, from)).await,
+            FromPage::Qr(text) => self.ask(HistoryQuery::Qr(text)).await,
             FromPage::Name(name) => self.request(Request::Name(name)).await,
             FromPage::Moderate(secret) => self.request(Request::Moderate(secret)).await,
             FromPage::Do(id, action) => {

@@ -7,13 +7,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::super::fold::fold_text;
 use super::super::messages::PAGE_ITEMS_MAX;
 use super::super::{Event, Line, Lines};
 use super::hashed::{SlotSet, hash_of};
 use crate::paxos::Slot;
 use crate::rsm::Archive;
 use crate::services::chat::{self, PAGE_BYTES_MAX};
+use crate::text::search::Terms;
 use crate::wire::client::Entry;
 use crate::wire::service_tag;
 
@@ -75,7 +75,7 @@ impl History {
         hidden.map_or(entry, |line| Event::Line(line).encode())
     }
 
-    /// Returns the last lines below a slot. With a term, returns only lines that contain it.
+    /// Returns the last lines below a slot. With a term, returns only lines that match it.
     pub(super) fn before(
         &self,
         before: Option<Slot>,
@@ -83,7 +83,7 @@ impl History {
         term: Option<&str>,
         archive: &Archive,
     ) -> Lines {
-        let term = term.map(|term| fold_text(term.as_bytes()));
+        let term = term.map(Terms::new);
         let next = before.map_or(self.end, |before| before.min(self.end));
         let (mut page, mut first) = (PageBuilder::new(limit), next);
         'reads: for _ in 0..READS_MAX {
@@ -184,8 +184,7 @@ fn read(archive: &Archive, mut first: Slot, end: Slot) -> Vec<(Slot, Bytes)> {
     entries
 }
 
-/// Whether a visible line has a folded term in its text or sender. Hidden lines never match.
-fn matches(line: &Line, term: &str) -> bool {
-    let has_term = |text: &Bytes| fold_text(text).contains(term);
-    line.text.as_ref().is_some_and(|text| has_term(text) || has_term(&line.sender))
+/// Whether a visible line has all terms in its text or sender. Hidden lines never match.
+fn matches(line: &Line, terms: &Terms) -> bool {
+    line.text.as_ref().is_some_and(|text| terms.match_line(&line.sender, text))
 }

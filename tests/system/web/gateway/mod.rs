@@ -18,6 +18,7 @@ use crate::support::need::Need;
 use crate::support::{Run, TestCluster, command, data, exit, indelible, options, test, test_if};
 
 mod benchmarks;
+mod export;
 mod room;
 mod service;
 mod tab;
@@ -38,6 +39,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     ];
     own.into_iter()
         .chain(room::tests())
+        .chain(export::tests())
         .chain(service::tests())
         .chain(benchmarks::tests())
         .collect()

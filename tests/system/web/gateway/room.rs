@@ -189,7 +189,7 @@ async fn history() -> Result<(), Failed> {
 
         let (mut found, mut before) = (Vec::new(), Value::Null);
         while found.is_empty() || !before.is_null() {
-            let search = json!({ "search": { "text": "7 X", "before": before } });
+            let search = json!({ "search": { "text": "\"7 X\"", "before": before } });
             let page = tab.call(search, "found").await?;
             assert!(page.to_string().len() < 10_000, "a page is bounded");
             found.extend(page["lines"].as_array().into_iter().flatten().cloned());

@@ -102,7 +102,7 @@ fn is_in_sight(selector: &str) -> String {
 /// newest line has a gap, or if a link beyond the end stops new lines.
 fn history(browser: &Browser, address: &str) -> Result<(), Failed> {
     browser.click("#search")?;
-    browser.submit("#query", "LINE 1")?;
+    browser.submit("#query", "\"LINE 1\"")?;
     let all = "Found 111 lines in the whole room.";
     let is_over = format!("searched.textContent === '{all}'");
     loop {

@@ -1,7 +1,7 @@
 // Checks how lines are drawn, and returns what is wrong. The page's zone is that of Kathmandu.
 
 const { Log } = await import("/log.js");
-const { words } = await import("/words.js");
+const { learnNames, words } = await import("/words.js");
 const faults = [];
 const same = (what, found, expected) => {
   const [one, other] = [found, expected].map(it => JSON.stringify(it));
@@ -21,6 +21,20 @@ for (const [text, expected] of [
   same("all of the text", element.textContent, text);
 }
 same("a name is no pattern", words("@a(+ @aa", "a(+").innerHTML, "<mark>@a(+</mark> <strong>@aa</strong>");
+
+learnNames(["Bob van Dyke", "小明明", "小明 Lee"]);
+for (const [text, expected] of [
+  ["作业在https://example.org/hw1，明天交", ["A https://example.org/hw1"]],
+  ["https://a.example/hw1を見て、https://a.example/wiki/北京。", ["A https://a.example/hw1", "A https://a.example/wiki/北京"]],
+  ["请@小明看一下@小明明看 @小明 lee", ["MARK @小明", "STRONG @小明明", "STRONG @小明 lee"]],
+  ["@bob van dyke, @Bob van", ["STRONG @bob van dyke", "STRONG @Bob"]],
+  ["`a  @小明` ``b`c`` *d* `e\nf`", ["CODE a  @小明", "CODE b`c"]],
+  ["so:\n```py\n  if `a`:\n\n\thttp://a.example\n```\n``` open", ["CODE   if `a`:\n\n\thttp://a.example"]],
+]) {
+  same(text, [...words(text, "小明").children].map(it => `${it.tagName} ${it.textContent}`), expected);
+}
+const { fontFamily, whiteSpace } = getComputedStyle(document.body.appendChild(words("`a`")).lastElementChild);
+same("the looks of code", [fontFamily.endsWith("monospace"), whiteSpace], [true, "break-spaces"]);
 
 // Midnight in Kathmandu is 18:15 in UTC.
 const log = new Log({ scroll() {} });

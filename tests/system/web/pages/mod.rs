@@ -15,8 +15,11 @@ use crate::support::browser::{Browser, ENTER, TAB};
 use crate::support::gateway::Gateway;
 use crate::support::need::Need;
 use crate::support::simulated_page::SimulatedPage;
-use crate::support::{Run, TIMEOUT, TestCluster, data, indelible, options, scale, test, test_if};
+use crate::support::{
+    Run, TIMEOUT, TestCluster, checkers, data, indelible, options, scale, test, test_if,
+};
 
+mod daily;
 mod features;
 mod load;
 mod outages;
@@ -43,6 +46,11 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
         test_if("web::pages::a_proxy_works_or_the_page_names_the_cause", NGINX, proxies::mistakes),
         test_if("web::pages::a_class_uses_each_feature", NEEDS, features::features),
+        test_if(
+            "web::pages::a_lesson_works_from_invitation_to_export",
+            checkers::NEEDS,
+            daily::lesson,
+        ),
         test_if("web::pages::nothing_is_lost_offline_or_with_another_log", NEEDS, outages::offline),
         test_if("web::pages::blocked_storage_and_a_slow_link_work", NEEDS, outages::poor_browser),
         test_if("web::pages::replaced_secrets_are_asked_for_again", NEEDS, secrets::replaced),

@@ -143,16 +143,16 @@ fn long_lines_come_in_pages_that_fit_a_frame() {
     assert!(forwards(&node, 100) == said);
 }
 
-/// Fails if a search depends on case or composition, or ignores the sender.
+/// Fails if a search depends on case or accents, or ignores the sender.
 #[test]
-fn a_search_ignores_case_and_composition() {
+fn a_search_ignores_case_and_accents() {
     let mut node = AllHarness::new();
     for (name, text) in [("ann", "Caf\u{e9} at 9"), ("bob", "two\nCAFE\u{301}S"), ("Cafe", "tea")] {
         node.say(&guest(name), text).expect("said");
     }
     let found = |term| slots(&node.lines(&search(term, None)));
-    assert_eq!(found("cafe\u{301}"), [Slot(0), Slot(1)]);
-    assert_eq!((found("CAFE"), found("coffee")), (vec![Slot(2)], vec![]));
+    assert_eq!(found("cafe\u{301}"), [Slot(0), Slot(1), Slot(2)]);
+    assert_eq!((found("TEA CAFE"), found("coffee")), (vec![Slot(2)], vec![]));
 }
 
 /// Fails if any read path shows a hidden line, or if hiding changes the archive.

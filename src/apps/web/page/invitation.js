@@ -1,0 +1,87 @@
+// The dialog that invites to the room: its link, and a QR code of the link for a projector.
+
+import { $ } from "./dom.js";
+import { invitation } from "./fragment.js";
+import { browser } from "./storage.js";
+
+/** The width of the white border that a scanner needs, in modules. */
+const BORDER = 4;
+
+/** The pause in typing after which the page asks for a new QR code. */
+const PAUSE = 300;
+
+const isLoopback = host => /^(127\.[\d.]+|0\.0\.0\.0|\[::1?\]|(.+\.)?localhost)$/.test(host);
+
+/** Returns the page at an address as people type it; null if that is no address. */
+function pageAt(text) {
+  try {
+    const url = new URL(text.includes("://") ? text : `${location.protocol}//${text}`);
+    if (!/^https?:$/.test(url.protocol)) return null;
+    return new URL(url.pathname.replace(/\/?$/, "/"), url.origin);
+  } catch {
+    return null;
+  }
+}
+
+export class Invitation {
+  /** `send` sends a message. */
+  constructor(send) {
+    this.send = send;
+    this.hasCode = false;
+    for (const opener of document.querySelectorAll(".invite")) opener.onclick = () => this.open();
+    $("address").oninput = () => {
+      browser.set("address", $("address").value.trim() || null);
+      this.draw(PAUSE);
+    };
+    $("copy-invitation").onclick = () => {
+      $("invitation").select();
+      // Without TLS, there is no `navigator.clipboard`.
+      $("copy-invitation").textContent = document.execCommand("copy") ? "Copied" : "Copy";
+    };
+  }
+
+  /** Handles the greeting. Only a room with a join code gives a pass. */
+  onRoom({ pass }) {
+    this.hasCode = Boolean(pass);
+  }
+
+  open() {
+    $("address").value = browser.get("address") ?? location.origin + location.pathname;
+    $("inviting").showModal();
+    this.draw(0);
+  }
+
+  draw(pause) {
+    const [page, code] = [pageAt($("address").value.trim()), this.hasCode && browser.get("code")];
+    $("invitation").value = page ? invitation(page.href, code) : "";
+    $("invitation-code").textContent = code || "";
+    $("invitation-code").parentNode.hidden = !code;
+    $("copy-invitation").textContent = "Copy";
+    const local = "This address works only on this computer. Enter the address under which others " +
+      "reach it. The gateway must listen there, as with --listen 0.0.0.0:7080.";
+    const warning = page && isLoopback(page.hostname) ? local : "";
+    $("invitation-error").textContent = page ? warning : "Enter an address, such as 10.0.0.1:7080.";
+    $("qr").classList.add("stale");
+    clearTimeout(this.timer);
+    this.timer = setTimeout(() => this.resume(), pause);
+  }
+
+  /** Asks for the QR code, also again on a new connection. */
+  resume() {
+    if ($("inviting").open && $("invitation").value) this.send({ qr: $("invitation").value });
+  }
+
+  onQr({ text, rows }) {
+    if (text !== $("invitation").value) return;
+    if (!rows.length) {
+      $("invitation-error").textContent = "This link is too long for a QR code.";
+      return;
+    }
+    const runs = (row, y) => [...row.matchAll(/1+/g)]
+      .map(({ 0: run, index }) => `M${index + BORDER} ${y + BORDER}h${run.length}v1h-${run.length}z`);
+    const size = rows.length + 2 * BORDER;
+    $("qr").setAttribute("viewBox", `0 0 ${size} ${size}`);
+    $("qr").firstElementChild.setAttribute("d", rows.flatMap(runs).join(""));
+    $("qr").classList.remove("stale");
+  }
+}
