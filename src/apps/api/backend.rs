@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 
 use super::error::{Code, Error};
 use super::input::{Body, Key, check_text};
-use super::lines::{LIMIT_DEFAULT, Line, Page, TEXT_BYTES_MAX};
+use super::lines::{self, LIMIT_DEFAULT, Line, Page, TEXT_BYTES_MAX};
 use super::polls::{Poll, new_poll};
 use super::service::{ServiceClient, decode};
 use super::stream::Batch;
@@ -91,6 +91,20 @@ impl Backend for RoomBackend {
                 }
             }
             Ok(page)
+        })
+    }
+
+    fn batch(&self, from: Slot) -> Call<'_, Batch> {
+        Box::pin(async move {
+            let query = Query::Events { from, limit: LIMIT_DEFAULT as u32 };
+            match self.0.query_page(query.encode()).await? {
+                Answer::Events { events, next, end } => {
+                    let items = events.into_iter().flat_map(|(slot, it)| lines::items(slot, it));
+                    Ok(Batch { items: items.collect(), next, more: next < end })
+                }
+                Answer::Unreadable => self.page(from, LIMIT_DEFAULT).await.map(Batch::from),
+                _ => Err(Error::unexpected()),
+            }
         })
     }
 

@@ -267,6 +267,9 @@ pub(crate) enum Query {
     Names { after: Bytes },
     /// Asks for up to [`PAGE_ITEMS_MAX`] hidden slots from this one on: [`Answer::Hidden`].
     Hidden { from: Slot },
+    /// Like `From`, but also asks for the events that hide lines: [`Answer::Events`]. A node of
+    /// release 0.3.0 answers [`Answer::Unreadable`].
+    Events { from: Slot, limit: u32 },
 }
 
 /// The answer to a [`Query`].
@@ -278,6 +281,12 @@ pub(crate) enum Answer {
     Polls(Vec<Poll>),
     Names(Vec<(Name, Holder)>),
     Hidden(Vec<Slot>),
+    /// The events below `next`, ascending. `next` and `end` are as in [`Lines`].
+    Events {
+        events: Vec<(Slot, Event)>,
+        next: Slot,
+        end: Slot,
+    },
 }
 
 /// A page of history: all matching lines in the slots `first..next`.

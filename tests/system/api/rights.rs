@@ -70,6 +70,9 @@ pub(super) async fn own_lines_and_polls() -> Result<(), Failed> {
     }
     cron.key("2").append("later").await?;
     assert_eq!(bob.lines(10).await?[0]["hidden"], true);
-    let _resumed = bob.with(&format!("Last-Event-ID: {id}")).follow("").await?;
+    let mut resumed = bob.with(&format!("Last-Event-ID: {id}")).follow("").await?;
+    let hidden = resumed.event().await?;
+    assert_eq!((&*hidden.name, hidden.data["slot"].as_u64()), ("hidden", Some(slot)));
+    assert_eq!(resumed.event().await?.data["text"], "later");
     Ok(())
 }

@@ -16,6 +16,7 @@ use super::names::Names;
 use super::polls::RoomPolls;
 use crate::paxos::Slot;
 use crate::rsm::{Archive, Context};
+use crate::services::chat::PAGE_BYTES_MAX;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Room {
@@ -70,6 +71,7 @@ impl Room {
             Query::OpenPolls => Answer::Polls(polls.all_open().cloned().collect()),
             Query::Polls { before } => Answer::Polls(polls.page(before, archive)),
             Query::Names { after } => Answer::Names(names.page(after)),
+            Query::Events { from, limit } => self.events(from, limit, archive),
             Query::Hidden { from } => {
                 let hidden = history.hidden.range(from..).take(PAGE_ITEMS_MAX);
                 Answer::Hidden(hidden.map(|(slot, ())| *slot).collect())
@@ -85,6 +87,22 @@ impl Room {
 
     pub(super) fn hash(&self) -> u64 {
         hash_of(&[self.history.hash(), self.names.hash(), self.polls.hash(), self.keys.hash()])
+    }
+
+    /// Returns the first lines from a slot on, and the events among them that hide lines.
+    fn events(&self, from: Slot, limit: u32, archive: &Archive) -> Answer {
+        let (limit, end) = ((limit as usize).clamp(1, PAGE_ITEMS_MAX), self.history.end());
+        let (mut events, mut next) = (Vec::new(), end.max(from));
+        for (slot, entry) in archive.page(from, PAGE_BYTES_MAX) {
+            if slot >= end || events.len() == limit {
+                break;
+            }
+            let event = Event::decode(&self.history.shown(slot, entry));
+            let event = event.filter(|it| matches!(it, Event::Line(_) | Event::Hidden { .. }));
+            events.extend(event.map(|event| (slot, event)));
+            next = slot.next();
+        }
+        Answer::Events { events, next, end }
     }
 
     fn say(
