@@ -40,6 +40,7 @@ use crate::tools::backup::{self, Fetched, Reader, Stores, StoresError, stream};
 #[command(after_long_help = "\
 Examples:
   indelible backup -f room.toml --to room-1217.backup
+  indelible backup -f team.toml --to clean.backup --erase-hidden
   indelible backup --check room-1217.backup
   indelible backup -f room.toml --to - | gzip > room.backup.gz
   indelible backup --from-store store-2 --to last.backup    # after a majority is lost")]
@@ -59,6 +60,10 @@ pub(crate) struct BackupArgs {
     #[arg(long, env = "INDELIBLE_FROM_STORE", value_name = "DIR", num_args = 1..)]
     #[arg(conflicts_with = "check")]
     from_store: Vec<PathBuf>,
+    /// Leave out the text of hidden lines and polls, so that a cluster that is restored from the
+    /// backup has that text nowhere. See docs/erasing.md
+    #[arg(long, env = "INDELIBLE_ERASE_HIDDEN", conflicts_with = "check")]
+    erase_hidden: bool,
     /// Verify a backup instead, and report its content or where it is damaged; `-` is standard
     /// input. This needs no cluster
     #[arg(long, env = "INDELIBLE_CHECK", value_name = "FILE", conflicts_with = "to")]
@@ -75,6 +80,8 @@ pub(crate) struct BackupArgs {
 ///
 /// A cluster of locks also needs --first-slot, because fencing tokens must never repeat. Without
 /// the flag, the command suggests a number. Use one number for all members of the new cluster.
+///
+/// If log time was ahead of the clock when the backup was made, it is set back.
 ///
 /// To recover a single member, use `replace`: its cluster has newer data than any backup. If a
 /// majority is lost, the remaining stores may have newer data, too: see `backup --from-store`.
@@ -114,11 +121,11 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
         volume::warn_if_outside(target);
     }
     if !args.from_store.is_empty() {
-        return from_stores(&args.from_store, args.cluster.offline(), target);
+        return from_stores(args, target);
     }
     let cluster = args.cluster.cluster()?;
     let start = Instant::now();
-    let fetched = crate::cli::runtime()?.block_on(fetch(&cluster, target))?;
+    let fetched = crate::cli::runtime()?.block_on(fetch(&cluster, target, args.erase_hidden))?;
     report(
         target,
         &format!(
@@ -144,32 +151,32 @@ fn report(target: &Path, line: &str) -> Result<(), Failure> {
 }
 
 /// Writes a backup. On SIGINT or SIGTERM, the unfinished file is removed before the command exits.
-async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Failure> {
+async fn fetch(cluster: &Cluster, target: &Path, erases: bool) -> Result<Fetched, Failure> {
     // A write to a full pipe blocks this thread, so a signal handler would never run.
     if stream::is_stream(target) {
-        return Ok(backup::fetch(cluster, target).await?);
+        return Ok(backup::fetch_erasing(cluster, target, erases).await?);
     }
     let on = |kind| signal(kind).map_err(|error| Failure::system(&error));
     let (mut interrupt, mut terminate) =
         (on(SignalKind::interrupt())?, on(SignalKind::terminate())?);
     let ended_by = |kind: SignalKind| Err(Failure::silent(128 + kind.as_raw_value() as u8));
     tokio::select! {
-        fetched = backup::fetch(cluster, target) => Ok(fetched?),
+        fetched = backup::fetch_erasing(cluster, target, erases) => Ok(fetched?),
         _ = interrupt.recv() => ended_by(SignalKind::interrupt()),
         _ = terminate.recv() => ended_by(SignalKind::terminate()),
     }
 }
 
 /// Writes a backup from stopped stores, and prints what it holds.
-fn from_stores(paths: &[PathBuf], flags: &ClusterArgs, target: &Path) -> Result<(), Failure> {
-    let mut stores = Stores::read(paths)?;
+fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
+    let (mut stores, flags) = (Stores::read(&args.from_store)?, args.cluster.offline());
     let (name, service) = (harmless(stores.name().as_bytes()), stores.spec()?);
     if flags.is_given() {
         let cluster = flags.given(stores.service())?;
         stores = stores.of_cluster(&cluster)?;
     }
     check_service(&stores, service, flags.service())?;
-    let recovered = stores.back_up(service.machine, target)?;
+    let recovered = stores.back_up_erasing(service.machine, target, args.erase_hidden)?;
     report(
         target,
         &format!(

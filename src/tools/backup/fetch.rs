@@ -6,11 +6,12 @@
 //! never change, so another replica can supply the rest if the first one dies.
 
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
 use super::file::{ArchivePage, Header, Writer};
+use super::log_time::now_ms;
 use super::state::SnapshotSink;
 use super::{Error, custom_service};
 use crate::client::probe::download::Download;
@@ -57,7 +58,16 @@ pub struct Fetched {
 ///
 /// If the file cannot be written, or if the members do not answer. No file is left behind.
 pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
-    let mut file = Writer::create(target)?;
+    fetch_erasing(cluster, target, false).await
+}
+
+/// Like [`fetch`]. With `erases`, the backup lacks the text of hidden lines.
+pub(crate) async fn fetch_erasing(
+    cluster: &Cluster,
+    target: &Path,
+    erases: bool,
+) -> Result<Fetched, Error> {
+    let mut file = Writer::create(target)?.erasing(erases);
     let mut cluster = admin::discover(cluster).await?.cluster;
     let frontier = frontier(&cluster).await?;
     let (mut probe, (below, archive)) = snapshot(&cluster, frontier, &mut file).await?;
@@ -88,7 +98,7 @@ pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
             return Err(Error::Differs(from.0));
         }
         if !entries.is_empty() {
-            file.add(&entries)?;
+            file.add_page(&entries)?;
         }
         // Time spent writing to a slow pipe does not count towards the timeout.
         moved = Instant::now();
@@ -161,11 +171,11 @@ async fn copy_snapshot(
     let listed = table::of(cluster);
     let own = probe.service().and_then(|name| custom_service(listed, name));
     let service = own.unwrap_or(listed.name).to_owned();
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let made_ms = now_ms();
     let header = |snapshot| Header {
         cluster: cluster.short_name().to_owned(),
         service: service.clone(),
-        made_ms: since.as_millis() as u64,
+        made_ms,
         snapshot,
     };
     let mut sink = SnapshotSink::new(file, &header);

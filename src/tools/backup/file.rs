@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
+use super::erasure::Erasure;
 use super::stream::{self, Input};
 use super::{Error, unfinished};
 use crate::paxos::Slot;
@@ -47,7 +48,7 @@ pub struct Header {
     /// labelled `chat` if it has no name, or if release 0.2.0 wrote the backup.
     pub service: String,
     /// The time of the backup, in milliseconds since 1970. For a backup from stopped stores, this
-    /// is the log time of its last command.
+    /// is the log time of its last command, unless that lies in the future.
     pub made_ms: u64,
     /// The state of the cluster. Above 32 MiB, the field `machine` is empty, and the service's
     /// state follows the header in the file.
@@ -64,6 +65,9 @@ pub(super) struct Writer {
     /// The unfinished file; `None` for a stream.
     temporary: Option<NamedTempFile>,
     file: BufWriter<File>,
+    erases: bool,
+    /// The parts that an erasing writer holds back until it finishes.
+    erasure: Option<Erasure>,
     checksum: u32,
     bytes: u64,
 }
@@ -84,11 +88,24 @@ impl Writer {
             return Err(io(io::Error::other("a terminal gets no backup: use a pipe or a file")));
         }
         let (target, file) = (target.to_owned(), BufWriter::new(file));
-        Ok(Writer { target, temporary, file, checksum: 0, bytes: 0 })
+        Ok(Writer { target, temporary, file, erases: false, erasure: None, checksum: 0, bytes: 0 })
+    }
+
+    /// Chooses whether the text of hidden lines is left out.
+    pub(super) fn erasing(self, erases: bool) -> Writer {
+        Writer { erases, ..self }
     }
 
     /// Begins the backup with its header, which `state_bytes` bytes of state will follow.
     pub(super) fn begin(&mut self, header: &Header, state_bytes: u64) -> Result<(), Error> {
+        if self.erases {
+            let beside = self.temporary.as_ref().and_then(|file| file.path().parent());
+            let folder = beside.map_or_else(std::env::temp_dir, Path::to_owned);
+            self.erasure = Erasure::begin(header, &folder)?;
+            if self.erasure.is_some() {
+                return Ok(());
+            }
+        }
         self.write(&MAGIC)?;
         if state_bytes > 0 {
             self.write(&[LARGE_STATE])?;
@@ -101,6 +118,10 @@ impl Writer {
 
     /// Adds the next bytes of the state that follows the header.
     pub(super) fn add_state(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        if let Some(erasure) = &mut self.erasure {
+            erasure.add_state(bytes);
+            return Ok(());
+        }
         bytes
             .chunks(STATE_PIECE_BYTES)
             .try_for_each(|piece| self.add(&Bytes::copy_from_slice(piece)))
@@ -116,8 +137,15 @@ impl Writer {
         Ok(self.bytes == 0)
     }
 
-    /// Adds a piece, such as a page of the archive.
-    pub(super) fn add(&mut self, piece: &impl Serialize) -> Result<(), Error> {
+    /// Adds a page of the archive.
+    pub(super) fn add_page(&mut self, page: &ArchivePage) -> Result<(), Error> {
+        match &mut self.erasure {
+            Some(erasure) => erasure.add_page(page),
+            None => self.add(page),
+        }
+    }
+
+    fn add(&mut self, piece: &impl Serialize) -> Result<(), Error> {
         let max = PIECE_BYTES_MAX;
         let body = codec::encode(piece);
         let Some(length) = u32::try_from(body.len()).ok().filter(|length| *length <= max) else {
@@ -136,7 +164,11 @@ impl Writer {
     }
 
     /// Flushes and syncs the backup, and renames a temporary file. Returns the size in bytes.
-    pub(super) fn finish(self) -> Result<u64, Error> {
+    pub(super) fn finish(mut self) -> Result<u64, Error> {
+        if let Some(erasure) = self.erasure.take() {
+            self.erases = false;
+            erasure.finish(&mut self)?;
+        }
         let Writer { target, temporary, mut file, bytes, .. } = self;
         let finished = file.flush().and_then(|()| match temporary {
             Some(temporary) => sync::name(temporary, &target),

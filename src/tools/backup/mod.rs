@@ -14,8 +14,10 @@
 //!   restored lock cluster must begin above every slot of the old cluster.
 
 mod conversion;
+mod erasure;
 mod fetch;
 mod file;
+mod log_time;
 mod logs;
 mod restore;
 #[cfg(test)]
@@ -35,6 +37,8 @@ use crate::services::table::{self, ServiceSpec};
 use crate::storage::disk::verdict::Verdict;
 use crate::storage::wal;
 
+#[cfg(feature = "cli")]
+pub(crate) use fetch::fetch_erasing;
 pub use fetch::{Fetched, fetch};
 pub use file::{Header, Reader};
 #[cfg(feature = "sim")]

@@ -2,16 +2,17 @@
 
 use std::io::{self, Read, Write};
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::conversion::Conversion;
 use super::file::{ArchivePage, Header, Reader};
 use super::state::read_state;
-use super::{Error, custom_service};
+use super::{Error, custom_service, log_time};
 use crate::cluster::Cluster;
 use crate::node::snapshot_codec::encode_head;
 use crate::paxos::{Digest, NodeId, Slot};
-use crate::rsm::{ArchiveStore, Executor, Rolling, Snapshot, SnapshotStore};
+use crate::rsm::{ArchiveStore, Rolling, Snapshot, SnapshotStore, StateMachine, versions};
+use crate::services::chat::Chat;
+use crate::services::hosted::BoxedMachine;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::DiskArchive;
 use crate::storage::wal::{self, Identity, Store};
@@ -30,6 +31,8 @@ const PAGES_PER_SYNC: u64 = 256;
 ///
 /// `first` makes the log begin at a later slot, and must be the same for all members. A lock
 /// cluster requires `first`, so that it never repeats a fencing token of the old cluster.
+///
+/// If log time was ahead of the backup's own time, it is set back for the built-in services.
 ///
 /// The backup of a custom service is copied unchanged, and the store records the service's name. A
 /// chat backup can also be restored as `service = "all"`; its lines stay in their slots.
@@ -60,13 +63,21 @@ pub fn restore(
     }
     let begin = first_slot(&header, spec.has_fencing_tokens && conversion.is_none(), first)?;
     while next_page(&mut reader, conversion.as_mut())?.is_some() {}
+    let (mut snapshot, mut more) = (header.snapshot.clone(), reader.state_bytes());
     // The backup of a custom service may be labelled with the name of the default service.
     if conversion.is_none() && spec != table::DEFAULT {
         reader = reader.rewind()?;
-        check_state(&header, &mut reader, spec)?;
+        let machine = check_state(&header, &mut reader, spec)?;
+        if log_time::is_ahead(&header) {
+            (snapshot, more) = (log_time::set_back(&header, machine), 0);
+        }
+    } else if log_time::is_ahead(&header) && more == 0 && snapshot.machine.is_empty() {
+        // A service without a state, such as the chat, has no deadlines.
+        snapshot = log_time::set_back(&header, Chat);
     }
+    log_time::warn_if_ahead(&snapshot);
 
-    let (snapshot, more) = (Snapshot { applied: begin, ..header.snapshot }, reader.state_bytes());
+    let snapshot = Snapshot { applied: begin, ..snapshot };
     let (snapshot, service) = match conversion {
         Some(conversion) => (conversion.snapshot(snapshot, more)?, spec.name),
         None => (snapshot, header.service.as_str()),
@@ -75,7 +86,9 @@ pub fn restore(
     let mut hash = Rolling::default();
     hash.mix(&head);
     reader = reader.rewind()?;
-    while let Some(piece) = reader.state()? {
+    while more > 0
+        && let Some(piece) = reader.state()?
+    {
         hash.mix(&piece);
     }
     let beginning = Digest { slot: begin, hash: hash.value() };
@@ -96,7 +109,7 @@ pub fn restore(
         }
         let stored = read_state(&mut reader.rewind()?, |state| {
             let mut write = |out: &mut dyn Write| {
-                io::copy(&mut head.as_slice().chain(&mut *state), out).map(drop)
+                io::copy(&mut head.as_slice().chain((&mut *state).take(more)), out).map(drop)
             };
             archive.store_from(begin, snapshot.archive, head.len() as u64 + more, &mut write)
         });
@@ -150,13 +163,19 @@ fn check_name(header: &Header, cluster: &Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses a snapshot that the service cannot read.
-fn check_state(header: &Header, reader: &mut Reader, spec: &ServiceSpec) -> Result<(), Error> {
-    let (mut executor, snapshot) = (Executor::new((spec.machine)()), &header.snapshot);
+/// Returns the state in the backup, and refuses a snapshot that the service cannot read.
+fn check_state(
+    header: &Header,
+    reader: &mut Reader,
+    spec: &ServiceSpec,
+) -> Result<BoxedMachine, Error> {
+    let (mut machine, snapshot) = ((spec.machine)(), &header.snapshot);
     let restored = read_state(reader, |state| {
-        executor.restore_state(snapshot, &mut snapshot.machine[..].chain(state))
+        let version = snapshot.sessions.activations.active();
+        versions::advance(&mut machine, versions::FIRST_VERSION, version)?;
+        machine.restore_from(&mut snapshot.machine[..].chain(state))
     });
-    restored?.map_err(|why| {
+    restored?.map(|()| machine).map_err(|why| {
         Error::Misfit(format!(
             "the {} service cannot read the state in the backup ({why}): use the program that \
              wrote it, or a later one",
@@ -184,13 +203,12 @@ fn first_slot(header: &Header, has_tokens: bool, first: Option<Slot>) -> Result<
 /// Each restore from one backup needs a higher first slot, and all members need the same one. Only
 /// the operator knows which restores belong together, so the program does not choose the slot.
 fn suggest_first_slot(header: &Header) -> String {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let why = "tokens of locks must never return, so the new log must begin above all slots that \
                the old cluster has reached";
-    let Some(age_ms) = (since.as_millis() as u64).checked_sub(header.made_ms) else {
+    let Some(age_ms) = log_time::age_ms(header, log_time::now_ms()) else {
         return format!(
-            "{why}. The clock of this machine is before the time of the backup, so set it right \
-             first, or give --first-slot"
+            "{why}. The clock of this machine is before 2025, so set it right first, or give \
+             --first-slot"
         );
     };
     let slots = (age_ms / 1000 + 1).saturating_mul(SLOTS_PER_SECOND_MAX);

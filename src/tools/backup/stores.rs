@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::file::{ArchivePage, Header, Writer};
+use super::log_time::now_ms;
 use super::logs::{Log, Logs};
 use super::state::SnapshotSink;
 use super::{Error, custom_service};
@@ -239,11 +240,21 @@ impl Stores {
     /// If the stores record another service, if decided slots are missing, if the service cannot
     /// read the snapshot, or if the file cannot be written. No file is left behind.
     pub fn back_up<M: StateMachine>(
-        mut self,
+        self,
         machine: impl Fn() -> M,
         target: &Path,
     ) -> Result<Recovered, StoresError> {
-        let mut file = Writer::create(target)?;
+        self.back_up_erasing(machine, target, false)
+    }
+
+    /// Like [`back_up`](Stores::back_up). With `erases`, the backup lacks the text of hidden lines.
+    pub(crate) fn back_up_erasing<M: StateMachine>(
+        mut self,
+        machine: impl Fn() -> M,
+        target: &Path,
+        erases: bool,
+    ) -> Result<Recovered, StoresError> {
+        let mut file = Writer::create(target)?.erasing(erases);
         let service = self.service_of_backup(machine().service())?.to_owned();
         let (mut executor, recovered) = self.recover(machine)?;
 
@@ -252,16 +263,18 @@ impl Stores {
         let header = |snapshot: Snapshot| Header {
             cluster: cluster.clone(),
             service: service.clone(),
-            made_ms: snapshot.time_ms,
+            made_ms: snapshot.time_ms.min(now_ms()),
             snapshot,
         };
         write_snapshot(executor.freeze(), SnapshotSink::new(&mut file, &header))?;
-        copy(executor.archive_mut(), |page| file.add(page)).map_err(|failed| match failed {
-            Failed::Archive(error) => {
-                Error::io(Path::new("archive"), io::Error::other(error)).into()
-            }
-            Failed::Final(error) => error,
-        })?;
+        copy(executor.archive_mut(), |page| file.add_page(page)).map_err(
+            |failed| match failed {
+                Failed::Archive(error) => {
+                    Error::io(Path::new("archive"), io::Error::other(error)).into()
+                }
+                Failed::Final(error) => error,
+            },
+        )?;
         Ok(Recovered { bytes: file.finish()?, ..recovered })
     }
 

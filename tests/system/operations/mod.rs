@@ -1,6 +1,7 @@
 //! Tests of an operator's tools: monitoring, logs, traces, audits and the package.
 
 mod audits;
+mod clocks;
 mod executed_logs;
 mod monitoring;
 mod packaging;
@@ -12,6 +13,7 @@ use libtest_mimic::Trial;
 pub(crate) fn tests() -> Vec<Trial> {
     let parts = [
         audits::tests(),
+        clocks::tests(),
         executed_logs::tests(),
         monitoring::tests(),
         packaging::tests(),

@@ -6,6 +6,7 @@
 #include <string.h>
 #include <sys/prctl.h>
 #include <sys/syscall.h>
+#include <time.h>
 #include <unistd.h>
 
 static int has(const char *fault) {
@@ -32,6 +33,13 @@ int connect(int fd, const struct sockaddr *to, socklen_t length) {
     snprintf(fault, sizeof fault, "connect-%d", ntohs(((struct sockaddr_in *)to)->sin_port));
     if (to->sa_family == AF_INET && has(fault)) return errno = EHOSTUNREACH, -1;
     return syscall(SYS_connect, fd, to, length);
+}
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    int is_ahead = clock == CLOCK_REALTIME && has("year-ahead");
+    int result = syscall(SYS_clock_gettime, clock, time);
+    if (result == 0 && is_ahead) time->tv_sec += 365 * 86400;
+    return result;
 }
 
 // Blocks the main thread, which reads the sockets of the node, at its next connection.

@@ -1,4 +1,4 @@
-//! Injects disk and network faults into a node, through the preloaded library `faults.c`.
+//! Injects disk, network and clock faults into a node, through the preloaded library `faults.c`.
 
 use libtest_mimic::Failed;
 use tempfile::TempDir;

@@ -3,12 +3,13 @@
 //! All keys have the same lifetime and move back with log time, so they expire in insertion order.
 //! No key is evicted before it expires.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::super::Refusal;
 use super::super::messages::{IdempotencyKey, KEY_TTL_MS, KEYS_MAX, KEYS_PER_NAME_MAX, Name};
+use super::All;
 use super::hashed::{hash_bytes, hash_of};
 
 /// The maximum number of expired keys removed per command, which bounds a command's work.
@@ -135,6 +136,18 @@ impl Keys {
         }
         self.hash = self.hash.wrapping_sub(hash_of(&record));
         true
+    }
+}
+
+impl All {
+    /// Erases the hash of the content from the keys of these lines and polls, given by their slots
+    /// and ids. A later use of such a key is refused, and adds nothing.
+    pub(crate) fn erase_key_contents(&mut self, results: &BTreeSet<u64>) {
+        self.room.keys.update(|record| {
+            if results.contains(&record.result) {
+                record.key_use.content = 0;
+            }
+        });
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of clusters with `service = "all"`: every command, on real nodes.
 
+mod erasing;
 mod rate;
 mod room;
 
@@ -31,6 +32,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("services::all::three_services_outlive_their_leader", three_services),
         test("services::all::readers_get_no_hidden_line_and_tools_do", hiding),
+        test("services::all::an_erasing_backup_leaves_no_byte", erasing::leaves_no_byte),
         test("services::all::chat_has_times_and_reports_refusals", chat),
         test("services::all::clients_of_the_library_get_their_own_service", library),
         test("services::all::certificates_name_the_cluster_and_guard_hidden_lines", certificates),
