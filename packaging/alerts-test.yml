@@ -16,6 +16,10 @@ tests:
       - {series: 'indelible_table_fill_ratio{job="f", instance="b", table="names"}', values: "0.9x20"}
       - {series: 'indelible_refuses_history{job="e", instance="a"}', values: "0x20"}
       - {series: 'indelible_refuses_history{job="f", instance="b"}', values: "1x20"}
+      - {series: 'indelible_clock_offset_seconds{instance="a"}', values: "4x20"}
+      - {series: 'indelible_clock_offset_seconds{instance="b"}', values: "-60x20"}
+      - {series: 'indelible_log_time_ahead_seconds{instance="a"}', values: "1x20"}
+      - {series: 'indelible_log_time_ahead_seconds{instance="b"}', values: "60x20"}
       - {series: 'indelible_state_differs_total{instance="a"}', values: "3x20"}
       - {series: 'indelible_state_differs_total{instance="b"}', values: "0x10 1x10"}
       - {series: 'indelible_commit_duration_seconds_bucket{instance="a", le="0.1"}', values: "0+9x20"}
@@ -37,6 +41,8 @@ tests:
           - {labels: '{alertname="IndelibleNoLeader", job="c"}', value: 1}
           - {labels: '{alertname="IndelibleNodeCutOff", instance="b", job="d"}', value: 1}
           - {labels: '{alertname="IndelibleNodeBehind", instance="b"}', value: 1}
+          - {labels: '{alertname="IndelibleClockWrong", instance="b"}', value: 1}
+          - {labels: '{alertname="IndelibleLogTimeAhead", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleSlowDisk", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleDiskAlmostFull", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleTableAlmostFull", job="f"}', value: 1}

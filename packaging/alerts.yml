@@ -201,6 +201,22 @@ groups:
             The table {{ $labels.table }} of {{ $labels.cluster }} is
             {{ $value | humanizePercentage }} full. docs/limits.md says how to get room.
 
+      # Clocks
+      - alert: IndelibleClockWrong
+        expr: >
+          abs(indelible_clock_offset_seconds)
+          * on (job, instance) group_left (cluster, service) indelible:node > 5
+        for: 5m
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}."
+      - alert: IndelibleLogTimeAhead
+        expr: >
+          indelible_log_time_ahead_seconds
+          * on (job, instance) group_left (cluster, service) indelible:node > 5
+        for: 5m
+        annotations:
+          summary: "Log time on {{ $labels.instance }} is {{ $value | humanizeDuration }} ahead. See `indelible clock`."
+
       # The disk
       - alert: IndelibleSlowDisk
         expr: >
