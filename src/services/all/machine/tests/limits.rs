@@ -62,6 +62,24 @@ fn a_full_table_of_keys_refuses_and_never_evicts() {
     assert_eq!(keys.check(key_use(0, 1000), KEY_TTL_MS + 1), Ok(None));
 }
 
+/// Fails if a key or an open poll gains or loses time when log time is set back, or if the hash
+/// misses the change.
+#[test]
+fn keys_and_polls_keep_their_remaining_time() {
+    let (mut node, ci, ahead_ms) = (AllHarness::new(), token("ci"), 1 << 35);
+    node.time_ms = ahead_ms;
+    node.send(&say(&ci, Some(7), "built")).expect("said");
+    let poll = node.open(&ci, new_poll(&[], Some(500))).expect("opened");
+    node.all.set_time_back(ahead_ms + 100, 1000);
+    node.restart();
+    let poll = node.polls(&Query::Poll(poll)).pop().expect("a poll");
+    assert_eq!((poll.opened_ms, node.all.deadline()), (1000, Some(1400)));
+    node.time_ms = 900 + KEY_TTL_MS - 1;
+    assert_eq!(node.send(&say(&ci, Some(7), "again")), Err(Refusal::KeyReused));
+    node.time_ms += 1;
+    assert!(node.send(&say(&ci, Some(7), "again")).is_ok());
+}
+
 /// Fails if a full room accepts a new name, evicts a name, or locks its moderators out.
 #[test]
 fn names_have_a_limit_and_a_reserve() {
