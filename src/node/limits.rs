@@ -20,6 +20,10 @@ use crate::wire::protocol::SHORTAGES;
 /// The silence after which a member counts as down, in election timeouts.
 const SILENCE_ELECTIONS: u64 = 4;
 
+/// The age up to which a report shows that its sender runs. A new leader has had no other message
+/// from the members outside its quorum.
+const REPORT_AGE_MS: u64 = 2500;
+
 /// The growth of a session table's used share after which the leader looks for sessions to evict.
 const SCAN_STEP: f64 = 0.01;
 
@@ -37,12 +41,15 @@ pub(super) struct Limits {
     is_refusing: bool,
     /// The lowest used share of each session table since the last scan.
     scanned: [f64; 2],
+    /// Whether the last scan has found no session to evict.
+    has_no_surplus: bool,
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Records whether this node's disk is almost full.
+    /// Records whether this node's disk is almost full, and reports that to the others at once.
     pub(crate) fn set_short_of_space(&mut self, is_short: bool) {
         self.limits.is_short_of_space = is_short;
+        self.reports.expire_timer();
         self.update_space();
     }
 
@@ -70,12 +77,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// `connected` returns the clients that are connected to this node, in ascending order.
     pub(crate) fn evict_sessions(&mut self, connected: impl FnOnce() -> Vec<ClientId>) {
         let sessions = self.executor.sessions();
-        let mut has_grown = false;
+        let mut is_due = false;
         for (lowest, table) in self.limits.scanned.iter_mut().zip(sessions.tables()) {
+            // A large surplus needs several scans, each after the last evictions have begun.
+            is_due |= table.ratio() < *lowest && !self.limits.has_no_surplus;
             *lowest = lowest.min(table.ratio());
-            has_grown |= table.ratio() >= *lowest + SCAN_STEP;
+            is_due |= table.ratio() >= *lowest + SCAN_STEP;
         }
-        if !has_grown || !self.replica.is_ready() {
+        if !is_due || !self.replica.is_ready() || !self.all_know_limits() {
             return;
         }
         self.limits.scanned = sessions.tables().map(|table| table.ratio());
@@ -84,9 +93,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             connected.binary_search(&client).is_ok()
                 || Call::of("is_owner").by(client).run(|| machine.is_owner(client))
         });
-        let evictions = surplus.into_iter().take(EVICTIONS_MAX);
-        let inputs: Vec<Input> = evictions.filter_map(|it| self.admit_leave(it)).collect();
-        self.first.extend(inputs);
+        self.limits.has_no_surplus = surplus.is_empty();
+        self.first.extend(surplus.into_iter().take(EVICTIONS_MAX).map(Input::Left));
     }
 
     /// Decides whether the cluster lacks disk space.
@@ -111,11 +119,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             outputs.push(Output::Reply { client, number, slot: self.applied(), outcome });
             return None;
         }
-        // Under a later version of the service, no member can run an earlier release.
-        let is_known =
-            || self.all_speak(SHORTAGES) || self.executor.sessions().activations.has_any();
         let body = match self.shortage(&request) {
-            Some(shortage) if is_known() => {
+            Some(shortage) if self.all_know_limits() => {
                 self.limits.is_refusing |= shortage == Shortage::Disk;
                 shortage.stand_in()
             }
@@ -139,6 +144,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let sessions = self.executor.sessions();
         request.number.0 == 1
             && request.ttl_ms > 0
+            && self.limits.has_no_surplus
             && sessions.tables().iter().any(|table| table.used >= table.limit)
             && self.replica.is_leading()
             && self.replica.is_ready()
@@ -149,12 +155,25 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let config = self.replica.config();
         let silence_max = config.timing.election_ticks * SILENCE_ELECTIONS;
         let silences = self.last_contact.silences(config.peers());
-        let running = silences.into_iter().filter(|(_, silence)| *silence < silence_max);
-        let running = running.map(|(peer, _)| peer).chain([config.node]);
+        let has_reported = |peer| self.reports.of(peer).is_some_and(|it| it.age_ms < REPORT_AGE_MS);
+        let runs = |(peer, silence): &(NodeId, u64)| *silence < silence_max || has_reported(*peer);
+        let running = silences.into_iter().filter(runs).map(|(peer, _)| peer).chain([config.node]);
         running.filter(|node| !self.is_short_of_space(*node)).count()
     }
 
     fn is_short_of_space(&self, node: NodeId) -> bool {
-        node == self.replica.config().node && self.limits.is_short_of_space
+        if node == self.replica.config().node {
+            return self.limits.is_short_of_space;
+        }
+        self.reports.of(node).is_some_and(|last| last.report.is_short_of_space)
+    }
+
+    /// Whether all members know stand-ins. Under a later version of the service, no member can run
+    /// an earlier release.
+    fn all_know_limits(&self) -> bool {
+        self.all_speak(SHORTAGES) || self.executor.sessions().activations.has_any()
     }
 }
+
+#[cfg(test)]
+mod tests;

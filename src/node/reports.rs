@@ -35,6 +35,8 @@ const PROMPT_MS: u64 = 1000;
 pub(super) struct Report {
     /// The sender's wall clock, in milliseconds since 1970.
     pub(super) clock_ms: u64,
+    /// Whether the sender's disk is almost full.
+    pub(super) is_short_of_space: bool,
     /// The time since the sender's start.
     uptime_ms: u64,
     /// The receiver's uptime, extrapolated from its last report. The difference from the true
@@ -128,6 +130,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let echo = |last: &Received| last.report.uptime_ms.saturating_add(last.age_ms);
         Report {
             clock_ms: self.clocks.own_ms(),
+            is_short_of_space: self.limits.is_short_of_space,
             uptime_ms: self.reports.uptime_ms,
             echo_ms: self.reports.of(peer).map(echo),
         }

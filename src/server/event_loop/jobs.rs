@@ -37,7 +37,6 @@ pub(crate) enum Job {
     /// A peer has connected, and knows the service up to this version.
     Knows(NodeId, u32),
     /// This node's disk has become almost full, or has room again.
-    #[expect(dead_code, reason = "nothing measures the space yet")]
     Space { is_short: bool },
     /// An event from a client, with the queue for the replies to that client.
     Client(Event, ReplyQueue),

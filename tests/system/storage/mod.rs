@@ -1,5 +1,6 @@
 //! Tests of durability: power cuts, full, slow and failing disks, and the order of syncs and sends.
 
+mod almost_full;
 mod growth;
 mod long_values;
 mod node_disk;
@@ -12,6 +13,7 @@ use libtest_mimic::Trial;
 
 pub(crate) fn tests() -> Vec<Trial> {
     let parts = [
+        almost_full::tests(),
         growth::tests(),
         long_values::tests(),
         node_disk::tests(),

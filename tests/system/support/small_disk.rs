@@ -5,9 +5,10 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use indelible::paxos::NodeId;
 use libtest_mimic::Failed;
 
-use super::data;
+use super::{Run, TestCluster, data};
 
 /// A mounted tmpfs with a given size. Dropping this value unmounts it.
 pub(crate) struct SmallDisk {
@@ -20,6 +21,25 @@ impl SmallDisk {
         let small = SmallDisk { folder: data()? };
         small.run_mount(&["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"])?;
         Ok(small)
+    }
+
+    /// Creates each store of a cluster anew, on a file system of its own.
+    pub(crate) fn for_each_store(
+        cluster: &mut TestCluster,
+        mebibytes: u64,
+    ) -> Result<Vec<SmallDisk>, Failed> {
+        let mut disks = Vec::new();
+        for node in (0..cluster.cluster().members()).map(NodeId) {
+            let disk = SmallDisk::mount(mebibytes)?;
+            cluster.wipe(node)?;
+            std::os::unix::fs::symlink(disk.path(), cluster.store(node))?;
+            cluster
+                .on_store(node, &format!("format --id={} --ballast=0", node.0))
+                .run()?
+                .success()?;
+            disks.push(disk);
+        }
+        Ok(disks)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -41,6 +61,14 @@ impl SmallDisk {
                 chunk /= 2;
             }
         }
+        Ok(path)
+    }
+
+    /// Writes a file that leaves this much space free, and returns its path.
+    pub(crate) fn fill_until(&self, free_mebibytes: u64) -> Result<PathBuf, Failed> {
+        let (path, disk) = (self.path().join("filler"), rustix::fs::statvfs(self.path())?);
+        let bytes = disk.f_bavail * disk.f_frsize - (free_mebibytes << 20);
+        std::fs::write(&path, vec![1; usize::try_from(bytes)?])?;
         Ok(path)
     }
 

@@ -36,7 +36,7 @@ pub(crate) fn tests() -> Vec<Trial> {
 }
 
 /// All metrics, in the order of `/metrics`. Alerts and dashboards depend on these names.
-const METRICS: [&str; 44] = [
+const METRICS: [&str; 48] = [
     "indelible_info gauge",
     "indelible_event_loop_lag_seconds gauge",
     "indelible_votes gauge",
@@ -74,6 +74,10 @@ const METRICS: [&str; 44] = [
     "indelible_archive_bytes gauge",
     "indelible_transfer_remaining_entries gauge",
     "indelible_state_differs_total counter",
+    "indelible_clock_offset_seconds gauge",
+    "indelible_log_time_ahead_seconds gauge",
+    "indelible_refuses_history gauge",
+    "indelible_table_fill_ratio gauge",
     "indelible_store_free_bytes gauge",
     "indelible_connections gauge",
     "indelible_refused_connections_total counter",

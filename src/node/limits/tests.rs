@@ -1,0 +1,172 @@
+//! Tests of refusals and evictions, on three nodes that exchange messages in memory.
+
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::node::{Event, RecoveredFiles};
+use crate::paxos::doubles::SharedWal;
+use crate::paxos::{Config, Envelope, Incarnation, RequestNumber, Timing};
+use crate::rsm::{Archive, Context};
+use crate::wire::protocol::NEWEST;
+
+const STEP_MS: u64 = 5;
+
+/// Counts lines, and replies to any other command with as many mebibytes as the command has bytes.
+#[derive(Default)]
+struct Lines(u8);
+
+impl StateMachine for Lines {
+    fn adds_history(&self, command: &[u8]) -> bool {
+        command == b"line"
+    }
+
+    fn is_owner(&self, session: ClientId) -> bool {
+        session == ClientId(0)
+    }
+
+    fn apply(&mut self, _: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
+        if self.adds_history(command) {
+            self.0 += 1;
+            return Vec::new();
+        }
+        vec![0; command.len() << 20]
+    }
+
+    fn query(&self, _: &[u8], _: &Archive) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        vec![self.0]
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) {
+        self.0 = snapshot[0];
+    }
+}
+
+#[derive(Default)]
+struct TestCluster {
+    nodes: BTreeMap<u16, Node<SharedWal, Lines>>,
+    messages: Vec<Envelope>,
+    /// The refusal in the last reply of the leader; `None` until a reply arrives.
+    refusal: Option<Option<Shortage>>,
+}
+
+impl TestCluster {
+    /// Starts three nodes, of which node 0 leads, and node 2 speaks this protocol.
+    fn new(protocol: u16) -> TestCluster {
+        let mut cluster = TestCluster::default();
+        for id in 0..3 {
+            let config = Config::new(NodeId(id), Incarnation(1), 3, Timing::from_election(100));
+            let (log, files) = (SharedWal::default(), RecoveredFiles::default());
+            let mut node = Node::open(config, log, files, Lines::default()).expect("opens");
+            node.start_reports(1);
+            cluster.nodes.insert(id, node);
+            for (peer, protocol) in (0..).zip([NEWEST, NEWEST, protocol]) {
+                cluster.handle(id, Event::Speaks(NodeId(peer), protocol));
+            }
+        }
+        cluster.run(1500);
+        cluster
+    }
+
+    fn node(&mut self, id: u16) -> &mut Node<SharedWal, Lines> {
+        self.nodes.get_mut(&id).expect("runs")
+    }
+
+    fn handle(&mut self, id: u16, event: Event) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        for output in node.handle([event], &mut self.messages).expect("memory takes all") {
+            if let Output::Reply { outcome: Outcome::Applied(reply), .. } = output
+                && node.replica.is_leading()
+            {
+                self.refusal = Some(Shortage::of_stand_in(&reply));
+            }
+        }
+        self.messages.extend(node.take_reports());
+    }
+
+    fn run(&mut self, millis: u64) {
+        for _ in 0..millis / STEP_MS {
+            (0..3).for_each(|id| self.handle(id, Event::Tick { elapsed: STEP_MS }));
+            for envelope in std::mem::take(&mut self.messages) {
+                self.handle(envelope.to.0, Event::Message(envelope));
+            }
+        }
+    }
+
+    fn set_short(&mut self, id: u16, is_short: bool) {
+        self.node(id).set_short_of_space(is_short);
+        self.run(4 * STEP_MS);
+    }
+
+    /// Sends the first request of a session to the leader, and returns its refusal.
+    fn send(&mut self, client: u128, ttl_ms: u64, body: &'static str) -> Option<Shortage> {
+        let leader = self.nodes.values().find_map(Node::leader).expect("a leader").0;
+        let (client, number, body) = (ClientId(client), RequestNumber(1), Bytes::from(body));
+        let request = Request { client, number, low_water: number, ttl_ms, time_ms: 0, body };
+        self.handle(leader, Event::Request(request));
+        self.run(50);
+        self.refusal.take().expect("a reply")
+    }
+}
+
+/// Fails if a minority of full disks stops lines, if anything else is refused, if a refused line is
+/// applied, or if a retry at another leader hides the refusal.
+#[test]
+fn lines_need_a_majority_with_space() {
+    let mut cluster = TestCluster::new(NEWEST);
+    cluster.set_short(2, true);
+    assert_eq!(cluster.send(1, 0, "line"), None);
+    cluster.set_short(1, true);
+    assert_eq!(cluster.send(2, 0, "line"), Some(Shortage::Disk));
+    assert_eq!((cluster.send(3, 0, ""), cluster.node(0).refuses_history()), (None, true));
+    (1..3).for_each(|id| cluster.set_short(id, false));
+    assert_eq!((cluster.send(4, 0, "line"), cluster.node(0).refuses_history()), (None, false));
+    cluster.nodes.remove(&0);
+    cluster.run(1500);
+    assert_eq!(cluster.send(2, 0, "line"), Some(Shortage::Disk));
+    assert!(cluster.nodes.values().all(|node| node.executor.machine().0 == 2));
+}
+
+/// Fails if the last majority fills its disks.
+#[test]
+fn a_member_that_is_down_has_no_space() {
+    let mut cluster = TestCluster::new(NEWEST);
+    cluster.set_short(0, true);
+    cluster.nodes.remove(&2);
+    cluster.run(4000);
+    assert_eq!(cluster.send(1, 0, "line"), Some(Shortage::Disk));
+}
+
+/// Fails if a stand-in is proposed that a member would pass to its state machine.
+#[test]
+fn nothing_is_refused_beside_an_earlier_release() {
+    let mut cluster = TestCluster::new(SHORTAGES - 1);
+    (0..2).for_each(|id| cluster.set_short(id, true));
+    assert_eq!(cluster.send(1, 0, "line"), None);
+}
+
+/// Fails if idle sessions stay, if an owner or a connected client is evicted, if a leased session
+/// is refused while others can be evicted, or if leased sessions have no limit.
+#[test]
+fn idle_sessions_are_evicted_and_leased_ones_are_bounded() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut cluster = TestCluster::new(NEWEST);
+    let evict = |cluster: &mut TestCluster| cluster.node(0).evict_sessions(|| vec![ClientId(1)]);
+    (0..5).for_each(|client| assert_eq!(cluster.send(client, 0, "5 MiB"), None));
+    evict(&mut cluster);
+    assert_eq!(cluster.send(5, HOUR_MS, "5 MiB"), None);
+    let sessions = cluster.node(1).executor.sessions();
+    let kept: Vec<u128> = (0..6).filter(|id| sessions.last(ClientId(*id)).is_some()).collect();
+    assert_eq!(kept, [0, 1, 4, 5]);
+    evict(&mut cluster);
+    assert_eq!(cluster.send(6, HOUR_MS, "5 MiB"), None);
+    evict(&mut cluster);
+    assert_eq!(cluster.send(7, HOUR_MS, ""), Some(Shortage::Sessions));
+    assert_eq!(cluster.send(8, 0, ""), None);
+    cluster.handle(0, Event::End(ClientId(5)));
+    cluster.run(50);
+    assert_eq!(cluster.send(9, HOUR_MS, ""), None);
+}
