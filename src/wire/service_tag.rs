@@ -6,6 +6,8 @@
 //! | an entry of locks or polls | the tag, and the entry of that service |
 //! | a line of the chat | [`CHAT`], its log time, the claim of its sender's name, the message |
 //! | anything else of the room | [`ROOM`], and a message of the room |
+//! | anything of topics | [`TOPIC`], and a message of topics |
+//! | a command with a deadline | [`DEADLINE`], the log time in 8 bytes, and a command |
 //!
 //! The time and the claim (a name's registration) are 8 bytes each, little endian; 0 means none.
 //!
@@ -24,6 +26,20 @@ pub(crate) const POLL: u8 = b'p';
 
 /// The tag of the room: its names, its moderation and its polls.
 pub(crate) const ROOM: u8 = b'r';
+
+/// The tag of topics.
+pub(crate) const TOPIC: u8 = b't';
+
+/// The tag of a command with a deadline.
+pub(crate) const DEADLINE: u8 = b'd';
+
+/// Splits a command into its deadline, if it has one, and the command proper.
+pub(crate) fn split_deadline(command: &[u8]) -> (Option<u64>, &[u8]) {
+    match command.strip_prefix(&[DEADLINE]).and_then(<[u8]>::split_first_chunk) {
+        Some((deadline_ms, command)) => (Some(u64::from_le_bytes(*deadline_ms)), command),
+        None => (None, command),
+    }
+}
 
 /// Puts a tag in front of a body.
 pub(crate) fn tagged(tag: u8, body: &[u8]) -> Bytes {

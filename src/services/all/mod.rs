@@ -1,4 +1,4 @@
-//! The service `all`: a room, locks and polls on one log.
+//! The service `all`: a room, topics, locks and polls on one log.
 //!
 //! | module | content |
 //! |---|---|
@@ -6,6 +6,8 @@
 //! | [`messages`] | the room's commands, replies, queries, answers, archive entries and limits |
 //! | `refusal` | the reasons for which the room refuses a command |
 //! | `fold` | the comparison of names and of search terms |
+//! | [`topics`] | the commands, queries, answers, archive entries and limits of topics |
+//! | [`deadline`] | commands that have no effect after a deadline |
 //! | [`client`] | typed calls to the room |
 //!
 //! The first byte of a command, a query or an entry selects the service: see [`service_tag`]. The
@@ -44,10 +46,12 @@
 #![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports, reason = "serves the program"))]
 
 pub(crate) mod client;
+pub(crate) mod deadline;
 pub(crate) mod fold;
 mod machine;
 pub(crate) mod messages;
 mod refusal;
+pub(crate) mod topics;
 
 pub(crate) use machine::{All, ChatImport};
 pub(crate) use messages::{
@@ -71,6 +75,11 @@ pub(crate) fn logged(entry: &Entry) -> Option<String> {
     match *entry.body.first()? {
         service_tag::LOCK => lock::logged(&inner()),
         service_tag::POLL => poll::logged(&inner()),
+        service_tag::TOPIC => {
+            // Only chat lines contain a colon.
+            let topic = topics::Event::peek(&entry.body)?.1.replace(':', "%3A");
+            Some(format!("{} event of topic {topic}", entry.slot))
+        }
         _ => Event::decode(&entry.body)?.logged(entry.slot),
     }
 }
@@ -78,7 +87,7 @@ pub(crate) fn logged(entry: &Entry) -> Option<String> {
 /// Returns the chat message in a `Say` command. The room may have refused or deduplicated the
 /// command, so the message need not be in the archive.
 pub(crate) fn message_of_command(command: &[u8]) -> Option<Message> {
-    match Command::decode(command)? {
+    match Command::decode(service_tag::split_deadline(command).1)? {
         Command::Say { by, text, .. } => Some(Message { sender: by.name.shown, text }),
         _ => None,
     }

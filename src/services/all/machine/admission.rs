@@ -8,11 +8,13 @@ use crate::rsm::{Caller, StateMachine};
 use crate::services::chat::{self, Chat, Message};
 use crate::services::lock::Locks;
 use crate::services::poll::Polls;
-use crate::wire::service_tag::{CHAT, LOCK, POLL};
+use crate::wire::service_tag::{self, CHAT, LOCK, POLL, TOPIC};
 
 /// Checks the rights of a client with a certificate. Each service has its own rule.
 pub(super) fn guard(caller: &Caller<'_>, command: &[u8]) -> Result<(), String> {
+    let (_, command) = service_tag::split_deadline(command);
     match command.split_first() {
+        Some((&TOPIC, _)) => caller.must_be_admin_to("write to topics"),
         Some((&LOCK, ask)) => Locks::default().guard()(caller, ask),
         Some((&POLL, ask)) => Polls::default().guard()(caller, ask),
         Some((&CHAT, message)) => Chat.guard()(caller, message),

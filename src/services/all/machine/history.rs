@@ -118,6 +118,14 @@ impl History {
         Lines { lines: page.lines, first, next, end: self.end }
     }
 
+    /// Reads the last blocks below a slot. Returns their first slot and their entries.
+    pub(super) fn last_blocks(&self, end: Slot, archive: &Archive) -> (Slot, Vec<(Slot, Bytes)>) {
+        match self.blocks.range(..end).rev().take(BLOCKS_PER_READ).last() {
+            Some((&start, ())) => (start, read(archive, start, end)),
+            None => (Slot(0), Vec::new()),
+        }
+    }
+
     /// Answers the query of the chat service, without the hidden lines.
     pub(super) fn chat(&self, from: Slot, archive: &Archive) -> chat::History {
         let (mut entries, next) = self.forward(from, archive);

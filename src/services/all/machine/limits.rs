@@ -2,10 +2,11 @@
 
 use super::super::Command;
 use super::super::messages::{HIDDEN_MAX, KEYS_MAX, NAMES_MAX, OPEN_POLLS_MAX, VOTES_MAX};
+use super::super::topics::{PRODUCERS_MAX, TOPICS_MAX};
 use super::All;
 use crate::paxos::ClientId;
 use crate::rsm::{Shortage, StateMachine, TableUsage};
-use crate::wire::service_tag::{LOCK, POLL};
+use crate::wire::service_tag::{self, LOCK, POLL, TOPIC};
 
 /// The maximum number of items that point into the archive, which keeps them within 10 MB of a
 /// snapshot. Lines alone reach the limit with about 130 GB of history.
@@ -21,6 +22,8 @@ impl All {
             TableUsage::new("idempotency_keys", room.keys.len(), KEYS_MAX),
             TableUsage::new("open_polls", open, OPEN_POLLS_MAX),
             TableUsage::new("votes", votes, VOTES_MAX),
+            TableUsage::new("topics", self.topics.index.topic_count(), TOPICS_MAX),
+            TableUsage::new("producers", self.topics.producers.count(), PRODUCERS_MAX),
             TableUsage::new("history_index", self.index_items(), INDEX_ITEMS_MAX),
         ];
         tables.extend(self.locks.machine().tables());
@@ -31,6 +34,10 @@ impl All {
     /// Whether a command adds content to the archive. Moderation and votes do not count, and
     /// neither does a retry with a known key, which must get its first reply.
     pub(super) fn is_new_history(&self, command: &[u8]) -> bool {
+        let (_, command) = service_tag::split_deadline(command);
+        if command.first() == Some(&TOPIC) {
+            return self.topics.is_new_event(command, &self.room);
+        }
         if let Some((&POLL, ask)) = command.split_first() {
             return self.polls.machine().adds_history(ask);
         }
@@ -44,7 +51,7 @@ impl All {
 
     /// Returns the table that has no room for a command, among those that `apply` does not limit.
     pub(super) fn full_table(&self, session: ClientId, command: &[u8]) -> Option<Shortage> {
-        if let Some((&LOCK, ask)) = command.split_first() {
+        if let Some((&LOCK, ask)) = service_tag::split_deadline(command).1.split_first() {
             return self.locks.machine().shortage(session, ask);
         }
         let is_full = self.index_items() >= INDEX_ITEMS_MAX;

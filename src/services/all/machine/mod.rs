@@ -11,6 +11,7 @@ mod limits;
 mod names;
 mod polls;
 mod room;
+mod topics;
 mod wrapped;
 
 #[cfg(test)]
@@ -20,7 +21,9 @@ use bytes::Bytes;
 
 use self::hashed::hash_of;
 use self::room::Room;
+use self::topics::Topics;
 use self::wrapped::{Stored, Wrapped};
+use super::deadline::{self, TimedReply};
 use super::{Answer, Command, Query, Refusal, Reply};
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::{Archive, Context, Guard, Shortage, StateMachine, TableUsage};
@@ -28,7 +31,7 @@ use crate::services::chat::{self, HistoryAsk};
 use crate::services::lock::Locks;
 use crate::services::poll::Polls;
 use crate::wire::codec;
-use crate::wire::service_tag::{self, CHAT, LOCK, POLL};
+use crate::wire::service_tag::{self, CHAT, DEADLINE, LOCK, POLL, TOPIC};
 
 /// A version of the service. Its number is the first byte of a snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +60,8 @@ pub(crate) struct All {
     /// entry, so that the room's polls could not close. Each such wake-up delays the room's
     /// deadline by a millisecond, because a leader proposes only one wake-up per deadline.
     postponed: u64,
+    /// The topics, and the index of the archive. Version 1 leaves both empty.
+    topics: Topics,
 }
 
 impl StateMachine for All {
@@ -74,6 +79,7 @@ impl StateMachine for All {
 
     fn activate(&mut self, _version: u32) {
         self.version = Version::V2;
+        self.topics.index.begin(self.room.history.end());
     }
 
     fn refusal(&self, _command: &[u8], why: &str) -> Vec<u8> {
@@ -81,12 +87,17 @@ impl StateMachine for All {
     }
 
     fn admit(&self, command: &Bytes) -> Bytes {
-        let admitted = match command.split_first() {
-            Some((&LOCK, _)) => admit_inner(self.locks.machine(), command),
-            Some((&POLL, _)) => admit_inner(self.polls.machine(), command),
+        let (deadline_ms, inner) = service_tag::split_deadline(command);
+        let inner = command.slice_ref(inner);
+        let mut admitted = match inner.split_first() {
+            Some((&LOCK, _)) => admit_inner(self.locks.machine(), &inner),
+            Some((&POLL, _)) => admit_inner(self.polls.machine(), &inner),
             Some((&CHAT, message)) => admission::admit_chat(message),
-            _ => admission::admit_room(command),
+            _ => admission::admit_room(&inner),
         };
+        if let Some(deadline_ms) = deadline_ms {
+            admitted = admitted.map(|inner| deadline::wrap(deadline_ms, &inner));
+        }
         admitted.unwrap_or_else(|| command.clone())
     }
 
@@ -115,19 +126,16 @@ impl StateMachine for All {
         if self.version == Version::V1 && Version::required_by(command) > Version::V1 {
             return Reply::Refused(Refusal::Unreadable).encode();
         }
-        let (reply, entry) = match command.split_first() {
-            Some((&LOCK, ask)) => self.locks.step(context, |it, context| it.apply(context, ask)),
-            Some((&POLL, ask)) => self.polls.step(context, |it, context| it.apply(context, ask)),
-            _ => {
-                let command = Command::decode(command).ok_or(Refusal::Unreadable);
-                match command.and_then(|command| self.room.apply(context, command)) {
-                    Ok((reply, event)) => (reply.encode(), event.map(|event| event.encode())),
-                    Err(refusal) => (Reply::Refused(refusal).encode(), None),
-                }
+        self.topics.producers.expire(context.time_ms);
+        match service_tag::split_deadline(command) {
+            (None, command) => self.apply_in_time(context, command),
+            (Some(deadline_ms), command) => {
+                let time_ms = context.time_ms;
+                let is_in_time = time_ms <= deadline_ms;
+                let reply = is_in_time.then(|| self.apply_in_time(context, command).into());
+                TimedReply { time_ms, reply }.encode()
             }
-        };
-        self.archive(context, entry);
-        reply
+        }
     }
 
     fn end(&mut self, context: &mut Context<'_>) {
@@ -159,18 +167,32 @@ impl StateMachine for All {
         self.room.keys.move_back(from_ms - to_ms);
         self.room.polls.set_time_back(from_ms, to_ms);
         self.polls.set_time_back(from_ms, to_ms);
+        if self.version > Version::V1 {
+            self.topics.set_back(self.room.history.end(), from_ms, to_ms);
+        }
     }
 
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
+        let (history, has_index) = (&self.room.history, self.version > Version::V1);
+        let answer = |query| self.room.answer(query, archive);
         match query.split_first() {
+            Some((&TOPIC, _)) if has_index => {
+                codec::encode(&self.topics.answer(query, history, archive))
+            }
             Some((&LOCK, ask)) => self.locks.machine().query_in(ask, &self.locks.view(archive)),
             Some((&POLL, ask)) => self.polls.machine().query_in(ask, &self.polls.view(archive)),
             Some((&CHAT, ask)) => codec::encode(&match codec::decode(ask) {
-                Ok(HistoryAsk { from }) => self.room.history.chat(from, archive),
+                Ok(HistoryAsk { from }) if has_index => {
+                    history.chat(self.topics.skip_to_room(from, history.end(), archive), archive)
+                }
+                Ok(HistoryAsk { from }) => history.chat(from, archive),
                 Err(_) => chat::History::default(),
             }),
             _ => codec::encode(&match Query::decode(query) {
-                Some(query) => self.room.answer(query, archive),
+                Some(query) if has_index => {
+                    self.topics.with_skips(query, history.end(), archive, answer)
+                }
+                Some(query) => answer(query),
                 None => Answer::Unreadable,
             }),
         }
@@ -181,25 +203,33 @@ impl StateMachine for All {
     }
 
     fn cut(&mut self, first: Slot, archive: &Archive) {
+        if self.version > Version::V1 {
+            self.topics.cut(first, &self.room.history, archive);
+        }
         self.room.cut(first);
         self.locks.cut(first);
         self.polls.cut_keeping(first, archive, Polls::owes);
     }
 
     fn entry_time_ms(&self, entry: &[u8]) -> Option<u64> {
-        super::Event::decode(entry)?.into_line()?.time_ms
+        topics::time_of(entry).filter(|time_ms| *time_ms > 0)
     }
 
     fn snapshot(&self) -> Vec<u8> {
         let common = (&self.room, self.locks.stored(), self.polls.stored(), self.postponed);
         match self.version {
             Version::V1 => codec::encode(&(Version::V1 as u8, common)),
-            Version::V2 => codec::encode(&(Version::V2 as u8, common)),
+            Version::V2 => codec::encode(&(Version::V2 as u8, common, &self.topics)),
         }
     }
 
     fn state_hash(&self) -> Option<u64> {
-        Some(hash_of(&[self.room.hash(), self.locks.hash(), self.polls.hash(), self.postponed]))
+        let common =
+            hash_of(&[self.room.hash(), self.locks.hash(), self.polls.hash(), self.postponed]);
+        Some(match self.version {
+            Version::V1 => common,
+            Version::V2 => hash_of(&[common, self.topics.hash()]),
+        })
     }
 
     fn restore(&mut self, snapshot: &[u8]) {
@@ -211,10 +241,14 @@ impl StateMachine for All {
         let Some(state) = snapshot.strip_prefix(&[version as u8]) else {
             return Err(format!("it is not version {} of the state of `all`", version as u8));
         };
-        let (room, locks, polls, postponed): Common =
-            codec::decode(state).map_err(|error| error.to_string())?;
+        let decoded = match version {
+            Version::V1 => codec::decode(state).map(|common| (common, Topics::default())),
+            Version::V2 => codec::decode(state),
+        };
+        let ((room, locks, polls, postponed), topics): (Common, Topics) =
+            decoded.map_err(|error| error.to_string())?;
         let (locks, polls) = (Wrapped::restored(locks)?, Wrapped::restored(polls)?);
-        *self = All { version, room, locks, polls, postponed };
+        *self = All { version, room, locks, polls, postponed, topics };
         Ok(())
     }
 }
@@ -224,18 +258,42 @@ impl Version {
     fn required_by(command: &[u8]) -> Version {
         match command {
             [service_tag::ROOM, variant, ..] if *variant >= V1_COMMANDS => Version::V2,
+            [TOPIC | DEADLINE, ..] => Version::V2,
             _ => Version::V1,
         }
     }
 }
 
 impl All {
+    /// Applies a command that has no deadline, or has met it.
+    fn apply_in_time(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
+        let (reply, entry) = match command.split_first() {
+            Some((&TOPIC, _)) => {
+                self.topics.apply(context, command, &mut self.room, self.locks.machine())
+            }
+            Some((&LOCK, ask)) => self.locks.step(context, |it, context| it.apply(context, ask)),
+            Some((&POLL, ask)) => self.polls.step(context, |it, context| it.apply(context, ask)),
+            _ => {
+                let command = Command::decode(command).ok_or(Refusal::Unreadable);
+                match command.and_then(|command| self.room.apply(context, command)) {
+                    Ok((reply, event)) => (reply.encode(), event.map(|event| event.encode())),
+                    Err(refusal) => (Reply::Refused(refusal).encode(), None),
+                }
+            }
+        };
+        self.archive(context, entry);
+        reply
+    }
+
     /// Appends the entry of this slot, if there is one.
     fn archive(&mut self, context: &mut Context<'_>, entry: Option<Bytes>) {
         let Some(entry) = entry else { return };
         // The archive would drop a second entry silently.
         assert!(self.room.history.end() <= context.at, "a slot has one archive entry at most");
         self.room.history.index_entry(context.at, entry.len() as u64);
+        if self.version > Version::V1 {
+            self.topics.index.add(context.at, &entry);
+        }
         context.archive.append(context.at, entry);
     }
 }

@@ -7,6 +7,7 @@ mod model;
 mod names;
 mod polls;
 mod services;
+mod topics;
 
 use bytes::Bytes;
 

@@ -24,6 +24,11 @@ impl Locks {
         codec::encode(&answer.unwrap_or(Answer::Unreadable))
     }
 
+    /// Whether a lock is held with this fencing token.
+    pub(crate) fn is_held_with(&self, name: &[u8], token: Slot) -> bool {
+        self.table.hold(name).is_some_and(|hold| hold.token == token)
+    }
+
     fn answer(&self, question: Question, archive: &impl Pages) -> Answer {
         match question {
             Question::Show { name } => self.show(&name),

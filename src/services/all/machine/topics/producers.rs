@@ -1,0 +1,99 @@
+//! The table of producers: the last sequence number of each, whatever its rate.
+
+use serde::{Deserialize, Serialize};
+
+use super::super::hashed::HashedMap;
+use crate::paxos::Slot;
+use crate::rsm::Context;
+use crate::services::all::topics::{PRODUCER_TTL_MS, PRODUCERS_MAX, ProducerId, Refusal};
+
+/// The maximum number of idle producers removed per command, which bounds a command's work.
+const EXPIRIES_MAX: usize = 64;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(in super::super) struct Producers {
+    /// The slot of each producer's last event.
+    slots: HashedMap<ProducerId, Slot>,
+    /// The records by those slots, and thus in the order in which they expire.
+    records: HashedMap<Slot, Record>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Record {
+    producer: ProducerId,
+    seq: u64,
+    /// The hash of the event's topic and data.
+    content: u64,
+    expires_ms: u64,
+}
+
+impl Producers {
+    /// Returns the slot of an event that is repeated; `None` if it is the producer's next one.
+    pub(super) fn check(
+        &self,
+        producer: ProducerId,
+        seq: u64,
+        content: u64,
+    ) -> Result<Option<Slot>, Refusal> {
+        let last = self.last_seq(producer);
+        match self.find(producer) {
+            Some((slot, record)) if seq == last && record.content == content => Ok(Some(*slot)),
+            Some(_) if seq == last => Err(Refusal::SequenceReused),
+            // A gap is refused, so that a lower number always means an event that is in the log.
+            _ if seq != last + 1 => Err(Refusal::OutOfSequence { last }),
+            None if self.count() >= PRODUCERS_MAX => Err(Refusal::TooManyProducers),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the number of a producer's last event; 0 if the producer is unknown.
+    pub(super) fn last_seq(&self, producer: ProducerId) -> u64 {
+        self.find(producer).map_or(0, |(_, record)| record.seq)
+    }
+
+    /// Records an event for which [`check`](Producers::check) has returned `None`.
+    pub(super) fn insert(
+        &mut self,
+        producer: ProducerId,
+        seq: u64,
+        content: u64,
+        at: &Context<'_>,
+    ) {
+        if let Some(slot) = self.slots.get(&producer) {
+            self.records.remove(slot);
+        }
+        let expires_ms = at.time_ms.saturating_add(PRODUCER_TTL_MS);
+        self.records.insert(at.at, Record { producer, seq, content, expires_ms });
+        self.slots.insert(producer, at.at);
+    }
+
+    /// Removes some of the idle producers.
+    pub(in super::super) fn expire(&mut self, now_ms: u64) {
+        for _ in 0..EXPIRIES_MAX {
+            let oldest = self.records.first_key_value().filter(|(_, it)| it.expires_ms <= now_ms);
+            let Some((&slot, &Record { producer, .. })) = oldest else { return };
+            self.records.remove(&slot);
+            self.slots.remove(&producer);
+        }
+    }
+
+    /// Leaves each producer the time that it had left before log time was set back.
+    pub(super) fn set_back(&mut self, by_ms: u64) {
+        for (slot, record) in std::mem::take(&mut self.records).iter() {
+            let expires_ms = record.expires_ms.saturating_sub(by_ms);
+            self.records.insert(*slot, Record { expires_ms, ..*record });
+        }
+    }
+
+    pub(in super::super) fn count(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub(super) fn hash(&self) -> u64 {
+        self.records.hash()
+    }
+
+    fn find(&self, producer: ProducerId) -> Option<(&Slot, &Record)> {
+        self.records.get_key_value(self.slots.get(&producer)?)
+    }
+}

@@ -1,0 +1,255 @@
+//! Messages of topics: commands, refusals, queries, answers and archive entries, and their limits.
+//!
+//! A topic is a named sequence of events. It begins with its first event, and ends when it is
+//! deleted or retention has cut all its events. Events share the log with the room, but never show
+//! in it. A command that succeeds gets a [`Reply`] of the room.
+//!
+//! Commands and entries are stored, so variants never change, and new variants go at the end.
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::messages::IdempotencyKey;
+use super::{Actor, Reply};
+use crate::paxos::Slot;
+use crate::wire::codec;
+use crate::wire::service_tag::TOPIC;
+
+/// The maximum number of topics.
+pub(crate) const TOPICS_MAX: usize = 10_000;
+
+/// The maximum length of a topic's name.
+pub(crate) const NAME_BYTES_MAX: usize = 128;
+
+/// The maximum number of names in a [`Selection`].
+pub(crate) const SELECTED_MAX: usize = 64;
+
+/// The maximum number of producers whose sequence numbers a cluster remembers.
+pub(crate) const PRODUCERS_MAX: usize = 20_000;
+
+/// The log time for which a producer is remembered after its last event: one hour.
+pub(crate) const PRODUCER_TTL_MS: u64 = 60 * 60 * 1000;
+
+/// A command for topics. Only admins may send it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Command {
+    /// Adds an event: [`Reply::Said`].
+    Append(Append),
+    /// Forgets a topic, so that no read returns its events: [`Reply::Done`].
+    Delete { topic: String },
+}
+
+/// A new event, with the conditions under which it is added.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Append {
+    pub(crate) by: Actor,
+    pub(crate) topic: String,
+    pub(crate) data: Data,
+    /// The means to recognize a retry. A retry gets the first slot, whatever the conditions say.
+    pub(crate) once: Option<Once>,
+    /// The slot that the topic's last event must have; `Some(None)` if the topic must not exist.
+    pub(crate) if_last: Option<Option<Slot>>,
+    /// A lock, and the fencing token with which it must be held.
+    pub(crate) fence: Option<(Bytes, Slot)>,
+}
+
+/// The content of an event. The state machine does not look into it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Data {
+    pub(crate) is_json: bool,
+    pub(crate) bytes: Bytes,
+}
+
+/// The means to recognize the retry of an append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Once {
+    /// A key in the room's table, which has a record for each event.
+    Key(IdempotencyKey),
+    /// A sequence number, counted from 1 without gaps. A producer has only one record.
+    Sequence { producer: ProducerId, seq: u64 },
+}
+
+/// A hash of a caller's name and of the id that the caller has given its producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct ProducerId(pub(crate) u128);
+
+/// The reason why an append has no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum Refusal {
+    /// The append breaks a rule of the room about names or keys.
+    #[error(transparent)]
+    Room(#[from] super::Refusal),
+    #[error("the name of a topic has 1 to {NAME_BYTES_MAX} ASCII letters, digits, and ._:/-")]
+    BadName,
+    #[error(
+        "the cluster has its limit of {TOPICS_MAX} topics: remove unused ones with \
+         DELETE /v1/topics/NAME"
+    )]
+    TooManyTopics,
+    #[error("the topic has another last event than `if_last` says: read it, and decide again")]
+    NotLast { last: Option<Slot> },
+    #[error("the lock is not held with this token: stop the work under it")]
+    NotHeld { last: Option<Slot> },
+    /// `last` is 0 for a producer that is new or forgotten.
+    #[error(
+        "this producer's last `seq` is {last}, and only the next one is accepted. A new producer \
+         begins with 1, and so does one that was idle for an hour"
+    )]
+    OutOfSequence { last: u64 },
+    #[error("this producer has used this `seq` for another event: count up for each event")]
+    SequenceReused,
+    #[error(
+        "the cluster has its limit of {PRODUCERS_MAX} producers: retry later, and reuse the ids of \
+         producers. Each is forgotten after an idle hour"
+    )]
+    TooManyProducers,
+}
+
+/// An event, as the archive holds it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Event {
+    /// The log time in milliseconds since 1970.
+    pub(crate) time_ms: u64,
+    pub(crate) topic: String,
+    pub(crate) sender: Bytes,
+    pub(crate) data: Data,
+}
+
+/// A list of topic names. A name that ends in `*` stands for all names with that beginning.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Selection(pub(crate) Vec<String>);
+
+/// A query about topics. Each one reads a bounded part of the archive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Query {
+    /// Asks for the first events from a slot on, or from the first kept slot: [`Answer::Events`] or
+    /// [`Answer::Gone`].
+    From { topics: Selection, from: Option<Slot>, limit: u32 },
+    /// Asks for the slots of the last events below a slot, or of the newest: [`Answer::Slots`].
+    Before { topics: Selection, before: Option<Slot>, limit: u32 },
+    /// Begins or continues the search for the first line or event at or after a time:
+    /// [`Answer::Search`].
+    Since { time_ms: u64, search: Option<Search> },
+    /// Asks for a page of the topics whose names come after this one: [`Answer::Topics`].
+    List { topics: Selection, after: String },
+}
+
+/// The answer to a [`Query`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    /// The bytes are not a query, or version 2 is not active. Released nodes give this answer, too.
+    Unreadable,
+    /// All selected events below `next`, ascending. More may follow if `next < end`.
+    Events {
+        events: Vec<(Slot, Event)>,
+        next: Slot,
+        end: Slot,
+    },
+    /// Retention may have cut events that the query asks for. The archive begins at `first`.
+    Gone {
+        first: Slot,
+    },
+    /// The slots, descending, and the value of `before` for the rest, if there may be any.
+    Slots {
+        slots: Vec<Slot>,
+        before: Option<Slot>,
+        end: Slot,
+    },
+    Search(Search),
+    /// The topics with their last slots, and whether more follow.
+    Topics {
+        topics: Vec<(String, Slot)>,
+        has_more: bool,
+    },
+}
+
+/// The state of a binary search for a time. When `low` has reached `high`, it is the result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Search {
+    /// All lines and events below this slot are too early.
+    pub(crate) low: Slot,
+    /// No line or event from this slot on is too early.
+    pub(crate) high: Slot,
+    /// The slots from the middle up to this one hold no line or event.
+    pub(crate) scanned: Slot,
+}
+
+fn encode(message: &impl Serialize) -> Bytes {
+    Bytes::from(codec::encode(&(TOPIC, message)))
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    codec::decode(bytes.strip_prefix(&[TOPIC])?).ok()
+}
+
+/// Checks the name of a topic.
+pub(crate) fn check_name(name: &str) -> Result<(), Refusal> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._:/-".contains(&byte);
+    let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_allowed);
+    if is_valid { Ok(()) } else { Err(Refusal::BadName) }
+}
+
+impl Command {
+    pub(crate) fn encode(&self) -> Bytes {
+        encode(self)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Command> {
+        decode(bytes)
+    }
+}
+
+impl Refusal {
+    /// Encodes the refusal as a reply. Its tag sets it apart from each [`Reply`] of the room.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        match self {
+            Refusal::Room(refusal) => Reply::Refused(*refusal).encode(),
+            own => encode(own).into(),
+        }
+    }
+
+    /// Decodes a reply; `None` if it is a [`Reply`] of the room.
+    pub(crate) fn decode(reply: &[u8]) -> Option<Refusal> {
+        decode(reply)
+    }
+}
+
+impl Event {
+    pub(crate) fn encode(&self) -> Bytes {
+        encode(self)
+    }
+
+    /// Decodes an archive entry; `None` if it is no event of a topic.
+    pub(crate) fn decode(entry: &[u8]) -> Option<Event> {
+        decode(entry)
+    }
+
+    /// Returns the time and the topic of an archive entry, without copying anything.
+    pub(crate) fn peek(entry: &[u8]) -> Option<(u64, &str)> {
+        let (time_ms, topic, ..): (u64, &str, &[u8], bool, &[u8]) =
+            codec::decode_borrowed(entry.strip_prefix(&[TOPIC])?).ok()?;
+        Some((time_ms, topic))
+    }
+}
+
+impl Selection {
+    pub(crate) fn contains(&self, topic: &str) -> bool {
+        self.0.iter().any(|pattern| matches(pattern, topic))
+    }
+}
+
+/// Whether a name, which may end in `*`, stands for this topic.
+pub(crate) fn matches(pattern: &str, topic: &str) -> bool {
+    pattern.strip_suffix('*').map_or(pattern == topic, |prefix| topic.starts_with(prefix))
+}
+
+impl Query {
+    pub(crate) fn encode(&self) -> Bytes {
+        encode(self)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Query> {
+        decode(bytes)
+    }
+}
