@@ -20,8 +20,9 @@ pub(crate) struct ApiArgs {
     #[arg(long, env = "INDELIBLE_API", value_name = "HOST:PORT")]
     #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1:7081")]
     api: Option<String>,
-    /// File with the callers of the API, one in each line: NAME SECRET, or NAME SECRET read. It is
-    /// read again when it changes, and at SIGHUP
+    /// File with the callers of the API, one in each line: NAME SECRET. Further words narrow a
+    /// token: read or write, room, locks, polls, topics, topic:NAME. The file is read again when it
+    /// changes, and at SIGHUP
     #[arg(long, env = "INDELIBLE_TOKENS", value_name = "FILE", requires = "api")]
     tokens: Option<PathBuf>,
     /// The lines of such a file, with commas between them. Other users of this machine can read a

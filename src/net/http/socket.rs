@@ -16,6 +16,8 @@ use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
+use super::BUFFER_BYTES;
+
 /// The interval at which a slow request checks its client. Quicker responses are written whole.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -81,11 +83,28 @@ impl Socket {
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let length: usize = bytes.iter().map(|part| part.len()).sum();
-        let written = match length > 0 && std::mem::take(&mut self.is_ahead) {
-            true => Poll::Ready(Ok(1)),
-            false => Pin::new(&mut self.stream).poll_write_vectored(context, bytes),
+        let (stream, refusal) =
+            (Pin::new(&mut self.stream), bytes.first().and_then(|it| explain(it)));
+        let written = match refusal.filter(|_| !self.has_backlog) {
+            _ if length > 0 && std::mem::take(&mut self.is_ahead) => Poll::Ready(Ok(1)),
+            // The connection closes after a refusal, so a short write is not continued.
+            Some(refusal) => stream.poll_write(context, &refusal).map_ok(|_| length),
+            None => stream.poll_write_vectored(context, bytes),
         };
         self.has_backlog = !matches!(written, Poll::Ready(Ok(count)) if count == length);
         written
     }
+}
+
+/// Adds a reason to hyper's refusal of a long request head, for which hyper has no hook. The body
+/// has the shape of the HTTP API's errors. Returns `None` for any other bytes.
+fn explain(response: &[u8]) -> Option<Vec<u8>> {
+    if !response.starts_with(b"HTTP/1.1 414 ") && !response.starts_with(b"HTTP/1.1 431 ") {
+        return None;
+    }
+    let why = format!("the URL and the headers may have {BUFFER_BYTES} bytes together");
+    let body = serde_json::json!({ "error": "too_long", "message": why }).to_string();
+    let headers = format!("content-type: application/json\r\ncontent-length: {}", body.len());
+    let (before, after) = std::str::from_utf8(response).ok()?.split_once("content-length: 0")?;
+    Some(format!("{before}{headers}{after}{body}").into_bytes())
 }

@@ -66,7 +66,8 @@ async fn headers_have_a_timeout_and_a_size_limit() {
     let mut streams = [send(address, "GET /").await, send(address, REQUEST).await];
     assert!(response(&mut streams[1]).await.ends_with("page"));
     let long = format!("GET / HTTP/1.1\r\nA: {}", "a".repeat(BUFFER_BYTES));
-    assert!(response(&mut send(address, &long).await).await.starts_with("HTTP/1.1 431"));
+    let refusal = response(&mut send(address, &long).await).await;
+    assert!(refusal.starts_with("HTTP/1.1 431") && refusal.contains("too_long"), "{refusal}");
     for stream in &mut streams {
         assert_eq!(response(stream).await, "");
     }

@@ -1,23 +1,25 @@
-//! Real clients, unchanged: curl and Python with the commands of the manual, Slack's library, and a
-//! browser.
+//! Real clients, unchanged: curl and Python with the commands of the manual, Python's and Slack's
+//! libraries, nginx, and a browser.
 
 use std::path::Path;
 
+use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 
 use super::http_client::ApiGateway;
 use super::running;
 use crate::support::browser::Browser;
+use crate::support::nginx::nginx;
 use crate::support::{Output, Run, TestCluster, command};
 
 pub(super) const MANUAL: &str = include_str!("../../../docs/http-api.md");
 
-/// The Python that has slack_sdk.
+/// The Python that has the packages of `tests/lint/requirements.txt`.
 pub(super) const PYTHON: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/venv/bin/python");
 
 /// Runs the first block of the manual that has this text. Only the address is replaced.
-async fn printed(
+pub(super) async fn printed(
     cluster: &TestCluster,
     gateway: &ApiGateway,
     text: &str,
@@ -39,7 +41,7 @@ pub(super) async fn manual() -> Result<(), Failed> {
         let answers = serde_json::Deserializer::from_str(&out).into_iter();
         Ok::<Vec<Value>, Failed>(answers.collect::<Result<_, _>>()?)
     };
-    let [appended, page, grant] = &answers("").await?[..] else { panic!("not three answers") };
+    let [appended, page, grant] = &answers("job-1").await?[..] else { panic!("not three answers") };
     let line = &page["lines"][0];
     assert_eq!((&line["slot"], &line["text"]), (&appended["slot"], &json!("the backup is done")));
     assert_eq!(grant["ttl_ms"], 30_000);
@@ -55,6 +57,12 @@ pub(super) async fn manual() -> Result<(), Failed> {
     let counts = outputs.iter().flat_map(|output| output.lines().map(|it| &it[it.len() - 1..]));
     assert_eq!(counts.collect::<String>(), "123456", "{outputs:?}");
     assert!(gateway.http.call("GET /v1/locks/counter").await?.ok()["holder"].is_null());
+    // The first gateway accepts connections, and never answers.
+    let hung = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let urls = [hung.local_addr()?.to_string(), gateway.http.address.clone()];
+    let mut worker = command("python3", "examples/fenced.py");
+    worker.arg("counter.db").args(urls.map(|it| format!("http://{it}"))).env("no_proxy", "*");
+    assert!(worker.current_dir(cluster.folder()).run_async().await?.success()?.ends_with("9\n"));
     let later = "import sqlite3; db = sqlite3.connect('counter.db'); \
                  db.execute('UPDATE counter SET token = 999'); db.commit()";
     command("python3", "-c").arg(later).current_dir(cluster.folder()).run()?.success()?;
@@ -84,6 +92,25 @@ assert WebhookClient(sys.argv[1] + "x").send(text="no").status_code == 401
         lines.iter().all(|line| line["sender"] == "alerts") && !gateway.log().contains("slash")
     );
     Ok(())
+}
+
+/// Runs `python_clients.py` against the manual's configuration of nginx, one of whose two gateways
+/// is down. The script says what each check guards.
+#[expect(dead_code, reason = "the list of tests follows")]
+pub(super) async fn behind_nginx() -> Result<(), Failed> {
+    let (cluster, ports) = (running("all", 1).await?, Ports::reserve(2)?);
+    std::fs::write(cluster.path("tokens"), "app secret\n")?;
+    let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
+    gateway.http.bearer("secret").call("GET /v1/lines").await?.ok();
+    let block = MANUAL.split("```nginx\n").nth(1).and_then(|it| it.split("```").next());
+    let [proxy, down] = [0, 1].map(|at| format!("127.0.0.1:{}", ports.port(at)));
+    let servers = block.ok_or("the manual lacks the configuration")?.replace("8080", &proxy);
+    let servers = servers.replace("127.0.0.1:7081", &gateway.http.address);
+    let servers = servers.replace("127.0.0.1:7082", &down);
+    let _nginx = nginx(cluster.folder(), &servers, ports.port(0)).await?;
+    let mut python = command(PYTHON, "-c");
+    python.args([include_str!("python_clients.py"), &format!("http://{proxy}/indelible")]);
+    python.env("no_proxy", "*").run_async().await?.success().map(drop)
 }
 
 /// Fails if a stream lacks its first id, or if the id of a line is not the slot after it.

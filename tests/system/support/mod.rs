@@ -16,6 +16,7 @@ pub(crate) mod history;
 pub(crate) mod http;
 pub(crate) mod master;
 pub(crate) mod need;
+pub(crate) mod nginx;
 pub(crate) mod processes;
 mod program;
 pub(crate) mod released;

@@ -1,9 +1,6 @@
 //! The room behind a real nginx, with the configuration that the manual prints.
 
 use std::fs;
-use std::net::TcpStream;
-use std::path::Path;
-use std::process::Command;
 
 use indelible::cluster::Service;
 use indelible::paxos::NodeId;
@@ -14,7 +11,8 @@ use serde_json::json;
 use super::person::Person;
 use super::{Gateway, kill_leader, log, running, running_all};
 use crate::support::browser::Browser;
-use crate::support::{Child, Run, history, until};
+use crate::support::nginx::nginx;
+use crate::support::{Run, history};
 
 /// Returns a block of nginx configuration from the manual.
 fn printed(index: usize) -> Result<&'static str, Failed> {
@@ -26,26 +24,6 @@ fn printed(index: usize) -> Result<&'static str, Failed> {
 fn configuration([proxy, one, two]: [u16; 3]) -> Result<String, Failed> {
     let text = printed(0)?.replace("listen 8080;", &format!("listen 127.0.0.1:{proxy};"));
     Ok(text.replace(":7080 ", &format!(":{one} ")).replace(":7081 ", &format!(":{two} ")))
-}
-
-/// Starts nginx as one process in this folder, and waits until it listens at the port.
-async fn nginx(folder: &Path, servers: &str, port: u16) -> Result<Child, Failed> {
-    let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
-    let temporary = temporary.map(|kind| format!("{kind}_temp_path nginx;")).concat();
-    let text = format!(
-        "daemon off; master_process off; pid nginx.pid; error_log nginx.log; events {{}}
-         http {{ access_log off; {temporary} {servers} }}"
-    );
-    fs::write(folder.join("nginx.conf"), text)?;
-    let path = format!("{}:/usr/sbin", std::env::var("PATH")?);
-    let mut nginx = Command::new("nginx");
-    let mut nginx = nginx.env("PATH", path).args(["-c", "nginx.conf", "-p"]).arg(folder).start()?;
-    until("nginx listens", async || {
-        assert!(nginx.is_alive(), "nginx refuses its configuration");
-        Ok(TcpStream::connect(("127.0.0.1", port)).is_ok())
-    })
-    .await?;
-    Ok(nginx)
 }
 
 /// Two people join with a code under a sub-path, talk, vote and hide a line, while the leader and
