@@ -510,3 +510,27 @@ impl Replica {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::testing::ballot;
+    use crate::paxos::{Incarnation, Timing};
+
+    /// Fails if an election ends the backoff although its leaders decide nothing, or if the backoff
+    /// stays after a decision or under a stable leader.
+    #[test]
+    fn ballots_without_a_decision_keep_the_backoff() {
+        let config = Config::new(NodeId(0), Incarnation(1), 3, Timing::from_election(100));
+        for (decided, now, factor) in [(0, 3199, 16), (1, 0, 1), (0, 3200, 1)] {
+            let mut election = Election::new(&config, None, 0);
+            for round in 1..=FUTILE_BALLOTS_MAX {
+                assert_eq!(election.backoff(1), 1, "before ballot {round}");
+                election.on_promised(&config, ballot(round.into(), 1), 0);
+                election.on_elected();
+            }
+            election.check_progress(&config, Slot(decided), now);
+            assert_eq!(election.backoff(1), factor, "{decided} slots at tick {now}");
+        }
+    }
+}

@@ -154,22 +154,8 @@ fn checksum(version: u8, rest: &[u8]) -> u32 {
 
 /// Whether release 0.1.0 supports this record and all its commands.
 fn is_old(record: &Record) -> bool {
-    let knows = |command: &Command| command.since() == protocol::OLDEST;
-    match record {
-        Record::Accepted(run) => run.commands.iter().all(knows),
-        Record::Learned { commands, .. } => commands.iter().all(knows),
-        Record::Imported { accepted, .. } => accepted.iter().all(|it| knows(&it.command)),
-        Record::Promised(_)
-        | Record::Decided(_)
-        | Record::Incarnation { .. }
-        | Record::Trimmed { .. }
-        | Record::Standing { .. }
-        | Record::Heard { .. }
-        | Record::Moved { .. }
-        | Record::Testified { .. }
-        | Record::Lost { .. } => true,
-        Record::Members { .. } => false,
-    }
+    !matches!(record, Record::Members { .. })
+        && !record.has_command(|command| command.since() > protocol::OLDEST)
 }
 
 /// Verifies the header and checksum of the value with key `number`, and returns its content.

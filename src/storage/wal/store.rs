@@ -327,7 +327,7 @@ impl Wal for Store {
     type Error = Error;
 
     fn commit(&mut self, records: &[Record]) -> Result<(), Error> {
-        if records.iter().any(has_activation) {
+        if records.iter().any(|record| record.has_command(is_versioned)) {
             self.mark_versioned()?;
         }
         self.write(|store| store.append(records))
@@ -400,25 +400,9 @@ impl Wal for Store {
     }
 }
 
-/// Whether a record holds an activation or a stand-in, which earlier releases cannot apply.
-fn has_activation(record: &Record) -> bool {
-    let activates =
-        |command: &Command| matches!(command, Command::Activate(_)) || command.is_stand_in();
-    match record {
-        Record::Accepted(run) => run.commands.iter().any(activates),
-        Record::Learned { commands, .. } => commands.iter().any(activates),
-        Record::Imported { accepted, .. } => accepted.iter().any(|it| activates(&it.command)),
-        Record::Promised(_)
-        | Record::Decided(_)
-        | Record::Incarnation { .. }
-        | Record::Trimmed { .. }
-        | Record::Standing { .. }
-        | Record::Heard { .. }
-        | Record::Moved { .. }
-        | Record::Testified { .. }
-        | Record::Lost { .. }
-        | Record::Members { .. } => false,
-    }
+/// Whether a command is an activation or a stand-in, which earlier releases cannot apply.
+fn is_versioned(command: &Command) -> bool {
+    matches!(command, Command::Activate(_)) || command.is_stand_in()
 }
 
 fn refusal(path: &Path, fault: Fault) -> Error {
