@@ -151,12 +151,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.count_log();
     }
 
-    /// Like [`keep_log_within`](Node::keep_log_within), and treats even tiny snapshots as large.
+    /// Treats even tiny snapshots as large. Call it after the size limit of the log is set.
     #[cfg(feature = "sim")]
-    pub(crate) fn keep_large_log_within(&mut self, log_bytes: u64) {
-        self.schedule.log_limit = LogLimit::new(self.schedule.pace, log_bytes);
-        self.schedule.log_limit.small_bytes = 0;
-        self.count_log();
+    pub(crate) fn treat_snapshots_as_large(&mut self) {
+        let SnapshotSchedule { log_limit, offered, .. } = &mut self.schedule;
+        log_limit.small_bytes = 0;
+        log_limit.set_snapshot_bytes(offered.as_ref().map_or(0, Offered::length));
     }
 
     /// Reports all later snapshots to this timer, including those of checkpoints and backups.

@@ -70,13 +70,10 @@ impl World {
                 }
                 if self.scenario.snapshot_slots > 0 {
                     let is_limited = self.scenario.log_bytes < u64::MAX;
-                    match is_limited && self.has_late_snapshots && self.divergence.freezes() {
-                        true => opened.keep_large_log_within(self.scenario.log_bytes),
-                        false => opened.keep_log_within(self.scenario.log_bytes),
+                    opened.keep_log_within(self.scenario.log_bytes);
+                    if is_limited && self.has_late_snapshots && self.divergence.freezes() {
+                        opened.treat_snapshots_as_large();
                     }
-                }
-                if self.leaps.are_on() {
-                    opened.start_reports(self.wall_clock(node));
                 }
                 self.log(node, "starts", String::new);
                 self.checks.on_restart(node, &self.disks[index], opened.replica().state());
