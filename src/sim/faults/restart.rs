@@ -75,6 +75,9 @@ impl World {
                         opened.treat_snapshots_as_large();
                     }
                 }
+                if self.leaps.are_on() {
+                    opened.start_reports(self.wall_clock(node));
+                }
                 self.log(node, "starts", String::new);
                 self.checks.on_restart(node, &self.disks[index], opened.replica().state());
                 self.checks.after(&opened, &self.disks[index]);
