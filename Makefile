@@ -17,7 +17,7 @@ VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := indelible-$(VERSION)
 
 .PHONY: build run demo test all-tests test-build seeds cases lint lint-scripts tools quick check \
-	licenses soak sim api-schema bench-api bench-room \
+	licenses soak sim api-schema bench-api bench-room bench-topics \
 	sabotage bench bench-growth bench-transfer bench-state bench-waits bench-peers \
 	bench-check rivals man released released-all dist clean help
 
@@ -175,6 +175,10 @@ bench-room: COUNTS := full
 bench-room: build
 	$(TEST) --test system -- --bench --format terse services::all::
 	$(TEST) --test system -- --bench --format terse web::gateway::
+
+## Measures appends to topics, and reads of a rare one (INDELIBLE_SECONDS, INDELIBLE_EVENTS).
+bench-topics: build
+	$(TEST) --test system -- --bench --format terse api::topics::
 
 ## Sends random requests from the OpenAPI document (PyPI: schemathesis).
 api-schema: build

@@ -2,8 +2,10 @@
 
 use std::fmt::Debug;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+use super::deadline;
 use super::error::{Code, Error};
 use super::input::{Body, Key, check_text};
 use super::lines::{self, LIMIT_DEFAULT, Line, Page, TEXT_BYTES_MAX};
@@ -16,8 +18,11 @@ use crate::services::chat::{History, HistoryAsk, Message};
 use crate::services::poll::{self, Ask, PollId, Question, Said, ServiceMessage};
 use crate::wire::{client::Entry, codec};
 
-/// The maximum number of queries that one call spends on skipping entries other than chat lines.
-const QUERIES_MAX: usize = 16;
+/// The maximum number of queries with which one call fills a page.
+pub(super) const QUERIES_MAX: usize = 64;
+
+/// The size of the content from which a page is not filled any further.
+pub(super) const FILLED_BYTES: usize = 64 << 10;
 
 type Call<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
@@ -54,12 +59,22 @@ pub(super) struct SingleBackend(pub(super) ServiceClient);
 impl RoomBackend {
     /// Sends a command to the room. A refusal becomes an error.
     async fn command(&self, command: Command) -> Result<Reply, Error> {
-        let (slot, reply) = self.0.submit(command.encode()).await?;
-        match Reply::decode(slot, &reply).ok_or_else(Error::unexpected)? {
-            Reply::Refused(refusal) => Err(refusal.into()),
-            Reply::Inactive(why) => Err(Code::Unsupported.with(why)),
-            reply => Ok(reply),
-        }
+        let (slot, reply) = match command {
+            Command::Say { key: Some(_), .. } | Command::Open { key: Some(_), .. } => {
+                deadline::submit(&self.0, command.encode()).await?
+            }
+            _ => self.0.submit(command.encode()).await?,
+        };
+        room_reply(slot, &reply)
+    }
+}
+
+/// Decodes a reply of the room. A refusal becomes an error.
+pub(super) fn room_reply(slot: Slot, reply: &[u8]) -> Result<Reply, Error> {
+    match Reply::decode(slot, reply).ok_or_else(Error::unexpected)? {
+        Reply::Refused(refusal) => Err(refusal.into()),
+        Reply::Inactive(why) => Err(Code::Unsupported.with(why)),
+        reply => Ok(reply),
     }
 }
 
@@ -79,14 +94,18 @@ impl Backend for RoomBackend {
     fn page(&self, from: Slot, limit: usize) -> Call<'_, Page> {
         Box::pin(async move {
             let mut page = Page { next: from.0, more: true, ..Page::default() };
+            let mut bytes = 0;
             for _ in 0..QUERIES_MAX {
-                let query = Query::From { from: Slot(page.next), limit: limit as u32 };
+                let rest = (limit - page.lines.len()) as u32;
+                let query = Query::From { from: Slot(page.next), limit: rest };
                 let Answer::Lines(found) = self.0.query_page(query.encode()).await? else {
                     return Err(Error::unexpected());
                 };
+                bytes +=
+                    found.lines.iter().flat_map(|(_, it)| &it.text).map(Bytes::len).sum::<usize>();
                 page.lines.extend(found.lines.into_iter().map(|(slot, it)| Line::new(slot, it)));
                 (page.next, page.more) = (page.next.max(found.next.0), found.next < found.end);
-                if !page.lines.is_empty() || !page.more {
+                if !page.more || page.lines.len() >= limit || bytes >= FILLED_BYTES {
                     break;
                 }
             }

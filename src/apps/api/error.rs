@@ -6,6 +6,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::paxos::Slot;
 use crate::rsm::Shortage;
 use crate::services::all::Refusal;
 
@@ -28,7 +29,11 @@ pub(super) enum Code {
     Busy,
     BeyondEnd,
     OtherLog,
+    OutOfSequence,
     HoldOver,
+    Gone,
+    NotLast,
+    NotHeld,
     TooLong,
     UnsupportedType,
     KeyReused,
@@ -47,11 +52,21 @@ pub(super) struct Error {
     pub(super) error: Code,
     /// The cause and a remedy. The wording may change.
     pub(super) message: String,
+    /// With 412: the slot of the topic's last event; null if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<u64>)]
+    pub(super) last_slot: Option<Option<u64>>,
+    /// With `out_of_sequence`: the number of the producer's last event; 0 if it has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) last_seq: Option<u64>,
+    /// With `gone`: the slot at which the history begins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) first: Option<u64>,
 }
 
 impl Code {
     pub(super) fn with(self, message: impl Into<String>) -> Error {
-        Error { error: self, message: message.into() }
+        Error { error: self, message: message.into(), last_slot: None, last_seq: None, first: None }
     }
 
     fn status(self) -> StatusCode {
@@ -62,8 +77,11 @@ impl Code {
             Code::NotFound | Code::NoService => StatusCode::NOT_FOUND,
             Code::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
             Code::Timeout => StatusCode::REQUEST_TIMEOUT,
-            Code::Busy | Code::BeyondEnd | Code::OtherLog => StatusCode::CONFLICT,
-            Code::HoldOver => StatusCode::GONE,
+            Code::Busy | Code::BeyondEnd | Code::OtherLog | Code::OutOfSequence => {
+                StatusCode::CONFLICT
+            }
+            Code::HoldOver | Code::Gone => StatusCode::GONE,
+            Code::NotLast | Code::NotHeld => StatusCode::PRECONDITION_FAILED,
             Code::TooLong => StatusCode::PAYLOAD_TOO_LARGE,
             Code::UnsupportedType => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             Code::KeyReused => StatusCode::UNPROCESSABLE_ENTITY,
@@ -76,6 +94,15 @@ impl Code {
 }
 
 impl Error {
+    /// Returns the error for a read of history that retention has cut below this slot.
+    pub(super) fn gone(first: Slot) -> Error {
+        let message = format!(
+            "retention has cut the history before slot {first}: read on with from={first}, and \
+             expect a gap"
+        );
+        Error { first: Some(first.0), ..Code::Gone.with(message) }
+    }
+
     /// Returns the error for a cluster reply that cannot be decoded or has the wrong type.
     pub(super) fn unexpected() -> Error {
         Code::Unavailable.with(

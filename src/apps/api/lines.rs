@@ -19,6 +19,7 @@ use super::input::{self, Body, Key, Kind, NoBody, NoParams, Params, Segments, lo
 use super::position::{self, LogName, Position};
 use super::rights::{Access, Area};
 use super::service::ServiceClient;
+use super::start::Start;
 use super::stream::{self, Batch, Feed, Item, Source};
 use super::{Gateway, sse};
 use crate::paxos::Slot;
@@ -41,8 +42,8 @@ struct NewLine {
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct Appended {
-    /// The slot of the line.
-    slot: u64,
+    /// The slot of the line or the event.
+    pub(super) slot: u64,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -55,8 +56,13 @@ pub(super) struct ReadParams {
     /// The `log` of the answer that gave `from`. A position of another log is then refused.
     #[param(value_type = Option<String>, pattern = "^([0-9a-f]{6})+$")]
     log: Option<LogName>,
-    /// The maximum number of lines in a page.
-    #[param(minimum = 1, maximum = 1000, default = 100)]
+    /// In place of `from`: begins with the newest lines, this many.
+    #[param(minimum = 1, maximum = 1000)]
+    last: Option<usize>,
+    /// In place of `from`: begins at this time, in milliseconds since 1970.
+    since_ms: Option<u64>,
+    /// The maximum number of lines in a page; by default `last`, or else 100.
+    #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
 
@@ -169,24 +175,30 @@ pub(super) async fn hide(
 pub(super) async fn read(
     State(gateway): State<Arc<Gateway>>,
     caller: Caller,
-    Params(ReadParams { from, log, limit }): Params<ReadParams>,
+    Params(ReadParams { from, log, last, since_ms, limit }): Params<ReadParams>,
     headers: HeaderMap,
     _: NoBody,
 ) -> Result<Response, Error> {
     caller.may(Access::Read, Area::Room)?;
-    let from = Position::requested(&headers, from, log)?;
+    let start = Start { from, log, last, since_ms };
+    let from = start.position(&headers, gateway.lines()?.service(), None).await?;
     if sse::is_wanted(&headers) {
         sse::refuse_limit(limit)?;
         return stream::open(gateway, caller, LineSource, from).await;
     }
-    let (backend, limit) = (gateway.lines()?, limit.unwrap_or(LIMIT_DEFAULT));
-    if !(1..=PAGE_ITEMS_MAX).contains(&limit) {
-        return Err(Code::BadRequest.with(format!("limit is from 1 to {PAGE_ITEMS_MAX}")));
-    }
+    let (backend, limit) = (gateway.lines()?, page_limit(limit.or(last))?);
     let page = backend.page(from.as_ref().map_or(Slot(0), |from| from.slot), limit).await?;
     let is_at_end = page.lines.is_empty() && !page.more;
     let log = position::check(backend.service(), from.as_ref(), is_at_end).await?;
     Ok(([("indelible-log", log.clone())], Json(Page { log, ..page })).into_response())
+}
+
+/// Checks the size of a page.
+pub(super) fn page_limit(limit: Option<usize>) -> Result<usize, Error> {
+    match limit.unwrap_or(LIMIT_DEFAULT) {
+        limit @ 1..=PAGE_ITEMS_MAX => Ok(limit),
+        _ => Err(Code::BadRequest.with(format!("limit is from 1 to {PAGE_ITEMS_MAX}"))),
+    }
 }
 
 impl Source for LineSource {

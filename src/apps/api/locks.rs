@@ -320,7 +320,7 @@ impl From<lock::Hold> for Holder {
 }
 
 /// Parses a list of names as the command line does, and sorts it.
-fn lock_names(list: &str) -> Result<Vec<Bytes>, Error> {
+pub(super) fn lock_names(list: &str) -> Result<Vec<Bytes>, Error> {
     let mut names = names::list(list.as_bytes());
     if names.len() > NAMES_MAX {
         return Err(Code::BadRequest.with(format!("a hold has at most {NAMES_MAX} names")));
@@ -366,7 +366,7 @@ impl<'a> Hold<'a> {
                 Said::Busy { name, by } => busy(&lossy(&name), by),
                 _ => return Err(Error::unexpected()),
             },
-            Err(Error { error: Code::Limit, message }) => {
+            Err(Error { error: Code::Limit, message, .. }) => {
                 Code::Limit.with(format!("{message}. Then PUT a hold with a new id"))
             }
             Err(error) => return Err(error),

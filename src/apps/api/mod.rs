@@ -1,9 +1,10 @@
-//! The HTTP API for lines, locks and polls. `docs/http-api.md` is its manual.
+//! The HTTP API for topics, lines, locks and polls. `docs/http-api.md` is its manual.
 //!
 //! | module | content |
 //! |---|---|
-//! | `lines`, `stream`, `hook`, `locks`, `polls` | the routes |
+//! | `topics`, `lines`, `stream`, `hook`, `locks`, `polls` | the routes |
 //! | `sse`, `position`, `slack` | server-sent events; read positions; Slack's messages as text |
+//! | `start`, `deadline` | the parameters `last` and `since_ms`; the deadlines of keyed calls |
 //! | `openapi` | the OpenAPI document, generated from the routes |
 //! | `input`, `charset`, `caller`, `error` | the parts of a request, its sender, and the errors |
 //! | `tokens`, `rights` | the tokens file, and what a token may do |
@@ -17,6 +18,7 @@
 mod backend;
 mod caller;
 mod charset;
+mod deadline;
 mod error;
 mod hook;
 mod input;
@@ -29,8 +31,10 @@ mod rights;
 mod service;
 mod slack;
 mod sse;
+mod start;
 mod stream;
 mod tokens;
+mod topics;
 
 use std::sync::Arc;
 
@@ -75,7 +79,9 @@ struct Gateway {
     lines: Option<Box<dyn Backend>>,
     locks: Option<ServiceClient>,
     polls: Option<Box<dyn Backend>>,
+    topics: Option<ServiceClient>,
     feed: Feed,
+    topic_feed: Feed,
     /// The current tokens; `None` if callers need none.
     tokens: Option<watch::Receiver<Tokens>>,
     guard: Guard,
@@ -115,7 +121,9 @@ pub(crate) async fn serve(
         lines: backend(cluster::Service::Chat),
         locks: single(cluster::Service::Lock).or_else(|| in_all(cluster::Service::Lock.name())),
         polls: backend(cluster::Service::Poll),
+        topics: in_all(all::NAME),
         feed: Feed::default(),
+        topic_feed: Feed::default(),
         tokens: tokens.as_ref().map(TokenFile::subscribe),
         guard: Guard::new(hosts, &[]),
         calls: Limit::new(CALLS_MAX, "calls in progress"),
@@ -145,6 +153,9 @@ fn routes(gateway: &Arc<Gateway>) -> Router {
     // The path may hold a secret, so no message quotes it.
     let no_route = async || Code::NotFound.with("no such route: /v1/openapi.json lists the routes");
     Router::new()
+        .route("/v1/topics", get(topics::read::list))
+        .route("/v1/topics/{names}", delete(topics::write::delete))
+        .route("/v1/topics/{names}/events", get(topics::read::events).post(topics::write::append))
         .route("/v1/lines", get(lines::read).post(lines::append))
         .route("/v1/lines/{slot}", delete(lines::hide))
         .route("/v1/locks", get(locks::list))
@@ -188,6 +199,11 @@ impl Gateway {
 
     fn polls(&self) -> Result<&dyn Backend, Error> {
         self.polls.as_deref().ok_or_else(|| no_service("poll"))
+    }
+
+    fn topics(&self) -> Result<&ServiceClient, Error> {
+        let why = "topics need a cluster whose service is \"all\": start the gateway with its file";
+        self.topics.as_ref().ok_or_else(|| Code::NoService.with(why))
     }
 
     /// Resolves when a long call must end: the gateway stops, or the caller's token changes.

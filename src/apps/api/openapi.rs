@@ -9,7 +9,7 @@ use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, Secur
 use utoipa::openapi::{self, Content, Ref, ResponseBuilder};
 use utoipa::{OpenApi, PartialSchema};
 
-use super::{Gateway, hook, lines, locks, polls};
+use super::{Gateway, hook, lines, locks, polls, topics};
 
 /// The error responses that any route may return.
 const ERRORS: [(&str, &str); 8] = [
@@ -31,8 +31,12 @@ const BODY_ERRORS: [(&str, &str); 2] = [
 
 #[derive(OpenApi)]
 #[openapi(
-    info(title = "Indelible", description = "A replicated log, locks with fencing tokens, polls."),
+    info(title = "Indelible", description = "A replicated log with topics, locks and polls."),
     paths(
+        topics::write::append,
+        topics::read::events,
+        topics::read::list,
+        topics::write::delete,
         lines::append,
         lines::read,
         lines::hide,

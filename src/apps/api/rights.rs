@@ -17,7 +17,6 @@ pub(super) enum Access {
 
 /// The part of the API that a call uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(dead_code, reason = "the routes of topics follow")]
 pub(super) enum Area<'a> {
     Room,
     Locks,

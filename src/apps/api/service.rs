@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::deadline::LogClock;
 use super::error::{Code, Error};
 use super::position::LogName;
 use crate::client::{self, Client, Lease, Options, Probe};
@@ -63,6 +64,7 @@ pub(super) struct ServiceClient {
     /// The time at which the last page arrived.
     page_at: Mutex<Instant>,
     log: Mutex<Option<CachedLogName>>,
+    pub(super) clock: LogClock,
 }
 
 /// The name of the log that one client reads. A client refuses the nodes of any other log.
@@ -82,6 +84,7 @@ impl ServiceClient {
         ServiceClient {
             name,
             cluster: cluster.clone(),
+            clock: LogClock::start(),
             writer,
             reader,
             pages,

@@ -51,11 +51,21 @@ pub(super) struct Event {
 
 impl ApiGateway {
     pub(super) async fn start(cluster: &TestCluster, flags: &str) -> Result<ApiGateway, Failed> {
+        ApiGateway::start_with(cluster, flags, &[]).await
+    }
+
+    /// Like [`ApiGateway::start`], with these environment variables.
+    pub(super) async fn start_with(
+        cluster: &TestCluster,
+        flags: &str,
+        variables: &[(&str, &str)],
+    ) -> Result<ApiGateway, Failed> {
         let ports = Ports::reserve(1)?;
         let address = format!("127.0.0.1:{}", ports.port(0));
         let log = cluster.path(&format!("gateway-{}.log", ports.port(0)));
         let mut command = cluster.offline(&format!("web --api={address} {flags}"));
         command.arg(cluster.cluster_file()).stdout(Stdio::null()).stderr(File::create(&log)?);
+        command.envs(variables.iter().copied());
         let (process, http) = (command.start()?, Http { address, headers: String::new() });
         let mut gateway = ApiGateway { process, http, command, log, _ports: ports };
         gateway.wait_for_port().await?;

@@ -2,6 +2,8 @@
 
 mod chaos;
 mod clients;
+mod conditions;
+mod deadlines;
 mod http_client;
 mod locks;
 mod outages;
@@ -10,6 +12,8 @@ mod partitions;
 mod positions;
 mod released;
 mod rights;
+mod topic_rates;
+mod topics;
 
 use std::fs;
 
@@ -47,6 +51,21 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::abandoned_calls_are_never_sent", partitions::abandoned_calls),
         test("api::holds_on_a_lock_cluster", locks::plain),
         test("api::holds_with_certificates", locks::encrypted),
+        test("api::topics::events_come_back_as_sent_and_in_order", topics::reads),
+        test("api::topics::refused_appends_add_nothing", topics::refusals),
+        test("api::topics::tokens_reach_only_their_topics", topics::rights),
+        test("api::topics::conditions_hold_under_faults", conditions::run),
+        test_if(
+            "api::topics::the_manual_runs",
+            &[Program("curl"), Program("python3")],
+            topics::manual,
+        ),
+        test_if(
+            "api::late_calls_with_keys_are_not_applied",
+            &[Program("faketime")],
+            deadlines::run,
+        ),
+        topic_rates::benchmark(),
         test("api::leaders_and_gateways_are_killed", chaos::run),
         test_if(
             "api::the_manual_runs",
@@ -158,7 +177,7 @@ async fn bad_calls() -> Result<(), Failed> {
 
     let document = http.call("GET /v1/openapi.json").await?.ok();
     let paths = document["paths"].as_object().ok_or("no paths")?;
-    assert_eq!((document["openapi"].as_str(), paths.len()), (Some("3.1.0"), 9));
+    assert_eq!((document["openapi"].as_str(), paths.len()), (Some("3.1.0"), 12));
     assert_eq!(document["servers"], json!([{ "url": ".." }]));
     for (path, item) in paths {
         for method in ["get", "put", "post", "delete", "patch"] {

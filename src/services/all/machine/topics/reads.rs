@@ -80,7 +80,7 @@ impl Topics {
     ) -> room::Answer {
         let (mut first, mut next) = (None, None);
         match &mut query {
-            room::Query::From { from, .. } => {
+            room::Query::From { from, .. } | room::Query::Events { from, .. } => {
                 first = Some(*from);
                 *from = self.skip_to_room(*from, end, archive);
             }

@@ -1,0 +1,150 @@
+//! The deadlines of calls with a key or a sequence number.
+//!
+//! A copy of such a call must not be applied after the cluster has forgotten its first copy. The
+//! command therefore carries a deadline in log time, which counts from the arrival of the call.
+//!
+//! A paused gateway cannot see how long a call has waited in a socket. So the deadline counts from
+//! one second of the gateway's own *running* time ago, which after a pause is before the pause.
+//!
+//! Each reply has the log time, so a gateway whose clock is wrong corrects its later deadlines.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use tokio::time::sleep;
+
+use super::error::{Code, Error};
+use super::service::{CALL_TIMEOUT, ServiceClient, lock};
+use crate::paxos::Slot;
+use crate::services::all::deadline::{self, TimedReply};
+use crate::services::all::{Refusal, Reply};
+
+/// The time from the arrival of a call to its deadline.
+const LIFETIME_MS: u64 = 60_000;
+
+/// The number of samples, and their interval. Together they last as long as `Retry-After`.
+const SAMPLES: usize = 5;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(180);
+
+/// The gateway's estimate of a cluster's log time.
+#[derive(Debug)]
+pub(super) struct LogClock(Arc<Mutex<Estimate>>);
+
+#[derive(Debug, Default)]
+struct Estimate {
+    /// The log time minus the gateway's time, at the last reply.
+    offset_ms: i64,
+    /// The last estimates, oldest first.
+    samples: VecDeque<u64>,
+}
+
+impl LogClock {
+    /// Starts a task that samples the estimate for as long as the clock exists.
+    pub(super) fn start() -> LogClock {
+        let estimate = Arc::new(Mutex::new(Estimate::default()));
+        lock(&estimate).sample(wall_ms());
+        let sampled = Arc::downgrade(&estimate);
+        tokio::spawn(async move {
+            loop {
+                sleep(SAMPLE_INTERVAL).await;
+                let Some(estimate) = sampled.upgrade() else { return };
+                lock(&estimate).sample(wall_ms());
+            }
+        });
+        LogClock(estimate)
+    }
+}
+
+impl Estimate {
+    fn at(&self, wall_ms: u64) -> u64 {
+        wall_ms.saturating_add_signed(self.offset_ms)
+    }
+
+    fn sample(&mut self, wall_ms: u64) {
+        if self.samples.len() == SAMPLES {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(self.at(wall_ms));
+    }
+
+    /// Returns the deadline of a call that is read now; `None` if it has passed.
+    fn deadline(&self, wall_ms: u64) -> Option<u64> {
+        let now_ms = self.at(wall_ms);
+        let arrival_ms = self.samples.iter().copied().fold(now_ms, u64::min);
+        Some(arrival_ms.saturating_add(LIFETIME_MS)).filter(|deadline_ms| *deadline_ms >= now_ms)
+    }
+
+    /// Learns the log time from a reply, unless a pause may have made the reply stale.
+    fn on_reply(&mut self, time_ms: u64, sent_ms: u64, wall_ms: u64) {
+        if Duration::from_millis(wall_ms.abs_diff(sent_ms)) <= CALL_TIMEOUT {
+            self.offset_ms = time_ms.wrapping_sub(wall_ms) as i64;
+        }
+    }
+}
+
+/// Sends a command to an `all` cluster with a deadline, and returns its slot and the reply.
+pub(super) async fn submit(
+    service: &ServiceClient,
+    command: Bytes,
+) -> Result<(Slot, Bytes), Error> {
+    let (estimate, sent_ms) = (&service.clock.0, wall_ms());
+    let deadline_ms = lock(estimate).deadline(sent_ms).ok_or_else(late)?;
+    let (slot, reply) = service.submit(deadline::wrap(deadline_ms, &command)).await?;
+    if let Some(TimedReply { time_ms, reply }) = TimedReply::decode(&reply) {
+        lock(estimate).on_reply(time_ms, sent_ms, wall_ms());
+        return Ok((slot, reply.ok_or_else(late)?));
+    }
+    match Reply::decode(slot, &reply) {
+        // Version 1 of the service knows no deadlines, so only the gateway can check this one.
+        Some(Reply::Inactive(_) | Reply::Refused(Refusal::Unreadable)) => {
+            let is_late = lock(estimate).at(wall_ms()) > deadline_ms;
+            if is_late { Err(late()) } else { service.submit(command).await }
+        }
+        _ => Ok((slot, reply)),
+    }
+}
+
+fn late() -> Error {
+    Code::Unavailable.with(
+        "this call may have waited for over a minute, so it was not applied: the gateway was \
+         paused, or its clock differs from the cluster's. Repeat the call with the same key",
+    )
+}
+
+fn wall_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    /// Fails if a call that is read just after a pause counts as new, or if later calls do not.
+    #[test]
+    fn calls_after_a_pause_count_from_before_it() {
+        let mut estimate = Estimate::default();
+        (0..SAMPLES).for_each(|_| estimate.sample(1000));
+        assert_eq!(estimate.deadline(30_000), Some(1000 + LIFETIME_MS));
+        for _ in 0..SAMPLES {
+            assert_eq!(estimate.deadline(HOUR_MS), None);
+            estimate.sample(HOUR_MS);
+        }
+        assert_eq!(estimate.deadline(HOUR_MS), Some(HOUR_MS + LIFETIME_MS));
+    }
+
+    /// Fails if a gateway with a wrong clock refuses keys for ever, or believes a stale reply.
+    #[test]
+    fn deadlines_follow_log_time_in_both_directions() {
+        let (mut estimate, wall_ms) = (Estimate::default(), 5 * HOUR_MS);
+        for time_ms in [9 * HOUR_MS, HOUR_MS] {
+            estimate.on_reply(time_ms, wall_ms, wall_ms);
+            estimate.on_reply(0, wall_ms - HOUR_MS, wall_ms);
+            (0..SAMPLES).for_each(|_| estimate.sample(wall_ms));
+            assert_eq!(estimate.deadline(wall_ms), Some(time_ms + LIFETIME_MS));
+        }
+    }
+}

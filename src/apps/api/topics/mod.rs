@@ -1,0 +1,53 @@
+//! The routes for topics, on `all` clusters: `write` appends and deletes, `read` reads and lists.
+
+pub(super) mod read;
+pub(super) mod write;
+
+use super::error::{Code, Error};
+use super::service::ServiceClient;
+use crate::services::all::topics::{self, Answer, Query, Refusal, SELECTED_MAX, Selection};
+
+/// Sends a query about topics. An answer that refuses the query becomes an error.
+pub(super) async fn ask(service: &ServiceClient, query: Query) -> Result<Answer, Error> {
+    match service.query_page(query.encode()).await? {
+        Answer::Unreadable => Err(Code::Unsupported.with(
+            "topics and `since_ms` need version 2 of the service, which is not active: upgrade \
+             and start all members of the cluster",
+        )),
+        Answer::Gone { first } => Err(Error::gone(first)),
+        answer => Ok(answer),
+    }
+}
+
+/// Parses a list of names, each of which may end in `*`.
+fn selection(list: &str) -> Result<Selection, Error> {
+    let patterns: Vec<String> = list.split(',').map(|it| it.trim().to_owned()).collect();
+    if patterns.len() > SELECTED_MAX {
+        return Err(Code::BadRequest.with(format!("a list has at most {SELECTED_MAX} topics")));
+    }
+    for pattern in patterns.iter().filter(|pattern| *pattern != "*") {
+        topics::check_name(pattern.strip_suffix('*').unwrap_or(pattern))?;
+    }
+    Ok(Selection(patterns))
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Error {
+        let with = |code: Code| code.with(refusal.to_string());
+        match refusal {
+            Refusal::Room(refusal) => refusal.into(),
+            Refusal::BadName => with(Code::BadRequest),
+            Refusal::TooManyTopics | Refusal::TooManyProducers => with(Code::Limit),
+            Refusal::NotLast { last } => {
+                Error { last_slot: Some(last.map(|slot| slot.0)), ..with(Code::NotLast) }
+            }
+            Refusal::NotHeld { last } => {
+                Error { last_slot: Some(last.map(|slot| slot.0)), ..with(Code::NotHeld) }
+            }
+            Refusal::OutOfSequence { last } => {
+                Error { last_seq: Some(last), ..with(Code::OutOfSequence) }
+            }
+            Refusal::SequenceReused => with(Code::KeyReused),
+        }
+    }
+}
