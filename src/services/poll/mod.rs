@@ -29,8 +29,7 @@
 //!
 //! The poll service reads no clock. A command in the log reports the time and closes the polls
 //! whose deadline has passed ([`wake`](crate::StateMachine::wake)); answers before that command
-//! count. The duration starts on the clock of the node that received the poll. Clock skew between
-//! the nodes lengthens or shortens a poll.
+//! count. The duration counts in log time, which follows the clocks of a majority.
 //!
 //! # How results reach clients
 //!
