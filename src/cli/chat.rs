@@ -23,7 +23,7 @@ use super::common::exit::{Failure, Status};
 use super::common::message_loss::LossArgs;
 use super::common::remote::RemoteArgs;
 use super::common::unanswered;
-use crate::client::{self, Client, Options, Page, Reply};
+use crate::client::{self, Client, Options, Reply};
 use crate::cluster::{Cluster, Service};
 use crate::net::tls;
 use crate::paxos::Slot;
@@ -31,7 +31,7 @@ use crate::services::all::Refusal;
 use crate::services::chat::Message;
 use crate::tools::local::{driver, tied};
 use awaited::Awaited;
-use lines::Format;
+use lines::{Delivery, Format};
 
 /// Send messages to the chat room, or print its log.
 ///
@@ -69,7 +69,8 @@ pub(super) struct ChatArgs {
     /// another
     #[arg(long, env = "INDELIBLE_NAME", default_value = ANONYMOUS)]
     name: String,
-    /// First slot to print
+    /// First slot to print. If retention has cut it, `chat` says so. A script that has named the
+    /// slot then gets exit status 66
     #[arg(long, env = "INDELIBLE_FROM", default_value_t = 0, value_name = "SLOT")]
     from: u64,
     /// Print only the last LINES lines of the log so far, and what follows
@@ -165,7 +166,7 @@ fn message(name: &str, text: &[u8]) -> Bytes {
 /// The first slot to print, and the subscription that delivers the log from that slot on.
 struct Start {
     from: Slot,
-    pages: mpsc::Receiver<Page>,
+    pages: mpsc::Receiver<Delivery>,
 }
 
 /// Finds the first slot to print, and subscribes. With --tail, finding the slot needs a quorum.

@@ -95,6 +95,8 @@ enum Command {
     Clock(admin::clock::ClockArgs),
     #[command(about = "Cut or heal the link between two members that allow faults")]
     Link(admin::link::LinkArgs),
+    #[command(about = "Show or limit how much history the cluster keeps")]
+    Retention(admin::retention::RetentionArgs),
     #[command(about = "Back up a cluster to a file")]
     Backup(admin::backup::BackupArgs),
     #[command(about = "Create the store of a member from a backup")]
@@ -222,6 +224,7 @@ fn dispatch(
         Command::Poll(args) => poll::run(args),
         Command::Tied(args) => lock::run_tied(args),
         Command::Status(args) => admin::status::run(&args),
+        Command::Retention(args) => admin::retention::run(&args),
         Command::Handover(args) => admin::handover::run(&args),
         Command::Clock(args) => admin::clock::run(&args),
         Command::Link(args) => admin::link::run(&args),

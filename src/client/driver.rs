@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -177,6 +177,11 @@ impl Driver {
             used: 0,
             leaving: None,
         }
+    }
+
+    /// The first slot of the history, as far as nodes have reported it.
+    pub(super) fn first_slot(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.session.first_slot)
     }
 
     /// Marks the session as resumed from an earlier client. That client's requests may still be in

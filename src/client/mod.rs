@@ -51,7 +51,7 @@ mod tagging;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -107,6 +107,7 @@ pub struct Client {
     refusal: watch::Receiver<Option<Refused>>,
     notices: broadcast::Sender<Notice>,
     is_backlogged: Arc<AtomicBool>,
+    first_slot: Arc<AtomicU64>,
     tagging: Tagging,
 }
 
@@ -157,7 +158,8 @@ pub enum Error {
     #[error("the cluster has forgotten this session")]
     UnknownSession,
     /// The request was not sent, because its size, given in bytes, exceeds the limit. Small
-    /// numbers have other meanings: see [`Error::REPLY_TOO_LONG`] and [`Error::is_lack_of_room`].
+    /// numbers have other meanings: see [`Error::REPLY_TOO_LONG`], [`Error::HISTORY_GONE`] and
+    /// [`Error::is_lack_of_room`].
     #[error("{}", too_long(*.0))]
     TooLong(usize),
     /// The client is closed.
@@ -169,6 +171,10 @@ impl Error {
     /// The reply to a command or query exceeds the frame limit of 1 MiB. **A command was still
     /// applied**, and the session remains usable. This constant also works as a pattern.
     pub const REPLY_TOO_LONG: Error = Error::TooLong(0);
+
+    /// A query has asked for history that retention has cut. [`Client::first_slot`] says where the
+    /// history begins. The session remains usable. This constant also works as a pattern.
+    pub const HISTORY_GONE: Error = Error::TooLong(GONE);
 
     /// The cluster has refused the command, because its disks are almost full. This constant also
     /// works as a pattern.
@@ -191,12 +197,16 @@ impl Error {
     }
 }
 
+/// The number that stands for [`Error::HISTORY_GONE`]. No request of this size is too long.
+const GONE: usize = 1000;
+
 fn too_long(request_bytes: usize) -> String {
     if let Some(shortage) = Shortage::of_number(request_bytes) {
         return shortage.to_string();
     }
     match request_bytes {
         0 => "the service has executed the request, but its reply exceeds 1 MiB".to_owned(),
+        GONE => "the query asks for history that retention has cut".to_owned(),
         _ => {
             format!("a request of {request_bytes} bytes is too long: the limit is {BODY_BYTES_MAX}")
         }
@@ -340,11 +350,23 @@ impl Client {
         if after.is_some() {
             driver.on_resumed();
         }
+        let first_slot = driver.first_slot();
         let is_backlogged = Arc::clone(&driver.is_backlogged);
         tokio::spawn(driver.run());
         let window = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         let last = Arc::new(Mutex::new(after.unwrap_or(0)));
-        Client { cluster, requests, window, last, status, refusal, notices, is_backlogged, tagging }
+        Client {
+            cluster,
+            requests,
+            window,
+            last,
+            status,
+            refusal,
+            notices,
+            is_backlogged,
+            first_slot,
+            tagging,
+        }
     }
 
     /// Submits a request and returns its ticket, without waiting for the reply. Waits only while
@@ -465,14 +487,22 @@ impl Client {
 
     /// Subscribes to the archive, starting at slot `from`. Each entry arrives once and in order,
     /// even if the client switches nodes. A new subscription replaces the previous one. The stream
-    /// ends only at an entry that exceeds the frame limit of 1 MiB. That entry's slot is the `next`
-    /// of the last page, or `from` if no page arrived.
+    /// ends only at a slot that it cannot deliver: the `next` of the last page, or `from` if no
+    /// page arrived. If that slot lies below [`Client::first_slot`], retention has cut it.
+    /// Otherwise its entry exceeds the frame limit of 1 MiB.
     ///
     /// # Errors
     ///
     /// Fails if the client is closed.
     pub async fn subscribe(&self, from: Slot) -> Result<mpsc::Receiver<Page>, Error> {
         Ok(self.tagging.filter(self.subscribe_tagged(from).await?))
+    }
+
+    /// The first slot of the cluster's history, as the nodes have last reported it. Retention has
+    /// cut all earlier entries. The value is up to date after [`Error::HISTORY_GONE`].
+    #[must_use]
+    pub fn first_slot(&self) -> Slot {
+        Slot(self.first_slot.load(Ordering::SeqCst))
     }
 
     /// Like [`Client::subscribe`], but on a cluster with `service = "all"` returns the entries of

@@ -2,6 +2,7 @@
 
 mod clocks;
 pub(crate) mod download;
+mod retention;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::net::tls;
 use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Slot};
 use crate::wire::client::{FromNode, NoChange, NodeStatus, Order, Refusal, Role, ToNode};
 use crate::wire::introduction::{self, Connections};
-use crate::wire::protocol::{CHANGING, HANDOVER, STATE_HASHES};
+use crate::wire::protocol::{CHANGING, HANDOVER, RETENTION, STATE_HASHES};
+use crate::wire::retention::gone;
 use download::Download;
 
 /// A connection to one specific node, for queries and admin commands.
@@ -34,6 +36,8 @@ pub struct Probe {
     asked: u64,
     /// The first slot of the next archive page that the node will send without a request.
     due: Option<Slot>,
+    /// The first slot of the history, once the node has refused an earlier page.
+    first_slot: Slot,
     /// The last configuration that the node reported. Nodes announce each reconfiguration.
     log: Option<(Slot, Members)>,
 }
@@ -79,7 +83,16 @@ impl Probe {
         let client = tls::session_id(cluster, super::new_id());
         let link = Link::dial(address, cluster, client, timeout).await?;
         let (address, found) = (address.to_owned(), link.found.clone());
-        Ok(Probe { link, address, found, timeout, asked: 0, due: None, log: None })
+        Ok(Probe {
+            link,
+            address,
+            found,
+            timeout,
+            asked: 0,
+            due: None,
+            first_slot: Slot(0),
+            log: None,
+        })
     }
 
     /// Connects to a member at its address in the cluster file. If the member does not answer
@@ -394,15 +407,15 @@ impl Probe {
     /// `from` yet. Also fails if that slot's entry does not fit into a frame. The probe cannot be
     /// used afterwards.
     pub async fn page(&mut self, from: Slot) -> Result<Page, LinkError> {
-        self.framed_page(from).await?.ok_or_else(|| self.entry_too_long(from))
+        self.framed_page(from, false).await?.ok_or_else(|| self.entry_too_long(from))
     }
 
-    /// Like [`Probe::page`], but returns `None` if the entry of that slot exceeds a frame.
-    async fn framed_page(&mut self, from: Slot) -> Result<Option<Page>, LinkError> {
-        let question = match self.service() {
-            Some(ALL) => ToNode::SubscribeRaw { from },
-            Some(_) | None => ToNode::Subscribe { from },
-        };
+    /// Like [`Probe::page`], but returns `None` if the entry of that slot exceeds a frame. An
+    /// admin also gets the cut entries that the node still stores.
+    async fn framed_page(&mut self, from: Slot, is_admin: bool) -> Result<Option<Page>, LinkError> {
+        let is_raw = self.service() == Some(ALL) || is_admin && self.link.protocol() >= RETENTION;
+        let question =
+            if is_raw { ToNode::SubscribeRaw { from } } else { ToNode::Subscribe { from } };
         if self.due != Some(from) {
             self.link.writer.enqueue(&question);
         }
@@ -412,10 +425,14 @@ impl Probe {
                     Some(Ok(Some(Page { first, next, entries })))
                 }
                 FromNode::EntryTooLong { slot } if slot == from => Some(Ok(None)),
-                FromNode::Done { id: 0, result: Err(why) } => Some(Err(why)),
+                FromNode::Done { id: 0, result: Err(why) } => Some(Err((why, Slot(0)))),
+                FromNode::Gone { first } if first > from => Some(Err((gone(first), first))),
                 _ => None,
             });
-        let page = receiving.await?.map_err(|why| self.broken(&why))?;
+        let page = receiving.await?.map_err(|(why, first)| {
+            self.first_slot = first;
+            self.broken(&why)
+        })?;
         self.due = page.as_ref().map(|page| page.next);
         Ok(page)
     }

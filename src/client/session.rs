@@ -14,6 +14,8 @@ pub(crate) mod stepped;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,6 +37,8 @@ pub(super) struct Session {
     requests: BTreeMap<RequestNumber, (Unanswered, RetryTimer)>,
     queries: PendingQueries,
     feed: Option<Feed>,
+    /// The highest first slot of the history that a node has reported.
+    pub(super) first_slot: Arc<AtomicU64>,
     lost: bool,
     latency: Latency,
     retried: u64,
@@ -109,6 +113,7 @@ impl Session {
             requests: BTreeMap::new(),
             queries: PendingQueries::default(),
             feed: None,
+            first_slot: Arc::default(),
             lost: false,
             latency: Latency::default(),
             retried: 0,
@@ -329,6 +334,19 @@ impl Session {
                 Action::Continue
             }
             FromNode::Answer { id, result: Ok(body) } => self.on_answer(id, Ok(body), now),
+            FromNode::FirstSlot(first) => {
+                self.first_slot.fetch_max(first.0, Ordering::SeqCst);
+                Action::Continue
+            }
+            FromNode::Gone { first } => {
+                self.first_slot.fetch_max(first.0, Ordering::SeqCst);
+                self.feed.take_if(|feed| feed.cursor() < first);
+                Action::Continue
+            }
+            FromNode::Answer { id, result: Err(Refusal::Gone(first)) } => {
+                self.first_slot.fetch_max(first.0, Ordering::SeqCst);
+                self.on_answer(id, Err(Error::HISTORY_GONE), now)
+            }
             FromNode::Answer { result: Err(why), .. } => on_query_rejected(&why),
             FromNode::AnswerTooLong { id } => self.on_answer(id, Err(Error::REPLY_TOO_LONG), now),
             FromNode::Pulse => Action::Continue,
@@ -345,6 +363,7 @@ impl Session {
             | FromNode::Done { .. }
             | FromNode::Guests { .. }
             | FromNode::StateHashes { .. }
+            | FromNode::Retention { .. }
             | FromNode::Clocks { .. }
             | FromNode::Snapshot { .. }
             | FromNode::Members { .. } => Action::Leave("it answers what was not asked"),
@@ -408,7 +427,7 @@ impl Session {
             Refusal::Busy | Refusal::Gap(_) => Action::Resend,
             Refusal::UnknownSession => self.on_session_ended(),
             // The driver handles a denial before the session sees it.
-            Refusal::Denied(_) => Action::Continue,
+            Refusal::Denied(_) | Refusal::Gone(_) => Action::Continue,
         }
     }
 
@@ -471,9 +490,11 @@ impl Session {
 fn on_query_rejected(why: &Refusal) -> Action {
     match why {
         Refusal::NotLeader(leader) => Action::Refused(*leader),
-        Refusal::Busy | Refusal::Gap(_) | Refusal::UnknownSession | Refusal::Denied(_) => {
-            Action::Resend
-        }
+        Refusal::Busy
+        | Refusal::Gap(_)
+        | Refusal::UnknownSession
+        | Refusal::Denied(_)
+        | Refusal::Gone(_) => Action::Resend,
     }
 }
 

@@ -104,6 +104,7 @@ impl MockConnection {
                 | ToNode::SubscribeRaw { .. }
                 | ToNode::Entry { .. }
                 | ToNode::StateHashes { .. }
+                | ToNode::Retention { .. }
                 | ToNode::Clocks { .. }
                 | ToNode::SetTimeBack { .. }
                 | ToNode::Change { .. } => panic!("not from a client"),

@@ -27,8 +27,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.executor.check_version(&command)?;
         self.drop_transfer()?;
         self.apply_slot(slot, &command, outputs);
+        // A cut reads the archive, and leaves a wrong state if that fails.
+        self.executor.archive_mut().check()?;
         self.schedule.applied_bytes += command.weight() as u64;
         if self.schedule.log_limit.count(slot, &command) {
+            self.force_snapshot_after_cut(&command);
             self.spill_if_large();
             self.take_snapshot(outputs)?;
         }

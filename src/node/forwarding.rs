@@ -149,7 +149,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                     outputs.push(Output::Left { id, result: Ok(left) });
                 }
                 (PendingRead::Query(id, body), Some(Response::ReadIndex(_))) => {
-                    outputs.push(Output::Answer { id, result: Ok(self.executor.query(&body)) });
+                    outputs.push(Output::Answer { id, result: self.query(&body) });
                 }
                 // A refusal or a timeout. `read` is never a follower's, so no input is dropped.
                 (read, _) => drop(self.answer_read(read, Some(Rejection::Busy), outputs)),

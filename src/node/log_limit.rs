@@ -15,7 +15,7 @@
 //! the count begins at the slot of the restored snapshot.
 
 use super::snapshots::Pace;
-use crate::paxos::{AcceptorState, Command, Slot};
+use crate::paxos::{AcceptorState, Command, Retain, Slot};
 
 /// The default maximum size of the commands in a log, in bytes.
 pub const LOG_BYTES: u64 = 32 << 20;
@@ -49,7 +49,9 @@ impl LogLimit {
     pub(super) fn count(&mut self, slot: Slot, command: &Command) -> bool {
         self.counted += command.weight() as u64;
         self.uncovered = self.uncovered.saturating_add(command.weight() as u64);
-        let is_due = slot.next().0.is_multiple_of(self.slots) || self.counted >= self.share();
+        let is_ordered = *command == Command::Retain(Retain::Snapshot);
+        let is_due =
+            is_ordered || slot.next().0.is_multiple_of(self.slots) || self.counted >= self.share();
         if is_due {
             self.counted = 0;
         }

@@ -21,6 +21,7 @@
 //! | `membership`, `handover` | checks before a reconfiguration or a leadership transfer |
 //! | `peer_versions`, `last_contact` | each peer's protocol version and last message |
 //! | `versions` | activation of a new version of the service |
+//! | `retention` | orders to cut the history, and the removal of cut entries from the disk |
 //! | `forwarding` | reads and leases at a follower |
 //! | `witness` | a member without a state machine |
 //!
@@ -44,6 +45,7 @@ mod node_message;
 mod peer_versions;
 mod recovery;
 mod reports;
+mod retention;
 pub(crate) mod snapshot_codec;
 mod snapshot_job;
 mod snapshots;
@@ -89,6 +91,7 @@ pub(crate) use recovery::{StoredFiles, replay_stored};
 pub(crate) use reports::is_report;
 pub(crate) use snapshot_job::SnapshotJob;
 pub(crate) use spill::{SpillJob, replay_spilled};
+pub(crate) use status::Page;
 #[cfg(feature = "sim")]
 pub(crate) use {node_message::decode_transfer, transfer::TransferMessage};
 
@@ -193,7 +196,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if !config.is_witness() {
             wal.admit_service(machine.service(), &state).map_err(Error::Log)?;
         }
-        let pace = files.pace;
+        let (pace, stored) = (files.pace, files.snapshots.clone());
         let older = files.snapshots.get(1).map(|(slot, _)| Input::Hold(*slot));
         let (mut executor, newest) = match config.is_witness() {
             true => recover_copy(&state, files, machine)?,
@@ -234,7 +237,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             observer: Listener::default(),
         };
         node.count_log();
-        if node.executor.sessions().activations.has_any() {
+        node.find_bases(stored).map_err(Arc::new)?;
+        if node.executor.sessions().is_extended() {
             node.persister.mark_versioned();
         }
         Ok(node)
@@ -295,6 +299,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 self.last_contact.record_leader(self.replica.leader());
                 self.update_space();
                 inputs.extend(self.tick_snapshots(elapsed)?);
+                inputs.extend(self.tick_retention()?);
                 inputs.extend(self.tick_disk(elapsed));
             }
             Event::Clock(time_ms) => self.set_clock(time_ms),
@@ -398,6 +403,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                         self.on_leader_response(id, response)
                     }
                     Some(NodeMessage::End(client)) => ends.push(client),
+                    Some(NodeMessage::WantSnapshot) => inputs.extend(self.propose_snapshot()),
                     Some(NodeMessage::Report(_)) | None => (),
                 },
                 Notice::Moved(peer, address) => outputs.push(Output::Moved(peer, address)),
@@ -455,7 +461,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         outputs.push(match (asked, why) {
             (PendingRead::Query(id, _), Some(why)) => Output::Answer { id, result: Err(why) },
             (PendingRead::Query(id, body), None) => {
-                Output::Answer { id, result: Ok(self.executor.query(&body)) }
+                Output::Answer { id, result: self.query(&body) }
             }
             (PendingRead::Session(client, number), Some(why)) => {
                 Output::Rejected(client, number, why)

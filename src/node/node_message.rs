@@ -27,6 +27,8 @@ pub(super) enum NodeMessage {
     End(ClientId),
     /// A periodic report, for nodes that support [`REPORTS`](crate::wire::protocol::REPORTS).
     Report(Report),
+    /// A request to make a snapshot due, because the sender still stores cut history.
+    WantSnapshot,
 }
 
 impl NodeMessage {
@@ -54,7 +56,8 @@ pub(crate) fn decode_transfer(body: &[u8]) -> Option<TransferMessage> {
         | NodeMessage::ForwardedQuery(..)
         | NodeMessage::Response(..)
         | NodeMessage::End(_)
-        | NodeMessage::Report(_) => None,
+        | NodeMessage::Report(_)
+        | NodeMessage::WantSnapshot => None,
     }
 }
 

@@ -233,6 +233,7 @@ fn rebuild<M: StateMachine, E>(
     match &newest {
         Some(opened @ Opened { head: snapshot, .. }) => {
             executor.archive_mut().cut(snapshot.archive)?;
+            executor.archive().check_base(snapshot.base())?;
             opened.restore(&mut executor).map_err(Arc::new)?;
         }
         None if state.trimmed() == Slot(0) => executor.archive_mut().cut(Extent::default())?,
@@ -251,6 +252,7 @@ fn rebuild<M: StateMachine, E>(
         executor.check_version(&vote.command).map_err(Arc::new)?;
         executor.apply(slot, &vote.command);
     }
+    executor.archive_mut().check()?;
     executor.archive_mut().flush()?;
     Ok((executor, newest))
 }

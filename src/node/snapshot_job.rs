@@ -24,6 +24,8 @@ use crate::rsm::{
 pub(crate) struct SnapshotJob {
     slot: Slot,
     archive: Extent,
+    /// The entries of the archive that the snapshot does not need.
+    base: Extent,
     content: Arc<Mutex<Option<Content>>>,
     stored: Arc<OnceLock<Offered>>,
 }
@@ -38,9 +40,13 @@ pub(super) enum Content {
 }
 
 impl SnapshotJob {
-    pub(super) fn new(slot: Slot, archive: Extent, content: Content) -> SnapshotJob {
+    pub(super) fn new(
+        slot: Slot,
+        (base, archive): (Extent, Extent),
+        content: Content,
+    ) -> SnapshotJob {
         let content = Arc::new(Mutex::new(Some(content)));
-        SnapshotJob { slot, archive, content, stored: Arc::default() }
+        SnapshotJob { slot, archive, base, content, stored: Arc::default() }
     }
 
     pub(crate) fn slot(&self) -> Slot {
@@ -118,7 +124,8 @@ impl SnapshotJob {
     }
 
     fn offer(&self, hash: u64, bytes: SnapshotBytes) {
-        self.stored.get_or_init(|| Offered::with_hash(self.slot, self.archive, hash, bytes));
+        self.stored
+            .get_or_init(|| Offered::with_hash(self.slot, (self.base, self.archive), hash, bytes));
     }
 }
 

@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::log_limit::{LOG_BYTES, LogLimit, weigh};
 use super::node_message::NodeMessage;
+use super::retention::Reclaim;
 use super::snapshot_job::{Content, SnapshotJob};
 use super::transfer::receivers::Receivers;
 use super::transfer::{self, Load, Offered, ReceivedSnapshot, Transfer, TransferMessage};
@@ -60,13 +61,14 @@ pub(super) struct SnapshotSchedule {
     pub(super) pace: Pace,
     pub(super) log_limit: LogLimit,
     pub(super) witness_log: WitnessLog,
+    pub(super) reclaim: Reclaim,
     /// The newest durable snapshot, which other nodes can fetch.
     pub(super) offered: Option<Offered>,
     /// The snapshots that are being written to disk.
-    pending: Vec<SnapshotJob>,
+    pub(super) pending: Vec<SnapshotJob>,
     /// Whether the caller runs the jobs of the pending snapshots.
     pub(super) is_streaming: bool,
-    receivers: Receivers,
+    pub(super) receivers: Receivers,
     /// The slot below which the log may be trimmed, unless a receiver needs earlier slots.
     trim_below: Slot,
     /// The remaining steps of a long trim, the last one first, and the tick of the next step.
@@ -127,6 +129,7 @@ impl SnapshotSchedule {
             pace,
             log_limit: LogLimit::new(pace, log_bytes),
             witness_log: WitnessLog::default(),
+            reclaim: Reclaim::default(),
             offered: newest,
             pending: Vec::new(),
             receivers: Receivers::default(),
@@ -232,8 +235,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if self.schedule.pending.is_empty() && self.schedule.log_limit.has_grown(self.spills()) {
             self.schedule.log_limit.restart();
             let (slot, archive) = (self.executor.applied(), self.executor.archive().extent());
+            let base = self.executor.retention().base();
             let content = Content::Own(Box::new(self.executor.freeze()));
-            self.persist_snapshot(SnapshotJob::new(slot, archive, content), outputs)?;
+            self.persist_snapshot(SnapshotJob::new(slot, (base, archive), content), outputs)?;
         }
         Ok(())
     }
@@ -265,6 +269,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if let Some(at) = pending.iter().position(|pending| pending.slot() == slot) {
             let stored = pending.swap_remove(at).stored().expect("the job has run");
             self.schedule.log_limit.set_snapshot_bytes(stored.length());
+            self.schedule.reclaim.on_stored(&stored, older, self.schedule.now);
             self.schedule.offered = Some(stored);
         }
         let arrived = &mut self.schedule.arrived;
@@ -273,6 +278,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         {
             let snapshot = &opened.head;
             self.observer.hear(Observed::Installed(snapshot.applied));
+            self.schedule.reclaim.on_installed(snapshot.base());
             if snapshot.sessions.is_extended() {
                 self.persister.mark_versioned();
             }
@@ -383,7 +389,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Starts a snapshot transfer from `peer`, which has trimmed slots that this node needs. A
     /// running transfer switches to `peer` if its current source has timed out.
     pub(super) fn on_stranded(&mut self, peer: NodeId) {
-        let reached = self.reached();
+        let reached = self.reached().max(self.schedule.reclaim.newest_cut_snapshot());
         let SnapshotSchedule { now, transfer, arrived, pace, .. } = &mut self.schedule;
         let timing = self.replica.config().timing;
         match transfer {
@@ -439,7 +445,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             Ok(Some(whole)) => {
                 let (snapshot, bytes) = (&whole.opened.head, whole.opened.bytes.clone());
                 let content = Content::Received(bytes, whole.hash);
-                let job = SnapshotJob::new(snapshot.applied, snapshot.archive, content);
+                let job = SnapshotJob::new(
+                    snapshot.applied,
+                    (snapshot.base(), snapshot.archive),
+                    content,
+                );
                 self.persist_snapshot(job, outputs)?;
                 self.schedule.transfer = None;
                 self.schedule.arrived = Some(whole);

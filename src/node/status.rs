@@ -6,6 +6,10 @@ use crate::rsm::frozen::FrozenCheckpoint;
 use crate::rsm::{Executor, StateMachine};
 use crate::wire::client::{Entry, NodeStatus, Role};
 
+/// The first slot of the next page and the entries before it; or the first slot, if the requested
+/// entries are cut.
+pub(crate) type Page = Result<(Slot, Vec<Entry>), Slot>;
+
 impl<W: Wal, M: StateMachine> Node<W, M> {
     /// The status of this node.
     #[must_use]
@@ -56,11 +60,24 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Returns a page of the archive that starts at a slot, and the slot where the next page
     /// starts. The page has at most `bytes_max` bytes, but at least one entry if there are any.
     /// If the archive cannot be read, the page is empty and the next one starts at the same slot.
+    /// The same holds for a page from below the [first slot](crate::rsm::Archive::first).
     #[must_use]
     pub fn entries(&self, from: Slot, bytes_max: usize) -> (Slot, Vec<Entry>) {
+        let is_cut = from < self.executor.archive().first();
+        if is_cut { (from, Vec::new()) } else { self.read_entries(from, bytes_max) }
+    }
+
+    /// Like [`Node::entries`], with the cut entries that this node still stores. The error is the
+    /// first slot that can be read.
+    pub(crate) fn raw_entries(&self, from: Slot, bytes_max: usize) -> Page {
+        let first = self.schedule.reclaim.first_stored();
+        if from < first { Err(first) } else { Ok(self.read_entries(from, bytes_max)) }
+    }
+
+    fn read_entries(&self, from: Slot, bytes_max: usize) -> (Slot, Vec<Entry>) {
         let archive = self.executor.archive();
         let end = self.applied();
-        let mut page = archive.page(from, bytes_max);
+        let mut page = archive.stored_page(from, bytes_max);
         // The read has failed, which stops the node. The reader must not skip these entries.
         if page.is_empty() && from < archive.extent().end {
             return (from, Vec::new());
@@ -73,11 +90,16 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         (next, page.into_iter().map(|(slot, body)| Entry { slot, body }).collect())
     }
 
-    /// Like [`Node::entries`], but passes each entry through [`StateMachine::shown`].
-    pub(crate) fn shown_entries(&self, from: Slot, bytes_max: usize) -> (Slot, Vec<Entry>) {
-        let (next, entries) = self.entries(from, bytes_max);
+    /// Like [`Node::entries`], but passes each entry through [`StateMachine::shown`]. The error
+    /// is the first slot of the history.
+    pub(crate) fn shown_entries(&self, from: Slot, bytes_max: usize) -> Page {
+        let first = self.executor.archive().first();
+        if from < first {
+            return Err(first);
+        }
+        let (next, entries) = self.read_entries(from, bytes_max);
         let shown = |Entry { slot, body }| Entry { slot, body: self.executor.shown(slot, body) };
-        (next, entries.into_iter().map(shown).collect())
+        Ok((next, entries.into_iter().map(shown).collect()))
     }
 
     /// Returns the hashes of the recent checkpoints, and the current state for hashing. Returns

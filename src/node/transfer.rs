@@ -11,6 +11,9 @@
 //! continues from there. Entries are discarded permanently if the final verification fails, or if
 //! they go beyond the offer of a new source.
 //!
+//! If the cluster has cut entries that the receiver lacks, its archive skips to the base that the
+//! snapshot names. The entries after such a gap do not survive a restart.
+//!
 //! The receiver requests byte ranges, first of the snapshot and then of the archive
 //! (`entry_stream`). Each answer releases the next request, within a `window` that follows the link
 //! and a `pacer` that gives way to clients. A source of an earlier release knows no ranges, and
@@ -95,6 +98,8 @@ pub(crate) struct Offer {
 pub(super) struct Offered {
     offer: Offer,
     bytes: SnapshotBytes,
+    /// The entries of the archive that the snapshot does not need.
+    base: Extent,
 }
 
 /// The state of an incoming snapshot transfer.
@@ -107,6 +112,11 @@ pub(super) struct Transfer {
     offer: Option<Offer>,
     /// The bytes of the snapshot that have arrived, and their hash.
     snapshot: (Spool, Rolling),
+    /// The snapshot, once all its bytes have arrived and match the offer.
+    opened: Option<Opened>,
+    /// The slot of the newest snapshot to whose base the archive has skipped, and the number of all
+    /// skipped entries.
+    skipped: (Slot, u64),
     decoder: Decoder,
     /// The flow control towards the source, once that source has made its offer.
     flow: Option<(Window, Pacer)>,
@@ -150,16 +160,20 @@ impl Offered {
     pub(super) fn new(Opened { head, bytes, .. }: Opened) -> Result<Offered, ArchiveError> {
         let mut hash = Rolling::default();
         bytes.pieces().try_for_each(|piece| piece.map(|piece| hash.mix(&piece)))?;
-        Ok(Offered::with_hash(head.applied, head.archive, hash.value(), bytes))
+        Ok(Offered::with_hash(head.applied, (head.base(), head.archive), hash.value(), bytes))
     }
 
     pub(super) fn with_hash(
         slot: Slot,
-        archive: Extent,
+        (base, archive): (Extent, Extent),
         hash: u64,
         bytes: SnapshotBytes,
     ) -> Offered {
-        Offered { offer: Offer { slot, bytes: bytes.length(), hash, archive }, bytes }
+        Offered { offer: Offer { slot, bytes: bytes.length(), hash, archive }, bytes, base }
+    }
+
+    pub(super) fn base(&self) -> Extent {
+        self.base
     }
 
     pub(super) fn length(&self) -> u64 {
@@ -209,7 +223,7 @@ impl Stream {
     fn is_held(self, slot: Slot, snapshot: &Offered) -> bool {
         match self {
             Stream::Snapshot => slot == snapshot.slot(),
-            Stream::Archive(_) => slot <= snapshot.slot(),
+            Stream::Archive(held) => slot <= snapshot.slot() && held.end >= snapshot.base.end,
         }
     }
 }
@@ -246,12 +260,15 @@ pub(super) fn serve(
         TransferMessage::WantSnapshot(..) | TransferMessage::WantRange(..) => {
             Some(TransferMessage::Offer(newest.offer))
         }
+        TransferMessage::WantArchive(from) if *from < newest.base.end => {
+            Some(TransferMessage::Offer(newest.offer))
+        }
         TransferMessage::WantArchive(from) => {
             // Add one more entry to a page of large entries, since each chunk costs a round trip.
-            let mut entries = archive.page(*from, chunk_bytes);
+            let mut entries = archive.stored_page(*from, chunk_bytes);
             let is_large = |body: &Bytes| (chunk_bytes / 4..chunk_bytes).contains(&body.len());
             if let Some((last, _)) = entries.last().filter(|(_, body)| is_large(body)) {
-                entries.extend(archive.page(last.next(), 0));
+                entries.extend(archive.stored_page(last.next(), 0));
             }
             Some(TransferMessage::ArchiveChunk(*from, entries))
         }
@@ -277,6 +294,8 @@ impl Transfer {
             silent: Vec::new(),
             offer: None,
             snapshot: Default::default(),
+            opened: None,
+            skipped: Default::default(),
             decoder: Decoder::default(),
             flow: None,
             chunk_bytes: (chunk_bytes as u64).clamp(RANGE_BYTES_MIN, RANGE_BYTES_MAX),
@@ -316,7 +335,7 @@ impl Transfer {
     pub(super) fn progress(&self, archive: &Archive, now: u64) -> client::Transfer {
         let held = archive.extent().entries;
         let all = self.offer.map_or(held, |offer| offer.archive.entries);
-        let done = held - self.own.entries;
+        let done = (held - self.own.entries).saturating_sub(self.skipped.1);
         client::Transfer {
             from: self.source,
             done,
@@ -522,13 +541,17 @@ impl Transfer {
         if offer.slot <= self.applied || offer.archive.entries < self.own.entries {
             return Err(TransferFailed);
         }
+        // An older snapshot may need entries that the archive has skipped.
+        if offer.slot < self.skipped.0 {
+            return Err(TransferFailed);
+        }
         // An earlier source may have sent more entries than the new offer has.
         if offer.archive.entries < archive.extent().entries {
             archive.cut(offer.archive).map_err(|_| TransferFailed)?;
         }
         if self.offer.replace(offer) != Some(offer) {
             let spool = archive.or_fault(archive.spool(offer.bytes)).ok_or(TransferFailed)?;
-            self.snapshot = (spool, Rolling::default());
+            (self.snapshot, self.opened) = ((spool, Rolling::default()), None);
             self.decoder = Decoder::default();
         }
         let window = Window::new(self.chunk_bytes, self.heartbeat_ticks, now - self.asked_at);
@@ -537,23 +560,37 @@ impl Transfer {
     }
 
     /// Returns the snapshot if all data has arrived and matches the offer.
-    fn verify(&self, archive: &Archive) -> Result<Option<ReceivedSnapshot>, TransferFailed> {
-        let Some(offer) = self.offer else { return Ok(None) };
-        let held = archive.extent();
-        let (stream, missing) = self.missing(offer, archive);
-        if stream.is_snapshot() || (!missing.is_empty() && held.entries < offer.archive.entries) {
+    fn verify(
+        &mut self,
+        archive: &mut Archive,
+    ) -> Result<Option<ReceivedSnapshot>, TransferFailed> {
+        let Some(offer) = self.offer.filter(|offer| self.snapshot_bytes() >= offer.bytes) else {
+            return Ok(None);
+        };
+        if self.opened.is_none() {
+            self.opened = Some(self.open(offer, archive)?);
+        }
+        let (held, (_, missing)) = (archive.extent(), self.missing(offer, archive));
+        if !missing.is_empty() && held.entries < offer.archive.entries {
             return Ok(None);
         }
-        let (bytes, hash) = (self.snapshot.0.bytes(), self.snapshot.1.value());
-        if hash != offer.hash {
+        let opened = self.opened.take().filter(|it| it.head.archive == held);
+        Ok(Some(ReceivedSnapshot { opened: opened.ok_or(TransferFailed)?, hash: offer.hash }))
+    }
+
+    /// Checks the complete snapshot, and lets the archive skip the entries that it does not need.
+    fn open(&mut self, offer: Offer, archive: &mut Archive) -> Result<Opened, TransferFailed> {
+        if self.snapshot.1.value() != offer.hash {
             return Err(TransferFailed);
         }
-        match archive.or_fault(Opened::new(bytes)).flatten() {
-            Some(opened) if opened.head.applied == offer.slot && opened.head.archive == held => {
-                Ok(Some(ReceivedSnapshot { opened, hash }))
-            }
-            Some(_) | None => Err(TransferFailed),
+        let opened = archive.or_fault(Opened::new(self.snapshot.0.bytes())).flatten();
+        let opened = opened.filter(|it| it.head.applied == offer.slot).ok_or(TransferFailed)?;
+        let (base, held) = (opened.head.base(), archive.extent());
+        if held.end < base.end {
+            archive.skip_to(base).ok_or(TransferFailed)?;
+            self.skipped = (offer.slot, self.skipped.1 + base.entries.saturating_sub(held.entries));
         }
+        Ok(opened)
     }
 }
 

@@ -58,7 +58,8 @@ fn newest<E>(state: &AcceptorState, files: StoredFiles) -> Result<Found, Error<E
     let mut archive = Archive::on(files.archive);
     let extent = newest.as_ref().map_or(Extent::default(), |copy| copy.head.archive);
     let is_needed = newest.as_ref().is_some_and(|copy| copy.head.applied >= state.trimmed());
-    match archive.cut(extent) {
+    let base = newest.as_ref().map_or(Extent::default(), |copy| copy.head.base());
+    match archive.cut(extent).and_then(|()| archive.check_base(base)) {
         Ok(()) => Ok((archive, newest)),
         Err(error) if is_needed => Err(error.into()),
         Err(_) => {

@@ -134,7 +134,7 @@ impl Archive {
         self.first
     }
 
-    pub(super) fn set_first(&mut self, first: Slot) {
+    pub(crate) fn set_first(&mut self, first: Slot) {
         self.first = first;
     }
 
@@ -160,12 +160,13 @@ impl Archive {
         found.and_while(rest, test)
     }
 
-    /// Continues the archive after the later extent `base`, without the entries up to there.
-    pub(crate) fn skip_to(&mut self, base: Extent) -> Result<(), Arc<ArchiveError>> {
-        self.flush()?;
-        self.store.skip_to(base)?;
+    /// Continues the archive after the later extent `base`, without the entries up to there. An
+    /// error is left for the next [`check`](Archive::check).
+    pub(crate) fn skip_to(&mut self, base: Extent) -> Option<()> {
+        let skipped = self.flush().and_then(|()| Ok(self.store.skip_to(base)?));
+        skipped.map_err(|error| *self.fault.get_mut() = Some(error)).ok()?;
         (self.extent, self.regains) = (base, false);
-        Ok(())
+        Some(())
     }
 
     /// Lets the store remove a batch of the entries below a slot.

@@ -46,6 +46,10 @@ impl Retention {
         self.first
     }
 
+    pub(crate) fn policy(&self) -> RetentionPolicy {
+        self.policy
+    }
+
     pub(crate) fn base(&self) -> Extent {
         self.base
     }
@@ -132,6 +136,16 @@ pub(super) fn hash(order: &Retain) -> u64 {
 }
 
 impl Snapshot {
+    /// The first slot whose entry is kept.
+    pub(crate) fn first(&self) -> Slot {
+        self.sessions.extras.retention.first
+    }
+
+    /// Makes this the snapshot of a new archive that holds only the kept entries.
+    pub(crate) fn clear_base(&mut self) {
+        self.sessions.extras.retention.base = Extent::default();
+    }
+
     /// The extent of the entries that this snapshot does not need.
     pub(crate) fn base(&self) -> Extent {
         self.sessions.extras.retention.base
@@ -143,3 +157,6 @@ impl<M: StateMachine> Executor<M> {
         &self.sessions().extras.retention
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -145,7 +145,7 @@ pub fn run_many(
 }
 
 /// Runs one seed, and returns the panic message if the run fails.
-fn attempt(seed: u64, scenario: Scenario) -> Result<Report, String> {
+pub(super) fn attempt(seed: u64, scenario: Scenario) -> Result<Report, String> {
     catch_panic(|| run_in(seed, scenario))
 }
 

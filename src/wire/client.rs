@@ -4,8 +4,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use super::clocks::ClockStatus;
+use super::retention::RetentionReport;
 use crate::paxos::{
-    Ballot, Change, ClientId, Digest, Incarnation, Members, NodeId, Request, RequestNumber, Slot,
+    Ballot, Change, ClientId, Digest, Incarnation, Members, NodeId, Request, RequestNumber, Retain,
+    Slot,
 };
 
 /// A message from a client to a node.
@@ -129,6 +131,16 @@ pub enum ToNode {
     SetTimeBack {
         /// An identifier that the answer repeats.
         id: u64,
+    },
+    /// Asks the leader for the retention of history, and may change it. Answered by `Retention`,
+    /// before the order is decided.
+    Retention {
+        /// An identifier that the answer repeats.
+        id: u64,
+        /// The order, if any.
+        order: Option<Retain>,
+        /// Whether the leader only reports what the order would do.
+        is_preview: bool,
     },
 }
 
@@ -291,9 +303,23 @@ pub enum FromNode {
         /// The comparison; `None` while too few members report their clocks.
         status: Option<ClockStatus>,
     },
+    /// The answer to `Retention`.
+    Retention {
+        /// The identifier from the request.
+        id: u64,
+        /// The report, or the reason why the order is refused.
+        result: Result<RetentionReport, NoChange>,
+    },
+    /// Ends a subscription whose next entries are cut.
+    Gone {
+        /// The first slot that can be read.
+        first: Slot,
+    },
+    /// Reports the first slot of the history, after the handshake and after each cut.
+    FirstSlot(Slot),
 }
 
-/// The reason why a reconfiguration was refused.
+/// The reason why a reconfiguration or a change of the retention was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NoChange {
     /// The reason in words.
@@ -335,6 +361,8 @@ pub enum Refusal {
     UnknownSession,
     /// The client lacks the permission for the request. Holds the reason as a sentence.
     Denied(String),
+    /// The query asks for history that is cut. Holds the first slot that can be read.
+    Gone(Slot),
 }
 
 /// One entry of the archive.

@@ -19,6 +19,7 @@ use super::frame;
 use super::hello::{Caller, Greeting, Hello};
 use super::introduction::{Configuration, Introduction, Members, Place, ServiceVersions};
 use super::protocol::Since;
+use super::retention::{History, RetentionReport};
 use crate::paxos::*;
 
 const GOLDEN: &str = include_str!("golden.txt");
@@ -80,6 +81,7 @@ fn the_released_protocols_are_closed() {
     assert_eq!(released, [(3, 56), (4, 14), (5, 5)], "a new variant needs a later protocol");
 }
 
+const POLICY: RetentionPolicy = RetentionPolicy { max_age_ms: Some(5), max_bytes: Some(6) };
 const NODE: NodeId = NodeId(2);
 const STORE: Incarnation = Incarnation(0x0102_0304);
 const BALLOT: Ballot = Ballot { round: 7, node: NODE, incarnation: STORE };
@@ -247,6 +249,10 @@ fn records(examples: &mut Examples) {
     examples.add_versioned("command request after", &after);
     examples.add_versioned("command members", &Command::Members(members()));
     examples.add_versioned("command activate", &Command::Activate(2));
+    let policy = Retain::Policy(POLICY, vec![(Slot(9), 7)]);
+    examples.add_versioned("command retain policy", &Command::Retain(policy));
+    examples.add_versioned("command retain before", &Command::Retain(Retain::Before(Slot(9))));
+    examples.add_versioned("command retain snapshot", &Command::Retain(Retain::Snapshot));
     examples.add_versioned("command set time", &Command::SetTime(1_700_000_000_002));
 }
 
@@ -331,6 +337,7 @@ fn to_node(examples: &mut Examples) {
         ToNode::Change { id: 13, seen: 2, change: Change::Remove(NODE) },
         ToNode::SubscribeRaw { from: Slot(9) },
         ToNode::StateHashes { id: 15 },
+        ToNode::Retention { id: 16, order: Some(Retain::Before(Slot(9))), is_preview: true },
         ToNode::Clocks { id: 16 },
         ToNode::SetTimeBack { id: 17 },
         ToNode::Entry { id: 14, slot: Slot(9), from: 5 },
@@ -359,6 +366,7 @@ fn to_node(examples: &mut Examples) {
             ToNode::SubscribeRaw { .. } => "subscribe raw",
             ToNode::StateHashes { .. } => "state hashes",
             ToNode::Entry { .. } => "entry",
+            ToNode::Retention { .. } => "retention",
             ToNode::Clocks { .. } => "clocks",
             ToNode::SetTimeBack { .. } => "set time back",
         };
@@ -372,6 +380,7 @@ fn from_node(examples: &mut Examples) {
     let rejected = |why| FromNode::Rejected { number, why };
     let entries = vec![Entry { slot: Slot(9), body: Bytes::from_static(b"entry") }];
     let part = SnapshotPart { total: 9, bytes: Bytes::from_static(b"part") };
+    let history = History::new(POLICY, Slot(9), 2, 40);
     let all = [
         FromNode::Leader(Some(NODE)),
         FromNode::Queued(number),
@@ -401,6 +410,13 @@ fn from_node(examples: &mut Examples) {
         FromNode::Members { id: 12, result: Ok((Slot(9), members())) },
         FromNode::ReplyTooLong { number, slot: Slot(9) },
         FromNode::AnswerTooLong { id: 4 },
+        FromNode::Retention {
+            id: 16,
+            result: Ok(RetentionReport::new(Slot(12), history, history)),
+        },
+        FromNode::Gone { first: Slot(9) },
+        FromNode::FirstSlot(Slot(9)),
+        rejected(Refusal::Gone(Slot(9))),
         FromNode::EntryTooLong { slot: Slot(9) },
         FromNode::StateHashes { id: 15, result: Ok(vec![DIGEST]) },
         FromNode::Clocks {
@@ -433,6 +449,7 @@ fn name_from_node(message: &FromNode) -> &'static str {
             Refusal::Gap(_) => "rejected gap",
             Refusal::UnknownSession => "rejected unknown session",
             Refusal::Denied(_) => "rejected denied",
+            Refusal::Gone(_) => "rejected gone",
         },
         FromNode::Entries { .. } => "entries",
         FromNode::Answer { .. } => "answer",
@@ -455,6 +472,9 @@ fn name_from_node(message: &FromNode) -> &'static str {
         FromNode::ReplyTooLong { .. } => "reply too long",
         FromNode::AnswerTooLong { .. } => "answer too long",
         FromNode::EntryTooLong { .. } => "entry too long",
+        FromNode::Retention { .. } => "retention",
+        FromNode::Gone { .. } => "gone",
+        FromNode::FirstSlot(_) => "first slot",
         FromNode::StateHashes { .. } => "state hashes",
         FromNode::Clocks { .. } => "clocks",
     }

@@ -14,6 +14,7 @@ pub mod hello;
 pub mod introduction;
 pub mod protocol;
 pub(crate) mod reason;
+pub mod retention;
 pub mod service_message;
 pub(crate) mod service_tag;
 

@@ -196,6 +196,7 @@ impl Since for ToNode {
             ToNode::SubscribeRaw { .. } => RAW_ARCHIVE,
             ToNode::StateHashes { .. } => STATE_HASHES,
             ToNode::Entry { .. } => RANGES,
+            ToNode::Retention { .. } => RETENTION,
             ToNode::Clocks { .. } | ToNode::SetTimeBack { .. } => REPORTS,
         }
     }
@@ -226,6 +227,9 @@ impl Since for FromNode {
             | FromNode::AnswerTooLong { .. }
             | FromNode::EntryTooLong { .. } => TOO_LONG,
             FromNode::StateHashes { .. } => STATE_HASHES,
+            FromNode::Retention { .. } | FromNode::Gone { .. } | FromNode::FirstSlot(_) => {
+                RETENTION
+            }
             FromNode::Clocks { .. } => REPORTS,
         }
     }
@@ -238,6 +242,7 @@ impl Since for Refusal {
                 OLDEST
             }
             Refusal::Denied(_) => DENYING,
+            Refusal::Gone(_) => RETENTION,
         }
     }
 }

@@ -8,4 +8,5 @@ pub(super) mod link;
 pub(super) mod members;
 pub(super) mod reconfiguration;
 pub(super) mod remove;
+pub(super) mod retention;
 pub(super) mod status;

@@ -32,10 +32,15 @@ pub(super) struct Last {
 /// If the client is closed.
 pub(super) async fn last(client: &Client, cluster: &Cluster, lines: usize) -> Result<Last, Error> {
     let near = applied_slot(client, cluster).await;
-    search(near, lines, async |from| {
-        let answer = client.query(codec::encode(&HistoryAsk { from }).into()).await?;
-        // An answer that cannot be decoded has no lines.
-        Ok(codec::decode::<History>(&answer).unwrap_or_default())
+    search(near, lines, async |from: Slot| {
+        loop {
+            let from = from.max(client.first_slot());
+            match client.query(codec::encode(&HistoryAsk { from }).into()).await {
+                Err(Error::HISTORY_GONE) => (),
+                // An answer that cannot be decoded has no lines.
+                answer => return Ok(codec::decode::<History>(&answer?).unwrap_or_default()),
+            }
+        }
     })
     .await
 }

@@ -13,6 +13,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::lines::Delivery;
 use super::status_line::{StatusLine, count};
 use super::terminal::{Terminal, Typed};
 use super::views::{self, View};
@@ -20,10 +21,11 @@ use super::{ChatArgs, Start};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::row::fit;
 use crate::cli::common::unanswered;
-use crate::client::{Client, ClientStatus, Error, Page, Reply};
+use crate::client::{Client, ClientStatus, Error, Reply};
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::text::terminal::harmless;
+use crate::wire::retention::gone;
 
 /// Interval between checks for a changed status.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -68,7 +70,7 @@ pub(super) async fn run(
 
 /// The event sources other than the terminal.
 struct Sources {
-    pages: mpsc::Receiver<Page>,
+    pages: mpsc::Receiver<Delivery>,
     connection: watch::Receiver<ClientStatus>,
     view: watch::Receiver<View>,
     interrupted: Signal,
@@ -116,8 +118,11 @@ impl Interactive<'_> {
                     Typed::Left => return Ok(()),
                 },
                 Some((permit, page)) = paging => {
-                    self.seen = page.next;
-                    let lines = self.args.format().lines(&page);
+                    let lines;
+                    (self.seen, lines) = match page {
+                        Ok(page) => (page.next, self.args.format().lines(&page)),
+                        Err(first) => (first, format!("-- {}\n", gone(first))),
+                    };
                     if !lines.is_empty() {
                         permit.send(lines);
                     }

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use time::{OffsetDateTime, UtcOffset};
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 
 use crate::client::{Client, Error, Page};
 use crate::paxos::Slot;
@@ -22,13 +23,35 @@ pub(super) enum Format {
 /// Placeholder for a line without a timestamp, which was restored from a chat-only cluster.
 const NO_TIME: &str = "---------- --:--:--";
 
+/// The next page of the log, or the slot from which the log goes on after history that is cut.
+pub(super) type Delivery = Result<Page, Slot>;
+
 impl Format {
-    /// Subscribes to the log in the encoding that [`Format::lines`] expects.
+    /// Subscribes to the log, and again after each cut that overtakes the subscription.
     pub(super) async fn subscribe(
         self,
         client: &Client,
-        from: Slot,
-    ) -> Result<mpsc::Receiver<Page>, Error> {
+        mut next: Slot,
+    ) -> Result<mpsc::Receiver<Delivery>, Error> {
+        let (client, (sender, deliveries)) = (client.clone(), mpsc::channel(1));
+        let mut pages = self.pages(&client, next).await?;
+        let forward = async move {
+            loop {
+                while let Some(page) = pages.recv().await {
+                    next = page.next;
+                    sender.send(Ok(page)).await.ok()?;
+                }
+                next = Some(client.first_slot()).filter(|first| *first > next)?;
+                sender.send(Err(next)).await.ok()?;
+                pages = self.pages(&client, next).await.ok()?;
+            }
+        };
+        let _task: JoinHandle<Option<()>> = tokio::spawn(forward);
+        Ok(deliveries)
+    }
+
+    /// Subscribes to the log in the encoding that [`Format::lines`] expects.
+    async fn pages(self, client: &Client, from: Slot) -> Result<mpsc::Receiver<Page>, Error> {
         match self {
             Format::Plain => client.subscribe(from).await,
             Format::Timed => client.subscribe_tagged(from).await,

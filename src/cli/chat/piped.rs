@@ -18,12 +18,14 @@ use tokio::task::JoinHandle;
 
 use super::awaited::Awaited;
 use super::history;
+use super::lines::Delivery;
 use super::{ChatArgs, Start};
 use crate::cli::common::exit::{Failure, Status};
-use crate::client::{Client, Error, Page};
+use crate::client::{Client, Error};
 use crate::cluster::Cluster;
 use crate::text::{ReadError, Reader};
 use crate::wire::frame::BODY_BYTES_MAX;
+use crate::wire::retention::gone;
 
 /// Number of lines to read ahead, so that the threads need not wake each other for each line.
 const LINES_MAX: usize = 32;
@@ -52,7 +54,7 @@ struct Pipe<'a> {
     args: &'a ChatArgs,
     cluster: &'a Cluster,
     client: Client,
-    pages: mpsc::Receiver<Page>,
+    pages: mpsc::Receiver<Delivery>,
     lines: mpsc::Receiver<Result<Vec<u8>, ReadError>>,
     out: StdoutWriter,
     awaited: Awaited,
@@ -96,7 +98,7 @@ impl Pipe<'_> {
                     Some(Err(ReadError::Input(error))) => return Err(Failure::system(&error)),
                     None => return Ok(()),
                 },
-                Some(page) = self.pages.recv() => self.print(&page).await?,
+                Some(page) = self.pages.recv() => self.print(page).await?,
                 event = self.awaited.next() => self.awaited.on_event(event)?,
             }
         }
@@ -128,7 +130,7 @@ impl Pipe<'_> {
                     }
                     return Ok(());
                 }
-                Some(page) = self.pages.recv() => self.print(&page).await?,
+                Some(page) = self.pages.recv() => self.print(page).await?,
                 event = self.awaited.next() => self.awaited.on_event(event)?,
             }
         }
@@ -145,7 +147,7 @@ impl Pipe<'_> {
         }
         while !self.awaited.is_done() {
             tokio::select! {
-                Some(page) = self.pages.recv() => self.print(&page).await?,
+                Some(page) = self.pages.recv() => self.print(page).await?,
                 event = self.awaited.next() => self.awaited.on_event(event)?,
             }
         }
@@ -155,16 +157,28 @@ impl Pipe<'_> {
     async fn follow(&mut self) -> Result<(), Failure> {
         loop {
             tokio::select! {
-                Some(page) = self.pages.recv() => self.print(&page).await?,
+                Some(page) = self.pages.recv() => self.print(page).await?,
                 event = self.awaited.next() => self.awaited.on_event(event)?,
                 _ = tokio::signal::ctrl_c() => return Ok(()),
             }
         }
     }
 
-    async fn print(&mut self, page: &Page) -> Result<(), Failure> {
-        self.out.print(self.args.format().lines(page)).await?;
-        self.awaited.on_seen(page.next);
+    async fn print(&mut self, delivery: Delivery) -> Result<(), Failure> {
+        match delivery {
+            Ok(page) => {
+                self.out.print(self.args.format().lines(&page)).await?;
+                self.awaited.on_seen(page.next);
+            }
+            Err(first) if self.args.from > 0 => {
+                let line = format!("{}. Read on with --from {first}", gone(first));
+                return Err(Failure::new(Status::Missing, line));
+            }
+            Err(first) => {
+                print_notice(&gone(first));
+                self.awaited.on_seen(first);
+            }
+        }
         Ok(())
     }
 }

@@ -112,7 +112,7 @@ impl Probe {
     /// Like [`Probe::page`], but also reads an entry that does not fit into a frame, if the node's
     /// release can send it. A client with a certificate must then be an admin.
     pub(crate) async fn page_of_any_size(&mut self, from: Slot) -> Result<Page, LinkError> {
-        if let Some(page) = self.framed_page(from).await? {
+        if let Some(page) = self.framed_page(from, true).await? {
             return Ok(page);
         }
         if self.link.protocol() < RANGES {

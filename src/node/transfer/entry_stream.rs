@@ -54,7 +54,7 @@ impl Encoder {
 
     /// Adds a page of the archive to the buffer. Returns false at the end of the archive.
     fn fill(&mut self, archive: &Archive, bytes_max: usize) -> bool {
-        let page = archive.page(self.next, bytes_max);
+        let page = archive.stored_page(self.next, bytes_max);
         self.buffer.reserve(page.iter().map(|(_, body)| HEADER_BYTES + body.len()).sum());
         for (slot, body) in &page {
             self.buffer.put_u64_le(slot.0);

@@ -52,7 +52,13 @@ impl Receivers {
                 | TransferMessage::WantRange(slot, Stream::Snapshot, _),
                 Some(it),
             ) if it.slot() == *slot => return it,
-            (TransferMessage::WantRange(slot, Stream::Archive(_), _), _) => newest.slot() < *slot,
+            (TransferMessage::WantRange(slot, stream @ Stream::Archive(_), _), pinned) => {
+                match pinned.filter(|it| it.slot() == *slot && stream.is_held(*slot, it)) {
+                    Some(pinned) => return pinned,
+                    None => !stream.is_held(*slot, newest),
+                }
+            }
+            (TransferMessage::WantArchive(from), _) => *from < newest.base().end,
             (
                 TransferMessage::WantOffer
                 | TransferMessage::WantSnapshot(..)
@@ -101,6 +107,11 @@ impl Receivers {
     /// Drops each receiver whose first needed slot fails `can_keep`.
     pub(in crate::node) fn retain(&mut self, can_keep: impl Fn(Slot) -> bool) {
         self.retained.retain(|_, receiver| can_keep(receiver.needs));
+    }
+
+    /// Returns the first slot of the archive that any receiver may need.
+    pub(in crate::node) fn first_archived(&self) -> Option<Slot> {
+        self.retained.values().filter_map(|it| Some(it.snapshot.as_ref()?.base().end)).min()
     }
 
     /// Returns the first slot that any receiver needs.

@@ -65,6 +65,7 @@ pub(crate) async fn serve(
         subscription: Subscription::new(jobs.clone(), Arc::clone(&shared.pages), replies.clone()),
         leader,
         configuration: 0,
+        first_slot: Slot(0),
         beats: 0,
     };
     let denied = Principal::denied(principal.clone());
@@ -229,6 +230,17 @@ impl Reader {
                 };
                 return self.replies.send(&FromNode::Members { id, result }).then_some(());
             }
+            ToNode::Retention { id, order, is_preview } => {
+                let result = match self.must_be_admin_to("see or change the retention") {
+                    Ok(()) => {
+                        let (answer, report) = oneshot::channel();
+                        self.shared.jobs.push(Job::Retention(order, is_preview, answer), 0).await?;
+                        report.await.ok()?
+                    }
+                    Err(why) => Err(NoChange { why, passes: false }),
+                };
+                return self.replies.send(&FromNode::Retention { id, result }).then_some(());
+            }
             ToNode::Order { id, order } => {
                 let result = self.order(order).await?;
                 return self.replies.send(&FromNode::Done { id, result }).then_some(());
@@ -260,7 +272,7 @@ impl Reader {
     /// stopping, or has no such entry.
     async fn entry_part(&mut self, slot: Slot, from: u64) -> Option<SnapshotPart> {
         if from == 0 {
-            let (_, entries) = self.shared.jobs.page(slot, PageFilter::Raw).await?;
+            let (_, entries) = self.shared.jobs.page(slot, PageFilter::Raw).await?.ok()?;
             self.download = Download::Whole(entries.into_iter().find(|it| it.slot == slot)?.body);
         }
         Some(self.download.part(from).await)
@@ -306,6 +318,8 @@ struct UpdateSender {
     leader: Option<NodeId>,
     /// The number of the configuration that was last reported to the client.
     configuration: u32,
+    /// The first slot of the history that was last reported to the client.
+    first_slot: Slot,
     beats: u64,
 }
 
@@ -350,14 +364,18 @@ impl UpdateSender {
         self.replies.send(&FromNode::Members { id: 0, result }).then_some(())
     }
 
-    /// Reports a new leader to the client. Sends a ping if nothing else was sent since the event
-    /// loop's last liveness signal.
+    /// Reports a new leader or first slot to the client. Sends a ping if nothing else was sent
+    /// since the event loop's last liveness signal.
     fn send_liveness(&mut self, liveness: Liveness) -> bool {
         if liveness.leader != self.leader {
             self.leader = liveness.leader;
             if !self.replies.send(&FromNode::Leader(liveness.leader)) {
                 return false;
             }
+        }
+        if liveness.first_slot != self.first_slot {
+            self.first_slot = liveness.first_slot;
+            self.replies.send(&FromNode::FirstSlot(liveness.first_slot));
         }
         if liveness.beats == self.beats {
             return true;

@@ -19,11 +19,13 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::net::tls::WriteHalf;
+use crate::paxos::RequestNumber;
 use crate::server::transport::frame_queue::FrameQueue;
-use crate::wire::client::{FromNode, Outcome};
+use crate::wire::client::{FromNode, Outcome, Refusal};
 use crate::wire::drop::Dropper;
 use crate::wire::frame;
 use crate::wire::protocol::Since;
+use crate::wire::retention;
 
 const LOG_TARGET: &str = "indelible::server::reply_queue";
 
@@ -140,7 +142,12 @@ impl ReplyQueue {
         if let FromNode::Answer { result, .. } = message {
             outbox.on_answer(result.is_ok().then_some(framed.len()));
         }
-        if !message.is_known_to(self.0.protocol) || outbox.dropper.drops() {
+        if !message.is_known_to(self.0.protocol) {
+            let known = denials(message).into_iter().filter(|it| it.is_known_to(self.0.protocol));
+            known.for_each(|denial| outbox.push(frame::framed(&denial)));
+            return true;
+        }
+        if outbox.dropper.drops() {
             return true;
         }
         if framed.len() <= frame::ANSWER_BYTES_MAX {
@@ -247,6 +254,19 @@ impl ReplyQueue {
         // A panic never leaves a partial frame, so lock poisoning is ignored.
         self.0.outbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the messages that tell an earlier release that the history it wants is cut. The first
+/// closes a client with that reason, and the second ends the read of a tool.
+fn denials(message: &FromNode) -> Vec<FromNode> {
+    let (FromNode::Gone { first } | FromNode::Answer { result: Err(Refusal::Gone(first)), .. }) =
+        message
+    else {
+        return Vec::new();
+    };
+    let why = retention::gone(*first);
+    let denied = FromNode::Rejected { number: RequestNumber(0), why: Refusal::Denied(why.clone()) };
+    vec![denied, FromNode::Done { id: 0, result: Err(why) }]
 }
 
 /// Returns a description of an oversized message, and the messages to send in its place.

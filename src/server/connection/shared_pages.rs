@@ -13,9 +13,10 @@ use bytes::Bytes;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep_until};
 
+use crate::node::Page;
 use crate::paxos::Slot;
 use crate::server::event_loop::jobs::{JobQueue, PageFilter};
-use crate::wire::client::{Entry, FromNode};
+use crate::wire::client::FromNode;
 use crate::wire::frame;
 
 /// The delay that each reader adds to a round: several times the cost of waking that reader.
@@ -40,8 +41,11 @@ pub(crate) struct EncodedPage {
 }
 
 impl EncodedPage {
-    pub(crate) fn new(first: Slot, next: Slot, entries: Vec<Entry>) -> Arc<EncodedPage> {
-        let message = FromNode::Entries { first, next, entries };
+    pub(crate) fn new(first: Slot, page: Page) -> Arc<EncodedPage> {
+        let (next, message) = match page {
+            Ok((next, entries)) => (next, FromNode::Entries { first, next, entries }),
+            Err(kept) => (first, FromNode::Gone { first: kept }),
+        };
         Arc::new(EncodedPage { first, next, framed: frame::framed(&message), message })
     }
 }
@@ -96,9 +100,12 @@ impl SharedPages {
         let page = match round.pages.iter().find(|page| page.first == first) {
             Some(page) => Arc::clone(page),
             None => {
-                let (next, mut entries) = self.jobs.page(first, PageFilter::Filtered).await?;
-                entries.retain(|entry| entry.slot < round.end);
-                let page = EncodedPage::new(first, next.min(round.end), entries);
+                let page = self.jobs.page(first, PageFilter::Filtered).await?;
+                let page = page.map(|(next, mut entries)| {
+                    entries.retain(|entry| entry.slot < round.end);
+                    (next.min(round.end), entries)
+                });
+                let page = EncodedPage::new(first, page);
                 round.pages.truncate(CACHED_PAGES_MAX - 1);
                 round.pages.push_front(Arc::clone(&page));
                 page
@@ -113,6 +120,7 @@ impl SharedPages {
 mod tests {
     use super::*;
     use crate::server::event_loop::jobs::{Job, queue};
+    use crate::wire::client::Entry;
 
     /// Returns the page cache of a mock node with an entry in each slot, and the sender of the
     /// node's applied slot. The node is always one slot ahead of the published slot.
@@ -124,7 +132,7 @@ mod tests {
                 let Job::Page(first, _, answer) = waiting.job else { panic!("not for a page") };
                 let next = published.borrow().next();
                 let entry = |slot| Entry { slot: Slot(slot), body: Bytes::new() };
-                answer.send((next, (first.0..next.0).map(entry).collect())).expect("awaited");
+                answer.send(Ok((next, (first.0..next.0).map(entry).collect()))).expect("awaited");
             }
         });
         (SharedPages::new(jobs, applied), publish)

@@ -10,6 +10,7 @@ use super::reply_queue::ReplyQueue;
 use super::shared_pages::{EncodedPage, SharedPages};
 use crate::paxos::Slot;
 use crate::server::event_loop::jobs::{JobQueue, PageFilter};
+use crate::wire::client::FromNode;
 use crate::wire::frame;
 
 /// The position of a client in the archive, and the fetch of its next page.
@@ -66,8 +67,7 @@ impl Subscription {
                 if let Some(shared) = shared {
                     return shared.page(next).await;
                 }
-                let (end, entries) = jobs.page(next, filter).await?;
-                Some(EncodedPage::new(next, end, entries))
+                Some(EncodedPage::new(next, jobs.page(next, filter).await?))
             }));
         }
     }
@@ -79,8 +79,9 @@ impl Subscription {
         let page = fetch.await;
         (self.is_first, self.fetch) = (false, None);
         let page = page?;
-        // An entry that exceeds the frame limit ends the stream, because the client cannot skip it.
-        self.next = (page.framed.len() <= frame::ANSWER_BYTES_MAX).then_some(page.next);
+        // An entry that is cut or exceeds the frame limit ends the stream: none may be skipped.
+        let is_gone = matches!(page.message, FromNode::Gone { .. });
+        self.next = (!is_gone && page.framed.len() <= frame::ANSWER_BYTES_MAX).then_some(page.next);
         let is_connected = self.replies.add_framed(&page.message, page.framed.clone());
         (is_connected && self.replies.flush()).then_some(())
     }
@@ -113,7 +114,7 @@ mod tests {
         let Job::Page(Slot(0), _, answer) = inbox.recv().await.expect("asked").job else {
             panic!("not a request for the first page")
         };
-        answer.send((END, Vec::new())).expect("the fetch still waits");
+        answer.send(Ok((END, Vec::new()))).expect("the fetch still waits");
         subscription.send_page().await.expect("sent");
         assert!(subscription.is_idle());
         subscription.seek((Slot(0), PageFilter::Filtered));

@@ -9,14 +9,15 @@ use std::time::Instant;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use crate::node::Event;
-use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Slot};
+use crate::node::{Event, Page};
+use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Retain, Slot};
 use crate::rsm::ArchiveError;
 use crate::rsm::frozen::FrozenCheckpoint;
 use crate::rsm::frozen::FrozenSnapshot;
 use crate::server::connection::reply_queue::ReplyQueue;
 use crate::server::transport::incoming::Sink;
-use crate::wire::client::{ClockStatus, Entry, NoChange, NodeStatus, Order, Refusal};
+use crate::wire::client::{ClockStatus, NoChange, NodeStatus, Order, Refusal};
+use crate::wire::retention::RetentionReport;
 
 /// The maximum size of waiting client jobs in bytes.
 const CLIENTS_BYTES_MAX: usize = 8 << 20;
@@ -41,7 +42,7 @@ pub(crate) enum Job {
     /// An event from a client, with the queue for the replies to that client.
     Client(Event, ReplyQueue),
     /// A request for a page of the archive from this slot on.
-    Page(Slot, PageFilter, oneshot::Sender<(Slot, Vec<Entry>)>),
+    Page(Slot, PageFilter, oneshot::Sender<Page>),
     /// A request for the node's status.
     Status(oneshot::Sender<NodeStatus>),
     /// A request for a snapshot of everything that is applied, for a backup.
@@ -62,6 +63,8 @@ pub(crate) enum Job {
     /// A reconfiguration request, with the configuration number that the requester last saw. The
     /// result is sent when the change is decided or has failed.
     Change(u32, Change, oneshot::Sender<Result<(Slot, Members), NoChange>>),
+    /// A request for the retention of history, with an order and whether that is only a preview.
+    Retention(Option<Retain>, bool, oneshot::Sender<Result<RetentionReport, NoChange>>),
     /// This client's connection ended.
     Disconnected(ClientId),
     /// The snapshot writer failed. The node must stop.
@@ -123,9 +126,8 @@ impl JobQueue {
         self.queue.send(QueuedJob { job, bytes, arrived, _permit: Some(budget) }).ok()
     }
 
-    /// Fetches a page of the archive from this slot on. Returns the first slot of the next page,
-    /// and the entries. Returns `None` if the node has stopped.
-    pub(crate) async fn page(&self, first: Slot, filter: PageFilter) -> Option<(Slot, Vec<Entry>)> {
+    /// Fetches a page of the archive from this slot on. Returns `None` if the node has stopped.
+    pub(crate) async fn page(&self, first: Slot, filter: PageFilter) -> Option<Page> {
         let (answer, page) = oneshot::channel();
         self.push(Job::Page(first, filter, answer), 0).await?;
         page.await.ok()

@@ -312,6 +312,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 | Job::SetTimeBack(_)
                 | Job::Snapshot(_)
                 | Job::Members(_)
+                | Job::Retention(..)
                 | Job::Disconnected(_)) => self.deferred.push(job),
             }
         }
@@ -421,7 +422,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 let _ = page.send(self.node.shown_entries(from, PAGE_BYTES));
             }
             Job::Page(from, PageFilter::Raw, page) => {
-                let _ = page.send(self.node.entries(from, PAGE_BYTES));
+                let _ = page.send(self.node.raw_entries(from, PAGE_BYTES));
             }
             Job::Status(status) => {
                 let _ = status.send(self.node.status());
@@ -438,6 +439,9 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             Job::Members(members) => {
                 let config = self.node.replica().config();
                 let _ = members.send((config.since(), config.present()));
+            }
+            Job::Retention(order, is_preview, report) => {
+                let _ = report.send(self.node.retain(order, is_preview));
             }
             Job::Snapshot(snapshot) => {
                 let _ = snapshot.send(self.node.freeze());
@@ -586,6 +590,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         let is_beat = self.last_beat.elapsed() >= LIVENESS_INTERVAL;
         if is_beat {
             self.last_beat = Instant::now();
+            self.publisher.set_first_slot(self.node.executor().archive().first());
             self.node.clock_status().inspect(|status| self.clock_log.log(status));
             self.book.set_versions(self.node.service_versions());
             self.node.evict_sessions(|| self.connections.all());

@@ -13,6 +13,8 @@ pub(crate) struct Liveness {
     pub(crate) leader: Option<NodeId>,
     /// The number of the current configuration.
     pub(crate) configuration: u32,
+    /// The first slot of the history.
+    pub(crate) first_slot: Slot,
     /// A counter that grows periodically while the event loop runs.
     pub(crate) beats: u64,
 }
@@ -60,6 +62,11 @@ impl Publisher {
         let last = *self.liveness.borrow();
         let beats = last.beats + u64::from(is_beat);
         replace(&self.liveness, Liveness { leader, beats, ..last });
+    }
+
+    pub(crate) fn set_first_slot(&self, first_slot: Slot) {
+        let last = *self.liveness.borrow();
+        replace(&self.liveness, Liveness { first_slot, ..last });
     }
 
     /// Reports that the node has entered the configuration with this number.

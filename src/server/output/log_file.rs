@@ -18,6 +18,9 @@
 //!   begins with a slot number, the file continues the log from that slot.
 //! - The file is missing or empty: a restarted node writes the whole log, and a running node
 //!   continues with the next line.
+//! - Retention has cut entries that the file has or lacks: see `retention`.
+
+mod retention;
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, BufReader, ErrorKind, Read, Seek, SeekFrom, Write};

@@ -122,11 +122,11 @@ impl Writer {
     async fn catch_up(&mut self) -> Result<bool, Error> {
         let applied = *self.applied.borrow_and_update();
         while self.log.next() < applied {
-            let Some((next, entries)) = self.jobs.page(self.log.next(), PageFilter::Raw).await
-            else {
-                return Ok(false);
-            };
-            self.log.take(next, &entries)?;
+            match self.jobs.page(self.log.next(), PageFilter::Raw).await {
+                Some(Ok((next, entries))) => self.log.take(next, &entries)?,
+                Some(Err(first)) => self.log.skip_to(first)?,
+                None => return Ok(false),
+            }
             while !self.write() {
                 tokio::select! {
                     () = sleep(RETRY_DELAY) => (),

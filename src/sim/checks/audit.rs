@@ -8,7 +8,7 @@ use crate::paxos::{NodeId, Record, Slot};
 use crate::rsm::{ArchiveStore, Executor, SnapshotStore};
 use crate::services::{all, table};
 use crate::sim::world::World;
-use crate::sim::world::archive::without_logging;
+use crate::sim::world::archive::{base_of, without_logging};
 use crate::sim::world::state_machine::{ChatInput, SimStateMachine, admitted};
 use crate::storage::archive::ReadOnlyArchive;
 use crate::tools::audit::{self, Acknowledged, Book, StoreLog};
@@ -79,7 +79,8 @@ impl World {
             panic!("{node} would not start again: {error}")
         });
         // An archive entry differs from the command of its slot, so the audit cannot compare them.
-        let entries = archive.page(Slot(0), usize::MAX)?;
+        let base = snapshots.iter().map(|(_, snapshot)| base_of(snapshot).end).max();
+        let entries = archive.page(base.unwrap_or_default(), usize::MAX)?;
         for (slot, entry) in entries.iter().filter(|(slot, _)| *slot < digest.slot) {
             let line = all::Event::decode(entry).and_then(|event| event.into_line()?.message());
             let decided = self.checks.log_from(*slot).next().and_then(|(_, it)| it.request());

@@ -7,7 +7,7 @@
 
 use fastrand::Rng;
 
-use crate::paxos::{AcceptorState, Incarnation, NodeId, Slot};
+use crate::paxos::{AcceptorState, Incarnation, NodeId};
 use crate::rsm::Executor;
 use crate::sim::world::World;
 use crate::sim::world::archive::without_logging;
@@ -92,9 +92,10 @@ impl World {
         let reference = self.divergence.reference();
         let (reached, applied) = (backup.applied(), reference.applied());
         assert!(reached >= applied, "the backup from {nodes:?} lacks slots {reached}..{applied}");
-        let mut entries = backup.archive().page(Slot(0), usize::MAX);
+        let base = backup.retention().base().end;
+        let mut entries = backup.archive().stored_page(base, usize::MAX);
         entries.retain(|(slot, _)| *slot < applied);
-        let is_same = entries == reference.archive().page(Slot(0), usize::MAX)
+        let is_same = entries == reference.archive().stored_page(base, usize::MAX)
             && (reached > applied || backup.digest() == reference.digest());
         assert!(is_same, "the backup from {nodes:?} has another history than the cluster");
     }

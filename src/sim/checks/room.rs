@@ -105,7 +105,7 @@ impl World {
     /// Panics if the archive differs from the model, or if a node shows a line wrongly.
     pub(super) fn check_room(&self) -> BTreeSet<Slot> {
         let reference = self.divergence.reference();
-        let entries = BTreeMap::from_iter(reference.archive().page(Slot(0), usize::MAX));
+        let entries = BTreeMap::from_iter(reference.archive().stored_page(Slot(0), usize::MAX));
         let (mut model, mut lines) = (RoomModel::default(), BTreeSet::new());
         for (slot, command) in self.checks.log().take_while(|(slot, _)| *slot < reference.applied())
         {
@@ -118,7 +118,7 @@ impl World {
         }
         let correct = self.machines.iter().filter(|it| !self.divergence.is_wrong(it.id));
         for (id, node) in correct.filter_map(|it| Some((it.id, it.node.as_ref()?))) {
-            for slot in lines.range(..node.applied()) {
+            for slot in lines.range(node.executor().archive().first()..node.applied()) {
                 let is_hidden = model.hidden.get(slot).is_some_and(|at| *at < node.applied());
                 let shown = node.executor().shown(*slot, entries[slot].clone());
                 let text = Event::decode(&shown).and_then(|event| event.into_line()?.text);

@@ -2,7 +2,7 @@
 //! from another node's snapshot, must take their snapshots at the same slots.
 
 use super::Checks;
-use crate::paxos::{NodeId, Slot};
+use crate::paxos::{Command, NodeId, Retain, Slot};
 use crate::sim::faults::scenario::Scenario;
 
 /// The slots at which a snapshot is due, as far as the log was examined.
@@ -27,7 +27,8 @@ impl SnapshotSchedule {
             self.reached = slot.next();
             self.bytes += command.weight() as u64;
             let is_multiple = self.reached.0.is_multiple_of(scenario.snapshot_slots);
-            if is_multiple || self.bytes >= scenario.log_bytes / 4 {
+            let is_ordered = *command == Command::Retain(Retain::Snapshot);
+            if is_multiple || is_ordered || self.bytes >= scenario.log_bytes / 4 {
                 self.slots.push(self.reached);
                 self.bytes = 0;
             }

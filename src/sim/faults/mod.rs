@@ -7,6 +7,7 @@
 //! - `reconfiguration` adds and removes members, in every fourth seed.
 //! - `rollout` upgrades the service node by node, in every seventh seed.
 //! - `leaps` puts wall clocks wrong by years.
+//! - `retention` cuts the history, in every fifth seed.
 //! - `late_duplicates` delivers an old reply again when it could pass for a new one.
 //! - `bare_majority` ends some runs with all but a majority of the machines dead.
 //! - `lasting` demands progress under permanently slow disks, partitions and slow links.
@@ -19,6 +20,7 @@ pub(super) mod late_duplicates;
 pub(super) mod leaps;
 pub(super) mod reconfiguration;
 pub(super) mod restart;
+pub(super) mod retention;
 pub(super) mod rollout;
 pub mod scenario;
 pub(super) mod stores;
@@ -64,10 +66,12 @@ pub(super) enum Fault {
     Change,
     /// A machine gets a program that knows a new version of the service, or the old program again.
     Program,
+    /// An admin cuts the history, or changes its retention.
+    Retain,
 }
 
 impl Fault {
-    pub(super) const ALL: [Fault; 17] = [
+    pub(super) const ALL: [Fault; 18] = [
         Fault::Crash,
         Fault::Away,
         Fault::Cut,
@@ -85,6 +89,7 @@ impl Fault {
         Fault::Reformat,
         Fault::Change,
         Fault::Program,
+        Fault::Retain,
     ];
 }
 
@@ -109,6 +114,7 @@ impl World {
             Fault::RollBack => scenario.process.roll_back_ticks,
             Fault::Reformat => scenario.process.reformat_ticks,
             Fault::Change => scenario.load.change_ticks,
+            Fault::Retain => self.retainer.mean_ticks,
             Fault::Program => self.rollout.mean_ticks(scenario),
         };
         if mean > 0 {
@@ -124,6 +130,7 @@ impl World {
                 self.members().for_each(|node| self.crash(node, "all crash"));
             }
             Fault::Crash => self.crash(node, "crashes"),
+            Fault::Retain => self.retain(),
             Fault::Away => {
                 let elections = self.rng.u64(2..16);
                 self.crash_for(node, "stays away", elections * self.scenario.election_ticks);

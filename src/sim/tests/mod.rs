@@ -2,6 +2,7 @@
 
 pub(super) mod departing_clients;
 mod founding;
+mod retention;
 mod scripted;
 mod spilled_log;
 mod topologies;

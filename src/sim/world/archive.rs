@@ -10,7 +10,9 @@ use fastrand::Rng;
 use tracing::dispatcher::{self, Dispatch};
 
 use crate::node::SnapshotJob;
+use crate::node::snapshot_codec::decode_head_prefix;
 use crate::paxos::{Command, Slot};
+use crate::rsm::archive_store::PrefixTest;
 use crate::rsm::{
     ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore, Spool, WriteSnapshot,
 };
@@ -33,6 +35,8 @@ struct ArchiveState {
     snapshots: Option<Vec<(Slot, Bytes)>>,
     /// The share of pages in which a bit flips after reading.
     flips: f64,
+    /// The slot of the last removal, which is checked against the snapshots.
+    removed_below: Slot,
 }
 
 /// A planned crash happens within this many file operations: about one snapshot or start.
@@ -43,13 +47,26 @@ pub(crate) fn without_logging<T>(run: impl FnOnce() -> T) -> T {
     dispatcher::with_default(&Dispatch::none(), run)
 }
 
+/// Returns the extent of the entries that an encoded snapshot does not need.
+pub(crate) fn base_of(snapshot: &[u8]) -> Extent {
+    decode_head_prefix(snapshot).map(|(head, _)| head.base()).unwrap_or_default()
+}
+
 impl SimArchive {
     pub(crate) fn new(seed: u64, flips: f64) -> SimArchive {
         let (mut rng, files) = (Rng::with_seed(seed), SimFiles::default());
         // A segment holds between one and about fifty entries.
         let segment_bytes = 128 << rng.u8(0..5);
         let store = files.open_archive(segment_bytes).expect("there are no files yet");
-        let state = ArchiveState { rng, files, segment_bytes, store, snapshots: None, flips };
+        let state = ArchiveState {
+            rng,
+            files,
+            segment_bytes,
+            store,
+            snapshots: None,
+            flips,
+            removed_below: Slot(0),
+        };
         SimArchive(Arc::new(Mutex::new(state)))
     }
 
@@ -64,7 +81,9 @@ impl SimArchive {
         state.store = without_logging(|| state.files.open_archive(state.segment_bytes))?;
         state.snapshots = None;
         if state.files.is_rotten() {
-            state.store.page(Slot(0), usize::MAX)?;
+            let bases = without_logging(|| state.store.kept())?.into_iter();
+            let base = bases.map(|(_, snapshot)| base_of(&snapshot).end).max();
+            state.store.page(base.unwrap_or_default(), usize::MAX)?;
         }
         Ok(())
     }
@@ -195,6 +214,31 @@ impl ArchiveStore for SimArchive {
 
     fn read_spilled(&self, from: Slot) -> Result<Vec<Command>, ArchiveError> {
         without_logging(|| self.state().store.read_spilled(from))
+    }
+
+    fn prefix(&self, from: Extent, test: PrefixTest<'_>) -> Result<Extent, ArchiveError> {
+        self.state().store.prefix(from, test)
+    }
+
+    fn remove_before(&mut self, slot: Slot) -> Result<(), ArchiveError> {
+        if std::mem::replace(&mut self.state().removed_below, slot) != slot {
+            for (at, snapshot) in self.kept()? {
+                let needed = base_of(&snapshot).end;
+                assert!(
+                    slot <= needed,
+                    "retention: entries below {slot} go; snapshot {at} needs them from {needed}"
+                );
+            }
+        }
+        self.state().store.remove_before(slot)
+    }
+
+    fn skip_to(&mut self, base: Extent) -> Result<(), ArchiveError> {
+        without_logging(|| self.state().store.skip_to(base))
+    }
+
+    fn check_base(&self, base: Extent) -> Result<(), ArchiveError> {
+        self.state().store.check_base(base)
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

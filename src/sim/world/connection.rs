@@ -310,6 +310,11 @@ impl Connection {
         self.session.next_page()
     }
 
+    /// Returns the first slot of the history once, if the subscription has ended and is read out.
+    pub(crate) fn take_end_of_stream(&mut self) -> Option<Slot> {
+        self.session.take_end_of_stream()
+    }
+
     pub(crate) fn cancel_query(&mut self) {
         self.session.cancel_query();
     }

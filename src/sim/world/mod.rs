@@ -33,6 +33,7 @@ use super::faults::Fault;
 use super::faults::founding::is_founding_seed;
 use super::faults::late_duplicates::LateDuplicates;
 use super::faults::leaps::Leaps;
+use super::faults::retention::Retainer;
 use super::faults::rollout::Rollout;
 use super::faults::scenario::Scenario;
 use super::faults::stores::{IsolatedLeader, StaleNode, Stores};
@@ -93,6 +94,7 @@ pub(super) struct World {
     /// Whether snapshots of frozen states may end late. Tests of runs without faults clear this.
     pub(super) has_late_snapshots: bool,
     pub(super) rollout: Rollout,
+    pub(super) retainer: Retainer,
     pub(super) trace: Trace,
     pub(super) faults: bool,
     /// Whether the nodes create their own stores.
@@ -178,6 +180,7 @@ impl World {
             divergence: Divergence::new(seed, &scenario),
             has_late_snapshots: true,
             rollout: Rollout::new(seed, &scenario),
+            retainer: Retainer::new(seed, &scenario),
             trace: Trace::new(seed, trace_output.into()),
             faults: true,
             uses_init,

@@ -1,7 +1,7 @@
 //! The subscriptions of the chat clients: the pages that nodes send, and the check of what arrives.
 //!
 //! A subscriber must get the entries of the log in order, without a gap or a repeat. It is done
-//! when it has all of them.
+//! when it has all of them. It may skip only entries that are cut, and only after being told so.
 
 use super::World;
 use super::queue::SimEvent;
@@ -37,9 +37,13 @@ impl World {
             let Some(running) = running.filter(|it| first < it.applied()) else { break };
             let bytes = if self.faults { self.rng.usize(0..PAGE_BYTES.0) } else { PAGE_BYTES.1 };
             let (next, entries) = running.entries(first, bytes);
+            let kept = running.executor().archive().first();
             if let Some(own) = self.net.client_delay(&mut self.rng) {
                 delay = delay.max(own);
-                let page = FromNode::Entries { first, next, entries };
+                let page = match first < kept {
+                    true => FromNode::Gone { first: kept },
+                    false => FromNode::Entries { first, next, entries },
+                };
                 self.plan(delay, SimEvent::Page(index, Box::new(page)));
             }
             first = next;
@@ -62,6 +66,14 @@ impl World {
             );
             self.check_page(index, &page);
         }
+        if let Some(first) = self.clients[index].connection.take_end_of_stream() {
+            let next = std::mem::replace(&mut self.clients[index].subscriber.next, first);
+            let is_cut = next < first && first <= self.divergence.reference().archive().first();
+            assert!(
+                is_cut || self.divergence.ever(),
+                "subscription: client {index} skips {next}..{first}"
+            );
+        }
     }
 
     /// Compares a page with the correct archive, unless a bit may have flipped in a node's memory.
@@ -70,7 +82,7 @@ impl World {
             return;
         }
         let correct =
-            self.divergence.reference().archive().page(page.first, usize::MAX).into_iter();
+            self.divergence.reference().archive().stored_page(page.first, usize::MAX).into_iter();
         let correct = correct.take_while(|(slot, _)| *slot < page.next);
         assert!(
             correct.map(|(slot, body)| Entry { slot, body }).eq(page.entries.iter().cloned()),

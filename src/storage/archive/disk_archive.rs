@@ -16,6 +16,7 @@ use super::large_snapshot::SpoolFile;
 use super::segments::Segments;
 use super::snapshots::{Folder, Snapshots};
 use crate::paxos::{Command, Slot};
+use crate::rsm::archive_store::PrefixTest;
 use crate::rsm::{
     ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore, Spool, WriteSnapshot,
 };
@@ -159,6 +160,12 @@ impl DiskArchive {
         self.shared.snapshots.lock().expect(POISONED)
     }
 
+    /// Removes the snapshots that a truncation has invalidated, before the first append after it.
+    fn prepare_append(&self) -> Result<(), ArchiveError> {
+        let has_appended = self.segments().has_appended();
+        if has_appended { Ok(()) } else { self.snapshots().remove_invalidated() }
+    }
+
     /// Runs a write, or refuses it if an earlier write has failed.
     fn write<T>(&self, act: impl FnOnce() -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
         if self.shared.failure.get().is_some() {
@@ -211,9 +218,8 @@ impl ArchiveStore for DiskArchive {
 
     fn append_up_to(&mut self, entries: &[(Slot, Bytes)], to: Extent) -> Result<(), ArchiveError> {
         self.write(|| {
-            let has_appended = entries.is_empty() || self.segments().has_appended();
-            if !has_appended {
-                self.snapshots().remove_invalidated()?;
+            if !entries.is_empty() {
+                self.prepare_append()?;
             }
             self.segments().append(entries, to)
         })
@@ -267,6 +273,25 @@ impl ArchiveStore for DiskArchive {
 
     fn read_spilled(&self, from: Slot) -> Result<Vec<Command>, ArchiveError> {
         self.shared.snapshot_folder.read_spilled(from)
+    }
+
+    fn prefix(&self, from: Extent, test: PrefixTest<'_>) -> Result<Extent, ArchiveError> {
+        self.segments().prefix(from, test)
+    }
+
+    fn remove_before(&mut self, slot: Slot) -> Result<(), ArchiveError> {
+        self.write(|| self.segments().remove_before(slot))
+    }
+
+    fn skip_to(&mut self, base: Extent) -> Result<(), ArchiveError> {
+        self.write(|| {
+            self.prepare_append()?;
+            self.segments().skip_to(base)
+        })
+    }
+
+    fn check_base(&self, base: Extent) -> Result<(), ArchiveError> {
+        self.segments().index_of(base.end).map(drop)
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
@@ -25,6 +25,13 @@ pub(super) trait FileSystem: Debug + Send + Sync + RefUnwindSafe {
     fn length(&self, path: &Path) -> io::Result<u64>;
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
+
+    /// Reads up to `length` bytes from the start of a file.
+    fn read_start(&self, path: &Path, length: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = self.read(path)?;
+        bytes.truncate(usize::try_from(length).unwrap_or(usize::MAX));
+        Ok(bytes)
+    }
 
     /// Opens a file for writing. With `is_new`, creates the file, which must not exist yet.
     fn open(&self, path: &Path, is_new: bool) -> io::Result<Arc<dyn OpenFile>>;
@@ -90,6 +97,13 @@ impl FileSystem for Os {
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         fs::read(path)
+    }
+
+    fn read_start(&self, path: &Path, length: u64) -> io::Result<Vec<u8>> {
+        let file = File::open(path)?;
+        let mut bytes = Vec::with_capacity(file.metadata()?.len().min(length) as usize);
+        file.take(length).read_to_end(&mut bytes)?;
+        Ok(bytes)
     }
 
     fn open(&self, path: &Path, is_new: bool) -> io::Result<Arc<dyn OpenFile>> {

@@ -19,7 +19,9 @@
 //! - Entries below the newest snapshot are synced. A missing or changed entry there is reported as
 //!   damage, with its file and position, and nothing is removed.
 //! - Entries after a snapshot begin a new segment, so a torn append cannot damage synced entries.
-//! - A removal or a truncation is synced before a new segment begins.
+//! - A truncation, with its removals, is synced before a new segment begins.
+//! - Retention removes the oldest segments. Only the node knows where a snapshot needs the archive
+//!   to begin, so it checks that, and a page from below the first segment is an error.
 //! - Opening syncs the changes that a killed process may have left visible but not durable.
 //! - **After a failed write or sync, all later writes fail.**
 //!

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::disk_archive::{DiskArchive, SEGMENT_BYTES};
 use super::file_system::{FileSystem, Os};
 use crate::paxos::{Command, Slot};
+use crate::rsm::archive_store::PrefixTest;
 use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore};
 
 /// A read-only view of an archive store. All clones share the same view.
@@ -142,6 +143,21 @@ impl ArchiveStore for ReadOnlyArchive {
 
     fn read_spilled(&self, from: Slot) -> Result<Vec<Command>, ArchiveError> {
         self.layers().on_disk.as_ref().map_or(Ok(Vec::new()), |it| it.read_spilled(from))
+    }
+
+    fn prefix(&self, from: Extent, test: PrefixTest<'_>) -> Result<Extent, ArchiveError> {
+        let layers = self.layers();
+        let on_disk = layers.on_disk.as_ref().filter(|it| from.entries < it.extent().entries);
+        let found = on_disk.map_or(Ok(from), |on_disk| on_disk.prefix(from, test))?;
+        if found.entries < layers.base().entries {
+            return Ok(found);
+        }
+        let first = layers.in_memory.partition_point(|(slot, _)| *slot < found.end);
+        Ok(found.and_while(&layers.in_memory[first..], test))
+    }
+
+    fn check_base(&self, base: Extent) -> Result<(), ArchiveError> {
+        self.layers().on_disk.as_ref().map_or(Ok(()), |on_disk| on_disk.check_base(base))
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

@@ -72,18 +72,22 @@ impl Segment {
         limit: u64,
     ) -> Result<Segment, ArchiveError> {
         let path = SEGMENT.path(folder, start);
-        let mut bytes = match files.read(&path) {
+        let bytes = match files.read_start(&path, limit) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 return Err(ArchiveError::damaged(&path, "it is gone"));
             }
             Err(error) => return Err(ArchiveError::io(&path, error)),
         };
-        bytes.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
         let base = base(&bytes, fingerprint)
             .and_then(|base| if base.end == start { Ok(base) } else { Err(misnamed(base)) })
             .map_err(|what| ArchiveError::damaged(&path, format!("the header: {what}")))?;
         Ok(Segment { path, fingerprint, base, bytes })
+    }
+
+    /// The extent of the archive before this segment.
+    pub(super) fn base(&self) -> Extent {
+        self.base
     }
 
     pub(super) fn entries(&self) -> Entries<'_> {

@@ -6,6 +6,8 @@
 //! Nothing is appended to a segment after its sync, because a torn write would destroy the synced
 //! entries in its last block.
 
+mod retention;
+
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,8 +27,10 @@ pub(super) struct Segments {
     fingerprint: u32,
     /// The maximum size of a segment, in bytes. An entry that would exceed it starts a new segment.
     segment_bytes: u64,
-    /// The first slot of each segment, ascending. The first segment starts at slot 0.
+    /// The first slot of each segment, ascending.
     starts: Vec<Slot>,
+    /// The slots to which this process has skipped. No entries directly precede them.
+    gaps: Vec<Slot>,
     extent: Extent,
     /// The number of valid bytes in the last segment.
     offset: u64,
@@ -67,6 +71,7 @@ impl Segments {
             fingerprint,
             segment_bytes,
             starts: Vec::new(),
+            gaps: Vec::new(),
             extent: Extent::default(),
             offset: 0,
             writer: None,
@@ -178,8 +183,7 @@ impl Segments {
         if self.extent.end <= from {
             return Ok(page);
         }
-        let first = self.starts.partition_point(|start| *start <= from).saturating_sub(1);
-        for index in first..self.starts.len() {
+        for index in self.index_of(from)?..self.starts.len() {
             let segment = self.segment(index)?;
             let mut entries = segment.entries();
             for entry in &mut entries {
@@ -193,10 +197,15 @@ impl Segments {
                 }
                 page.push((slot, Bytes::copy_from_slice(body)));
             }
-            let next = self.starts.get(index + 1).copied();
-            segment.check_end(entries.end(), next.unwrap_or(self.extent.end))?;
+            self.check_end(index, &segment, entries.end())?;
         }
         Ok(page)
+    }
+
+    /// Checks that a segment whose entries reach `end` lacks none before the next segment.
+    fn check_end(&self, index: usize, segment: &Segment, end: Slot) -> Result<(), ArchiveError> {
+        let next = self.starts.get(index + 1).copied().unwrap_or(self.extent.end);
+        if self.gaps.contains(&next) { Ok(()) } else { segment.check_end(end, next) }
     }
 
     fn segment(&self, index: usize) -> Result<Segment, ArchiveError> {
@@ -222,9 +231,6 @@ impl Segments {
         let mut starts = self.list()?;
         starts.truncate(starts.partition_point(|start| *start < to.end));
         let offset = match starts.last() {
-            _ if starts.first().is_some_and(|first| *first != Slot(0)) => {
-                return Err(ArchiveError::damaged(&self.folder, "its first segment is gone"));
-            }
             Some(last) => self.read(*last, u64::MAX)?.offset_of(to)?,
             None if to == Extent::default() => 0,
             None => {
@@ -234,6 +240,7 @@ impl Segments {
         };
         (self.starts, self.extent, self.offset, self.writer) = (starts, to, offset, None);
         self.is_open = false;
+        self.gaps.retain(|gap| *gap < to.end);
         let last = self.starts.last();
         self.unsynced.retain(|written| Some(&written.start) <= last);
         Ok(())

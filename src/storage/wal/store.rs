@@ -49,6 +49,7 @@ use crate::storage::disk::failure::FirstFailure;
 use crate::storage::disk::lock::{Lock, Refusal};
 use crate::storage::disk::presence::Presence;
 use crate::storage::disk::{hook, sync};
+use crate::wire::protocol::{Since, VERSIONS};
 
 const LOG_TARGET: &str = "indelible::wal::store";
 
@@ -400,9 +401,9 @@ impl Wal for Store {
     }
 }
 
-/// Whether a command is an activation or a stand-in, which earlier releases cannot apply.
+/// Whether a command is one that earlier releases cannot apply, such as an activation.
 fn is_versioned(command: &Command) -> bool {
-    matches!(command, Command::Activate(_)) || command.is_stand_in()
+    command.since() >= VERSIONS || command.is_stand_in()
 }
 
 fn refusal(path: &Path, fault: Fault) -> Error {

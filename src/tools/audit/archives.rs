@@ -56,12 +56,15 @@ pub(super) fn merge(
 struct Cursor<'b, 'a> {
     book: &'b Book<'a>,
     page: VecDeque<(Slot, Bytes)>,
+    /// The slot below which retention has cut the archive.
+    first: Slot,
     next: Slot,
 }
 
 impl<'b, 'a> Cursor<'b, 'a> {
     fn new(book: &'b Book<'a>) -> Cursor<'b, 'a> {
-        Cursor { book, page: VecDeque::new(), next: Slot(0) }
+        let first = book.first();
+        Cursor { book, page: VecDeque::new(), first, next: first }
     }
 
     fn peek(&mut self) -> Result<Option<Slot>, ArchiveError> {
@@ -106,7 +109,7 @@ impl Merge<'_, '_> {
         let Some(one) = &bodies[with] else { return Ok(bodies) };
         for (at, book) in self.books.iter().enumerate() {
             let other = bodies[at].as_ref();
-            if slot < book.applied && other != Some(one) {
+            if (self.cursors[at].first..book.applied).contains(&slot) && other != Some(one) {
                 let why = format!("the archives differ in slot {slot}");
                 let exhibits = [with, at].map(|at| self.entry(at, slot, &bodies)).to_vec();
                 return Err(Refuted { invariant: Invariant::R1, why, exhibits });

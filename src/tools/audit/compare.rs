@@ -10,6 +10,7 @@ use super::configurations::Configurations;
 use super::refuted::Refuted;
 use super::slots::{self, Slots};
 use super::store_log::{Read, StoreLog};
+use crate::node::snapshot_codec::decode_head_prefix;
 use crate::paxos::{Digest, NodeId, Record, Slot};
 use crate::rsm::{ArchiveError, ArchiveStore, Rolling};
 use crate::services::table::{self, ServiceSpec};
@@ -31,6 +32,14 @@ pub struct Book<'a> {
     pub snapshots: Vec<(Slot, Bytes)>,
 }
 
+impl Book<'_> {
+    /// The first slot from which the archive must be complete. The newest snapshot names it.
+    pub(super) fn first(&self) -> Slot {
+        let heads = self.snapshots.iter().filter_map(|(_, bytes)| decode_head_prefix(bytes));
+        heads.map(|(head, _)| head.base().end).max().unwrap_or_default()
+    }
+}
+
 /// The result of a successful audit: the amount of data that was checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Proof {
@@ -46,7 +55,8 @@ pub struct Proof {
     pub entries: u64,
     /// The number of snapshots and states that were compared with those of another store.
     pub states: u64,
-    /// The number of acknowledgements that a majority of the stores confirms.
+    /// The number of acknowledgements that a majority of the stores confirms. Those in history
+    /// that retention has cut do not count.
     pub acknowledged: u64,
 }
 
@@ -110,6 +120,8 @@ pub(crate) fn compare_as(
     let ends = books.iter().map(|book| book.applied.max(book.ledger.mark()));
     let decided = ends.max().unwrap_or_default();
     let slots = slots::sweep(&logs, &configurations, decided)?;
+    let first = books.iter().map(Book::first).max().unwrap_or_default();
+    acknowledged.retain(|it| it.slot >= first);
     acknowledged.sort_by_key(|it| it.slot);
     let entries = archives::merge(service, books, &configurations, &acknowledged)?;
     let states = check_states(books)?;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::Error;
 use super::file::{ArchivePage, Header};
 use crate::cluster::{Cluster, Service};
+use crate::paxos::Slot;
 use crate::rsm::versions::Activations;
 use crate::rsm::{Extent, Snapshot};
 use crate::services::all::ChatImport;
@@ -19,16 +20,20 @@ use crate::wire::service_tag;
 pub(super) struct Conversion {
     import: ChatImport,
     archive: Extent,
+    /// The first slot of the history. The backup may hold one line before it.
+    first: Slot,
 }
 
 impl Conversion {
     /// Returns a converter if the backup is of a chat cluster and `cluster` runs all services.
     pub(super) fn of(header: &Header, cluster: &Cluster) -> Option<Conversion> {
-        (header.service == Service::Chat.name() && cluster.runs_all()).then(Conversion::default)
+        (header.service == Service::Chat.name() && cluster.runs_all())
+            .then(|| Conversion { first: header.snapshot.first(), ..Conversion::default() })
     }
 
     /// Converts the next page of the archive.
     pub(super) fn page(&mut self, page: ArchivePage) -> Result<ArchivePage, Error> {
+        let first = self.first;
         let convert = |(slot, body): (_, Bytes)| {
             Message::decode(&body).ok_or_else(foreign)?;
             let entry = service_tag::line(0, 0, &body);
@@ -36,7 +41,7 @@ impl Conversion {
             self.archive = self.archive.then(slot, &entry);
             Ok((slot, entry))
         };
-        page.into_iter().map(convert).collect()
+        page.into_iter().filter(|(slot, _)| *slot >= first).map(convert).collect()
     }
 
     /// Converts the snapshot, after all pages. `more` bytes of state follow it in the backup.
@@ -46,6 +51,7 @@ impl Conversion {
         }
         // Each service numbers its own versions, and the import makes a state of the first.
         snapshot.sessions.activations = Activations::default();
+        snapshot.clear_base();
         Ok(Snapshot { archive: self.archive, machine: self.import.snapshot().into(), ..snapshot })
     }
 }

@@ -12,13 +12,12 @@ use tokio::time::sleep;
 
 use super::file::{ArchivePage, Header, Writer};
 use super::log_time::now_ms;
-use super::state::SnapshotSink;
+use super::state::{Head, SnapshotSink};
 use super::{Error, custom_service};
 use crate::client::probe::download::Download;
 use crate::client::{LinkError, Present, Probe, admin};
 use crate::cluster::Cluster;
 use crate::paxos::{NodeId, Slot};
-use crate::rsm::Extent;
 use crate::services::table;
 use crate::wire::client::{NodeStatus, Refusal, Role};
 
@@ -70,9 +69,9 @@ pub(crate) async fn fetch_erasing(
     let mut file = Writer::create(target)?.erasing(erases);
     let mut cluster = admin::discover(cluster).await?.cluster;
     let frontier = frontier(&cluster).await?;
-    let (mut probe, (below, archive)) = snapshot(&cluster, frontier, &mut file).await?;
+    let (mut probe, (below, base, archive)) = snapshot(&cluster, frontier, &mut file).await?;
     let from = probe.node();
-    let (mut extent, mut next, mut moved) = (Extent::default(), Slot(0), Instant::now());
+    let (mut extent, mut next, mut moved) = (base, base.end, Instant::now());
     while extent != archive {
         let page = match probe.page_of_any_size(next).await {
             Ok(page) => page,
@@ -103,7 +102,7 @@ pub(crate) async fn fetch_erasing(
         // Time spent writing to a slow pipe does not count towards the timeout.
         moved = Instant::now();
     }
-    Ok(Fetched { from, below, entries: archive.entries, bytes: file.finish()? })
+    Ok(Fetched { from, below, entries: archive.entries - base.entries, bytes: file.finish()? })
 }
 
 /// Asks the leader for a slot above all writes that were acknowledged so far.
@@ -130,7 +129,7 @@ async fn snapshot(
     cluster: &Cluster,
     below: Slot,
     file: &mut Writer,
-) -> Result<(Probe, (Slot, Extent)), Error> {
+) -> Result<(Probe, Head), Error> {
     let (start, mut failure) = (Instant::now(), None);
     loop {
         let replicas = replicas(cluster).await;
@@ -167,7 +166,7 @@ async fn copy_snapshot(
     cluster: &Cluster,
     probe: &mut Probe,
     file: &mut Writer,
-) -> Result<Option<(Slot, Extent)>, Error> {
+) -> Result<Option<Head>, Error> {
     let listed = table::of(cluster);
     let own = probe.service().and_then(|name| custom_service(listed, name));
     let service = own.unwrap_or(listed.name).to_owned();

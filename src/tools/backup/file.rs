@@ -247,24 +247,18 @@ impl Reader {
         }
         let input = BufReader::new(input);
         let mut pieces = Pieces { path: path.to_owned(), input, at: 0, checksum: 0 };
-        let (header, state_bytes) = match pieces.read(MAGIC.len() as u32 + 1)?.strip_prefix(&MAGIC)
-        {
-            Some([VERSION | VERSIONED]) => (pieces.next()?, 0),
-            Some([LARGE_STATE]) => pieces.next()?,
-            Some(&[found]) => {
-                return Err(Error::Newer { path: path.to_owned(), found, known: LARGE_STATE });
-            }
-            _ => return Err(Error::Foreign(path.to_owned())),
-        };
+        let (header, state_bytes): (Header, _) =
+            match pieces.read(MAGIC.len() as u32 + 1)?.strip_prefix(&MAGIC) {
+                Some([VERSION | VERSIONED]) => (pieces.next()?, 0),
+                Some([LARGE_STATE]) => pieces.next()?,
+                Some(&[found]) => {
+                    return Err(Error::Newer { path: path.to_owned(), found, known: LARGE_STATE });
+                }
+                _ => return Err(Error::Foreign(path.to_owned())),
+            };
         let size = metadata.is_file().then_some(metadata.len());
-        Ok(Reader {
-            pieces,
-            size,
-            header,
-            state_bytes,
-            state_left: state_bytes,
-            extent: Extent::default(),
-        })
+        let extent = header.snapshot.base();
+        Ok(Reader { pieces, size, header, state_bytes, state_left: state_bytes, extent })
     }
 
     /// The header of the backup.

@@ -98,6 +98,9 @@ pub fn restore(
         Store::record_service(store, &identity.cluster, service)?;
         DiskArchive::format(store)?;
         let mut archive = DiskArchive::open(store, identity.fingerprint())?;
+        if snapshot.base().entries > 0 {
+            archive.skip_to(snapshot.base())?;
+        }
         let mut reader = reader.rewind()?;
         let (mut conversion, mut pages) = (Conversion::of(reader.header(), cluster), 0_u64);
         while let Some(page) = next_page(&mut reader, conversion.as_mut())? {

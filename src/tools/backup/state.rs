@@ -25,8 +25,11 @@ pub(super) struct SnapshotSink<'a> {
     /// The length of the buffer at the last attempt to decode it.
     tried: usize,
     /// The snapshot's slot and archive, once the header is written.
-    head: Option<(Slot, Extent)>,
+    head: Option<Head>,
 }
+
+/// The slot of a snapshot, the base of its archive, and the extent of its archive.
+pub(super) type Head = (Slot, Extent, Extent);
 
 impl<'a> SnapshotSink<'a> {
     /// Creates a sink for an empty file. `header` completes the header around a snapshot.
@@ -61,12 +64,12 @@ impl<'a> SnapshotSink<'a> {
     }
 
     fn begin(&mut self, snapshot: Snapshot, state_bytes: u64) -> Result<(), Error> {
-        self.head = Some((snapshot.applied, snapshot.archive));
+        self.head = Some((snapshot.applied, snapshot.base(), snapshot.archive));
         self.file.begin(&(self.header)(snapshot), state_bytes)
     }
 
     /// Returns the snapshot's slot and archive, or `None` if the bytes were no snapshot.
-    pub(super) fn finish(self) -> Option<(Slot, Extent)> {
+    pub(super) fn finish(self) -> Option<Head> {
         self.head
     }
 }

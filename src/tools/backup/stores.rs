@@ -21,7 +21,7 @@ use crate::node::snapshot_codec::Encoder;
 use crate::node::{self, Pace, StoredFiles};
 use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
 use crate::rsm::frozen::{FrozenSnapshot, Pieces};
-use crate::rsm::{Archive, ArchiveError, Executor, Extent, Snapshot, SnapshotStore, StateMachine};
+use crate::rsm::{ArchiveError, Executor, Snapshot, SnapshotStore, StateMachine};
 use crate::services::chat::Message;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
@@ -267,14 +267,12 @@ impl Stores {
             snapshot,
         };
         write_snapshot(executor.freeze(), SnapshotSink::new(&mut file, &header))?;
-        copy(executor.archive_mut(), |page| file.add_page(page)).map_err(
-            |failed| match failed {
-                Failed::Archive(error) => {
-                    Error::io(Path::new("archive"), io::Error::other(error)).into()
-                }
-                Failed::Final(error) => error,
-            },
-        )?;
+        copy(&mut executor, |page| file.add_page(page)).map_err(|failed| match failed {
+            Failed::Archive(error) => {
+                Error::io(Path::new("archive"), io::Error::other(error)).into()
+            }
+            Failed::Final(error) => error,
+        })?;
         Ok(Recovered { bytes: file.finish()?, ..recovered })
     }
 
@@ -332,8 +330,9 @@ impl Stores {
             .or_else(|| self.logs.decided_beyond(executor.applied()));
 
         // Output to a pipe cannot be undone, so the whole archive is checked before writing.
-        copy(executor.archive_mut(), |_| Ok(()))?;
-        let (accepted, entries) = (adopted.len() as u64, executor.archive().extent().entries);
+        copy(&mut executor, |_| Ok(()))?;
+        let entries = executor.archive().extent().entries - executor.retention().base().entries;
+        let accepted = adopted.len() as u64;
         Ok((executor, Recovered { decided, accepted, entries, bytes: 0, incomplete }))
     }
 
@@ -393,13 +392,13 @@ fn write_snapshot(snapshot: FrozenSnapshot, mut sink: SnapshotSink<'_>) -> Resul
 
 /// Passes all pages of an archive to `add`, and checks them against its extent.
 fn copy(
-    archive: &mut Archive,
+    executor: &mut Executor<impl StateMachine>,
     mut add: impl FnMut(&ArchivePage) -> Result<(), Error>,
 ) -> Result<(), Failed> {
-    archive.flush().map_err(Failed::Archive)?;
-    let mut copied = Extent::default();
+    let (mut copied, archive) = (executor.retention().base(), executor.archive_mut());
+    archive.check().and_then(|()| archive.flush()).map_err(Failed::Archive)?;
     while copied != archive.extent() {
-        let page = archive.page(copied.end, PAGE_BYTES);
+        let page = archive.stored_page(copied.end, PAGE_BYTES);
         archive.check().map_err(Failed::Archive)?;
         if page.is_empty() {
             let what = "its entries do not match the snapshot";

@@ -1,7 +1,7 @@
 //! Compares executed logs by reading them in lockstep, line by line.
 //!
-//! A file may begin later than the other logs, such as the output of `chat --from`. All logs are
-//! then compared from that file's first slot on.
+//! A log may begin later than the others: the output of `chat --from`, or a replica after a cut of
+//! the history. All logs are then compared from that log's first slot on.
 
 use crate::rsm::Rolling;
 use crate::services::chat::Message;
@@ -18,6 +18,11 @@ pub(super) trait Lines {
     /// again after the end or an error.
     fn next(&mut self, line: &mut Vec<u8>) -> Result<bool, String>;
 
+    /// Returns the slot below which retention has cut the log. Known after the first line.
+    fn cut(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the length of an unfinished last line in bytes.
     fn torn(&self) -> u64;
 }
@@ -27,7 +32,7 @@ pub(super) trait Lines {
 pub(crate) struct Comparison {
     /// All logs in the given order.
     pub(crate) logs: Vec<Log>,
-    /// First slot that is compared, if a file begins later than another log.
+    /// First slot that is compared, if a file begins later than another log, or history is cut.
     pub(crate) from: Option<u64>,
     /// Checksum of the common prefix of all readable logs.
     pub(crate) common: Checksum,
@@ -95,7 +100,7 @@ pub(super) fn compare(sources: &mut [impl Lines]) -> Comparison {
     let mut lines = vec![Vec::new(); sources.len()];
     let mut open: Vec<usize> = (0..sources.len()).collect();
     open.retain(|at| found.logs[*at].read(&mut sources[*at], &mut lines[*at]));
-    found.from = latest_begin(&found.logs);
+    found.from = latest_begin(&found.logs).max(sources.iter().filter_map(Lines::cut).max());
     open.retain(|at| {
         let log = &mut found.logs[*at];
         while log.last_slot.is_some() && log.last_slot < found.from {

@@ -43,6 +43,8 @@ pub(super) struct Live<'a> {
     is_witness: bool,
     /// First slot of the next page.
     next: Slot,
+    /// First slot of the log, if retention has cut its beginning.
+    cut: Option<Slot>,
     page: std::vec::IntoIter<Entry>,
 }
 
@@ -73,6 +75,10 @@ impl Lines for Source<'_> {
             Source::File(file) => file.next(line).map_err(|error| error.to_string()),
             Source::Live(live) => live.next(line).map_err(|error| error.to_string()),
         }
+    }
+
+    fn cut(&self) -> Option<u64> {
+        if let Source::Live(live) = self { live.cut.map(|slot| slot.0) } else { None }
     }
 
     fn torn(&self) -> u64 {
@@ -130,7 +136,19 @@ impl<'a> Live<'a> {
         };
         let probe = dialling.await;
         let (page, line_of) = (Vec::new().into_iter(), table::of(cluster).line_of);
-        Live { runtime, member, cluster, timeout, line_of, probe, end, is_witness, next, page }
+        Live {
+            runtime,
+            member,
+            cluster,
+            timeout,
+            line_of,
+            probe,
+            end,
+            is_witness,
+            next,
+            cut: None,
+            page,
+        }
     }
 
     /// Whether the replica is a witness, which executes nothing.
@@ -170,7 +188,14 @@ impl<'a> Live<'a> {
             return Ok(page);
         }
         let mut probe = Probe::find(self.cluster, self.member, self.timeout).await?;
-        let page = probe.page(self.next).await?;
+        let page = match (probe.page(self.next).await, probe.first_slot()) {
+            // A log may begin late, but must not skip lines after its first.
+            (Err(_), first) if first > self.next && self.next == self.cut.unwrap_or_default() => {
+                self.cut = Some(first);
+                Page { first, next: first, entries: Vec::new() }
+            }
+            (page, _) => page?,
+        };
         self.probe = Ok(probe);
         Ok(page)
     }

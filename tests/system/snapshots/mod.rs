@@ -2,6 +2,7 @@
 
 mod compaction_kills;
 mod damaged_files;
+mod retention;
 mod transfers;
 
 use std::net::SocketAddr;
@@ -18,7 +19,8 @@ use crate::support::throttle::Throttle;
 const MODEST_LINK: (u64, Duration) = (20_000_000, Duration::ZERO);
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let parts = [compaction_kills::tests(), damaged_files::tests(), transfers::tests()];
+    let parts =
+        [compaction_kills::tests(), damaged_files::tests(), retention::tests(), transfers::tests()];
     parts.into_iter().flatten().collect()
 }
 

@@ -95,6 +95,10 @@ impl StateMachine for Locks {
         self.query_in(query, archive)
     }
 
+    fn check_cut(&self) -> Result<(), String> {
+        Err("the archive of the lock service holds only its record of broken locks".to_owned())
+    }
+
     fn snapshot(&self) -> Vec<u8> {
         let entries: Vec<&Entry> = self.waiting.entries().collect();
         codec::encode(&(self.table.holds(), entries))

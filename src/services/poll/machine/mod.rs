@@ -121,6 +121,10 @@ impl StateMachine for Polls {
         self.query_in(query, archive)
     }
 
+    fn check_cut(&self) -> Result<(), String> {
+        Err("the archive of the poll service holds the results that it owes its clients".to_owned())
+    }
+
     fn snapshot(&self) -> Vec<u8> {
         codec::encode(&(&self.joined, &self.polls, self.last, &self.roles))
     }

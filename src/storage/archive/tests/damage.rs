@@ -130,7 +130,8 @@ fn a_missing_segment_is_noticed() {
         let message = damage(archive.page(Slot(0), usize::MAX));
         assert!(message.contains("it is gone") && names(&message, &path), "{message}");
         let message = match gone {
-            _ if gone == 0 || gone + 1 == count => case.refusal(),
+            0 => damage(case.open_archive().check_base(Extent::default())),
+            _ if gone + 1 == count => case.refusal(),
             _ => damage(case.open_archive().page(Slot(0), usize::MAX)),
         };
         let place = if gone == 0 { "first segment is gone" } else { "" };

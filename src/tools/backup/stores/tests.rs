@@ -8,7 +8,7 @@ use super::*;
 use crate::node::Storage;
 use crate::paxos::testing::{ballot, command};
 use crate::paxos::{Change, Config, Incarnation, Record, Request, Run, Timing, Wal};
-use crate::rsm::{ArchiveStore, Context, Executor, Snapshot};
+use crate::rsm::{Archive, ArchiveStore, Context, Executor, Snapshot};
 use crate::services::chat::Chat;
 use crate::storage::wal::{Identity, Store};
 use crate::tools::backup::Reader;

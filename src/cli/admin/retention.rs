@@ -1,0 +1,261 @@
+//! `indelible retention`: shows or limits the history that a cluster keeps.
+
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+
+use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::remote::RemoteArgs;
+use crate::cli::common::{confirm, unanswered};
+use crate::cli::write_line;
+use crate::client::{Probe, admin};
+use crate::cluster::Cluster;
+use crate::paxos::{Retain, RetentionPolicy, Slot};
+use crate::text::terminal::harmless;
+use crate::wire::client::NoChange;
+use crate::wire::reason::Reason;
+use crate::wire::retention::{History, RetentionReport};
+
+/// Show or limit how much history the cluster keeps.
+///
+/// By default a cluster keeps everything. Without flags, the command prints the policy, the first
+/// slot and the size of the history.
+///
+/// --max-age and --max-bytes set a policy, which replaces the previous one. The members then cut
+/// the oldest history by themselves. --before cuts once. The command says what will go, and asks on
+/// a terminal. What is cut can only be read from an earlier backup. The disks have the room back
+/// within seconds.
+///
+/// Exit status 69 if no leader answers, 77 if the client is no admin, and 78 if the service keeps
+/// all its history or a member needs an upgrade.
+#[derive(clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  indelible retention -f room.toml
+  indelible retention -f room.toml --max-age 90d --max-bytes 10GB
+  indelible retention -f room.toml --before 120000
+  indelible retention -f room.toml --off")]
+pub(crate) struct RetentionArgs {
+    #[command(flatten)]
+    cluster: RemoteArgs,
+    /// Cut history that is older than this, such as 90d or 12h
+    #[arg(long, env = "INDELIBLE_MAX_AGE", value_name = "DUR", value_parser = parse_age)]
+    max_age: Option<u64>,
+    /// Cut the oldest history above this size, such as 500MB or 10GiB
+    #[arg(long, env = "INDELIBLE_MAX_BYTES", value_name = "SIZE", value_parser = parse_size)]
+    max_bytes: Option<u64>,
+    /// Cut the history below this slot, once
+    #[arg(long, env = "INDELIBLE_BEFORE", value_name = "SLOT")]
+    #[arg(conflicts_with_all = ["max_age", "max_bytes", "off"])]
+    before: Option<u64>,
+    /// End the policy, and keep everything from now on
+    #[arg(long, env = "INDELIBLE_OFF", conflicts_with_all = ["max_age", "max_bytes"])]
+    off: bool,
+}
+
+/// The time within which a leader must answer, and an order must be decided.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time after which an order that has no effect yet is sent again.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The units of sizes, in ascending order.
+const UNITS: [(&str, u64); 9] = [
+    ("B", 1),
+    ("kB", 1_000),
+    ("KiB", 1 << 10),
+    ("MB", 1_000_000),
+    ("MiB", 1 << 20),
+    ("GB", 1_000_000_000),
+    ("GiB", 1 << 30),
+    ("TB", 1_000_000_000_000),
+    ("TiB", 1 << 40),
+];
+
+/// The smallest limits. A smaller number is more likely one whose unit was forgotten.
+const BYTES_MIN: u64 = 1000;
+const AGE_MIN: Duration = Duration::from_secs(1);
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+impl RetentionArgs {
+    fn order(&self) -> Option<Retain> {
+        let policy = RetentionPolicy::new(self.max_age, self.max_bytes);
+        let policy = (self.off || !policy.is_off()).then(|| Retain::Policy(policy, Vec::new()));
+        self.before.map(|slot| Retain::Before(Slot(slot))).or(policy)
+    }
+}
+
+pub(crate) fn run(args: &RetentionArgs) -> Result<(), Failure> {
+    let cluster = args.cluster.cluster()?;
+    crate::cli::runtime()?.block_on(async {
+        match retain(&cluster, args.order()).await {
+            Ok(history) => write_line(&describe(&history)),
+            Err(failure) => Err(unanswered::diagnosed(&cluster, failure).await),
+        }
+    })
+}
+
+/// Carries out the order, if there is one, and returns the history after it.
+async fn retain(cluster: &Cluster, order: Option<Retain>) -> Result<History, Failure> {
+    let cluster = admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
+    let mut leader = Leader { cluster, probe: None };
+    let RetentionReport { current, planned, .. } = leader.ask(order.as_ref(), true).await?;
+    let Some(order) = order.filter(|_| planned != current) else { return Ok(current) };
+    write_line(&announce(&current, &planned))?;
+    let cuts = planned.entries < current.entries || planned.policy != current.policy;
+    let is_off = matches!(order, Retain::Policy(policy, _) if policy.is_off());
+    if cuts && !is_off && !confirm::ask("What is cut cannot be brought back. Go on?") {
+        return Err(Failure::new(Status::Failed, "nothing has changed"));
+    }
+    let is_decided = |history: &History| match order {
+        Retain::Before(slot) => history.first >= slot,
+        _ => history.policy == planned.policy,
+    };
+    let start = Instant::now();
+    loop {
+        let (mut history, sent) = (leader.ask(Some(&order), false).await?.current, Instant::now());
+        // A cut by age follows the policy in a later slot.
+        while !(is_decided(&history) && history.first >= planned.first)
+            && sent.elapsed() < REPEAT_INTERVAL
+        {
+            sleep(POLL_INTERVAL).await;
+            history = leader.ask(None, true).await?.current;
+        }
+        if is_decided(&history) {
+            return Ok(history);
+        }
+        if start.elapsed() > TIMEOUT {
+            return Err(unanswered::no_quorum("the order is not decided yet, but may still be"));
+        }
+    }
+}
+
+/// The connection to whichever member leads.
+struct Leader {
+    cluster: Cluster,
+    probe: Option<Probe>,
+}
+
+impl Leader {
+    async fn ask(
+        &mut self,
+        order: Option<&Retain>,
+        is_preview: bool,
+    ) -> Result<RetentionReport, Failure> {
+        let start = Instant::now();
+        while start.elapsed() < TIMEOUT {
+            if self.probe.is_none() {
+                self.probe = admin::wait_for_leader(&self.cluster, None).await.map(|it| it.0);
+            }
+            let Some(probe) = &mut self.probe else { break };
+            match probe.retention(order.cloned(), is_preview).await {
+                Ok(Ok(report)) => return Ok(report),
+                Ok(Err(NoChange { why, passes: false })) => return Err(refused(&why)),
+                Ok(Err(_)) | Err(_) => self.probe = None,
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Err(unanswered::no_quorum("no member leads (see `indelible status -f FILE`)"))
+    }
+}
+
+fn refused(why: &str) -> Failure {
+    match Reason::parse(why) {
+        None => Failure::new(
+            Status::Config,
+            format!("nothing has changed: {}", harmless(why.as_bytes())),
+        ),
+        reason => unanswered::with_reason(reason, why),
+    }
+}
+
+/// Says what an order changes.
+fn announce(current: &History, planned: &History) -> String {
+    let goes = match current.entries.saturating_sub(planned.entries) {
+        0 => "No entry goes now".to_owned(),
+        entries => format!(
+            "The history before slot {} goes now: {entries} of {} entries, {}",
+            planned.first,
+            current.entries,
+            size(current.bytes.saturating_sub(planned.bytes))
+        ),
+    };
+    if planned.policy == current.policy {
+        return format!("{goes}.");
+    }
+    let (from, to) = (policy(current.policy), policy(planned.policy));
+    format!("The policy changes from \"{from}\" to \"{to}\". {goes}.")
+}
+
+fn describe(history: &History) -> String {
+    let History { first, entries, bytes, .. } = *history;
+    let (policy, size) = (policy(history.policy), size(bytes));
+    format!("policy      {policy}\nfirst slot  {first}\nsize        {size} in {entries} entries")
+}
+
+/// Formats a policy as the flags that set it.
+fn policy(policy: RetentionPolicy) -> String {
+    let age = policy.max_age_ms.map(|ms| match ms % DAY_MS {
+        0 => format!("--max-age {}d", ms / DAY_MS),
+        _ => format!("--max-age {}", humantime::format_duration(Duration::from_millis(ms))),
+    });
+    let bytes = policy.max_bytes.map(|bytes| {
+        let (name, unit) = UNITS.iter().rfind(|(_, unit)| bytes % unit == 0).unwrap_or(&UNITS[0]);
+        format!("--max-bytes {}{name}", bytes / unit)
+    });
+    let limits: Vec<String> = age.into_iter().chain(bytes).collect();
+    if limits.is_empty() { "off: keep everything".to_owned() } else { limits.join(" ") }
+}
+
+fn size(bytes: u64) -> String {
+    match UNITS.iter().skip(1).step_by(2).rfind(|(_, unit)| bytes >= *unit) {
+        Some((name, unit)) => format!("{:.1} {name}", bytes as f64 / *unit as f64),
+        None => format!("{bytes} B"),
+    }
+}
+
+/// Parses an age, and returns it in milliseconds.
+fn parse_age(text: &str) -> Result<u64, String> {
+    match humantime::parse_duration(text.trim()) {
+        Ok(age) if age < AGE_MIN => Err("the least age is 1s. --off keeps everything".to_owned()),
+        Ok(age) => Ok(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+        Err(error) => Err(format!("{error}. Give an age such as 90d or 12h")),
+    }
+}
+
+/// Parses a size with a unit in any case. `M` means `MB`, and no unit means bytes.
+fn parse_size(text: &str) -> Result<u64, &'static str> {
+    const FORM: &str = "give a size such as 500MB or 10GiB";
+    let number = text.trim().trim_end_matches(|char: char| char.is_ascii_alphabetic());
+    let short = |name: &str| {
+        let name = name.to_ascii_lowercase();
+        name.strip_suffix('b').unwrap_or(&name).to_owned()
+    };
+    let given = short(&text.trim()[number.len()..]);
+    let (_, unit) = UNITS.iter().find(|(name, _)| short(name) == given).ok_or(FORM)?;
+    let number: f64 = number.trim().parse().map_err(|_| FORM)?;
+    let bytes = Some((number * *unit as f64).round() as u64).filter(|bytes| *bytes >= BYTES_MIN);
+    bytes.ok_or("the least size is 1kB. Add a unit, as in 10GB; --off keeps everything")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a unit is misread, or if a number without its unit cuts nearly everything.
+    #[test]
+    fn limits_are_read_as_typed_and_shown_as_flags() {
+        let sizes = [("10GB", "10GB"), (" 10 gb", "10GB"), ("1.5M", "1500kB"), ("64Ki", "64KiB")];
+        for (typed, shown) in sizes.into_iter().chain([("4096", "4KiB"), ("1001B", "1001B")]) {
+            let limits = RetentionPolicy::new(parse_age("90d").ok(), parse_size(typed).ok());
+            assert_eq!(policy(limits), format!("--max-age 90d --max-bytes {shown}"));
+        }
+        for typed in ["10", "0", "", "GB", "-5GB", "1,5GB", "10 GiBs", "nan"] {
+            assert!(parse_size(typed).is_err(), "{typed}");
+        }
+        assert!(parse_age("90").is_err() && parse_age("0s").is_err());
+    }
+}

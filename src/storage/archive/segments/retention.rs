@@ -1,0 +1,82 @@
+//! The beginning of the archive: finds a prefix to cut, removes its segments, and skips entries.
+//!
+//! Removals need no sync and no order. After a power cut, any of the removed segments may be back,
+//! so the segments below the base of the stored snapshots may have gaps. Nothing reads them.
+
+use super::Segments;
+use crate::paxos::Slot;
+use crate::rsm::archive_store::PrefixTest;
+use crate::rsm::{ArchiveError, Extent};
+use crate::storage::archive::file::SEGMENT;
+use crate::storage::archive::segment::HEADER_BYTES;
+
+/// The number of segments that one call removes, which blocks the node.
+const REMOVALS_MAX: usize = 8;
+
+impl Segments {
+    /// Returns the index of the segment from which to read the entries from a slot on.
+    pub(in crate::storage::archive) fn index_of(&self, slot: Slot) -> Result<usize, ArchiveError> {
+        match self.starts.partition_point(|start| *start <= slot).checked_sub(1) {
+            Some(index) => Ok(index),
+            None if self.starts.is_empty() || self.gaps.contains(&self.starts[0]) => Ok(0),
+            None => Err(ArchiveError::damaged(&self.folder, "its first segment is gone")),
+        }
+    }
+
+    /// Extends a prefix by the entries that pass a test. Searches the headers, and then reads only
+    /// the segments at the end of the prefix.
+    pub(in crate::storage::archive) fn prefix(
+        &self,
+        from: Extent,
+        test: PrefixTest<'_>,
+    ) -> Result<Extent, ArchiveError> {
+        let (mut low, mut high, mut found) = (self.index_of(from.end)?, self.starts.len(), from);
+        while low + 1 < high {
+            let middle = low.midpoint(high);
+            let base = self.read(self.starts[middle], HEADER_BYTES as u64)?.base();
+            if test(base, base.end) { (low, found) = (middle, base) } else { high = middle }
+        }
+        for index in low..self.starts.len() {
+            let segment = self.segment(index)?;
+            let mut entries = segment.entries();
+            for entry in &mut entries {
+                match entry? {
+                    (slot, _) if slot < found.end => (),
+                    (slot, body) if test(found, slot) => found = found.then(slot, body),
+                    _ => return Ok(found),
+                }
+            }
+            self.check_end(index, &segment, entries.end())?;
+        }
+        Ok(found)
+    }
+
+    /// Removes a batch of the segments that end at or below a slot.
+    pub(in crate::storage::archive) fn remove_before(
+        &mut self,
+        slot: Slot,
+    ) -> Result<(), ArchiveError> {
+        let count = self.starts.partition_point(|start| *start <= slot).saturating_sub(1);
+        for start in self.starts.drain(..count.min(REMOVALS_MAX)) {
+            let path = SEGMENT.path(&self.folder, start);
+            self.files.remove(&path).map_err(|error| ArchiveError::io(&path, error))?;
+        }
+        let first = self.starts.first().copied().unwrap_or_default();
+        self.gaps.retain(|gap| *gap > first);
+        Ok(())
+    }
+
+    /// Continues at a later extent. The next entry begins a segment with that extent as its header.
+    pub(in crate::storage::archive) fn skip_to(
+        &mut self,
+        base: Extent,
+    ) -> Result<(), ArchiveError> {
+        assert!(self.extent.end < base.end, "the archive grows in slot order");
+        if !self.has_appended() {
+            self.remove_cut_data()?;
+        }
+        (self.extent, self.is_open) = (base, false);
+        self.gaps.push(base.end);
+        Ok(())
+    }
+}

@@ -1,0 +1,156 @@
+//! Tests `indelible retention`: cuts and policies, and all that reads a history after a cut.
+
+mod benchmark;
+
+use std::fs;
+
+use indelible::client::{Client, Error};
+use indelible::cluster::{Cluster, Service};
+use indelible::paxos::{NodeId, Slot};
+use indelible::services::chat::HistoryAsk;
+use indelible::wire::codec;
+use libtest_mimic::{Failed, Trial};
+
+use crate::support::exit::{CONFIG, MISSING, USAGE};
+use crate::support::history::PACE;
+use crate::support::{Run, TIMEOUT, TestCluster, entries, final_checks, options, test, until};
+
+pub(super) fn tests() -> Vec<Trial> {
+    vec![
+        test("snapshots::retention::a_cut_frees_the_disks_and_readers_are_told", cut_once),
+        test("snapshots::retention::members_and_backups_begin_at_the_base", by_size),
+        test("snapshots::retention::an_idle_history_ages", by_age),
+        test("snapshots::retention::orders_that_cannot_be_followed_change_nothing", refusals),
+        benchmark::benchmark(),
+    ]
+}
+
+const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
+
+/// Returns the size of the files in a folder of a store. A node may remove files meanwhile.
+fn size(cluster: &TestCluster, node: NodeId, folder: &str) -> Result<u64, Failed> {
+    let files = entries(&cluster.store(node).join(folder))?;
+    Ok(files.iter().filter_map(|file| Some(file.metadata().ok()?.len())).sum())
+}
+
+/// Runs `retention`, and returns the first slot that it prints.
+fn retain(cluster: &TestCluster, flags: &str) -> Result<u64, Failed> {
+    let out = cluster.command(&format!("retention {flags}")).run()?.success()?;
+    let first = out.lines().find_map(|line| line.strip_prefix("first slot"));
+    Ok(first.ok_or(out.as_str())?.trim().parse()?)
+}
+
+fn write(cluster: &TestCluster, lines: u64, bytes: u64) -> Result<(), Failed> {
+    let line = format!("chat --batch={lines} --size={bytes} --clients=4 --wait=60s");
+    cluster.command(&line).run()?.success().map(drop)
+}
+
+fn first_printed(chat: &str) -> Option<u64> {
+    chat.split(' ').next()?.parse().ok()
+}
+
+fn audit(cluster: &mut TestCluster) -> Result<(), Failed> {
+    cluster.kill_all(&NODES);
+    cluster.offline("audit node-0 node-1 node-2").run()?.success().map(drop)
+}
+
+/// Fails if files wait for further writes, if any reader skips the cut silently, or if a log file
+/// with cut lines is refused or rewritten.
+async fn cut_once() -> Result<(), Failed> {
+    let mut cluster = TestCluster::formatted(3)?;
+    let file = cluster.path("executed");
+    cluster.set_flags_of(NODES[0], &[&format!("--log-file={}", file.display())]);
+    cluster.up().await?;
+    write(&cluster, 100, 50_000)?;
+    cluster.command("retention").run()?.prints(0, "keep everything\nfirst slot  0\n")?;
+    cluster.command("retention --before=90").run()?.prints(0, "90 of 100 entries, 4.5 MB")?;
+    for node in NODES {
+        until("the files go", async || Ok(size(&cluster, node, "archive")? < 1_600_000)).await?;
+    }
+
+    let gone = "the history before slot 90 is gone";
+    let chat = cluster.command("chat").run()?.fails(0, gone)?.out;
+    assert_eq!((first_printed(&chat), chat.lines().count()), (Some(90), 10));
+    assert_eq!(cluster.command("chat --from=89").run()?.fails(MISSING, gone)?.out, "");
+    assert_eq!(cluster.command("chat --tail=50").run()?.success()?, chat);
+    let client = Client::connect(cluster.cluster());
+    assert!(client.subscribe(Slot(5)).await?.recv().await.is_none());
+    assert_eq!(client.first_slot(), Slot(90));
+    let query = |from| client.query(codec::encode(&HistoryAsk { from: Slot(from) }).into());
+    assert_eq!((query(89).await, query(90).await.is_ok()), (Err(Error::HISTORY_GONE), true));
+
+    cluster.kill_all(&NODES);
+    cluster.up().await?;
+    write(&cluster, 1, 10)?;
+    until("the log file goes on", async || Ok(fs::read_to_string(&file)?.lines().count() == 101))
+        .await?;
+    cluster.command("verify executed").run()?.prints(0, "11 lines from slot 90 on")?;
+    audit(&mut cluster)
+}
+
+/// Fails if a transfer, a backup or a restored store needs entries that are cut, or if a log file
+/// gets a gap.
+async fn by_size() -> Result<(), Failed> {
+    let mut cluster = TestCluster::new(options(3), Cluster::with_all_services)?;
+    let log_file = format!("--log-file={}", cluster.path("executed").display());
+    cluster.set_flags(&PACE);
+    cluster.set_flags_of(NODES[1], &[PACE[0], PACE[1], &log_file]);
+    cluster.up().await?;
+    retain(&cluster, "--max-bytes=50kB")?;
+    write(&cluster, 20, 1000)?;
+    cluster.ready(TIMEOUT).await?;
+    cluster.shut_down(NODES[1]).await?;
+    write(&cluster, 400, 1000)?;
+    cluster.up().await?;
+    cluster.wait_for_log(NODES[1], "renames the file").await?;
+    cluster.wipe(NODES[2])?;
+    cluster.replace(NODES[2])?;
+    cluster.wait_for_vote(NODES[2]).await?;
+    cluster.ready(TIMEOUT).await?;
+    final_checks::verify(&cluster.cluster_file())?;
+    let chat = cluster.send("")?;
+    assert!((30..50).contains(&chat.lines().count()), "{} lines", chat.lines().count());
+    cluster.command("backup --to=running").run()?.success()?;
+    audit(&mut cluster)?;
+    let stores = "--from-store node-1 --from-store node-2";
+    cluster.offline(&format!("backup {stores} --to=stopped")).run()?.success()?;
+
+    for backup in ["running", "stopped"] {
+        let mut restored = TestCluster::new(options(1), Cluster::with_all_services)?;
+        restored.wipe(NODES[0])?;
+        let mut restore = restored.on_store(NODES[0], "restore --id=0 --ballast=0");
+        restore.arg(cluster.path(backup)).run()?.success()?;
+        restored.up().await?;
+        assert_eq!(restored.send("")?, chat, "from the {backup} cluster");
+        restored.command("retention").run()?.prints(0, "--max-bytes 50kB")?;
+    }
+    Ok(())
+}
+
+/// Fails if history ages only when something is written, or if `--off` does not end the policy.
+async fn by_age() -> Result<(), Failed> {
+    let cluster = TestCluster::running(1, &[]).await?;
+    cluster.send("old\n")?;
+    assert_eq!(retain(&cluster, "--max-age=1h")?, 0);
+    retain(&cluster, "--max-age=1s")?;
+    until("the line is cut", async || Ok(retain(&cluster, "")? > 0)).await?;
+    cluster.command("retention --off").run()?.prints(0, "policy      off")?;
+    assert!(cluster.send("new\n")?.ends_with(" ann: new\n"));
+    assert_eq!(cluster.send("")?.lines().count(), 1);
+    Ok(())
+}
+
+async fn refusals() -> Result<(), Failed> {
+    let mut cluster = TestCluster::formatted(3)?;
+    NODES[..2].iter().try_for_each(|node| cluster.start(*node))?;
+    cluster.wait_for_leader().await?;
+    cluster.command("retention --max-age=1d").run()?.fails(CONFIG, "start or remove node 2")?;
+    cluster.up().await?;
+    let beyond = async || cluster.command("retention --before=999").run()?.fails(CONFIG, "");
+    until("node 2 is known", async || Ok(beyond().await?.err.contains("the log ends at"))).await?;
+    cluster.command("retention --max-bytes=10").run()?.fails(USAGE, "Add a unit")?;
+
+    let mut polls = TestCluster::new(options(1), |it| it.with_service(Service::Poll))?;
+    polls.up().await?;
+    polls.command("retention --max-age=1d").run()?.fails(CONFIG, "owes its clients").map(drop)
+}
