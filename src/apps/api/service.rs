@@ -6,19 +6,19 @@
 //! A semaphore limits the page queries in flight, so that their answers never overflow the node's
 //! send queue. A call that waits for a permit times out only if no pages arrive meanwhile.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::deadline::LogClock;
 use super::error::{Code, Error};
 use super::position::LogName;
-use crate::client::{self, Client, Lease, Options, Probe};
+use crate::client::{self, Client, ClientStatus, Lease, Options, Probe};
 use crate::cluster::Cluster;
 use crate::paxos::{ClientId, Slot};
 use crate::rsm::Shortage;
@@ -64,14 +64,17 @@ pub(super) struct ServiceClient {
     /// The time at which the last page arrived.
     page_at: Mutex<Instant>,
     log: Mutex<Option<CachedLogName>>,
+    /// Lets one call at a time ask for the name of the log.
+    naming: Semaphore,
     pub(super) clock: LogClock,
 }
 
-/// The name of the log that one client reads. A client refuses the nodes of any other log.
+/// The name of the log behind one connection of the reader. Its next one may reach a new cluster.
 #[derive(Debug)]
 struct CachedLogName {
     name: LogName,
-    reader: Weak<Client>,
+    /// The status of the reader, as it was when the name was requested.
+    reader: watch::Receiver<ClientStatus>,
     expires: Instant,
 }
 
@@ -90,6 +93,7 @@ impl ServiceClient {
             pages,
             page_at,
             log: None.into(),
+            naming: Semaphore::new(1),
         }
     }
 
@@ -139,7 +143,7 @@ impl ServiceClient {
     /// the name is unknown.
     pub(super) async fn log_headers(&self) -> HeaderMap {
         let mut headers = HeaderMap::new();
-        if let Ok(name) = self.log_name().await {
+        if let Ok(Ok(name)) = timeout(PROBE_TIMEOUT, self.log_name()).await {
             name.add_to(&mut headers);
         }
         headers
@@ -147,41 +151,48 @@ impl ServiceClient {
 
     /// Returns the name of the log, from the cache if possible.
     pub(super) async fn log_name(&self) -> Result<LogName, Error> {
-        let (reader, now) =
-            (Arc::downgrade(&self.client(&self.reader, Duration::ZERO)), Instant::now());
-        let stale = match lock(&self.log).as_mut().filter(|it| it.reader.ptr_eq(&reader)) {
-            Some(cached) if now < cached.expires => return Ok(cached.name.clone()),
-            Some(cached) => {
-                // Other calls use the cached name while this one asks.
-                cached.expires = now + LOG_NAME_TTL;
-                Some(cached.name.clone())
-            }
-            None => None,
+        let client = self.client(&self.reader, Duration::ZERO);
+        let cached = || {
+            let log = lock(&self.log);
+            let log = log.as_ref().filter(|it| it.reader.same_channel(&client.status()))?;
+            (!log.reader.has_changed().ok()?).then(|| (log.name.clone(), log.expires))
         };
-        self.end_of_log().await.map(|(name, _)| name).or_else(|error| stale.ok_or(error))
+        let asking = async {
+            let _permit = match cached() {
+                Some((name, expires)) if Instant::now() < expires => return Ok(name),
+                // Other calls use an expired name while one asks.
+                Some((name, _)) if self.naming.available_permits() == 0 => return Ok(name),
+                _ => self.naming.acquire().await,
+            };
+            match cached() {
+                Some((name, expires)) if Instant::now() < expires => Ok(name),
+                _ => self.end_of_log().await.map(|(name, _)| name),
+            }
+        };
+        client.within(CALL_TIMEOUT, asking).await.unwrap_or_else(|| Err(unavailable(&client)))
     }
 
     /// Returns the name of the log, and a slot above that of every acknowledged command.
     pub(super) async fn end_of_log(&self) -> Result<(LogName, Slot), Error> {
         let client = self.client(&self.reader, Duration::ZERO);
         let ask = async || {
-            let node = client.status().borrow().connected?;
+            let mut reader = client.status();
+            let node = reader.borrow_and_update().connected?;
             let mut probe = Probe::find_node(&self.cluster, node, PROBE_TIMEOUT).await.ok()?;
-            probe.status_after_read().await.ok()?
+            Some((probe.status_after_read().await.ok()??, reader))
         };
         let asking = async {
             loop {
-                if let Ok(Some(status)) = timeout(PROBE_TIMEOUT, ask()).await {
-                    return Ok(status);
+                if let Ok(Some(found)) = timeout(PROBE_TIMEOUT, ask()).await {
+                    return Ok(found);
                 }
                 sleep(PROBE_BACKOFF).await;
             }
         };
-        let status = call_shared(&self.reader, &client, CALL_TIMEOUT, asking).await?;
+        let (status, reader) = call_shared(&self.reader, &client, CALL_TIMEOUT, asking).await?;
         let name = LogName::of(&self.cluster.identity(), &status);
         let is_partial = name.parts().len() < usize::from(status.members);
         let expires = Instant::now() + if is_partial { PARTIAL_LOG_NAME_TTL } else { LOG_NAME_TTL };
-        let reader = Arc::downgrade(&client);
         *lock(&self.log) = Some(CachedLogName { name: name.clone(), reader, expires });
         Ok((name, status.applied))
     }

@@ -96,7 +96,6 @@ assert WebhookClient(sys.argv[1] + "x").send(text="no").status_code == 401
 
 /// Runs `python_clients.py` against the manual's configuration of nginx, one of whose two gateways
 /// is down. The script says what each check guards.
-#[expect(dead_code, reason = "the list of tests follows")]
 pub(super) async fn behind_nginx() -> Result<(), Failed> {
     let (cluster, ports) = (running("all", 1).await?, Ports::reserve(2)?);
     std::fs::write(cluster.path("tokens"), "app secret\n")?;

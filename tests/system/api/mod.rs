@@ -76,6 +76,11 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("api::the_released_team_is_restored", &[Program("xz")], released::backup),
         test_if("api::slack_sdk_posts", &[Program(clients::PYTHON)], clients::slack),
         test_if(
+            "api::python_clients_work_behind_nginx",
+            &[Program(clients::PYTHON), Program("nginx")],
+            clients::behind_nginx,
+        ),
+        test_if(
             "api::an_event_source_resumes",
             &[Program("chromedriver"), Browser],
             clients::event_source,
