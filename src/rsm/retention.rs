@@ -114,7 +114,7 @@ impl Retention {
     /// Returns the size of the prefix that the limit on the size cuts; 0 within the limit.
     fn size_to_cut(&self, extent: Extent) -> u64 {
         let is_over = |max: &u64| {
-            extent.size() - self.base.size() > *max && extent.entries > self.base.entries + 1
+            extent.entries > self.base.entries + 1 && extent.size() - self.base.size() > *max
         };
         self.policy.max_bytes.filter(is_over).map_or(0, |max| {
             let step = (max / SIZE_STEPS).max(SIZE_STEP_BYTES_MIN.min(max / 4));

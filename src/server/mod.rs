@@ -412,8 +412,10 @@ fn open_log_file<W: Wal, M: StateMachine>(
     let Some((path, line_of)) = &options.log_file else { return Ok(None) };
     let mut log = LogFile::open(path, *line_of)?;
     while log.is_ahead() && log.next() < node.applied() {
-        let (next, entries) = node.entries(log.next(), event_loop::PAGE_BYTES);
-        log.take(next, &entries)?;
+        match node.raw_entries(log.next(), event_loop::PAGE_BYTES) {
+            Ok((next, entries)) => log.take(next, &entries)?,
+            Err(first) => log.skip_to(first)?,
+        }
     }
     if log.next() > node.applied() {
         let (path, next) = (path.display(), log.next());

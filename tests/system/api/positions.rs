@@ -43,3 +43,19 @@ pub(super) async fn another_log() -> Result<(), Failed> {
     })
     .await
 }
+
+/// Fails if a read skips cut lines silently, or if a read without a position is refused.
+pub(super) async fn cut_history() -> Result<(), Failed> {
+    for service in ["chat", "all"] {
+        let cluster = running(service, 1).await?;
+        cluster.send("one\ntwo\n")?;
+        let gateway = ApiGateway::start(&cluster, "").await?;
+        let first = gateway.http.call("GET /v1/lines").await?.ok()["lines"][1]["slot"].clone();
+        cluster.command(&format!("retention --before={first}")).run()?.success()?;
+        let gone = gateway.http.call("GET /v1/lines?from=0").await?;
+        gone.fails("410 gone");
+        assert_eq!(gone.json()["first"], first);
+        assert_eq!(gateway.http.call("GET /v1/lines").await?.ok()["lines"][0]["text"], "two");
+    }
+    Ok(())
+}

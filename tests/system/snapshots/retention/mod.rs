@@ -94,7 +94,7 @@ async fn by_size() -> Result<(), Failed> {
     let mut cluster = TestCluster::new(options(3), Cluster::with_all_services)?;
     let log_file = format!("--log-file={}", cluster.path("executed").display());
     cluster.set_flags(&PACE);
-    cluster.set_flags_of(NODES[1], &[PACE[0], PACE[1], &log_file]);
+    cluster.set_flags_of(NODES[1], &[&log_file]);
     cluster.up().await?;
     retain(&cluster, "--max-bytes=50kB")?;
     write(&cluster, 20, 1000)?;

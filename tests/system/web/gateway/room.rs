@@ -221,3 +221,24 @@ async fn fill_slots(cluster: &Cluster, count: usize) -> Result<(), Failed> {
     client.submit("".into()).await?.reply().await?;
     Ok(())
 }
+
+/// Fails if a gateway serves cut lines from its cache, or stops at a cut, before or after its start.
+async fn cut_history() -> Result<(), Failed> {
+    for shape in [Cluster::with_all_services, |chat| chat] {
+        let cluster = running(shape).await?;
+        let early = Web::of(&[&cluster], "")?;
+        let mut tab = early.tab(json!({})).await?;
+        cluster.send("one\ntwo\nthree\n")?;
+        let first = tab.lines_until("three").await?[2][0].clone();
+        cluster.command(&format!("retention --before={first}")).run()?.success()?;
+        assert_eq!(tab.next("begins").await?, first);
+        for web in [early, Web::of(&[&cluster], "")?] {
+            let mut tab = web.tab(json!({})).await?;
+            assert_eq!(tab.lines_until("three").await?.len(), 1);
+            assert_eq!(tab.next("begins").await?, first);
+            assert_eq!(tab.call(json!({ "older": first }), "older").await?, json!([0, first, []]));
+            assert_eq!(tab.call(json!({ "newer": 0 }), "newer").await?[2][0][2], "three");
+        }
+    }
+    Ok(())
+}
