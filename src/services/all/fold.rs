@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use unicode_normalization::UnicodeNormalization;
+use unicode_security::skeleton;
 
 use super::messages::NAME_BYTES_MAX;
 
@@ -27,6 +28,24 @@ pub(crate) fn fold_name(name: &[u8]) -> Bytes {
         folded.push(char);
     }
     folded.into()
+}
+
+/// Returns the confusable skeletons (Unicode TS 39) of a name. Names look alike if they share one.
+///
+/// A skeleton depends on case, and names do not. So there are three: of the name in lower case, as
+/// it is typed, and as it is typed with each capital that looks like `l` read as an `I`.
+pub(super) fn skeletons(name: &[u8]) -> [Bytes; 3] {
+    let of = |name: &str| -> String {
+        skeleton(name).filter(|char| !is_invisible(*char)).take(NAME_BYTES_MAX).collect()
+    };
+    let of_folded = |name: &str| {
+        fold_name(of(&String::from_utf8_lossy(&fold_name(name.as_bytes()))).as_bytes())
+    };
+    let is_capital_i =
+        |char: char| char.is_uppercase() && skeleton(char.encode_utf8(&mut [0; 4])).eq(['l']);
+    let name = String::from_utf8_lossy(name);
+    let with_i: String = name.chars().map(|it| if is_capital_i(it) { 'i' } else { it }).collect();
+    [of_folded(&name), of_folded(&of(&name)), of_folded(&of(&with_i))]
 }
 
 /// Folds a text of any length by the rules of [`fold_name`].

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::fold::fold_name;
+use super::moderation::{Author, Measure, NameRow, Removal, Settings};
 use super::refusal::Refusal;
 use crate::paxos::Slot;
 use crate::services::chat::Message;
@@ -62,11 +63,11 @@ pub(crate) const PAGE_ITEMS_MAX: usize = 1000;
 pub(crate) const PAGE_POLLS_MAX: usize = 20;
 
 /// The SHA-256 hash of a browser's secret. The gateway computes it; no node sees the secret.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct SecretHash(pub(crate) [u8; 32]);
 
 /// The id of a claim: the slot in which it was made. It is public, and gives no rights.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ClaimId(pub(crate) Slot);
 
 /// A name as it was typed, with the form in which it is compared.
@@ -75,6 +76,7 @@ pub(crate) struct Name {
     /// The name as readers see it.
     pub(crate) shown: Bytes,
     /// The result of [`fold_name`], recomputed at admission so that `apply` needs no Unicode data.
+    /// Under version 2, admission replaces it by that of a claimed name which looks the same.
     pub(crate) folded: Bytes,
 }
 
@@ -144,6 +146,8 @@ pub(crate) enum Command {
     Vote { by: Actor, poll: PollId, choice: u8 },
     /// Closes a poll if it is open: [`Reply::Done`]. For its asker, or a moderator.
     Close { by: Actor, poll: PollId },
+    /// Takes a measure: [`Reply::Done`]. For a moderator, under version 2.
+    Moderate { by: Actor, measure: Measure },
 }
 
 /// The reply to a [`Command`].
@@ -181,7 +185,8 @@ pub(crate) struct Member {
 pub(crate) struct Line {
     /// The log time in milliseconds since 1970; `None` for a line from a backup of `chat`.
     pub(crate) time_ms: Option<u64>,
-    /// The claim under which the line was written; `None` if the name was not claimed.
+    /// The claim under which the line was written; `None` if the name was not claimed. The value
+    /// also marks a moderator's line, so compare [`Line::author`] instead.
     pub(crate) claim: Option<ClaimId>,
     pub(crate) sender: Bytes,
     /// The text; `None` if the line is hidden. The archive itself always has the text.
@@ -243,6 +248,10 @@ pub(crate) enum Event {
     Voted { poll: PollId, voted: u64 },
     /// These polls were closed. Each has its outcome.
     Closed(Vec<Poll>),
+    /// A moderator has acted on people, or has hidden a poll. An open poll ends without `Closed`.
+    Removed(Removal),
+    /// The answer to [`Query::Settings`] has changed. The archive never holds a pinned notice.
+    SettingsChanged,
 }
 
 /// A query to the room. Each one reads a bounded part of the archive.
@@ -260,7 +269,7 @@ pub(crate) enum Query {
     /// Asks for all open polls, oldest first: [`Answer::Polls`].
     OpenPolls,
     /// Asks for up to [`PAGE_POLLS_MAX`] polls, open or closed, with ids below this one, newest
-    /// first: [`Answer::Polls`]. Ids have no gaps, so the list ends with poll 1.
+    /// first: [`Answer::Polls`]. Hidden polls are left out.
     Polls { before: Option<PollId> },
     /// Asks for up to [`PAGE_ITEMS_MAX`] claimed or blocked names whose folded form comes after
     /// this one: [`Answer::Names`]. An empty `after` begins the list.
@@ -270,6 +279,13 @@ pub(crate) enum Query {
     /// Like `From`, but also asks for the events that hide lines: [`Answer::Events`]. A node of
     /// release 0.3.0 answers [`Answer::Unreadable`].
     Events { from: Slot, limit: u32 },
+    /// Like `Names`, with the use of each name: [`Answer::NameRows`].
+    NameRows { after: Bytes },
+    /// Asks for up to [`PAGE_ITEMS_MAX`] authors after this one who were hidden after the slot
+    /// `from`: [`Answer::HiddenAuthors`].
+    HiddenAuthors { from: Slot, after: Option<Author> },
+    /// Asks for the moderator's switches and notice: [`Answer::Settings`].
+    Settings,
 }
 
 /// The answer to a [`Query`].
@@ -287,6 +303,10 @@ pub(crate) enum Answer {
         next: Slot,
         end: Slot,
     },
+    NameRows(Vec<NameRow>),
+    /// Each author comes with the slot below which the author's lines are hidden.
+    HiddenAuthors(Vec<(Author, Slot)>),
+    Settings(Settings),
 }
 
 /// A page of history: all matching lines in the slots `first..next`.
@@ -448,6 +468,10 @@ impl Event {
             Event::Hidden { line, .. } => format!("line {line} hidden"),
             Event::Opened(poll) => format!("room poll {} opened", poll.id),
             Event::Closed(polls) => polls.iter().map(result).collect::<Vec<_>>().join("; "),
+            Event::Removed(Removal { authors, polls, .. }) if authors.len() + polls.len() > 0 => {
+                format!("{} authors and {} room polls hidden", authors.len(), polls.len())
+            }
+            Event::Removed(_) | Event::SettingsChanged => return None,
             Event::Revoked { .. } | Event::Voted { .. } => return None,
         };
         Some(format!("{slot} {what}"))

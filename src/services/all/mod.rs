@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `machine` | the state machine, [`All`], which combines the room, locks and polls |
 //! | [`messages`] | the room's commands, replies, queries, answers, archive entries and limits |
+//! | [`moderation`] | the messages and limits that version 2 adds for moderators |
 //! | `refusal` | the reasons for which the room refuses a command |
 //! | `fold` | the comparison of names and of search terms |
 //! | [`topics`] | the commands, queries, answers, archive entries and limits of topics |
@@ -21,6 +22,9 @@
 //! id. So a person who claims a freed name gets no rights over the lines, polls and votes of its
 //! former owner. A moderator frees and blocks names.
 //!
+//! Under version 2, names that look alike are one name. A browser has a few names and one vote in a
+//! poll, and the block of a name also holds for its browser.
+//!
 //! # Trust
 //!
 //! Gateways authenticate moderators, logins and tokens, and the room trusts the gateways. With TLS,
@@ -31,6 +35,9 @@
 //! Hiding does not change the archive. The state holds the slots of hidden lines, and a node
 //! removes their text from query answers and subscriptions ([`shown`](crate::StateMachine::shown)).
 //! [`Event::Hidden`] informs readers that already have the line.
+//!
+//! Version 2 also hides polls, and all that an author has written before a slot. One row of the
+//! state covers any number of that author's lines, and [`Event::Removed`] informs readers.
 //!
 //! # Polls
 //!
@@ -50,6 +57,7 @@ pub(crate) mod deadline;
 pub(crate) mod fold;
 mod machine;
 pub(crate) mod messages;
+pub(crate) mod moderation;
 mod refusal;
 pub(crate) mod topics;
 

@@ -7,6 +7,7 @@ use super::messages::{
     NAME_BYTES_MAX, NAMES_MAX, OPEN_POLLS_MAX, OPEN_POLLS_PER_NAME_MAX, QUESTION_BYTES_MAX, Reply,
     VOTES_MAX,
 };
+use super::moderation::{HIDDEN_AUTHORS_MAX, NAMES_PER_BROWSER_MAX, NOTICE_BYTES_MAX};
 use crate::paxos::Slot;
 
 const KEY_TTL_MINUTES: u64 = KEY_TTL_MS / 60_000;
@@ -26,9 +27,12 @@ pub(crate) enum Refusal {
     NameTaken,
     #[error("the name belongs to an API token: choose another name")]
     NameOfToken,
-    #[error("a moderator has blocked this name: choose another name")]
+    #[error("a moderator has blocked this name or this browser: only a moderator can lift that")]
     NameBlocked,
-    #[error("the name is not claimed, or a moderator has freed it: join the room with it again")]
+    #[error(
+        "the name is not claimed, or a moderator has freed it: join the room with it again, if \
+         the room takes new names"
+    )]
     NotClaimed,
     #[error("the room has its limit of {NAMES_MAX} names: ask a moderator to free unused ones")]
     TooManyNames,
@@ -44,7 +48,10 @@ pub(crate) enum Refusal {
     HiddenQuota,
     #[error("the room has its limit of lines that authors may hide: ask a moderator to hide it")]
     TooManyHidden,
-    #[error("the room has its limit of hidden lines, also for moderators: start a new cluster")]
+    #[error(
+        "the room has its limit of hidden lines, also for moderators: hide all lines of an author, \
+         or cut old lines with `indelible retention`"
+    )]
     HiddenReserveUsed,
     #[error("this idempotency key was used with other content: use a new key for each request")]
     KeyReused,
@@ -84,6 +91,24 @@ pub(crate) enum Refusal {
     TooManyVotes,
     #[error("only its asker or a moderator may close a poll")]
     NotAsker,
+    #[error("a moderator has closed the room to new names: ask a moderator to open it")]
+    ClosedToNewNames,
+    #[error(
+        "this browser has {NAMES_PER_BROWSER_MAX} names already: use one of them, or ask a \
+         moderator to free one"
+    )]
+    BrowserQuota,
+    #[error("nobody has this name: check it in the list of names")]
+    NoSuchName,
+    #[error("the author of this line no longer has its name, so there is nobody to block")]
+    AuthorLeft,
+    #[error(
+        "the room has its limit of {HIDDEN_AUTHORS_MAX} hidden authors: cut old history with \
+         `indelible retention`"
+    )]
+    TooManyHiddenAuthors,
+    #[error("the notice is longer than {NOTICE_BYTES_MAX} bytes: shorten it")]
+    LongNotice,
 }
 
 impl Refusal {

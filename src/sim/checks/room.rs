@@ -92,7 +92,7 @@ impl RoomModel {
                 }
             }
             Event::Hidden { line, .. } => _ = self.hidden.insert(*line, slot),
-            Event::Line(_) | Event::Revoked { .. } => (),
+            _ => (),
         }
     }
 }

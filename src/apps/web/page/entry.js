@@ -9,7 +9,8 @@ import { folded } from "./words.js";
 
 export class Entry {
   /** `on.send` sends a message, and `on.reconnect` begins a connection with a new `hello`.
-   * `on.change` is called when `you` has changed, and `on.named` when a chosen name is accepted. */
+   * `on.change` is called when `you` has changed, and `on.named` when a chosen name is accepted.
+   * `on.signedOut` is called in each tab when the person has signed out. */
   constructor(on) {
     this.on = on;
     takeLink();
@@ -23,7 +24,15 @@ export class Entry {
     $("me").onclick = () => this.open();
     $("name-cancel").addEventListener("click", () => tab.set("reads", true));
     $("copy").onclick = () => this.copyLink();
+    browser.watch("signed-out", on.signedOut);
     $("sign-out").onclick = () => {
+      // The next person gets a new secret, which no link of this person has.
+      for (const key of ["name", "moderator", "read"]) browser.set(key, null);
+      browser.set("secret", randomId());
+      browser.set("signed-out", randomId());
+      on.signedOut();
+    };
+    $("stop-moderating").onclick = () => {
       browser.set("moderator", null);
       on.reconnect();
       $("naming").close();
@@ -159,7 +168,7 @@ export class Entry {
     $("name").value = this.room.login ? this.you.name : name;
     $("name-error").textContent = why ?? "";
     $("moderator-error").textContent = "";
-    $("device").open = $("moderating").open = false;
+    $("device").open = $("moderating").open = $("leaving").open = false;
     if (!$("naming").open) $("naming").showModal();
     $("name").select();
   }
@@ -187,6 +196,9 @@ export class Entry {
     $("device-link").value = name ? `${location.origin}${location.pathname}#${fields}` : "";
     $("moderating").hidden = !moderation;
     $("moderator-form").hidden = moderator;
-    $("sign-out").hidden = !moderator;
+    $("stop-moderating").hidden = !moderator;
+    $("leaving").hidden = login || !(name || moderator || browser.get("name"));
+    const back = all ? " To get the name back, keep the link for another device, or ask a moderator." : "";
+    $("leaving-rule").textContent = `This browser forgets your name and all unsent text.${back}`;
   }
 }

@@ -1,55 +1,100 @@
-// The dialogs that hide a line, and that free or block a name.
+// The moderator's part of the page: the dialog of a line, the switches, and the pinned notice.
 
-import { $, make, onSubmit } from "./dom.js";
-import { isName } from "./session.js";
-import { quoted } from "./texts.js";
+import { $, onSubmit } from "./dom.js";
+import { Names } from "./names.js";
+import { bytes, split } from "./session.js";
+import { words } from "./words.js";
+
+const NOTICE_BYTES = 1000;
 
 export class Moderation {
-  /** `act` submits an action. */
-  constructor(act) {
-    /** The slot of the line that the dialog shows. */
-    this.slot = null;
+  /** `on.act` submits an action, and `on.send` sends a message. */
+  constructor(on) {
+    this.names = new Names(on);
+    /** The line that the dialog shows. */
+    this.line = null;
+    this.isModerator = false;
+    this.settings = { closed: false, polls_restricted: false, notice: "" };
     onSubmit("hiding-form", () => {
-      act({ hide: this.slot });
+      const { slot } = this.line;
+      // The block comes first, so that the author adds no line after the hiding.
+      if ($("block-author").checked) on.act({ block_author: slot });
+      on.act($("hide-author").checked ? { hide_author: slot } : { hide: slot });
       $("hiding").close();
     });
     $("hiding").addEventListener("close", () => {
-      if (!$("hiding").open) $("hiding-text").textContent = "";
+      if (!$("hiding").open) $("hiding-text").textContent = $("hiding-author").textContent = "";
     });
     $("manage").onclick = () => {
-      const names = [...document.querySelectorAll("#names b, #lines b")].map(it => it.textContent);
-      $("known").replaceChildren(...[...new Set(names)].map(value => make("option", { value })));
-      $("managed").value = $("manage-error").textContent = "";
+      $("notice").value = this.settings.notice;
+      $("manage-status").textContent = "";
       $("managing").showModal();
+      this.names.open();
     };
-    // Enter chooses neither action: the buttons do.
-    onSubmit("managing-form", () => $("free").focus());
-    for (const kind of ["free", "block"]) {
-      $(kind).onclick = () => {
-        const name = $("managed").value.trim();
-        if (!isName(name)) {
-          $("manage-error").textContent = "A name has 1 to 32 characters, and no colon.";
-          return;
-        }
-        act({ [kind]: name });
-        $("managing").close();
-      };
-    }
+    $("close-room").onchange = () => on.act({ close_room: $("close-room").checked });
+    $("restrict-polls").onchange = () => on.act({ restrict_polls: $("restrict-polls").checked });
+    onSubmit("notice-form", () => {
+      const pin = split($("notice").value).join(" ").trim();
+      if (bytes(pin) <= NOTICE_BYTES) on.act({ pin });
+      else $("manage-status").textContent = `A notice has at most ${NOTICE_BYTES} bytes.`;
+    });
+    $("unpin").onclick = () => {
+      $("notice").value = "";
+      on.act({ pin: "" });
+    };
   }
 
-  /** Asks whether to hide this line. */
-  confirm({ slot, text }) {
-    this.slot = slot;
-    $("hiding-text").textContent = text;
+  /** Asks whether to hide this line. A moderator can also act on its author. */
+  confirm(line) {
+    this.line = line;
+    $("hiding-text").textContent = line.text;
+    $("hiding-author").textContent = line.name;
+    $("hiding-more").hidden = !this.isModerator;
+    $("hide-author").checked = $("block-author").checked = false;
     $("hiding").showModal();
   }
 
-  onHidden(slot) {
-    if (slot === this.slot) $("hiding").close();
+  /** Closes the dialog if its line is hidden. */
+  remove(isHidden) {
+    if (this.line && isHidden(this.line)) $("hiding").close();
   }
 
-  onYou({ moderator, blocked }) {
+  onYou({ name, moderator }) {
+    this.isModerator = moderator;
+    this.names.own = name;
+    document.body.classList.toggle("moderator", moderator);
     $("manage").hidden = !moderator;
-    $("blocked").textContent = blocked?.length ? `Blocked: ${blocked.map(quoted).join(", ")}` : "";
+    if (!moderator) $("managing").close();
+    this.drawAsk();
+  }
+
+  onSettings(settings) {
+    this.settings = settings;
+    this.drawSwitches();
+    this.drawAsk();
+    $("pinned").hidden = $("unpin").hidden = !settings.notice;
+    $("pinned-text").replaceChildren(words(settings.notice));
+    $("closed").hidden = !settings.closed;
+  }
+
+  /** Shows the outcome of an action in the open dialog, which covers the page's notices. */
+  onDone(text, isRefused) {
+    if (!$("managing").open) return;
+    const status = $("manage-status");
+    // The success of a later part of a long list must not replace a refusal.
+    if (isRefused || !this.names.isBusy || !status.classList.contains("error")) {
+      status.className = isRefused ? "error" : "soft";
+      status.textContent = text;
+    }
+    if (isRefused) this.drawSwitches();
+  }
+
+  drawSwitches() {
+    $("close-room").checked = this.settings.closed;
+    $("restrict-polls").checked = this.settings.polls_restricted;
+  }
+
+  drawAsk() {
+    $("ask").hidden = this.settings.polls_restricted && !this.isModerator;
   }
 }

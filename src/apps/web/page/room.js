@@ -41,8 +41,14 @@ let resting = null, reader = null, stored = null;
 const send = message => isAdmitted && link.send(message);
 
 const status = new Status(drawWaiting);
-const entry = new Entry({ send, reconnect, change: drawReader, named: () => composer.submit() });
-const moderation = new Moderation(act);
+const entry = new Entry({
+  send,
+  reconnect,
+  change: drawReader,
+  named: () => composer.submit(),
+  signedOut,
+});
+const moderation = new Moderation({ act, send });
 const attention = new Attention(({ slot }) => (slot === undefined ? showView("polls") : goToLine(slot)));
 const reading = new Reading({
   send,
@@ -110,7 +116,7 @@ const on = {
     if (!isNew) return;
     hasState = false;
     for (const action of session.expire(Date.now())) report(action, "may not have arrived.");
-    for (const part of [reading, search, polls, invitation, exporter]) part.resume();
+    for (const part of [reading, search, polls, invitation, exporter, moderation.names]) part.resume();
     sendDue();
   },
   you(you) {
@@ -127,12 +133,11 @@ const on = {
   newer: answer => reading.onAnswer("newer", answer),
   around: answer => reading.onAnswer("around", answer),
   found: answer => search.onFound(answer),
-  hidden(slots) {
-    onHidden(slots, []);
-    slots.forEach(slot => moderation.onHidden(slot));
-  },
+  hidden: slots => onHidden(slots, []),
   removed: authors => onHidden([], authors),
   hidden_polls: ids => polls.onHidden(ids),
+  settings: settings => moderation.onSettings(settings),
+  names: part => moderation.names.onNames(part),
   taken([number, slot]) {
     session.onTaken(number, slot);
     onAnswered();
@@ -150,7 +155,8 @@ const on = {
     if (!action) return;
     if (why) report(action, `was refused. ${why}`);
     else if (action.vote) polls.onVoted(action.vote);
-    else if (action.free || action.block) succeed(`${ofAction(action)} is done.`);
+    else if ("block_author" in action) succeed(`${ofAction(action)} is done.`);
+    moderation.onDone(`${ofAction(action)} ${why ? `was refused. ${why}` : "is done."}`, Boolean(why));
     if (!why) announce(`${ofAction(action)} is done.`);
     sendDue();
   },
@@ -197,12 +203,22 @@ function adoptLog() {
 
 function onHidden(slots, authors) {
   reading.onHidden(slots, authors);
-  for (const part of [search, attention]) part.remove(line => reading.isHidden(line));
+  for (const part of [search, attention, moderation]) part.remove(line => reading.isHidden(line));
 }
 
 function reconnect() {
   isAdmitted = false;
   link.open();
+}
+
+/** Drops what this tab has of the person who has signed out, and loads the page again. */
+function signedOut() {
+  if (!session.keep()) send("bye");
+  link.close();
+  session = new Session(null);
+  composer.set("");
+  tab.set("reads", null);
+  location.reload();
 }
 
 /** Forgets all that belongs to the former log. Nothing is sent again: the new log may have an
@@ -267,6 +283,7 @@ function drawWaiting() {
   reading.log.showWaiting(session.waiting(), status.isStuck());
   reading.log.showHiding(actions.filter(it => "hide" in it).map(it => it.hide));
   polls.setOwn(entry.you.name, actions);
+  moderation.names.setBusy(actions.length > 0);
 }
 
 function drawReader() {

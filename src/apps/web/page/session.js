@@ -70,7 +70,7 @@ export class Session {
 
   /** Removes and returns the actions whose repetition could take effect a second time. */
   expire(now) {
-    const isSafe = ({ action }) => ["vote", "close", "hide"].some(kind => kind in action);
+    const isSafe = ({ action }) => ["vote", "close", "hide", "hide_poll"].some(kind => kind in action);
     const expired = this.actions.filter(it => now - it.sentAt > REPEAT && !isSafe(it));
     return expired.map(({ id }) => this.onDone(id));
   }

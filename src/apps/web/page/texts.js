@@ -15,11 +15,18 @@ export const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s
 export const quoted = text => `“\u2068${text}\u2069”`;
 
 /** Returns the subject of a sentence about an action. */
-export function ofAction({ vote, ask, free, block, ...other }) {
+export function ofAction({ vote, ask, free_names: free, block_names: block, ...other }) {
   if (vote) return "Your vote";
   if (ask) return `Your question ${quoted(ask.question)}`;
-  if (free) return `Freeing ${quoted(free)}`;
-  if (block) return `Blocking ${quoted(block)}`;
+  const whom = ({ names }) => (names.length === 1 ? quoted(names[0]) : counted(names.length, "name"));
+  if (free) return `Freeing ${whom(free)}`;
+  if (block) return `Blocking ${whom(block)}`;
+  if ("hide_author" in other) return "Hiding all lines of the author";
+  if ("block_author" in other) return "Blocking the author";
+  if ("hide_poll" in other) return "Hiding the poll";
+  if ("pin" in other) return other.pin ? "Pinning the notice" : "Removing the notice";
+  if ("close_room" in other) return `${other.close_room ? "Closing" : "Opening"} the room to new names`;
+  if ("restrict_polls" in other) return "Changing who opens polls";
   return "hide" in other ? `Hiding line ${other.hide}` : "Closing the poll";
 }
 

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep_until};
 use unicode_normalization::UnicodeNormalization;
 
 use super::frames::{Hello, Locked};
-use super::text::check_name;
+use super::text::login_name;
 use crate::apps::web::guard::Warnings;
 use crate::services::all::fold::fold_chars;
 
@@ -213,8 +213,9 @@ impl Admission {
             ));
         };
         let name = std::str::from_utf8(value.as_bytes()).unwrap_or_default().trim();
-        check_name(name).map_err(|rule| format!("The proxy's {header} is no name. {rule}"))?;
-        Ok(Some(name.to_owned()))
+        login_name(name)
+            .map(Some)
+            .map_err(|rule| format!("The proxy's {header} is no name. {rule}"))
     }
 
     /// Returns the client's address: the last hop that is not a trusted proxy. A browser can forge

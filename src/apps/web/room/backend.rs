@@ -26,7 +26,7 @@ pub(super) trait Backend: Send + Sync {
     /// Returns the service and session id for a page's id, which is given as text and as a number.
     fn session(&self, text: &str, id: ClientId) -> (&'static str, ClientId);
     /// Validates the text of a line, and encodes the command that appends it.
-    fn say(&self, name: String, proof: Proof, text: String) -> Result<Bytes, String>;
+    fn say(&self, by: Actor, text: String) -> Result<Bytes, String>;
     /// Returns up to `count` lines before a slot.
     fn older(&self, slot: u64, count: u32) -> Read<'_>;
     /// Returns a page of lines from a slot on. The page is empty only at the end of the log.
@@ -42,9 +42,9 @@ impl Backend for RoomClient {
         (all::NAME, own_id("session", text))
     }
 
-    fn say(&self, name: String, proof: Proof, text: String) -> Result<Bytes, String> {
+    fn say(&self, by: Actor, text: String) -> Result<Bytes, String> {
         check_line(&text, true)?;
-        Ok(Command::Say { by: Actor::new(name, proof), key: None, text: text.into() }.encode())
+        Ok(Command::Say { by, key: None, text: text.into() }.encode())
     }
 
     fn older(&self, slot: u64, count: u32) -> Read<'_> {
@@ -94,9 +94,9 @@ impl Backend for QueryClient {
         (Service::Chat.name(), id)
     }
 
-    fn say(&self, name: String, _: Proof, text: String) -> Result<Bytes, String> {
+    fn say(&self, by: Actor, text: String) -> Result<Bytes, String> {
         check_line(&text, false)?;
-        Ok(Message { sender: name.into(), text: text.into() }.encode())
+        Ok(Message { sender: by.name.shown, text: text.into() }.encode())
     }
 
     fn older(&self, slot: u64, count: u32) -> Read<'_> {

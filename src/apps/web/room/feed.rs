@@ -100,10 +100,10 @@ pub(super) async fn of_chat(
     }
 }
 
-/// Subscribes to an `all` cluster, and notifies `polls_changed` when a poll of the room changes.
+/// Subscribes to an `all` cluster, and notifies when the room's polls or settings change.
 pub(super) async fn of_room(
     (cluster, nodes): (Cluster, Nodes),
-    polls_changed: Arc<Notify>,
+    [polls_changed, settings_changed]: [Arc<Notify>; 2],
     lines: LineCache,
 ) {
     let room = RoomClient::open(&cluster);
@@ -118,6 +118,7 @@ pub(super) async fn of_room(
     let Ok(mut pages) = room.0.subscribe(Slot(first)).await else { return };
     while let Some(mut page) = pages.recv().await {
         let (mut batch, mut hidden) = (VecDeque::<(Slot, all::Line)>::new(), Vec::new());
+        let mut removals = Vec::new();
         let next = loop {
             for Entry { slot, body } in &page.entries {
                 match Event::decode(body) {
@@ -125,7 +126,14 @@ pub(super) async fn of_room(
                         batch.push_back((*slot, line))
                     }
                     Some(Event::Hidden { line, .. }) => hidden.push(line.0),
-                    Some(Event::Revoked { claim, .. }) => drop(lines.revocations.send(claim)),
+                    Some(Event::Revoked { claim, .. }) => {
+                        drop(lines.revocations.send(claim.into_iter().collect()));
+                    }
+                    Some(Event::Removed(removal)) => {
+                        removals.push((*slot, removal));
+                        polls_changed.notify_one();
+                    }
+                    Some(Event::SettingsChanged) => settings_changed.notify_one(),
                     Some(Event::Opened(_) | Event::Voted { .. } | Event::Closed(_)) => {
                         polls_changed.notify_one();
                     }
@@ -152,6 +160,9 @@ pub(super) async fn of_room(
         }
         if !hidden.is_empty() {
             lines.hide(hidden);
+        }
+        for (slot, removal) in removals {
+            lines.remove(slot, removal);
         }
     }
 }

@@ -13,7 +13,11 @@ macro_rules! with_scripts {
             File {
                 path: "/room.css",
                 kind: STYLE,
-                text: concat!(include_str!("../page/shared.css"), include_str!("../page/room.css")),
+                text: concat!(
+                    include_str!("../page/shared.css"),
+                    include_str!("../page/room.css"),
+                    include_str!("../page/moderation.css"),
+                ),
             },
             $(File {
                 path: concat!("/", $name, ".js"),
@@ -26,6 +30,6 @@ macro_rules! with_scripts {
 
 pub(super) const FILES: &[File] = with_scripts! {
     "room", "session", "link", "log", "panels", "texts", "dom", "storage", "entry", "polls",
-    "search", "composer", "words", "moderation", "status", "reading", "attention", "fragment",
-    "invitation", "export"
+    "search", "composer", "words", "moderation", "names", "status", "reading", "attention",
+    "fragment", "invitation", "export"
 };

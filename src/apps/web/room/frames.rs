@@ -15,6 +15,7 @@ use axum::extract::ws::Utf8Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::export::{Part, Table};
+use super::moderation::{Author, NameRow, Settings};
 use super::nodes::State;
 
 /// The version of these messages. A page with another version must be loaded again.
@@ -52,6 +53,8 @@ pub(super) enum FromPage {
     Name(String),
     /// Presents the moderator secret, once for each connection. Answered by `you`.
     Moderate(String),
+    /// Asks for the claimed and blocked names, as a moderator. Answered by one or more `names`.
+    Names,
     /// An action with an id of 32 random hexadecimal digits. Answered by `done`. Until then, the
     /// page resends the action after each `hello`, and the id makes that idempotent. Actions,
     /// `name` and `moderate` take effect in the order in which they are sent.
@@ -69,7 +72,7 @@ pub(super) enum FromPage {
 /// A change other than a line, as in `{"do": ["5f..", {"vote": [7, 0]}]}`. Only `vote` and `ask`
 /// without choices work on clusters other than `all`.
 #[derive(Debug, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 pub(super) enum Action {
     /// Votes in a poll for the choice with this index. Without choices, 0 is yes and 1 is no.
     Vote(u64, u8),
@@ -86,8 +89,25 @@ pub(super) enum Action {
     Hide(u64),
     /// Releases a name's claim or lifts its block, as a moderator.
     Free(String),
-    /// Blocks a name, as a moderator.
+    /// Blocks a claimed name and its browser. This and all later actions are for moderators.
     Block(String),
+    /// Frees these names, or none if one is unknown. `hide` also hides the lines and polls of their
+    /// holders, and deletes their votes in open polls.
+    FreeNames { names: Vec<String>, hide: bool },
+    /// Like `FreeNames`, and blocks the names.
+    BlockNames { names: Vec<String>, hide: bool },
+    /// Hides the lines and polls of the author of the line in this slot, and deletes open votes.
+    HideAuthor(u64),
+    /// Blocks the author of the line in this slot.
+    BlockAuthor(u64),
+    /// Hides a poll of the room, and ends it if it is open.
+    HidePoll(u64),
+    /// Sets whether the room refuses new names.
+    CloseRoom(bool),
+    /// Sets whether only moderators open polls.
+    RestrictPolls(bool),
+    /// Pins this notice; an empty text removes it.
+    Pin(String),
 }
 
 /// The state of the page. All fields but `page`, `session` and `name` may be absent.
@@ -123,7 +143,7 @@ pub(super) struct Hello {
 
 /// A message to a page.
 #[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 pub(super) enum ToPage {
     /// The gateway refuses the page and closes the connection. `text` explains the remedy.
     Locked { why: Locked, text: String },
@@ -147,6 +167,14 @@ pub(super) enum ToPage {
     /// The lines in these slots are hidden. The page removes them and remembers the slots, since an
     /// answer in flight may contain them. After `hello`, all hidden slots from `first` on are sent.
     Hidden(Vec<u64>),
+    /// Like `Hidden`, for all lines of each of these authors below a slot.
+    Removed(Vec<(Author, u64)>),
+    /// These polls are hidden. Later messages leave them out.
+    HiddenPolls(Vec<u64>),
+    /// The moderator's switches and the pinned notice.
+    Settings(Settings),
+    /// A part of the answer to `names`.
+    Names { rows: Vec<NameRow>, last: bool },
     /// Acknowledges the page's line with this number, and gives its slot if that is still known.
     Taken(u64, Option<u64>),
     /// The page's line with this number is refused, for this reason. The number is used up.
@@ -228,35 +256,44 @@ pub(super) struct You {
     /// The name under which the person writes and votes; null if the person must choose one.
     pub(super) name: Option<String>,
     pub(super) moderator: bool,
-    /// For a moderator: the names that are blocked.
+    /// For a moderator: some of the blocked names. `names` lists them all.
     pub(super) blocked: Vec<String>,
     /// The reason why the name or the moderator secret was not accepted.
     pub(super) sorry: Option<String>,
 }
 
-/// A line, as `[slot, name, text]`, or `[slot, name, text, time]` if it has a timestamp. Name and
-/// text are escaped by [`shown`](super::text::shown).
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A line, as `[slot, name, text, time, claim, is_moderator]` without the absent values at the end.
+/// Name and text are escaped by [`shown`](super::text::shown).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Line {
     pub(super) slot: u64,
     pub(super) name: String,
     pub(super) text: String,
     pub(super) time: Option<u64>,
+    pub(super) claim: Option<u64>,
+    pub(super) is_moderator: bool,
 }
 
 impl Line {
     /// Returns the approximate size of the line in a message, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.name.len() + self.text.len() + if self.time.is_some() { 34 } else { 20 }
+        let claim = if self.claim.is_some() { 8 } else { 0 };
+        self.name.len() + self.text.len() + claim + if self.time.is_some() { 34 } else { 20 }
+    }
+
+    pub(super) fn author(&self) -> Author {
+        self.claim.map_or_else(|| Author::Guest(self.name.clone()), Author::Claim)
     }
 }
 
 impl Serialize for Line {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Line { slot, name, text, time } = self;
-        match time {
-            Some(time) => (slot, name, text, time).serialize(serializer),
-            None => (slot, name, text).serialize(serializer),
+        let Line { slot, name, text, time, claim, is_moderator } = self;
+        match (time, claim) {
+            _ if *is_moderator => (slot, name, text, time, claim, true).serialize(serializer),
+            (_, Some(claim)) => (slot, name, text, time, claim).serialize(serializer),
+            (Some(time), None) => (slot, name, text, time).serialize(serializer),
+            (None, None) => (slot, name, text).serialize(serializer),
         }
     }
 }
@@ -297,6 +334,8 @@ pub(super) struct PastPoll {
     pub(super) question: String,
     /// The choices; empty for yes/no.
     pub(super) choices: Vec<String>,
+    /// The name of the asker, if it is known.
+    pub(super) asker: Option<String>,
     /// The votes for each choice, or for yes and no.
     pub(super) counts: Vec<u64>,
     /// The time of the close, if it is known.
@@ -349,7 +388,8 @@ mod tests {
         let hello = read(r#"{"hello":{"page":1,"session":"5f","after":null,"name":""}}"#);
         assert!(matches!(hello, FromPage::Hello(Hello { after: None, next: None, .. })));
         assert!(matches!(read(r#""bye""#), FromPage::Bye));
-        let line = Line { slot: 3, name: "ann".to_owned(), text: "hi".to_owned(), time: None };
+        let line =
+            Line { slot: 3, name: "ann".to_owned(), text: "hi".to_owned(), ..Line::default() };
         let lines = ToPage::Lines(0, 4, vec![line.clone(), Line { time: Some(9), ..line }]);
         assert_eq!(lines.text(), r#"{"lines":[0,4,[[3,"ann","hi"],[3,"ann","hi",9]]]}"#);
     }

@@ -82,13 +82,15 @@ impl Span {
 /// Returns the line in an entry of a chat cluster.
 pub(super) fn chat_line(entry: &Entry) -> Option<Line> {
     let Message { sender, text } = Message::decode(&entry.body)?;
-    Some(Line { slot: entry.slot.0, name: shown(&sender), text: shown(&text), time: None })
+    Some(Line { slot: entry.slot.0, name: shown(&sender), text: shown(&text), ..Line::default() })
 }
 
 /// Returns a line of an `all` cluster, unless it is hidden.
 pub(super) fn room_line(slot: Slot, line: &all::Line) -> Option<Line> {
     let text = shown_with_line_ends(line.text.as_ref()?);
-    Some(Line { slot: slot.0, name: shown(&line.sender), text, time: line.time_ms })
+    let (name, claim) = (shown(&line.sender), line.claim.map(|claim| claim.unmarked().0.0));
+    let is_moderator = line.is_by_moderator();
+    Some(Line { slot: slot.0, name, text, time: line.time_ms, claim, is_moderator })
 }
 
 /// Answers a tab's history queries in order. Returns if the nodes refuse the gateway.

@@ -3,16 +3,19 @@
 //! The nodes send each line once and the gateway encodes it once, however many pages are open.
 //! Under heavy load, pages get only the newest lines, and load older lines on demand.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::extract::ws::Utf8Bytes;
 use tokio::sync::{broadcast, watch};
 
 use super::frames::{Line, PART_BYTES, ToPage};
 use super::history::{PAGE_LINES, Span, fitting};
+use super::moderation::Author;
 use super::socket::Out;
+use crate::paxos::Slot;
 use crate::services::all::ClaimId;
+use crate::services::all::moderation::Removal;
 
 const MESSAGES_MAX: usize = 64;
 
@@ -68,8 +71,8 @@ impl Newest {
         }
     }
 
-    fn hide(&mut self, slots: &[u64]) {
-        self.lines.retain(|line| !slots.contains(&line.slot));
+    fn hide(&mut self, is_hidden: impl Fn(&Line) -> bool) {
+        self.lines.retain(|line| !is_hidden(line));
         self.messages = Mutex::default();
     }
 }
@@ -80,8 +83,8 @@ pub(super) struct LineCache {
     /// `None` until the feed has reached a node.
     newest: watch::Sender<Option<Newest>>,
     hides: broadcast::Sender<Utf8Bytes>,
-    /// Reports each name that is freed or blocked, with the claim that has ended.
-    pub(super) revocations: broadcast::Sender<Option<ClaimId>>,
+    /// Reports each measure against names, with the claims whose owners it may affect.
+    pub(super) revocations: broadcast::Sender<Arc<[ClaimId]>>,
 }
 
 impl LineCache {
@@ -100,9 +103,27 @@ impl LineCache {
 
     /// Removes hidden lines from the cache and from all open pages.
     pub(super) fn hide(&self, slots: Vec<u64>) {
-        self.newest.send_modify(|newest| newest.get_or_insert_default().hide(&slots));
+        let is_hidden = |line: &Line| slots.contains(&line.slot);
+        self.newest.send_modify(|newest| newest.get_or_insert_default().hide(is_hidden));
         // Sending fails only if no tab is open.
         let _ = self.hides.send(ToPage::Hidden(slots).text());
+    }
+
+    /// Applies the removal in a slot to the cache and to all open pages.
+    pub(super) fn remove(&self, Slot(at): Slot, Removal { authors, polls, claims }: Removal) {
+        if !authors.is_empty() {
+            let authors: BTreeSet<Author> =
+                authors.iter().map(|(author, _)| author.into()).collect();
+            let is_hidden = |line: &Line| line.slot < at && authors.contains(&line.author());
+            self.newest.send_modify(|newest| newest.get_or_insert_default().hide(is_hidden));
+            let removed = ToPage::Removed(authors.into_iter().map(|it| (it, at)).collect());
+            let _ = self.hides.send(removed.text());
+        }
+        if !polls.is_empty() {
+            let _ =
+                self.hides.send(ToPage::HiddenPolls(polls.iter().map(|it| it.0).collect()).text());
+        }
+        let _ = self.revocations.send(claims.into());
     }
 
     /// Returns the slot after the newest line. Waits until the gateway follows the log.
@@ -152,7 +173,8 @@ mod tests {
     use super::*;
 
     fn span(first: u64, next: u64, slots: impl IntoIterator<Item = u64>) -> Span {
-        let line = |slot| Line { slot, name: "ann".to_owned(), text: "hi".to_owned(), time: None };
+        let line =
+            |slot| Line { slot, name: "ann".to_owned(), text: "hi".to_owned(), ..Line::default() };
         Span { first, next, lines: slots.into_iter().map(line).collect() }
     }
 
@@ -187,7 +209,7 @@ mod tests {
         newest.add(span(0, 9000, [1, 4000]), 4);
         assert_eq!((newest.begin(usize::MAX), newest.begin(1)), (0, 2));
         assert_eq!(sent(&newest, 0), Some((0, 9000, vec![1, 4000])));
-        newest.hide(&[4000]);
+        newest.hide(|line| line.slot == 4000);
         assert_eq!(sent(&newest, 0), Some((0, 9000, vec![1])));
     }
 }

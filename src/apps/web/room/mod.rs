@@ -13,6 +13,7 @@
 //! | `query_client`, `cached` | the shared client for queries; a value with its cached JSON |
 //! | `export`, `qr` | CSV files of the log and of poll results; the QR code of an invitation |
 //! | `backend` | the operations that differ between `chat` and `all` clusters |
+//! | `moderation` | a moderator's measures and list of names; the settings for all tabs |
 //! | `log_id` | detects that the cluster's log was replaced |
 
 mod admission;
@@ -27,6 +28,7 @@ mod history;
 mod lines;
 mod locks;
 mod log_id;
+mod moderation;
 mod nodes;
 mod people;
 mod person;
@@ -124,6 +126,7 @@ struct Hub {
     polls: Arc<Polls>,
     people: watch::Receiver<Cached<People>>,
     presence: Arc<Presence>,
+    settings: watch::Receiver<Cached<moderation::Settings>>,
     locks: watch::Receiver<Cached<Vec<HeldLock>>>,
     unreachable: watch::Receiver<Cached<Unreachable>>,
     /// The background tasks that poll the clusters. Dropping the hub aborts them.
@@ -136,10 +139,15 @@ impl Hub {
         let (queries, line_sent, lines) =
             (QueryClient::open(&chat), Arc::new(Notify::new()), LineCache::new());
         let (nodes, changed) = (Nodes::watch(&chat, &queries, &mut tasks), Arc::new(Notify::new()));
+        let (publish_settings, settings) = watch::channel(Cached::default());
         let (backend, room): (Box<dyn Backend>, _) = if chat.runs_all() {
             (clusters.polls, clusters.locks) = (Some(chat.clone()), Some(chat.clone()));
             let room = RoomClient::open(&chat);
-            tasks.spawn(feed::of_room((chat, nodes.clone()), changed.clone(), lines.clone()));
+            let (sources, settings_changed) =
+                ((room.clone(), lines.clone()), Arc::new(Notify::new()));
+            let notified = [Arc::clone(&changed), Arc::clone(&settings_changed)];
+            tasks.spawn(feed::of_room((chat, nodes.clone()), notified, lines.clone()));
+            tasks.spawn(moderation::watch_settings(sources, settings_changed, publish_settings));
             (Box::new(room.clone()), Some(room))
         } else {
             let sources = (chat, queries.clone(), nodes.clone());
@@ -174,6 +182,7 @@ impl Hub {
             polls,
             people,
             presence,
+            settings,
             locks,
             unreachable,
             _tasks: tasks,

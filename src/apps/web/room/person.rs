@@ -14,6 +14,7 @@ use super::Hub;
 use super::admission::{Secret, Visitor};
 use super::audit;
 use super::frames::{Action, ToPage, You};
+use super::moderation;
 use super::session;
 use super::socket::{ActionId, Out};
 use super::text::{check_name, shown};
@@ -22,13 +23,18 @@ use crate::net::limits::RateLimit;
 use crate::paxos::Slot;
 use crate::services::all::client::{self as room, RoomClient};
 use crate::services::all::messages::{Holder, NewPoll};
-use crate::services::all::{self, Actor, ClaimId, Command, Name, Proof, Refusal, SecretHash};
+use crate::services::all::{self, Actor, ClaimId, Command, Proof, Refusal, SecretHash};
 use crate::services::poll::PollId;
 
 /// The rate limit per tab for name changes, and separately for new polls.
 const RATE_MAX: (u32, Duration) = (10, Duration::from_secs(60));
 
 const NEEDS_ALL: &str = "This needs a cluster with service = \"all\".";
+
+const OLD_PAGE: &str = "This page is too old to write in a moderated room. Load it again.";
+
+/// The maximum number of blocked names in `you`.
+const BLOCKED_MAX: usize = 100;
 
 const NEW_SECRET: &str = "This room has a new moderator secret. Enter it to moderate again.";
 
@@ -40,6 +46,8 @@ pub(super) struct Person {
     pub(super) browser: [u8; 32],
     pub(super) claim: Option<ClaimId>,
     pub(super) is_moderator: bool,
+    /// Whether a moderator secret waits for its check.
+    pub(super) is_signing_in: bool,
     /// The person's choices in the open polls of the room.
     pub(super) votes: BTreeMap<PollId, u8>,
 }
@@ -48,15 +56,28 @@ pub(super) struct Person {
 pub(super) enum Request {
     Name(String),
     Moderate(String),
+    Names,
     Do(Arc<ActionId>, Action),
 }
 
-/// Returns the proof of name ownership that a visitor presents to an `all` cluster.
-pub(super) fn proof(visitor: &Visitor) -> Proof {
-    match (&visitor.login, visitor.key) {
+/// Returns a visitor under a name, with the proof of ownership for an `all` cluster.
+pub(super) fn actor(visitor: &Visitor, name: &str, is_moderator: bool) -> Actor {
+    let proof = match (&visitor.login, visitor.key) {
         (Some(_), _) => Proof::Login,
         (None, Some(key)) => Proof::Secret(SecretHash(key.0)),
         (None, None) => Proof::None,
+    };
+    Actor { is_moderator, ..Actor::new(name, proof) }
+}
+
+/// Checks the form of a visitor's name. A page without a secret could use any number of names that
+/// no list shows and no block stops, so it only reads in a moderated room.
+pub(super) fn check_own_name(hub: &Hub, visitor: &Visitor, name: &str) -> Result<(), String> {
+    let is_moderated = || hub.admission.rules.secrets.borrow().moderator.is_some();
+    match (&visitor.login, visitor.key) {
+        (Some(_), _) => Ok(()),
+        (None, None) if is_moderated() => Err(OLD_PAGE.to_owned()),
+        (None, _) => check_name(name),
     }
 }
 
@@ -127,7 +148,7 @@ impl<'a> UserActions<'a> {
                 () = admission.until_moderator_is_replaced(secret), if secret.is_some() => {
                     self.set_moderator(Err(NEW_SECRET.to_owned())).await;
                 }
-                claim = revocations.recv() => self.on_revoked(claim).await,
+                claims = revocations.recv() => self.on_revoked(claims).await,
                 Some(request) = requests.recv() => self.on_request(request).await,
             }
         }
@@ -147,6 +168,13 @@ impl<'a> UserActions<'a> {
                 let outcome = self.hub.admission.check_moderator(self.visitor, &secret).await;
                 self.set_moderator(outcome).await;
             }
+            Request::Names => {
+                let outcome = match (&self.hub.room, self.moderator_secret) {
+                    (Some(room), Some(_)) => moderation::send_names(room, self.out).await,
+                    _ => Err(sentence(Refusal::NotModerator)),
+                };
+                self.out.sorry(outcome).await;
+            }
             Request::Do(id, action) => {
                 let logged = self.moderator_secret.and_then(|_| {
                     audit::log(self.person.borrow().name.as_deref(), self.visitor.address, &action)
@@ -164,13 +192,15 @@ impl<'a> UserActions<'a> {
     /// Grants the rights of a moderator, or withdraws them for this reason.
     async fn set_moderator(&mut self, secret: Result<Secret, String>) {
         self.moderator_secret = secret.as_ref().ok().copied();
-        self.person.send_modify(|person| person.is_moderator = secret.is_ok());
+        self.person.send_modify(|person| {
+            (person.is_moderator, person.is_signing_in) = (secret.is_ok(), false)
+        });
         self.report(secret.map(drop), true).await;
     }
 
-    async fn on_revoked(&mut self, claim: Result<Option<ClaimId>, broadcast::error::RecvError>) {
+    async fn on_revoked(&mut self, claims: Result<Arc<[ClaimId]>, broadcast::error::RecvError>) {
         let Person { claim: own, is_moderator, .. } = *self.person.borrow();
-        let may_be_own = claim.is_err() || claim == Ok(own);
+        let may_be_own = claims.ok().zip(own).is_none_or(|(claims, own)| claims.contains(&own));
         let outcome = if may_be_own { self.check_name_again().await } else { Ok(()) };
         if outcome.is_err() || is_moderator {
             self.report(outcome, is_moderator).await;
@@ -201,7 +231,7 @@ impl<'a> UserActions<'a> {
             _ => Vec::new(),
         };
         let blocked = names.iter().filter(|(_, holder)| *holder == Holder::Blocked);
-        let blocked = blocked.map(|(name, _)| shown(&name.shown)).collect();
+        let blocked = blocked.take(BLOCKED_MAX).map(|(name, _)| shown(&name.shown)).collect();
         self.out.send(&ToPage::You(You { name, moderator, blocked, sorry: outcome.err() })).await;
     }
 
@@ -212,7 +242,7 @@ impl<'a> UserActions<'a> {
         claims: bool,
         takes_over: bool,
     ) -> Result<(), String> {
-        check_name(name)?;
+        check_own_name(self.hub, self.visitor, name)?;
         self.identify(name, claims).await?;
         let name = self.person.borrow().name.clone();
         if self.hub.clusters.polls.is_some() {
@@ -224,7 +254,7 @@ impl<'a> UserActions<'a> {
 
     /// Asks the room whether the person may use a name, and records the answer.
     async fn identify(&self, name: &str, claims: bool) -> Result<(), String> {
-        let by = Actor::new(name, proof(self.visitor));
+        let by = actor(self.visitor, name, self.moderator_secret.is_some());
         let member = self.hub.backend.check_name(by, claims).await?;
         self.person.send_modify(|person| {
             if let Some(all::Member { name, claim, votes }) = member {
@@ -256,8 +286,11 @@ impl<'a> UserActions<'a> {
             _ => None,
         };
         let is_moderator = self.person.borrow().is_moderator;
-        // The state machine lets owners free their names, but web users could then vote repeatedly.
-        if matches!(action, Action::Free(_) | Action::Block(_)) && !is_moderator {
+        let is_for_all = matches!(
+            action,
+            Action::Vote(..) | Action::Ask { .. } | Action::Close(_) | Action::Hide(_)
+        );
+        if !is_for_all && !is_moderator {
             return Err(sentence(Refusal::NotModerator));
         }
         let request = match (action, in_service, &hub.room) {
@@ -294,8 +327,7 @@ impl<'a> UserActions<'a> {
         if name.is_none() && needs_name {
             return Err("Choose a name first.".to_owned());
         }
-        let by =
-            Actor { is_moderator, ..Actor::new(name.unwrap_or_default(), proof(self.visitor)) };
+        let by = actor(self.visitor, &name.unwrap_or_default(), is_moderator);
         let command = match action {
             Action::Vote(poll, choice) => {
                 let first = room.vote(by, PollId(poll), choice).await.map_err(sentence)?;
@@ -307,15 +339,14 @@ impl<'a> UserActions<'a> {
                 let close = Command::Close { by, poll: PollId(poll) };
                 return room.send(&close).await.map(drop).map_err(sentence);
             }
-            Action::Free(name) => Command::Free { by, name: Name::new(name) },
-            Action::Block(name) => Command::Block { by, name: Name::new(name) },
             Action::Ask { question, seconds, choices } => {
                 let poll =
                     NewPoll { question, choices, for_ms: Some(seconds.saturating_mul(1000)) };
                 Command::Open { by, key: None, poll }
             }
+            action => return moderation::act((self.hub, room), by, &id.text, action).await,
         };
-        // Apply exactly once: a late retry could open a second poll, or free a reclaimed name.
+        // Apply exactly once: a late retry could open a second poll.
         let reply = session::once((all::NAME, &self.hub.clusters.chat), &id.text, command.encode());
         room::reply(&reply.await.map_err(sentence)?).map(drop).map_err(sentence)
     }

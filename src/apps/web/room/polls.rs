@@ -296,6 +296,7 @@ fn room_result(poll: &all::Poll) -> Option<PastPoll> {
         id: poll.id.0,
         question: shown(poll.question.as_bytes()),
         choices: choices(poll),
+        asker: Some(shown(&poll.asker)),
         counts: outcome.counts.clone(),
         closed: Some(outcome.closed_ms),
         yes,

@@ -22,10 +22,9 @@ use super::admission::{Secret, Visitor};
 use super::frames::{Action, FromPage, Hello, Locked, ToPage, VERSION};
 use super::history::{self, HistoryQuery};
 use super::log_id::LogId;
-use super::person::{Person, Request, UserActions, proof, sentence};
+use super::person::{Person, Request, UserActions, actor, check_own_name, sentence};
 use super::session::Session;
 use super::socket::{self, ALIVE, ActionId, End, Incoming, Out, Outgoing, throttle};
-use super::text::check_name;
 use super::voter::Voter;
 use crate::apps::web::site;
 use crate::client::{self, Ticket};
@@ -128,6 +127,7 @@ impl AdmittedPage<'_> {
             session,
             lines: limit,
             asked: (String::new(), Weak::new()),
+            person: &person,
             out: &out,
             tickets,
             queries,
@@ -212,8 +212,18 @@ impl AdmittedPage<'_> {
     async fn send_earlier_hides(self, out: &Out) -> Option<()> {
         let room = self.hub.room.as_ref()?;
         let mut from = self.hello.first.or(self.hello.next.map(|_| 0))?;
+        let mut after = None;
         // Wait until the feed runs, since it delivers all later hide events.
         self.hub.lines.end().await;
+        loop {
+            let permit = self.hub.reads.acquire().await;
+            let Ok(authors) = room.hidden_authors(Slot(from), after).await else { return Some(()) };
+            drop(permit);
+            let Some((last, _)) = authors.last() else { break };
+            after = Some(last.clone());
+            let removed = authors.iter().map(|(author, before)| (author.into(), before.0));
+            out.send(&ToPage::Removed(removed.collect())).await;
+        }
         loop {
             let permit = self.hub.reads.acquire().await;
             let Ok(slots) = room.hidden(Slot(from)).await else { return Some(()) };
@@ -260,7 +270,8 @@ impl AdmittedPage<'_> {
         let hub = self.hub;
         let (mut state, mut polls) = (hub.nodes.state.clone(), hub.polls.snapshot.subscribe());
         let (mut people, mut locks) = (hub.people.clone(), hub.locks.clone());
-        let mut down = hub.unreachable.clone();
+        let (mut down, mut settings) = (hub.unreachable.clone(), hub.settings.clone());
+        settings.mark_changed();
         state.mark_changed();
         polls.mark_changed();
         people.mark_changed();
@@ -274,6 +285,9 @@ impl AdmittedPage<'_> {
                 Ok(()) = people.changed() => Some(people.borrow_and_update().text(ToPage::People)),
                 Ok(()) = locks.changed() => Some(locks.borrow_and_update().text(ToPage::Locks)),
                 Ok(()) = down.changed() => Some(down.borrow_and_update().text(ToPage::Silent)),
+                Ok(()) = settings.changed() => {
+                    Some(settings.borrow_and_update().text(ToPage::Settings))
+                }
                 _ = keep_alive.tick() => Some(Utf8Bytes::from_static(ALIVE)),
                 Ok(()) = polls.changed() => None,
                 Ok(()) = person.changed() => None,
@@ -306,6 +320,7 @@ struct Reader<'a> {
     lines: RateLimit,
     /// The question and action id of the page's last `ask` message, to detect a duplicate.
     asked: (String, Weak<ActionId>),
+    person: &'a watch::Sender<Person>,
     out: &'a Out,
     tickets: mpsc::Sender<Submitted>,
     queries: mpsc::Sender<HistoryQuery>,
@@ -350,7 +365,11 @@ impl Reader<'_> {
             FromPage::Export { table, from } => self.ask(HistoryQuery::Export(table, from)).await,
             FromPage::Qr(text) => self.ask(HistoryQuery::Qr(text)).await,
             FromPage::Name(name) => self.request(Request::Name(name)).await,
-            FromPage::Moderate(secret) => self.request(Request::Moderate(secret)).await,
+            FromPage::Moderate(secret) => {
+                self.person.send_modify(|person| person.is_signing_in = true);
+                self.request(Request::Moderate(secret)).await
+            }
+            FromPage::Names => self.request(Request::Names).await,
             FromPage::Do(id, action) => {
                 self.request(Request::Do(ActionId::new(Some(id)), action)).await
             }
@@ -399,7 +418,12 @@ impl Reader<'_> {
             return Err(End::sorry(BAD_SESSION));
         }
         let name = visitor.login.clone().unwrap_or(name);
-        let command = check_name(&name).and_then(|()| hub.backend.say(name, proof(visitor), text));
+        // A page that reconnects sends its lines right behind the moderator secret.
+        let mut person = self.person.subscribe();
+        let is_moderator =
+            person.wait_for(|it| !it.is_signing_in).await.is_ok_and(|it| it.is_moderator);
+        let by = actor(visitor, &name, is_moderator);
+        let command = check_own_name(hub, visitor, &name).and_then(|()| hub.backend.say(by, text));
         let (line, refusal) = match command {
             Ok(line) => (line, None),
             // A page of an earlier release would resend a refused line for ever, so disconnect it.

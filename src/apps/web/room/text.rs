@@ -1,11 +1,21 @@
 //! Validates the names and lines that a page sends, and escapes text for display.
 
+use std::fmt::Write;
+
+use super::admission::Secret;
+use crate::services::all::fold::fold_chars;
 use crate::text::escape::{is_harmful, print};
 
 const LINE_BYTES_MAX: usize = 4000;
 
 /// The maximum length of a name, in characters.
 const NAME_MAX: usize = 32;
+
+/// The maximum bytes of a login that is shown whole. The poll service takes no longer name.
+const LOGIN_BYTES_MAX: usize = 64;
+
+/// The number of bytes of its hash that end a shortened login.
+const LOGIN_HASH_BYTES: usize = 8;
 
 /// The number of bytes after which a displayed text is truncated. `chat` can send longer lines.
 const SHOWN_BYTES_MAX: usize = 8000;
@@ -45,6 +55,23 @@ pub(super) fn check_name(name: &str) -> Result<(), String> {
     Err(format!("A name has 1 to {NAME_MAX} characters, no colon and no line end."))
 }
 
+/// Returns the name for a login of any length. A long login becomes its start and a hash.
+pub(super) fn login_name(login: &str) -> Result<String, String> {
+    if login.is_empty() || login.contains(|char: char| char == ':' || char.is_control()) {
+        return Err("A login is not empty, and has no colon and no line end.".to_owned());
+    }
+    if login.len() <= LOGIN_BYTES_MAX || check_name(login).is_ok() {
+        return Ok(login.to_owned());
+    }
+    let folded: String = fold_chars(login).collect();
+    let start = folded.floor_char_boundary(LOGIN_BYTES_MAX - 1 - 2 * LOGIN_HASH_BYTES);
+    let mut name = format!("{}~", folded[..start].replace(':', ""));
+    for byte in &Secret::of("long login", &folded).0[..LOGIN_HASH_BYTES] {
+        let _ = write!(name, "{byte:02x}");
+    }
+    Ok(name)
+}
+
 /// Validates the text of a line. Newlines are allowed only if `line_ends` is set.
 pub(super) fn check_line(text: &str, line_ends: bool) -> Result<(), String> {
     let is_bad = |char: char| char.is_control() && char != '\t' && !(line_ends && char == '\n');
@@ -74,6 +101,17 @@ mod tests {
         assert_eq!(check_line("a\tb \u{5d0} <b>", false), Ok(()));
         assert_eq!(check_line("a\nb", true), Ok(()));
         assert!(check_line("a\rb", true).is_err());
+    }
+
+    /// Fails if a mail address is refused, or if long logins share a name or depend on their case.
+    #[test]
+    fn a_login_may_be_any_mail_address() {
+        let usual = "alexandra.fernandez@students.example.edu";
+        assert_eq!(login_name(usual).as_deref(), Ok(usual));
+        let long = |end| login_name(&format!("{}@{end}", "\u{e9}".repeat(240))).expect("a login");
+        assert!(long("a").len() <= LOGIN_BYTES_MAX && long("a").starts_with('\u{e9}'));
+        assert!(long("a") == long("A") && long("a") != long("b"));
+        assert!(login_name("a:b").is_err());
     }
 
     /// Fails if a direction mark becomes an escape, or if an override reaches the page.

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use super::frames::ToPage;
-use super::polls::{LATE, Polls};
+use super::polls::{CastVote, LATE, Polls};
 use super::session;
 use super::socket::{ActionId, Out};
 use crate::cluster::{Cluster, Service};
@@ -28,7 +28,8 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const WAITING_MAX: usize = 64;
 
-pub(super) const HAS_VOTED: &str = "This name has voted already, and the first vote counts.";
+pub(super) const HAS_VOTED: &str =
+    "This name or browser has voted already, and the first vote counts.";
 
 /// A user's request to the poll service.
 #[derive(Debug)]
@@ -240,6 +241,11 @@ impl<'a> Voter<'a> {
             // Refuse even an equal vote: accepting it would reveal the other browser's choice.
             Some(Some(_)) => return refuse(HAS_VOTED),
             Some(None) => {}
+        }
+        let is_of_browser = |(poll, _, browser): &CastVote| (*poll, *browser) == (id, self.browser);
+        let has_voted = self.polls.cast_votes().iter().any(|it| is_of_browser(it) && it.1 != name);
+        if has_voted && self.polls.has_owned_names {
+            return refuse(HAS_VOTED);
         }
         // Record the vote first, since it may be applied even if the reply is lost.
         self.polls.cast_votes().insert(cast.clone());

@@ -1,9 +1,14 @@
 //! The steps before a node proposes a command: checking the client's rights, and folding names.
 
+use std::slice;
+
 use bytes::Bytes;
 
 use super::super::fold::fold_name;
+use super::super::moderation::{Measure, Who};
 use super::super::{Actor, Command, Name, Proof};
+use super::look_alikes::Role;
+use super::names::Names;
 use crate::rsm::{Caller, StateMachine};
 use crate::services::chat::{self, Chat, Message};
 use crate::services::lock::Locks;
@@ -39,41 +44,60 @@ fn guard_room(caller: &Caller<'_>, mut command: Command) -> Result<(), String> {
 }
 
 /// Converts a message of the chat service to the room's `Say` command.
-pub(super) fn admit_chat(message: &[u8]) -> Option<Bytes> {
+pub(super) fn admit_chat(names: &Names, message: &[u8]) -> Option<Bytes> {
     let Message { sender, text } = Message::decode(message)?;
     let mut name = Name { shown: sender, folded: Bytes::new() };
-    clean(&mut name);
+    clean(names, &mut name, Some(Role::Acting));
     let by = Actor { name, proof: Proof::None, is_moderator: false };
     Some(Command::Say { by, key: None, text }.encode())
 }
 
 /// Returns a command of the room with clean names, or `None` if it needs no change.
-pub(super) fn admit_room(command: &[u8]) -> Option<Bytes> {
+pub(super) fn admit_room(names: &Names, command: &[u8]) -> Option<Bytes> {
     let mut command = Command::decode(command)?;
-    let (by, other) = parties(&mut command);
-    let has_changed = clean(&mut by.name) | other.is_some_and(clean);
+    let is_claim = matches!(command, Command::Claim { .. });
+    let (by, targets) = parties(&mut command);
+    let role = match by.proof {
+        // Two logins or tokens are two owners, even if their names look alike.
+        Proof::Login | Proof::Token => None,
+        Proof::Secret(_) if is_claim => Some(Role::Claimed),
+        Proof::Secret(_) | Proof::None => Some(Role::Acting),
+    };
+    let mut has_changed = clean(names, &mut by.name, role);
+    for target in targets {
+        has_changed |= clean(names, target, Some(Role::Target));
+    }
     has_changed.then(|| command.encode())
 }
 
-/// Sanitises a name as the chat service does, and folds it. Returns whether the name changed.
-fn clean(name: &mut Name) -> bool {
+/// Sanitises a name as the chat service does, and folds it. A name with a role takes the place of
+/// a name that looks the same. Returns whether the name changed.
+fn clean(names: &Names, name: &mut Name, role: Option<Role>) -> bool {
     let shown = chat::clean_name(&name.shown);
-    let (folded, is_same) = (fold_name(&shown), shown == name.shown);
-    let has_changed = !is_same || folded != name.folded;
-    *name = Name { shown: shown.into(), folded };
+    let mut clean = Name { folded: fold_name(&shown), shown: shown.into() };
+    if let Some(folded) = role.and_then(|role| names.look_alike(&clean, role)) {
+        clean.folded = folded;
+    }
+    let has_changed = clean != *name;
+    *name = clean;
     has_changed
 }
 
-/// Returns the actor of a command, and the name that it frees or blocks, if any.
-fn parties(command: &mut Command) -> (&mut Actor, Option<&mut Name>) {
+/// Returns the actor of a command, and the names on which it acts.
+fn parties(command: &mut Command) -> (&mut Actor, &mut [Name]) {
     match command {
-        Command::Free { by, name } | Command::Block { by, name } => (by, Some(name)),
+        Command::Free { by, name } | Command::Block { by, name } => (by, slice::from_mut(name)),
+        Command::Moderate { by, measure: Measure::People { who, .. } } => match who {
+            Who::Names(names) => (by, names),
+            Who::Author { name, .. } => (by, slice::from_mut(name)),
+        },
         Command::Say { by, .. }
+        | Command::Moderate { by, .. }
         | Command::Claim { by }
         | Command::Identify { by }
         | Command::Hide { by, .. }
         | Command::Open { by, .. }
         | Command::Vote { by, .. }
-        | Command::Close { by, .. } => (by, None),
+        | Command::Close { by, .. } => (by, &mut []),
     }
 }

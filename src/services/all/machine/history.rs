@@ -4,12 +4,15 @@
 //! state therefore divides the archive into *blocks* of bounded size, and stores the first slot of
 //! each. A query reads a bounded number of blocks, however long or sparse the log is.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::super::messages::PAGE_ITEMS_MAX;
-use super::super::{Event, Line, Lines};
-use super::hashed::{SlotSet, hash_of};
+use super::super::moderation::Author;
+use super::super::{ClaimId, Event, Line, Lines};
+use super::hashed::{HashedMap, SlotSet, hash_of};
 use crate::paxos::Slot;
 use crate::rsm::Archive;
 use crate::services::chat::{self, PAGE_BYTES_MAX};
@@ -38,6 +41,9 @@ pub(super) struct History {
     /// The slot after the last entry. During a state transfer, the archive itself may be longer.
     end: Slot,
     pub(super) hidden: SlotSet,
+    /// The slot below which all lines and polls of an author are hidden. Version 1 has none.
+    #[serde(skip)]
+    pub(super) hidden_authors: HashedMap<Author, Slot>,
 }
 
 impl History {
@@ -71,8 +77,21 @@ impl History {
 
     /// Returns an archive entry for readers, with the text removed if the line is hidden.
     pub(super) fn shown(&self, slot: Slot, entry: Bytes) -> Bytes {
-        let hidden = self.hidden.contains_key(&slot).then(|| self.line(slot, &entry)).flatten();
+        let hidden = self.is_hidden(slot, &entry).then(|| self.line(slot, &entry)).flatten();
         hidden.map_or(entry, |line| Event::Line(line).encode())
+    }
+
+    /// Whether a moderator has hidden this author after this slot.
+    pub(super) fn hides(&self, author: &Author, slot: Slot) -> bool {
+        self.hidden_authors.get(author).is_some_and(|before| slot < *before)
+    }
+
+    /// Returns a page of the authors after `after` who were hidden after the slot `from`.
+    pub(super) fn authors_hidden(&self, from: Slot, after: Option<Author>) -> Vec<(Author, Slot)> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let rows = self.hidden_authors.range((start, Bound::Unbounded));
+        let rows = rows.filter(|(_, before)| from < **before).take(PAGE_ITEMS_MAX);
+        rows.map(|(author, before)| (author.clone(), *before)).collect()
     }
 
     /// Returns the last lines below a slot. With a term, returns only lines that match it.
@@ -129,7 +148,7 @@ impl History {
     /// Answers the query of the chat service, without the hidden lines.
     pub(super) fn chat(&self, from: Slot, archive: &Archive) -> chat::History {
         let (mut entries, next) = self.forward(from, archive);
-        entries.retain(|(slot, _)| !self.hidden.contains_key(slot));
+        entries.retain(|(slot, entry)| !self.is_hidden(*slot, entry));
         let message = |(slot, entry): &(Slot, Bytes)| {
             Some(Entry { slot: *slot, body: service_tag::untagged(service_tag::CHAT, entry)? })
         };
@@ -149,10 +168,20 @@ impl History {
         (entries, next)
     }
 
+    /// Whether an entry is a hidden line. Only the line of a guest must be decoded for that.
+    fn is_hidden(&self, slot: Slot, entry: &[u8]) -> bool {
+        let author = || match service_tag::split_line(entry)?.1.checked_sub(1) {
+            Some(claim) => Some(Author::Claim(ClaimId(Slot(claim)).unmarked())),
+            None => Some(Event::decode(entry)?.into_line()?.author()),
+        };
+        self.hidden.contains_key(&slot)
+            || !self.hidden_authors.is_empty() && author().is_some_and(|it| self.hides(&it, slot))
+    }
+
     /// Decodes an entry that is a line, and removes its text if it is hidden.
     fn line(&self, slot: Slot, entry: &[u8]) -> Option<Line> {
         let line = Event::decode(entry)?.into_line()?;
-        Some(if self.hidden.contains_key(&slot) { Line { text: None, ..line } } else { line })
+        Some(if self.is_hidden(slot, entry) { Line { text: None, ..line } } else { line })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::super::Command;
 use super::super::messages::{HIDDEN_MAX, KEYS_MAX, NAMES_MAX, OPEN_POLLS_MAX, VOTES_MAX};
+use super::super::moderation::HIDDEN_AUTHORS_MAX;
 use super::super::topics::{PRODUCERS_MAX, TOPICS_MAX};
 use super::All;
 use crate::paxos::ClientId;
@@ -19,6 +20,11 @@ impl All {
         let mut tables = vec![
             TableUsage::new("names", room.names.len(), NAMES_MAX),
             TableUsage::new("hidden_lines", room.history.hidden.len(), HIDDEN_MAX),
+            TableUsage::new(
+                "hidden_authors",
+                room.history.hidden_authors.len(),
+                HIDDEN_AUTHORS_MAX,
+            ),
             TableUsage::new("idempotency_keys", room.keys.len(), KEYS_MAX),
             TableUsage::new("open_polls", open, OPEN_POLLS_MAX),
             TableUsage::new("votes", votes, VOTES_MAX),

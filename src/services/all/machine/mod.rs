@@ -8,10 +8,13 @@ mod hashed;
 mod history;
 mod keys;
 mod limits;
+mod look_alikes;
+mod moderation;
 mod names;
 mod polls;
 mod room;
 mod topics;
+mod visitors;
 mod wrapped;
 
 #[cfg(test)]
@@ -20,6 +23,7 @@ mod tests;
 use bytes::Bytes;
 
 use self::hashed::hash_of;
+use self::moderation::RoomTables;
 use self::room::Room;
 use self::topics::Topics;
 use self::wrapped::{Stored, Wrapped};
@@ -79,6 +83,7 @@ impl StateMachine for All {
 
     fn activate(&mut self, _version: u32) {
         self.version = Version::V2;
+        self.room.activate();
         self.topics.index.begin(self.room.history.end());
     }
 
@@ -92,8 +97,8 @@ impl StateMachine for All {
         let mut admitted = match inner.split_first() {
             Some((&LOCK, _)) => admit_inner(self.locks.machine(), &inner),
             Some((&POLL, _)) => admit_inner(self.polls.machine(), &inner),
-            Some((&CHAT, message)) => admission::admit_chat(message),
-            _ => admission::admit_room(&inner),
+            Some((&CHAT, message)) => admission::admit_chat(&self.room.names, message),
+            _ => admission::admit_room(&self.room.names, &inner),
         };
         if let Some(deadline_ms) = deadline_ms {
             admitted = admitted.map(|inner| deadline::wrap(deadline_ms, &inner));
@@ -166,6 +171,9 @@ impl StateMachine for All {
     fn set_time_back(&mut self, from_ms: u64, to_ms: u64) {
         self.room.keys.move_back(from_ms - to_ms);
         self.room.polls.set_time_back(from_ms, to_ms);
+        if let Some(visitors) = &mut self.room.names.visitors {
+            visitors.set_time_back(to_ms);
+        }
         self.polls.set_time_back(from_ms, to_ms);
         if self.version > Version::V1 {
             self.topics.set_back(self.room.history.end(), from_ms, to_ms);
@@ -199,7 +207,7 @@ impl StateMachine for All {
     }
 
     fn shown(&self, slot: Slot, entry: Bytes) -> Bytes {
-        self.room.history.shown(slot, entry)
+        self.room.shown(slot, entry)
     }
 
     fn cut(&mut self, first: Slot, archive: &Archive) {
@@ -219,7 +227,9 @@ impl StateMachine for All {
         let common = (&self.room, self.locks.stored(), self.polls.stored(), self.postponed);
         match self.version {
             Version::V1 => codec::encode(&(Version::V1 as u8, common)),
-            Version::V2 => codec::encode(&(Version::V2 as u8, common, &self.topics)),
+            Version::V2 => {
+                codec::encode(&(Version::V2 as u8, common, &self.topics, self.room.tables()))
+            }
         }
     }
 
@@ -228,7 +238,7 @@ impl StateMachine for All {
             hash_of(&[self.room.hash(), self.locks.hash(), self.polls.hash(), self.postponed]);
         Some(match self.version {
             Version::V1 => common,
-            Version::V2 => hash_of(&[common, self.topics.hash()]),
+            Version::V2 => hash_of(&[common, self.topics.hash(), self.room.tables_hash()]),
         })
     }
 
@@ -242,11 +252,13 @@ impl StateMachine for All {
             return Err(format!("it is not version {} of the state of `all`", version as u8));
         };
         let decoded = match version {
-            Version::V1 => codec::decode(state).map(|common| (common, Topics::default())),
+            Version::V1 => codec::decode(state)
+                .map(|common| (common, Topics::default(), RoomTables::default())),
             Version::V2 => codec::decode(state),
         };
-        let ((room, locks, polls, postponed), topics): (Common, Topics) =
+        let ((mut room, locks, polls, postponed), topics, tables): (Common, Topics, RoomTables) =
             decoded.map_err(|error| error.to_string())?;
+        room.restore_tables(tables);
         let (locks, polls) = (Wrapped::restored(locks)?, Wrapped::restored(polls)?);
         *self = All { version, room, locks, polls, postponed, topics };
         Ok(())
@@ -275,7 +287,11 @@ impl All {
             Some((&POLL, ask)) => self.polls.step(context, |it, context| it.apply(context, ask)),
             _ => {
                 let command = Command::decode(command).ok_or(Refusal::Unreadable);
-                match command.and_then(|command| self.room.apply(context, command)) {
+                let applied = command.and_then(|command| match self.version {
+                    Version::V1 => self.room.apply(context, command),
+                    Version::V2 => self.room.apply_moderated(context, command),
+                });
+                match applied {
                     Ok((reply, event)) => (reply.encode(), event.map(|event| event.encode())),
                     Err(refusal) => (Reply::Refused(refusal).encode(), None),
                 }

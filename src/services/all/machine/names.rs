@@ -1,13 +1,17 @@
 //! The table of claimed and blocked names.
 
+use std::cell::RefCell;
 use std::ops::Bound;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::super::messages::{HIDDEN_PER_CLAIM_MAX, Holder, NAMES_MAX, PAGE_ITEMS_MAX};
+use super::super::moderation::{Activity, NameRow};
 use super::super::{Actor, ClaimId, Name, Proof, Refusal};
 use super::hashed::HashedMap;
+use super::look_alikes::{LookAlikes, Role, Shown};
+use super::visitors::{Usage, Visitors};
 use crate::paxos::Slot;
 
 /// The higher limit on the number of names, which applies to moderators and API tokens.
@@ -15,7 +19,14 @@ const PRIVILEGED_MAX: usize = NAMES_MAX + NAMES_MAX / 10;
 
 /// The claimed and the blocked names, by their folded form.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Names(HashedMap<Bytes, Record>);
+pub(super) struct Names {
+    records: HashedMap<Bytes, Record>,
+    /// `None` under version 1.
+    #[serde(skip)]
+    pub(super) visitors: Option<Visitors>,
+    #[serde(skip)]
+    look_alikes: RefCell<LookAlikes>,
+}
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Record {
@@ -32,12 +43,47 @@ struct Claim {
     hidden: u32,
 }
 
+impl Shown for Record {
+    fn shown(&self) -> &Bytes {
+        &self.shown
+    }
+}
+
 impl Names {
+    /// Gives each name of version 1 its row among the visitors.
+    pub(super) fn activate(&mut self) {
+        let visitors = self.visitors.insert(Visitors::default());
+        for (name, Record { claim, .. }) in self.records.iter() {
+            let browser = claim.and_then(|claim| claim.proof.browser());
+            let (claim, is_blocked) = (claim.map(|claim| claim.id), claim.is_none());
+            visitors.insert(name, Usage { claim, browser, is_blocked, ..Usage::default() });
+        }
+    }
+
+    /// Returns the folded form of another name that looks the same. Only admission may call this.
+    pub(super) fn look_alike(&self, name: &Name, role: Role) -> Option<Bytes> {
+        self.visitors.as_ref()?;
+        self.look_alikes.borrow_mut().find(&self.records, name, role)
+    }
+
+    pub(super) fn usage(&self, folded: &Bytes) -> Option<Usage> {
+        self.visitors.as_ref()?.get(folded)
+    }
+
+    /// Records a command of a name's owner, which has added this number of lines.
+    pub(super) fn record_use(&mut self, name: &Name, now_ms: u64, new_lines: u64) {
+        if let Some(visitors) = &mut self.visitors {
+            visitors.record_use(&name.folded, now_ms, new_lines);
+        }
+    }
+
     /// Checks that the actor may use its name in slot `at`, and returns the name's claim. A claim
     /// whose id is `at` is new, and the caller must [`record`](Names::record) it.
     pub(super) fn check(&self, by: &Actor, at: Slot) -> Result<Option<ClaimId>, Refusal> {
         match (self.own_claim(by)?, by.proof) {
             (Some(claim), _) => Ok(Some(claim)),
+            // A client of version 1 would take a refusal that it cannot read for a success.
+            (None, _) if self.check_new(by).is_err() => Err(Refusal::NotClaimed),
             (None, Proof::None) => Ok(None),
             (None, Proof::Secret(_)) => Err(Refusal::NotClaimed),
             (None, Proof::Login | Proof::Token) => self.check_claim(by, at).map(Some),
@@ -52,6 +98,7 @@ impl Names {
         if by.proof == Proof::None {
             return Err(Refusal::NotClaimed);
         }
+        self.check_new(by)?;
         self.check_capacity(&by.name, by.is_moderator || by.proof == Proof::Token)?;
         Ok(ClaimId(at))
     }
@@ -65,7 +112,10 @@ impl Names {
 
     /// Returns the actor's claim, or `None` if the actor could claim the name.
     pub(super) fn own_claim(&self, by: &Actor) -> Result<Option<ClaimId>, Refusal> {
-        let Some(record) = self.0.get(&by.name.folded) else { return Ok(None) };
+        if self.visitors.as_ref().is_some_and(|visitors| visitors.is_blocked(by.proof)) {
+            return Err(Refusal::NameBlocked);
+        }
+        let Some(record) = self.records.get(&by.name.folded) else { return Ok(None) };
         let claim = record.claim.ok_or(Refusal::NameBlocked)?;
         match (claim.proof, by.proof) {
             (owner, proof) if owner == proof => Ok(Some(claim.id)),
@@ -78,38 +128,50 @@ impl Names {
 
     /// Returns a name as it was typed in its claim or its block.
     pub(super) fn shown(&self, name: &Name) -> Option<&Bytes> {
-        self.0.get(&name.folded).map(|record| &record.shown)
+        self.records.get(&name.folded).map(|record| &record.shown)
     }
 
     /// Returns the claim of a name, whoever owns it.
     pub(super) fn claim_of(&self, name: &Name) -> Option<ClaimId> {
-        Some(self.0.get(&name.folded)?.claim?.id)
+        Some(self.records.get(&name.folded)?.claim?.id)
     }
 
     pub(super) fn free(&mut self, name: &Name) {
-        self.0.remove(&name.folded);
+        self.records.remove(&name.folded);
+        if let Some(visitors) = &mut self.visitors {
+            visitors.remove(&name.folded);
+        }
     }
 
     pub(super) fn block(&mut self, name: &Name) -> Result<(), Refusal> {
-        self.check_capacity(name, true)?;
-        self.insert(name, None);
+        self.check_block(name)?;
+        self.insert_block(name);
         Ok(())
+    }
+
+    pub(super) fn check_block(&self, name: &Name) -> Result<(), Refusal> {
+        self.check_capacity(name, true)
+    }
+
+    /// Blocks a name that is in the table, or has passed [`check_block`](Names::check_block).
+    pub(super) fn insert_block(&mut self, name: &Name) {
+        self.insert(name, None);
     }
 
     /// Counts a hidden line against the quota of a name's claim.
     pub(super) fn count_hidden(&mut self, name: &Name) -> Result<(), Refusal> {
-        let mut record = self.0.get(&name.folded).cloned().ok_or(Refusal::NotAuthor)?;
+        let mut record = self.records.get(&name.folded).cloned().ok_or(Refusal::NotAuthor)?;
         let claim = record.claim.as_mut().ok_or(Refusal::NotAuthor)?;
         if claim.hidden >= HIDDEN_PER_CLAIM_MAX {
             return Err(Refusal::HiddenQuota);
         }
         claim.hidden += 1;
-        self.0.insert(name.folded.clone(), record);
+        self.records.insert(name.folded.clone(), record);
         Ok(())
     }
 
     /// Returns a page of the names whose folded form sorts after `after`.
-    pub(super) fn page(&self, after: Bytes) -> Vec<(Name, Holder)> {
+    pub(super) fn page(&self, after: Bytes) -> Vec<NameRow> {
         let row = |(folded, record): (&Bytes, &Record)| {
             let holder = match record.claim.map(|claim| claim.proof) {
                 None => Holder::Blocked,
@@ -117,28 +179,44 @@ impl Names {
                 Some(Proof::Token) => Holder::Token,
                 Some(Proof::Secret(_) | Proof::None) => Holder::Browser,
             };
-            (Name { shown: record.shown.clone(), folded: folded.clone() }, holder)
+            let name = Name { shown: record.shown.clone(), folded: folded.clone() };
+            let Usage { claim, activity, .. } = self.usage(folded).unwrap_or_default();
+            NameRow { name, holder, claim, activity }
         };
-        let later = self.0.range((Bound::Excluded(after), Bound::Unbounded));
+        let later = self.records.range((Bound::Excluded(after), Bound::Unbounded));
         later.take(PAGE_ITEMS_MAX).map(row).collect()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.records.len()
     }
 
     pub(super) fn hash(&self) -> u64 {
-        self.0.hash()
+        self.records.hash()
+    }
+
+    fn check_new(&self, by: &Actor) -> Result<(), Refusal> {
+        self.visitors.as_ref().map_or(Ok(()), |visitors| visitors.check_new(by))
     }
 
     fn check_capacity(&self, name: &Name, has_reserve: bool) -> Result<(), Refusal> {
         name.check()?;
         let limit = if has_reserve { PRIVILEGED_MAX } else { NAMES_MAX };
-        let has_room = self.0.len() < limit || self.0.contains_key(&name.folded);
+        let has_room = self.records.len() < limit || self.records.contains_key(&name.folded);
         if has_room { Ok(()) } else { Err(Refusal::TooManyNames) }
     }
 
     fn insert(&mut self, name: &Name, claim: Option<Claim>) {
-        self.0.insert(name.folded.clone(), Record { shown: name.shown.clone(), claim });
+        self.records.insert(name.folded.clone(), Record { shown: name.shown.clone(), claim });
+        self.look_alikes.get_mut().on_insert(&name.folded);
+        let Some(visitors) = &mut self.visitors else { return };
+        let usage = match claim {
+            Some(Claim { id, proof, .. }) => {
+                let activity = Activity { lines: Some(0), ..Activity::default() };
+                Usage { claim: Some(id), browser: proof.browser(), is_blocked: false, activity }
+            }
+            None => Usage { is_blocked: true, ..visitors.get(&name.folded).unwrap_or_default() },
+        };
+        visitors.insert(&name.folded, usage);
     }
 }

@@ -3,14 +3,18 @@
 //! The state holds the open polls with their votes. A closed poll is an archive entry without its
 //! votes, and the state keeps only the slot of that entry.
 
+mod moderated;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::moderated::PollTables;
 use super::super::messages::{
     CHOICE_BYTES_MAX, CHOICES_MAX, ClosedBy, FOR_MS_MAX, NewPoll, OPEN_POLLS_MAX,
-    OPEN_POLLS_PER_NAME_MAX, Outcome, PAGE_POLLS_MAX, PollId, QUESTION_BYTES_MAX, VOTES_MAX,
+    OPEN_POLLS_PER_NAME_MAX, Outcome, PAGE_ITEMS_MAX, PAGE_POLLS_MAX, PollId, QUESTION_BYTES_MAX,
+    VOTES_MAX,
 };
 use super::super::{Actor, ClaimId, Event, Name, Poll, Refusal};
 use super::hashed::{HashedMap, hash_of};
@@ -28,6 +32,8 @@ pub(super) struct RoomPolls {
     votes: HashedMap<(PollId, Bytes), Vote>,
     /// The slot of the archive entry of each closed poll.
     closed: HashedMap<PollId, Slot>,
+    #[serde(skip)]
+    pub(super) tables: PollTables,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -156,13 +162,21 @@ impl RoomPolls {
         polls.into_iter().find(|poll| poll.id == id)
     }
 
-    /// Returns a page of the polls below an id, newest first.
-    pub(super) fn page(&self, before: Option<PollId>, archive: &Archive) -> Vec<Poll> {
+    /// Returns a page of the visible polls below an id, newest first.
+    pub(super) fn page(
+        &self,
+        before: Option<PollId>,
+        archive: &Archive,
+        is_visible: impl Fn(&Poll) -> bool,
+    ) -> Vec<Poll> {
         let end = before.unwrap_or(PollId(u64::MAX));
         let closed = self.closed.range(..end).rev().filter(|(_, slot)| **slot >= archive.first());
-        let mut ids: BTreeSet<_> = closed.take(PAGE_POLLS_MAX).map(|(id, _)| *id).collect();
+        // Only its entry shows that a closed poll of version 1 or of a guest is hidden.
+        let closed = closed.map(|(id, _)| *id).filter(|id| !self.is_hidden(*id));
+        let mut ids: BTreeSet<_> = closed.take(PAGE_ITEMS_MAX).collect();
         ids.extend(self.open.range(..end).map(|(id, _)| *id));
-        ids.iter().rev().take(PAGE_POLLS_MAX).filter_map(|id| self.find(*id, archive)).collect()
+        let polls = ids.iter().rev().filter_map(|id| self.find(*id, archive));
+        polls.filter(is_visible).take(PAGE_POLLS_MAX).collect()
     }
 
     /// Forgets the polls that closed below a slot. The newest id stays, so that none is used again.
@@ -202,6 +216,7 @@ impl RoomPolls {
             for vote in voters.iter().filter_map(|key| self.votes.remove(key)) {
                 counts[usize::from(vote.choice)] += 1;
             }
+            self.tables.forget_browsers(*id);
             self.closed.insert(*id, context.at);
             let outcome = Some(Outcome { closed_ms: context.time_ms, closed_by: by, counts });
             polls.push(Poll { outcome, ..poll });

@@ -7,11 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::super::messages::{HIDDEN_MAX, IdempotencyKey, NewPoll, PAGE_ITEMS_MAX, PollId};
 use super::super::{
-    Actor, Answer, ClaimId, Command, Event, Line, Member, Name, Query, Refusal, Reply,
+    Actor, Answer, ClaimId, Command, Event, Line, Member, Name, Poll, Query, Refusal, Reply,
 };
 use super::hashed::hash_of;
 use super::history::History;
 use super::keys::{KeyUse, Keys};
+use super::moderation::Moderation;
 use super::names::Names;
 use super::polls::RoomPolls;
 use crate::paxos::Slot;
@@ -24,13 +25,15 @@ pub(super) struct Room {
     pub(super) names: Names,
     pub(super) polls: RoomPolls,
     pub(super) keys: Keys,
+    #[serde(skip)]
+    pub(super) moderation: Moderation,
 }
 
 /// The reply to a command, and its archive entry.
-type Applied = Result<(Reply, Option<Event>), Refusal>;
+pub(super) type Applied = Result<(Reply, Option<Event>), Refusal>;
 
 impl Room {
-    /// Applies a command. The caller archives the event.
+    /// Applies a command of version 1. The caller archives the event.
     pub(super) fn apply(&mut self, context: &Context<'_>, command: Command) -> Applied {
         let at = context.at;
         match command {
@@ -41,6 +44,7 @@ impl Room {
             }
             Command::Free { by, name } => self.free(&by, &name),
             Command::Block { by, name } => self.block(&by, name),
+            Command::Moderate { .. } => Err(Refusal::Unreadable),
             Command::Hide { by, line, claim } => self.hide(&by, line, claim),
             Command::Open { by, key, poll } => self.open(context, &by, key, poll),
             Command::Vote { by, poll, choice } => {
@@ -59,6 +63,7 @@ impl Room {
 
     pub(super) fn answer(&self, query: Query, archive: &Archive) -> Answer {
         let Room { history, names, polls, .. } = self;
+        let is_visible = |poll: &Poll| !self.is_hidden(poll);
         match query {
             Query::Before { before, limit } => {
                 Answer::Lines(history.before(before, limit, None, archive))
@@ -67,10 +72,19 @@ impl Room {
             Query::Search { term, before, limit } => {
                 Answer::Lines(history.before(before, limit, Some(&term), archive))
             }
-            Query::Poll(id) => Answer::Polls(polls.find(id, archive).into_iter().collect()),
+            Query::Poll(id) => {
+                Answer::Polls(polls.find(id, archive).into_iter().filter(is_visible).collect())
+            }
             Query::OpenPolls => Answer::Polls(polls.all_open().cloned().collect()),
-            Query::Polls { before } => Answer::Polls(polls.page(before, archive)),
-            Query::Names { after } => Answer::Names(names.page(after)),
+            Query::Polls { before } => Answer::Polls(polls.page(before, archive, is_visible)),
+            Query::Names { after } => Answer::Names(
+                names.page(after).into_iter().map(|it| (it.name, it.holder)).collect(),
+            ),
+            Query::NameRows { after } => Answer::NameRows(names.page(after)),
+            Query::HiddenAuthors { from, after } => {
+                Answer::HiddenAuthors(history.authors_hidden(from, after))
+            }
+            Query::Settings => Answer::Settings(self.settings()),
             Query::Events { from, limit } => self.events(from, limit, archive),
             Query::Hidden { from } => {
                 let hidden = history.hidden.range(from..).take(PAGE_ITEMS_MAX);
@@ -83,6 +97,7 @@ impl Room {
     pub(super) fn cut(&mut self, first: Slot) {
         self.history.cut(first);
         self.polls.cut(first);
+        self.cut_tables(first);
     }
 
     pub(super) fn hash(&self) -> u64 {
@@ -98,7 +113,9 @@ impl Room {
                 break;
             }
             let event = Event::decode(&self.history.shown(slot, entry));
-            let event = event.filter(|it| matches!(it, Event::Line(_) | Event::Hidden { .. }));
+            let event = event.filter(|it| {
+                matches!(it, Event::Line(_) | Event::Hidden { .. } | Event::Removed(_))
+            });
             events.extend(event.map(|event| (slot, event)));
             next = slot.next();
         }

@@ -4,6 +4,7 @@ mod formats;
 mod history;
 mod limits;
 mod model;
+mod moderation;
 mod names;
 mod polls;
 mod services;

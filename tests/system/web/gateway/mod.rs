@@ -19,6 +19,7 @@ use crate::support::{Run, TestCluster, command, data, exit, indelible, options, 
 
 mod benchmarks;
 mod export;
+mod moderation;
 mod room;
 mod service;
 mod tab;
@@ -39,6 +40,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     ];
     own.into_iter()
         .chain(room::tests())
+        .chain(moderation::tests())
         .chain(export::tests())
         .chain(service::tests())
         .chain(benchmarks::tests())

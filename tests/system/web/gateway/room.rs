@@ -20,7 +20,7 @@ pub(super) fn tests() -> Vec<Trial> {
     ]
 }
 
-const MODERATED: &str = "--moderator-secret open-sesame";
+pub(super) const MODERATED: &str = "--moderator-secret open-sesame";
 
 /// Opens a tab that has claimed a name. The name is also its secret.
 pub(super) async fn member(web: &Web, name: &str) -> Result<Tab, Failed> {
@@ -31,7 +31,7 @@ pub(super) async fn member(web: &Web, name: &str) -> Result<Tab, Failed> {
 }
 
 /// Opens the tab of a moderator without a name.
-async fn moderator(web: &Web) -> Result<Tab, Failed> {
+pub(super) async fn moderator(web: &Web) -> Result<Tab, Failed> {
     let mut tab = web.tab(json!({ "secret": "teacher" })).await?;
     tab.next("you").await?;
     assert_eq!(tab.call(json!({ "moderate": "open-sesam" }), "you").await?["moderator"], false);
@@ -73,7 +73,7 @@ async fn names() -> Result<(), Failed> {
     assert!(eve.say("ann lee", "mine now").await?.is_u64());
 
     assert_eq!(teacher.act(json!({ "block": "Ann Lee" })).await?, Value::Null);
-    teacher.when("you", |you| you["blocked"] == json!(["Ann Lee"])).await?;
+    teacher.when("you", |you| you["blocked"] == json!(["ann lee"])).await?;
     assert_says(&eve.next("you").await?["sorry"], "blocked");
     assert_says(&eve.say("ann lee", "still here").await?, "blocked");
     assert!(!one.log().contains("sesam"), "{}", one.log());
@@ -140,7 +140,7 @@ async fn polls() -> Result<(), Failed> {
     assert_eq!(seen["open"], json!([]));
 
     // The messages of a released page, and a poll from a terminal.
-    let mut sam = one.tab(json!({ "name": "sam" })).await?;
+    let mut sam = two.tab(json!({ "name": "sam" })).await?;
     sam.send(json!({ "ask": ["Clear?", 600] })).await?;
     sam.send(json!({ "vote": [2, true] })).await?;
     sam.poll(|poll| poll["answer"] == true).await?;

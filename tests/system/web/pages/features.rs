@@ -162,9 +162,14 @@ fn moderation(ann: &Person, chris: &Person) -> Result<(), Failed> {
 
     let manage = |action: &str| {
         ann.front()?.click("#manage")?;
-        browser.fill("#managed", NAME)?;
-        browser.click(&format!("#{}", action.to_lowercase()))?;
-        browser.sees("#notices", &format!("{action}ing"))
+        browser.fill("#name-filter", "langdell")?;
+        browser.sees("#name-count", "0 of 1 name")?;
+        let button = format!("#{}", action.to_lowercase());
+        for control in ["#all-names", &button, &button] {
+            browser.click(control)?;
+        }
+        browser.sees("#manage-status", &format!("{action}ing"))?;
+        browser.click("#managing .cancel")
     };
     manage("Block")?;
     chris.front()?.sees("#name-error", "blocked")?;

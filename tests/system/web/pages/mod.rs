@@ -22,6 +22,7 @@ use crate::support::{
 mod daily;
 mod features;
 mod load;
+mod moderation;
 mod outages;
 mod person;
 mod proxies;
@@ -51,6 +52,7 @@ pub(crate) fn tests() -> Vec<Trial> {
             checkers::NEEDS,
             daily::lesson,
         ),
+        test_if("web::pages::a_moderator_undoes_a_flood", NEEDS, moderation::flood),
         test_if("web::pages::nothing_is_lost_offline_or_with_another_log", NEEDS, outages::offline),
         test_if("web::pages::blocked_storage_and_a_slow_link_work", NEEDS, outages::poor_browser),
         test_if("web::pages::replaced_secrets_are_asked_for_again", NEEDS, secrets::replaced),

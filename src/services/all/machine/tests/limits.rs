@@ -83,11 +83,12 @@ fn keys_and_polls_keep_their_remaining_time() {
 /// Fails if a full room accepts a new name, evicts a name, or locks its moderators out.
 #[test]
 fn names_have_a_limit_and_a_reserve() {
-    let mut node = AllHarness::new();
+    let mut node = AllHarness::of_first_version();
     for at in 0..NAMES_MAX {
         node.claim(&browser(&at.to_string(), 1)).expect("room");
     }
-    assert_eq!(node.claim(&browser("new", 1)), Err(Refusal::TooManyNames));
+    node.all.activate(2);
+    assert_eq!(node.claim(&browser("new", 2)), Err(Refusal::TooManyNames));
     node.claim(&browser("0", 1)).expect("still its own");
     node.claim(&Actor { is_moderator: true, ..browser("teacher", 2) }).expect("the reserve");
     for at in 1..NAMES_MAX / 10 {

@@ -18,11 +18,17 @@ struct Model {
     lines: BTreeMap<Slot, Line>,
     keys: BTreeMap<(Vec<u8>, IdempotencyKey), Bytes>,
     polls: Vec<ModelPoll>,
+    is_v2: bool,
+    /// The name as it was typed in each claim.
+    spellings: BTreeMap<Slot, Bytes>,
+    /// The proof that each blocked name had.
+    blocked: BTreeMap<Vec<u8>, Proof>,
 }
 
 struct ModelPoll {
     asker: (Vec<u8>, Option<ClaimId>),
     votes: BTreeMap<Vec<u8>, (Option<ClaimId>, u8)>,
+    browsers: Vec<Proof>,
     is_open: bool,
 }
 
@@ -33,10 +39,15 @@ fn lower(name: &Name) -> Vec<u8> {
 impl Model {
     /// Returns the actor's claim, or `None` if the actor may not use the name.
     fn permitted_claim(&self, by: &Actor) -> Option<Option<ClaimId>> {
+        (!self.is_blocked(by)).then_some(())?;
         match self.names.get(&lower(&by.name)) {
             None => (by.proof == Proof::None).then_some(None),
             Some(owner) => owner.filter(|(proof, _)| *proof == by.proof).map(|(_, id)| Some(id)),
         }
+    }
+
+    fn is_blocked(&self, by: &Actor) -> bool {
+        self.is_v2 && self.blocked.values().any(|proof| *proof == by.proof)
     }
 
     /// Applies a command. Returns `None` if it is refused.
@@ -48,40 +59,52 @@ impl Model {
                     return (*first == text).then_some(());
                 }
                 let (claim, time_ms) = (self.permitted_claim(&by)?, Some(time_ms));
+                let spelling = claim.filter(|_| self.is_v2).map(|it| self.spellings[&it.0].clone());
+                let sender = spelling.unwrap_or(by.name.shown);
+                let is_marked = self.is_v2 && by.is_moderator;
+                let claim = claim.map(|claim| if is_marked { claim.marked() } else { claim });
                 self.keys.extend(key.map(|key| (key, text.clone())));
-                self.lines
-                    .insert(at, Line { time_ms, claim, sender: by.name.shown, text: Some(text) });
+                self.lines.insert(at, Line { time_ms, claim, sender, text: Some(text) });
             }
             Command::Claim { by } => {
-                (by.proof != Proof::None).then_some(())?;
+                (by.proof != Proof::None && !self.is_blocked(&by)).then_some(())?;
+                self.spellings.insert(at, by.name.shown.clone());
                 self.names.entry(lower(&by.name)).or_insert(Some((by.proof, ClaimId(at))));
                 self.permitted_claim(&by)?;
             }
+            Command::Moderate { .. } => return None,
             Command::Identify { by } => drop(self.permitted_claim(&by)??),
             Command::Free { by, name } => {
                 let is_own = lower(&by.name) == lower(&name) && self.permitted_claim(&by).is_some();
                 let is_free = !self.names.contains_key(&lower(&name));
                 (by.is_moderator || is_own || is_free).then(|| self.names.remove(&lower(&name)))?;
+                self.blocked.remove(&lower(&name));
             }
             Command::Block { by, name } => {
-                by.is_moderator.then(|| self.names.insert(lower(&name), None))?;
+                let owner = by.is_moderator.then(|| self.names.insert(lower(&name), None))?;
+                self.blocked.extend(owner.flatten().map(|(proof, _)| (lower(&name), proof)));
             }
             Command::Hide { by, line, .. } => {
                 let own = self.permitted_claim(&by).flatten();
                 let line = self.lines.get_mut(&line)?;
-                (by.is_moderator || own.is_some() && own == line.claim)
+                (by.is_moderator || own.is_some() && own == line.claim.map(ClaimId::unmarked))
                     .then(|| line.text = None)?;
             }
             Command::Open { by, .. } => {
                 let asker = (lower(&by.name), self.permitted_claim(&by)?);
-                self.polls.push(ModelPoll { asker, votes: BTreeMap::new(), is_open: true });
+                let (votes, browsers) = Default::default();
+                self.polls.push(ModelPoll { asker, votes, browsers, is_open: true });
             }
             Command::Vote { by, poll, choice } => {
                 let claim = self.permitted_claim(&by)?;
                 let poll = self.polls.get_mut(poll.0 as usize - 1).filter(|poll| poll.is_open)?;
                 match poll.votes.get(&lower(&by.name)) {
+                    _ if self.is_v2 && claim.is_some() && poll.browsers.contains(&by.proof) => (),
                     Some((voter, _)) => (claim.is_some() && *voter == claim).then_some(())?,
-                    None => drop(poll.votes.insert(lower(&by.name), (claim, choice))),
+                    None => {
+                        poll.votes.insert(lower(&by.name), (claim, choice));
+                        poll.browsers.push(by.proof);
+                    }
                 }
             }
             Command::Close { by, poll } => {
@@ -121,8 +144,9 @@ impl Model {
 #[test]
 fn the_room_follows_its_model() {
     for seed in 0..count(8, 200) {
-        let (mut rng, mut node, mut model) =
-            (Rng::with_seed(seed), AllHarness::new(), Model::default());
+        let is_v2 = seed % 2 == 1;
+        let mut node = if is_v2 { AllHarness::new() } else { AllHarness::of_first_version() };
+        let (mut rng, mut model) = (Rng::with_seed(seed), Model { is_v2, ..Model::default() });
         for _ in 0..600 {
             let (command, hash) = (model.draw(&mut rng), node.all.state_hash());
             let expected = model.apply(node.next, node.time_ms, command.clone());

@@ -1,0 +1,89 @@
+//! Moderation through gateways: what one browser can do, and how pages learn of a removal.
+
+use indelible::cluster::Cluster;
+use libtest_mimic::{Failed, Trial};
+use serde_json::{Value, json};
+
+use super::room::{MODERATED, member, moderator};
+use super::tab::Web;
+use super::{assert_says, running};
+use crate::support::test;
+
+pub(super) fn tests() -> Vec<Trial> {
+    vec![
+        test("web::gateway::a_browser_is_one_person", one_person),
+        test("web::gateway::a_hidden_author_leaves_every_page", hidden_author),
+        test("web::gateway::a_long_login_writes", long_login),
+    ]
+}
+
+/// Fails if a look-alike passes, if a browser votes twice or takes a sixth name, if it escapes by
+/// sending no secret, or if a block of a mistyped name is called done.
+async fn one_person() -> Result<(), Failed> {
+    let cluster = running(Cluster::with_all_services).await?;
+    let web = Web::of(&[&cluster], MODERATED)?;
+    let (mut real, mut sam) = (member(&web, "Ms Rivera").await?, member(&web, "sam").await?);
+    let copy = sam.call(json!({ "name": "Ms Riv\u{435}ra" }), "you").await?;
+    assert_says(&copy["sorry"], "belongs to somebody else");
+    real.act(json!({ "ask": { "question": "Cancel the exam?", "seconds": 600 } })).await?;
+    for name in ["sam", "sam 2", "sam 3", "sam 4", "sam 5"] {
+        assert_eq!(sam.call(json!({ "name": name }), "you").await?["name"], name);
+        assert_eq!(sam.act(json!({ "vote": [1, 0] })).await?, Value::Null);
+    }
+    assert_says(&sam.call(json!({ "name": "sam 6" }), "you").await?["sorry"], "5 names already");
+    let mut without_secret = web.tab(json!({ "name": "sam 7" })).await?;
+    assert_says(&without_secret.next("sorry").await?, "too old");
+    without_secret.act(json!({ "vote": [1, 0] })).await?;
+    real.act(json!({ "close": 1 })).await?;
+    let result = &sam.when("polls", |polls| polls["past"][0].is_object()).await?["past"][0];
+    assert_eq!((&result["counts"], &result["asker"]), (&json!([1, 0]), &json!("Ms Rivera")));
+
+    assert_says(&sam.call(json!("names"), "sorry").await?, "Only a moderator");
+    assert_says(&sam.act(json!({ "close_room": true })).await?, "Only a moderator");
+    let mut teacher = moderator(&web).await?;
+    for action in ["free", "block"] {
+        assert_says(&teacher.act(json!({ action: "sum" })).await?, "Nobody has this name");
+    }
+    assert_eq!(teacher.act(json!({ "block": "sam" })).await?, Value::Null);
+    let refused = sam.next("you").await?;
+    assert_says(&refused["sorry"], "blocked");
+    assert!(!refused["sorry"].to_string().contains("another name"), "{refused}");
+    Ok(())
+}
+
+/// Fails if the lines of a hidden author stay in a gateway's cache or on a page that was away, or
+/// if a line right behind the moderator secret lacks the mark.
+async fn hidden_author() -> Result<(), Failed> {
+    let cluster = running(Cluster::with_all_services).await?;
+    let web = Web::of(&[&cluster], MODERATED)?;
+    let (mut ann, mut sam) = (member(&web, "ann").await?, member(&web, "sam").await?);
+    let first = sam.say("sam", "rude").await?;
+    ann.send(json!({ "moderate": "open-sesame" })).await?;
+    let last = ann.say("ann", "polite").await?.as_u64().ok_or("refused")?;
+    let lines = sam.lines_until("polite").await?;
+    assert_eq!((&lines[0][5], &lines[1][5]), (&Value::Null, &json!(true)));
+
+    assert_eq!(ann.act(json!({ "hide_author": first })).await?, Value::Null);
+    let removed = sam.next("removed").await?;
+    assert_eq!(removed[0][0], lines[0][4]);
+    let younger = Web::of(&[&cluster], "")?;
+    let mut back = younger.tab(json!({ "first": first, "next": last + 1 })).await?;
+    assert_eq!(back.next("removed").await?, removed);
+    for web in [&web, &younger] {
+        assert_eq!(web.tab(json!({})).await?.next("lines").await?[2], json!(lines[1..]));
+    }
+    Ok(())
+}
+
+/// Fails if a login is held to the length of a typed name, or to that of the state machine.
+async fn long_login() -> Result<(), Failed> {
+    let cluster = running(Cluster::with_all_services).await?;
+    let web = Web::of(&[&cluster], "--user-header x-user --trusted-proxy 127.0.0.1")?;
+    let longest = format!("{}@{}example.edu", "a".repeat(64), "b.".repeat(89));
+    for login in ["alexandra.fernandez@students.example.edu", &longest] {
+        let mut tab = web.tab_with(&[("x-user", login)], json!({})).await?;
+        assert_says(&tab.next("you").await?["name"], &login[..40]);
+        assert!(tab.say("", "hello").await?.is_u64());
+    }
+    Ok(())
+}

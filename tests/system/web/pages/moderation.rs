@@ -1,0 +1,130 @@
+//! A teacher undoes a flood in a real browser, and students share a computer.
+
+use indelible::tools::local::ports::Ports;
+use libtest_mimic::Failed;
+use serde_json::json;
+
+use super::person::Person;
+use super::{Gateway, check_layout, running_all};
+use crate::support::Run;
+use crate::support::browser::Browser;
+
+/// Fails if anything of 300 visitors stays on a page or in the history, if the class loses a line
+/// or a vote, or if the switch does not decide whether a newcomer joins.
+pub(super) async fn flood() -> Result<(), Failed> {
+    let cluster = running_all(1).await?;
+    let ports = Ports::reserve(1)?;
+    let flags = "--moderator-secret=chalk-and-talk --host=teacher.example,ann.example,ben.example";
+    let _gateway = Gateway::with_flags(&cluster, ports.port(0), flags)?;
+    let browser = Browser::start()?;
+    let open = |host| Person::open(&browser, &format!("http://{host}.example:{}/", ports.port(0)));
+
+    let teacher = open("teacher")?;
+    browser.join("Ms Rivera")?;
+    browser.click("#me")?;
+    browser.click("#moderating summary")?;
+    browser.submit("#moderator", "chalk-and-talk")?;
+    browser.sees("#me", "(moderator)")?;
+    browser.say("The exam is on Monday.")?;
+    browser.ask("Is it clear?", "")?;
+    let ann = open("ann")?;
+    browser.join("ann")?;
+    browser.say("Which room?")?;
+    browser.click(".vote :first-child")?;
+    browser.sees(".poll", "1 vote")?;
+    browser.sees("#lines li:first-child .badge", "Moderator")?;
+    browser.sees_no("#lines li:last-child .badge")?;
+
+    browser.check(include_str!("flood.js"))?;
+    // Each wait has its own time limit.
+    for count in (30..=300).step_by(30) {
+        browser
+            .wait_for(&format!("document.querySelectorAll('#lines li[id]').length > {count}"))?;
+    }
+    browser.wait_for("window.floodFaults")?;
+    assert_eq!(browser.run("return floodFaults")?, json!([]));
+    browser.sees(".poll", "301 votes")?;
+    browser.sees("#past", "rude poll")?;
+    browser.say("Please stop.")?;
+    let class: Vec<_> = (browser.lines()?.as_array().into_iter().flatten())
+        .filter(|line| line[1] == "ann" || line[1] == "Ms Rivera")
+        .cloned()
+        .collect();
+
+    // The moderator's six actions. The class has come first, so its two names end the list.
+    teacher.front()?.click("#manage")?;
+    browser.click("#close-room")?;
+    browser.sees("#manage-status", "Closing the room to new names is done.")?;
+    browser.sees("#name-count", "0 of 302 names")?;
+    browser.click("#name-rows li:nth-last-child(3) button")?;
+    browser.click("#hide-all")?;
+    check_layout(&browser)?;
+    browser.click("#free")?;
+    browser.click("#free")?;
+    browser.sees("#name-count", "0 of 2 names")?;
+
+    let ben = open("ben")?;
+    browser.submit("#name", "ben")?;
+    browser.sees("#name-error", "closed the room")?;
+    for person in [&teacher, &ann, &ben] {
+        person.front()?.slot_of("Which room?")?;
+        browser.forgets("rude")?;
+        assert_eq!(browser.lines()?, json!(class));
+    }
+    assert_eq!(cluster.command("chat").run()?.out.lines().count(), class.len());
+    teacher.front()?.click("#close-room")?;
+    browser.sees("#manage-status", "Opening the room to new names is done.")?;
+    ben.front()?.join("ben")?;
+
+    settings(&teacher, &ben)?;
+    one_author(&teacher, &ben)?;
+    sign_out(ann.front()?)
+}
+
+/// Fails if the class's vote is lost, or if a notice, a switch or a hidden poll misses a page.
+fn settings(teacher: &Person, ben: &Person) -> Result<(), Failed> {
+    let browser = teacher.front()?;
+    browser.click("#restrict-polls")?;
+    browser.submit("#notice", "Room 12")?;
+    browser.click("#managing .cancel")?;
+    browser.close_poll()?;
+    ben.front()?.sees("#past", "Is it clear?Yes 1No 0")?;
+    browser.sees("#past", "Ms Rivera")?;
+    browser.sees("#pinned", "Room 12")?;
+    browser.sees_no("#ask")?;
+    teacher.front()?.click("#past .hide-poll")?;
+    browser.click("#past .hide-poll")?;
+    ben.front()?.sees_no("#past article")
+}
+
+/// Fails if the dialog of a line does not reach the author's other lines, or the author's browser.
+fn one_author(teacher: &Person, ben: &Person) -> Result<(), Failed> {
+    let browser = ben.front()?;
+    browser.say("rude once")?;
+    let slot = browser.say("rude twice")?;
+    teacher.front()?.click(&format!("[id='{slot}'] .hide"))?;
+    for control in ["#hide-author", "#block-author", "#hide"] {
+        browser.click(control)?;
+    }
+    browser.forgets("rude")?;
+    ben.front()?.sees("#name-error", "blocked")?;
+    browser.run("document.getElementById('name-error').textContent = ''")?;
+    browser.submit("#name", "somebody else")?;
+    browser.sees("#name-error", "blocked")?;
+    browser.forgets("rude")
+}
+
+/// Fails if the next person at a computer gets the secret, the name or the draft of the last one.
+fn sign_out(browser: &Browser) -> Result<(), Failed> {
+    let secret = browser.run("return JSON.parse(localStorage['indelible:/:secret'])")?;
+    browser.fill("#text", "a private draft")?;
+    for control in ["#me", "#leaving summary", "#sign-out"] {
+        browser.click(control)?;
+    }
+    browser.sees("#naming-title", "What is your name?")?;
+    browser.forgets(secret.as_str().ok_or("a secret")?)?;
+    browser.forgets("a private draft")?;
+    browser.submit("#name", "ann")?;
+    browser.sees("#name-error", "belongs to somebody else")?;
+    browser.join("cleo")
+}
