@@ -14,6 +14,7 @@
 //! | `checks` | the safety invariants, liveness, and linearizability |
 //! | `lock` | the workload and the invariants of the lock service, in every second seed |
 //! | `poll` | the workload and the invariants of the poll service, in every fourth seed |
+//! | `topics` | the workload and the invariants of topics, in the seeds that have locks |
 //! | `report` | the counts and the trace of a run |
 //! | [`explore`] | model checking: every interleaving of events in a small cluster |
 //! | `tests` | chosen scenarios that random seeds would rarely reach |
@@ -32,6 +33,7 @@ mod report;
 mod run;
 #[cfg(test)]
 mod tests;
+mod topics;
 mod world;
 
 pub use faults::scenario::Scenario;

@@ -286,6 +286,7 @@ impl World {
         if !self.report.lost {
             self.check_archives();
             self.check_lock_holders();
+            self.check_topics();
             self.check_poll_results();
         }
         self.record_unanswered();

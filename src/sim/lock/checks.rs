@@ -19,6 +19,7 @@ use bytes::Bytes;
 use crate::paxos::{ClientId, Command, Request, RequestNumber, Slot};
 use crate::rsm::{Applied, Notice, Outcome, SlotEffect};
 use crate::services::lock::{Ask, By, Edge, Hold, Line, Mode, Said, ServiceMessage, Told};
+use crate::sim::topics::{self, TopicChecker};
 use crate::sim::world::state_machine;
 
 /// The result of applying a slot.
@@ -48,6 +49,7 @@ pub(crate) struct LockChecker {
     waiting: BTreeMap<ClientId, (Line, Vec<Bytes>)>,
     replies: BTreeMap<(ClientId, RequestNumber), (Slot, Bytes)>,
     changes: Vec<Change>,
+    pub(crate) topics: TopicChecker,
     /// The numbers of granted locks, ended sessions and refused deadlocks.
     pub(crate) grants: u64,
     pub(crate) ends: u64,
@@ -65,13 +67,13 @@ impl LockChecker {
             ) if state_machine::holder(request.client).is_some() => {
                 self.on_request(*slot, request, outcome);
             }
+            (Command::SetTime(_), _) => self.topics.on_set_time(),
             (Command::End(session), _) => self.on_end(*session),
             (
                 Command::Request(_)
                 | Command::RequestAfter(..)
                 | Command::Noop
                 | Command::Wake(_)
-                | Command::SetTime(_)
                 | Command::Members(_)
                 | Command::Activate(_)
                 | Command::Retain(_),
@@ -126,6 +128,10 @@ impl LockChecker {
         assert_eq!(first, None, "at most once: request {number} of {session} was applied before");
         self.open.insert(session);
         self.changes.push(Change::Applied(session, number));
+        if let Some(append) = topics::append_of(&request.body) {
+            let holder = |name: &[u8]| self.held.get(name).map(|(_, token)| *token);
+            return self.topics.on_append(slot, append, reply, holder);
+        }
         let ask = state_machine::lock_request(&request.body).expect("a holder's own words");
         let said = Said::decode(reply).expect("the locks' own words");
         self.check_reply(slot, session, ask, said);

@@ -22,6 +22,7 @@ use crate::client::{Notice, Reply};
 use crate::node::{Event, Output};
 use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
 use crate::services::lock::{Ask, Line, Mode, Question, Said, ServiceMessage};
+use crate::sim::topics::appender::Appender;
 use crate::sim::world::connection::{Connection, Party, Sent, TurnContext};
 use crate::sim::world::state_machine;
 use belief::{Belief, Waits};
@@ -33,6 +34,7 @@ pub(crate) struct Holder {
     tenancy: LockWorkload,
     connection: Connection,
     belief: Belief,
+    appender: Appender,
     pub(crate) promise: Promise,
     /// The number of sessions that the holder has begun.
     begun: u64,
@@ -66,6 +68,7 @@ impl Holder {
             tenancy,
             connection: Connection::new(party, state_machine::holder_session(index, 0), 0),
             belief: Belief::default(),
+            appender: Appender::new(index, rng.get_seed()),
             promise: Promise::default(),
             begun: 0,
             ended: BTreeSet::new(),
@@ -91,6 +94,7 @@ impl Holder {
             .reopen(state_machine::holder_session(self.index, self.begun), self.ttl_ticks);
         (self.belief, self.promise) = (Belief::default(), Promise::new(self.ttl_ticks));
         self.begun += 1;
+        self.appender.request = None;
         (self.calls, self.reading) = (BTreeMap::new(), None);
         (self.is_dead, self.has_nothing) = (false, false);
     }
@@ -167,6 +171,7 @@ impl Holder {
             self.connection.wake(context, rng);
             if !context.is_muted && !self.connection.is_ending() {
                 self.plan(context, rng);
+                self.append(context);
                 self.read(context, rng);
             }
             sent = self.flush(context, rng);
@@ -206,6 +211,17 @@ impl Holder {
         self.calls.insert(number, ask);
         self.has_nothing = false;
         self.reading = self.reading.map(|_| true);
+    }
+
+    /// Sometimes submits an append to a topic, while faults happen.
+    fn append(&mut self, context: &TurnContext) {
+        if context.faults
+            && let Some(command) = self.appender.plan(self.belief.held(), self.tenancy.busy / 2.0)
+        {
+            let number = self.connection.submit(command, context);
+            self.promise.record_request(number, context.clock);
+            self.appender.request = Some(number);
+        }
     }
 
     /// Chooses a random request, while faults happen.
@@ -305,10 +321,13 @@ impl Holder {
     }
 
     fn on_reply(&mut self, number: RequestNumber, Reply { slot, body }: Reply) {
-        let ask = self.calls.remove(&number).expect("one reply for each request");
         let Some(body) = body else {
             panic!("request {number} is forgotten, and its reply never came");
         };
+        if self.appender.request == Some(number) {
+            return self.appender.on_reply(slot, &body);
+        }
+        let ask = self.calls.remove(&number).expect("one reply for each request");
         self.belief.on_said(slot, ask, Said::decode(&body).expect("the locks' own words"));
     }
 }

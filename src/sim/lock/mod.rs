@@ -106,6 +106,7 @@ impl World {
     /// Checks that a new decision contradicts no lease or lock that a holder thinks it has.
     pub(super) fn check_beliefs(&mut self, decision: &AppliedSlot) {
         let clock = self.context().clock;
+        self.lock_checker.topics.first = self.divergence.reference().archive().first();
         for change in self.lock_checker.learn(decision) {
             self.check_change(&change, clock);
         }

@@ -18,10 +18,11 @@ use crate::services::lock::{self, Ask, ServiceMessage};
 use crate::services::poll;
 use crate::sim::checks::history::Model;
 use crate::wire::codec;
-use crate::wire::service_tag::{CHAT, LOCK, POLL, tagged};
+use crate::wire::service_tag::{CHAT, DEADLINE, LOCK, POLL, tagged};
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct SimStateMachine {
+    /// The service in its newest version. The versions of a rolling upgrade are this wrapper's.
     all: All,
     seen: ChatSummary,
     freezing: Freezing,
@@ -40,7 +41,7 @@ pub(crate) const REFUSAL: &[u8] = b"too early";
 /// Whether version 2 gives a command a new meaning, as it does to a quarter of the room's.
 pub(crate) fn needs_new_version(command: &[u8]) -> bool {
     let parity = command.iter().fold(0, |parity, byte| parity ^ byte);
-    !matches!(command.first(), Some(&LOCK | &POLL)) && parity % 4 == 0
+    !matches!(command.first(), Some(&LOCK | &POLL | &DEADLINE)) && parity % 4 == 0
 }
 
 /// How the state machines of a run offer their state.
@@ -228,6 +229,15 @@ impl ChatSummary {
     }
 }
 
+impl Default for SimStateMachine {
+    fn default() -> SimStateMachine {
+        let mut all = All::default();
+        all.activate(all.newest_version());
+        let (seen, freezing) = Default::default();
+        SimStateMachine { all, seen, freezing, is_old: false, new_commands: None }
+    }
+}
+
 impl SimStateMachine {
     /// Returns this machine as that of a program with this newest version.
     pub(crate) fn knowing(self, newest: u32) -> SimStateMachine {
@@ -272,7 +282,7 @@ impl StateMachine for SimStateMachine {
 
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
         match command.first() {
-            Some(&LOCK) => self.all.apply(context, command),
+            Some(&LOCK | &DEADLINE) => self.all.apply(context, command),
             Some(&POLL) => {
                 self.all.apply(context, command.strip_suffix(&[SEAL]).unwrap_or(&[POLL]))
             }

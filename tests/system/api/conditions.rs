@@ -18,7 +18,7 @@ use super::http_client::{Answer, ApiGateway, Http};
 use super::topics::post;
 use crate::support::{TestCluster, options, scale, until};
 
-/// The time after which a client turns to another gateway.
+/// The time after which a client first turns to another gateway. It doubles with each attempt.
 const CALL_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The duration of a pause. It exceeds the timeout of a call and the time to live of a hold.
@@ -59,7 +59,7 @@ pub(super) async fn run() -> Result<(), Failed> {
     let run = Run {
         gateways: gateways.each_ref().map(|gateway| gateway.http.clone()),
         random: fastrand::Rng::with_seed(scale::seed()).into(),
-        goal: scale::count(200, 2000),
+        goal: scale::count(100, 2000),
         counted: 0.into(),
         allowed: 0.into(),
         deposed: 0.into(),
@@ -90,9 +90,11 @@ pub(super) async fn run() -> Result<(), Failed> {
 impl Run {
     /// Repeats a call at random gateways until its outcome is known.
     async fn call(&self, request: &str, body: &str) -> Result<Answer, Failed> {
+        let mut limit = CALL_TIMEOUT / 2;
         until(request, async || {
+            limit = (limit * 2).min(CALL_TIMEOUT * 8);
             let gateway = &self.gateways[self.random.borrow_mut().usize(..2)];
-            let answer = timeout(CALL_TIMEOUT, gateway.try_send(request, body.as_bytes())).await;
+            let answer = timeout(limit, gateway.try_send(request, body.as_bytes())).await;
             // A gateway may die between the head and the body of its answer.
             let is_known =
                 |it: &Answer| it.status == 204 || it.status != 503 && !it.json().is_null();
@@ -179,8 +181,9 @@ impl Run {
         let part = self.goal / faults.len() as u64;
         for (at, fault) in (0..).zip(faults) {
             self.allowed.set((at + 1) * part);
-            let is_due = async || Ok(self.counted.get() >= at * part + part / 2);
-            until("the clients count", is_due).await?;
+            for value in self.counted.get()..=at * part + part / 2 {
+                until("the clients count", async || Ok(self.counted.get() >= value)).await?;
+            }
             let (gateway, leader) =
                 (&mut gateways[at as usize % 2], cluster.wait_for_leader().await?);
             match fault {

@@ -46,6 +46,11 @@ impl AllHarness {
         }
     }
 
+    fn cut_topics(&mut self, first: Slot) {
+        self.all.cut(first, &self.archive);
+        self.archive.set_first(first);
+    }
+
     fn ask_topics(&self, query: &topics::Query) -> topics::Answer {
         codec::decode(&self.all.query(&query.encode(), &self.archive)).expect("an answer")
     }
@@ -205,6 +210,30 @@ fn rare_events_and_lines_are_found_without_a_scan() {
         (from, before) = (forward.next, Some(backward.first));
     }
     assert_eq!(from, node.next);
+}
+
+/// Fails if a reader skips cut events in silence or is refused for those of others, or if a topic
+/// outlives its events.
+#[test]
+fn a_cut_is_reported_to_the_readers_who_lose_events() {
+    let mut node = AllHarness::new();
+    let (ended, old) = (node.add("ended"), node.add("a"));
+    node.add_others(0);
+    let (first, kept, young) = (node.add("b"), node.add("a"), node.add("c"));
+    node.cut_topics(first);
+    assert_eq!(node.events("ended", Some(ended)), Err(first));
+    assert_eq!(node.events("a", Some(old)), Err(first));
+    assert_eq!((node.slots("a,c,ended"), node.newest("a", 5)), (vec![kept, young], vec![kept]));
+    assert_eq!(node.all.topics.index.topic_count(), 3);
+    assert_eq!((node.since(node.time_ms), node.since(node.time_ms + 1)), (Slot(0), node.next));
+
+    let mut node = AllHarness::new();
+    let (old, _) = (node.add("a"), node.add("b"));
+    node.append(event("b", &"x".repeat(150 << 10))).expect("an event");
+    let (first, kept) = (node.add("b"), node.add("a"));
+    node.cut_topics(first);
+    assert_eq!(node.events("a", Some(old)), Err(first));
+    assert_eq!(node.events("a", Some(old.next())), Ok((vec![kept], 1)));
 }
 
 /// Fails if the search for a time is off by one, stops at entries without a time, or believes times
