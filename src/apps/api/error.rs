@@ -116,7 +116,10 @@ impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Error {
         let code = match refusal {
             Refusal::NameTaken | Refusal::NameOfToken | Refusal::NameBlocked => Code::NameTaken,
-            Refusal::NotAsker | Refusal::NotAuthor => Code::Forbidden,
+            Refusal::NotAsker
+            | Refusal::NotAuthor
+            | Refusal::NotModerator
+            | Refusal::NotClaimed => Code::Forbidden,
             Refusal::NoSuchPoll | Refusal::NoSuchLine => Code::NotFound,
             Refusal::KeyReused => Code::KeyReused,
             Refusal::KeyQuota

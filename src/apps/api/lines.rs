@@ -8,6 +8,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -23,6 +24,7 @@ use super::start::Start;
 use super::stream::{self, Batch, Feed, Item, Source};
 use super::{Gateway, sse};
 use crate::paxos::Slot;
+use crate::services::all::moderation::Author;
 use crate::services::all::{self, Event, Proof, messages::PAGE_ITEMS_MAX};
 use crate::wire::{client::Entry, frame};
 
@@ -228,9 +230,15 @@ impl Source for LineSource {
 pub(super) fn items(slot: Slot, event: Event) -> Vec<Item> {
     let hidden =
         |line: Slot| Item { name: Some("hidden"), ..Item::new(slot, &json!({ "slot": line.0 })) };
+    let hidden_lines = |(author, sender): &(Author, Bytes)| {
+        let from = if let Author::Claim(claim) = author { claim.0.0 } else { 0 };
+        let data = json!({ "sender": lossy(sender), "from": from, "before": slot.0 });
+        Item { name: Some("hidden_lines"), ..Item::new(slot, &data) }
+    };
     match event {
         Event::Line(line) => vec![Item::new(slot, &Line::new(slot, line))],
         Event::Hidden { line, .. } => vec![hidden(line)],
+        Event::Removed(removal) => removal.authors.iter().map(hidden_lines).collect(),
         _ => Vec::new(),
     }
 }
@@ -251,5 +259,22 @@ impl Line {
             None => (None, None),
         };
         Line { slot: slot.0, sender: lossy(&sender), text, text_base64, hidden, time_ms }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::all::ClaimId;
+    use crate::services::all::moderation::Removal;
+
+    /// Fails if a stream says nothing when a moderator hides an author.
+    #[test]
+    fn a_hidden_author_is_an_event_of_the_stream() {
+        let authors = vec![(Author::Claim(ClaimId(Slot(3))), "sam".into())];
+        let items = items(Slot(9), Event::Removed(Removal { authors, ..Removal::default() }));
+        let data: serde_json::Value = serde_json::from_str(&items[0].data).expect("JSON");
+        let expected = json!({ "sender": "sam", "from": 3, "before": 9 });
+        assert_eq!((items[0].name, data), (Some("hidden_lines"), expected));
     }
 }
