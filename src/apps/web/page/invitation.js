@@ -41,8 +41,9 @@ export class Invitation {
   }
 
   /** Handles the greeting. Only a room with a join code gives a pass. */
-  onRoom({ pass }) {
+  onRoom({ pass, login }) {
     this.hasCode = Boolean(pass);
+    $("invitation").labels[0].textContent = `Anybody who has this link${login ? " and a login" : ""} can enter the room.`;
   }
 
   open() {

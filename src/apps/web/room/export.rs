@@ -19,8 +19,8 @@ const BATCH: (usize, usize) = (10, 256 << 10);
 /// The byte order mark, without which Excel does not read a file as UTF-8.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-const LOG_HEADER: [&str; 4] = ["slot", "time", "name", "text"];
-const RESULTS_HEADER: [&str; 5] = ["poll", "closed", "question", "choice", "votes"];
+const LOG_HEADER: [&str; 5] = ["slot", "time", "name", "role", "text"];
+const RESULTS_HEADER: [&str; 6] = ["poll", "closed", "asker", "question", "choice", "votes"];
 
 /// The content of an export.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -92,16 +92,18 @@ async fn send_log(hub: &Hub, mut from: Option<u64>, out: &Out) -> Option<()> {
     }
 }
 
-fn line_row(line: &Line) -> [String; 4] {
-    [line.slot.to_string(), time(line.time), as_text(&line.name), as_text(&line.text)]
+fn line_row(line: &Line) -> [String; 5] {
+    let role = if line.is_moderator { "moderator" } else { "" }.to_owned();
+    [line.slot.to_string(), time(line.time), as_text(&line.name), role, as_text(&line.text)]
 }
 
-fn result_rows(poll: &PastPoll) -> impl Iterator<Item = [String; 5]> {
+fn result_rows(poll: &PastPoll) -> impl Iterator<Item = [String; 6]> {
     let yes_or_no = ["Yes", "No"].into_iter().filter(|_| poll.choices.is_empty());
     let choices = poll.choices.iter().map(String::as_str).chain(yes_or_no);
     choices.zip(&poll.counts).map(|(choice, votes)| {
         let (closed, question) = (time(poll.closed), as_text(&poll.question));
-        [poll.id.to_string(), closed, question, as_text(choice), votes.to_string()]
+        let asker = as_text(poll.asker.as_deref().unwrap_or_default());
+        [poll.id.to_string(), closed, asker, question, as_text(choice), votes.to_string()]
     })
 }
 

@@ -42,12 +42,13 @@ fn column<'r>(rows: &'r [Vec<String>], heading: &str) -> Vec<&'r str> {
     rows[1..].iter().map(|row| row[at].as_str()).collect()
 }
 
-/// Fails if a line is lost or doubled between parts or batches, if a hidden line or an open poll is
-/// exported, or if a name, a text or a choice can act as a formula or become a date.
+/// Fails if a line is lost or doubled between parts or batches, if anything hidden or an open poll
+/// is exported, or if a name, a text or a choice can act as a formula or become a date.
 async fn export() -> Result<(), Failed> {
     let cluster = running(Cluster::with_all_services).await?;
-    let web = Web::of(&[&cluster], "")?;
+    let web = Web::of(&[&cluster], "--moderator-secret open-sesame")?;
     let mut tab = member(&web, "=ann").await?;
+    assert_eq!(tab.call(json!({ "moderate": "open-sesame" }), "you").await?["moderator"], true);
     assert_eq!(download(&mut tab, "log").await?.len(), 1);
     let mut lines: Vec<String> = (0..2500).map(|line| format!("line {line:040}")).collect();
     cluster.command("chat --name=ines").run_with(lines.join("\n") + "\n")?.success()?;
@@ -58,6 +59,7 @@ async fn export() -> Result<(), Failed> {
     let log = download(&mut tab, "log").await?;
     assert!(column(&log, "text") == lines);
     assert_eq!(column(&log, "name").last(), Some(&"'=ann"));
+    assert_eq!(column(&log, "role")[lines.len() - 2..], ["", "moderator"]);
 
     for choices in [json!(["1/2", "a, b"]), json!([]), json!([])] {
         tab.act(json!({ "ask": { "question": "@all?", "seconds": 600, "choices": choices } }))
@@ -70,6 +72,13 @@ async fn export() -> Result<(), Failed> {
     assert_eq!(column(&results, "choice"), ["Yes", "No", "'1/2", "a, b"]);
     assert_eq!(column(&results, "votes"), ["0", "0", "0", "1"]);
     assert_eq!(column(&results, "question"), ["'@all?"; 4]);
+    assert_eq!(column(&results, "asker"), ["'=ann"; 4]);
+
+    for action in [json!({ "hide_poll": 2 }), json!({ "hide_author": log[1][0].parse::<u64>()? })] {
+        assert_eq!(tab.act(action).await?, Value::Null);
+    }
+    assert_eq!(column(&download(&mut tab, "results").await?, "choice"), ["'1/2", "a, b"]);
+    assert_eq!(column(&download(&mut tab, "log").await?, "name"), ["'=ann"]);
     Ok(())
 }
 
