@@ -5,6 +5,7 @@ mod clients;
 mod conditions;
 mod deadlines;
 mod http_client;
+mod limits;
 mod locks;
 mod outages;
 mod page;
@@ -27,7 +28,7 @@ use serde_json::{Value, json};
 
 use self::http_client::ApiGateway;
 use crate::support::exit::{CONFIG, MISSING, USAGE};
-use crate::support::need::Need::{Browser, Program};
+use crate::support::need::Need::{Browser, Program, Root};
 use crate::support::{Run, TIMEOUT, TestCluster, options, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -66,6 +67,8 @@ pub(crate) fn tests() -> Vec<Trial> {
             deadlines::run,
         ),
         topic_rates::benchmark(),
+        test("api::locks_have_a_total_limit", limits::locks),
+        test_if("api::full_disks_refuse_only_lines_until_a_cut", &[Root], limits::full_disks),
         test("api::leaders_and_gateways_are_killed", chaos::run),
         test_if(
             "api::the_manual_runs",
