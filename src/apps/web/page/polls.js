@@ -61,7 +61,7 @@ class Card {
     [this.own, this.voted, this.left] = [make("p"), make("span"), make("span")];
     this.element = make("article", { className: "poll", ariaLabel: `Poll: ${poll.question}` },
       question(poll), this.vote, this.own, make("p", {}, this.voted, this.left),
-      make("p", {}, askedBy(poll), ...hideButton(poll, act), this.close));
+      make("p", {}, askedBy(poll), make("span", { className: "row" }, ...hideButton(poll, act), this.close)));
   }
 
   /** Draws the poll, with the person's own actions that have no answer yet. */
