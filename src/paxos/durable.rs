@@ -310,8 +310,8 @@ pub trait Wal {
         None
     }
 
-    /// The folder of the log, if it has one. A server watches the free space on that disk. A wrapper
-    /// around a log must forward this method.
+    /// The folder of the log, if it has one. A server watches the free space on that disk. A
+    /// wrapper around a log must forward this method.
     fn folder(&self) -> Option<&std::path::Path> {
         None
     }

@@ -33,7 +33,8 @@ pub(crate) fn check_for_store(folder: &Path, ballast_bytes: u64) -> io::Result<(
     let more = if total > bytes { "Free some space" } else { "Use a larger disk" };
     let less = if free > STORE_BYTES { ", or give a smaller --ballast, such as 0" } else { "" };
     Err(io::Error::other(format!(
-        "the store needs {} MiB with a ballast of {} MiB, and the disk has {} MiB free. {more}{less}",
+        "the store needs {} MiB with a ballast of {} MiB, and the disk has {} MiB free. \
+         {more}{less}",
         bytes.div_ceil(1 << 20),
         ballast_bytes.div_ceil(1 << 20),
         free >> 20
