@@ -54,9 +54,12 @@ pub(super) async fn narrow_tokens() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if a token hides another's line, or if a stream that resumes misses the hiding.
+/// Fails if a token hides another's line, if a stream that resumes misses the hiding, or if a
+/// poll from before the tokens file counts against its name for ever.
 pub(super) async fn own_lines_and_polls() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
+    let open = ApiGateway::start(&cluster, "").await?;
+    open.http.key("p").send("POST /v1/polls?name=cron", r#"{"question":"Go?"}"#).await?.ok();
     fs::write(cluster.path("tokens"), "cron one\nbob two\n")?;
     let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
     let (cron, bob) = (gateway.http.bearer("one"), gateway.http.bearer("two"));
@@ -74,5 +77,8 @@ pub(super) async fn own_lines_and_polls() -> Result<(), Failed> {
     let hidden = resumed.event().await?;
     assert_eq!((&*hidden.name, hidden.data["slot"].as_u64()), ("hidden", Some(slot)));
     assert_eq!(resumed.event().await?.data["text"], "later");
+
+    bob.call("POST /v1/polls/1/close").await?.fails("403 forbidden");
+    assert_eq!(cron.call("POST /v1/polls/1/close").await?.ok()["open"], false);
     Ok(())
 }
