@@ -17,7 +17,7 @@ VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := indelible-$(VERSION)
 
 .PHONY: build run demo test all-tests test-build seeds cases lint lint-scripts tools quick check \
-	licenses soak sim api-schema bench-api bench-room bench-topics \
+	licenses soak sim api-schema bench-api bench-room bench-retention bench-topics \
 	sabotage bench bench-growth bench-transfer bench-state bench-waits bench-peers \
 	bench-check rivals man released released-all dist clean help
 
@@ -147,7 +147,8 @@ bench-state:
 # These are tests of tests/system, run one at a time. The partitions need root.
 bench-waits: COUNTS := full
 bench-waits: build
-	$(TEST) --test system -- --bench --format terse --skip services::all:: --skip web::gateway::
+	$(TEST) --test system -- --bench --format terse --skip services::all:: --skip web::gateway:: \
+		--skip snapshots::retention::
 	$(TEST) --test system -- --test-threads 1 network::hosts::cuts::
 
 ## Compares Indelible with its peers (Debian 13: etcd-server, zookeeper, nats-server).
@@ -179,6 +180,12 @@ bench-room: build
 ## Measures appends to topics, and reads of a rare one (INDELIBLE_SECONDS, INDELIBLE_EVENTS).
 bench-topics: build
 	$(TEST) --test system -- --bench --format terse api::topics::
+
+RETAINED_MB ?= 50
+## Writes ten times --max-bytes through three nodes, with kills: RETAINED_MB=200.
+bench-retention: build
+	INDELIBLE_RETAINED_MB=$(RETAINED_MB) $(TEST) --test system -- --bench --format terse \
+		snapshots::retention::
 
 ## Sends random requests from the OpenAPI document (PyPI: schemathesis).
 api-schema: build

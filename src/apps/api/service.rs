@@ -215,6 +215,7 @@ async fn call_shared<T>(
 ) -> Result<T, Error> {
     let shortage = match client.within(limit, call).await {
         Some(Ok(done)) => return Ok(done),
+        Some(Err(client::Error::HISTORY_GONE)) => return Err(Error::gone(client.first_slot())),
         Some(Err(error)) => error.shortage(),
         None => None,
     };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::paxos::{ClientId, Command, Request, RequestNumber, Slot};
+use crate::paxos::{ClientId, Command, Request, RequestNumber, Retain, RetentionPolicy, Slot};
 use crate::rsm::sessions::Session;
 use crate::rsm::versions::testing::Counter;
 use crate::rsm::{Executor, Snapshot, StateMachine};
@@ -46,6 +46,25 @@ fn the_active_version_survives_a_snapshot() {
     let refused = Executor::new(Counter::knowing(1)).try_restore(&snapshot);
     let why = refused.expect_err("an older program").to_string();
     assert!(why.contains("version 2 of the service, but this program knows only"), "{why}");
+}
+
+/// Fails if the layout of the retention in a snapshot changes.
+#[test]
+fn retention_has_a_fixed_layout() {
+    let mut executor = after(2, true);
+    executor.archive_mut().append(Slot(1), Bytes::from_static(b"cut"));
+    executor.archive_mut().append(Slot(3), Bytes::from_static(b"kept"));
+    let policy = RetentionPolicy::new(Some(1000), Some(2000));
+    for order in [Retain::Policy(policy, Vec::new()), Retain::Before(Slot(2))] {
+        executor.apply(executor.applied(), &Command::Retain(order));
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/snapshot.retention");
+    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
+        std::fs::write(path, codec::encode(&executor.snapshot())).expect("writable");
+    }
+    let snapshot: Snapshot =
+        codec::decode(&std::fs::read(path).expect("a file")).expect("readable");
+    assert_eq!((snapshot.base().entries, snapshot), (1, executor.snapshot()));
 }
 
 /// Fails if earlier releases, which expect a plain map, can decode a table with activations.

@@ -89,7 +89,10 @@ impl RoomClient {
     }
 
     pub(crate) async fn line(&self, slot: Slot) -> Result<Option<Line>, Error> {
-        let mut page = self.lines(&Query::From { from: slot, limit: 1 }).await?;
+        let mut page = match self.lines(&Query::From { from: slot, limit: 1 }).await {
+            Err(Error::Client(client::Error::HISTORY_GONE)) => return Ok(None),
+            page => page?,
+        };
         Ok(page.lines.pop().filter(|(found, _)| *found == slot).map(|(_, line)| line))
     }
 

@@ -35,6 +35,8 @@ pub(crate) struct PollChecker {
     /// The log time, in milliseconds.
     time_ms: u64,
     joined: BTreeMap<Bytes, Member>,
+    /// The highest poll that each name has ever confirmed.
+    confirmed: BTreeMap<Bytes, PollId>,
     polls: Vec<PollRecord>,
     replies: BTreeMap<(ClientId, RequestNumber), (Slot, Bytes)>,
     /// The earliest deadline of any poll so far, including polls of the chat room.
@@ -197,6 +199,8 @@ impl PollChecker {
         match self.joined.get_mut(name).filter(|member| member.session == session) {
             Some(member) => {
                 member.confirmed = member.confirmed.max(up_to);
+                let highest = self.confirmed.entry(name.clone()).or_default();
+                *highest = up_to.max(*highest);
                 Said::Confirmed
             }
             None => Said::NotJoined,
@@ -349,6 +353,14 @@ impl PollChecker {
             (held.closes_ms, held.closed),
             "closed once: poll {id}"
         );
+    }
+
+    /// Checks that a poll may be cut: each name that it asks has confirmed its result.
+    pub(crate) fn check_cut(&self, id: PollId) {
+        for name in self.held(id).iter().flat_map(|held| held.answers.keys()) {
+            let has_result = self.confirmed.get(name) >= Some(&id);
+            assert!(has_result, "retention: poll {id} is cut, but owed to {name:?}");
+        }
     }
 
     /// Returns 0, all ids of polls, and the next id.

@@ -194,13 +194,6 @@ impl World {
             let body = super::world::state_machine::poll_query(question);
             Answer::decode(&reference.machine().query(&body, reference.archive()))
         };
-        let ids: Vec<PollId> = self.poll_checker.ids_and_next().collect();
-        for id in ids.iter().rev().step_by(1 + ids.len() / CHECKED_POLLS) {
-            let Some(Answer::Show(shown)) = ask(&Question::Show { poll: *id }) else {
-                panic!("the polls' own words");
-            };
-            self.poll_checker.check_poll(*id, shown.as_ref());
-        }
         let (mut rows, mut more) = (Vec::<Row>::new(), Some(PollId(0)));
         while let Some(after) = more {
             let Some(Answer::Page { rows: page, next }) = ask(&Question::List { after }) else {
@@ -208,6 +201,17 @@ impl World {
             };
             rows.extend(page);
             more = next;
+        }
+        let mut ids: Vec<PollId> = self.poll_checker.ids_and_next().collect();
+        if self.divergence.reference().archive().first().0 > 0 {
+            let first = rows.first().map_or(1, |row| row.poll.0 as usize);
+            ids.drain(1..first).for_each(|id| self.poll_checker.check_cut(id));
+        }
+        for id in ids.iter().rev().step_by(1 + ids.len() / CHECKED_POLLS) {
+            let Some(Answer::Show(shown)) = ask(&Question::Show { poll: *id }) else {
+                panic!("the polls' own words");
+            };
+            self.poll_checker.check_poll(*id, shown.as_ref());
         }
         let listed = rows.iter().map(|row| row.poll);
         assert!(listed.eq(ids[1..ids.len() - 1].iter().copied()), "ids: {rows:?}");

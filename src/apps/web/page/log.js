@@ -37,6 +37,8 @@ export class Log {
     this.unread = null;
     this.restart(null);
     // A poll or a keyboard on the screen can make the log shorter.
+    /** The slot below which the history is cut. */
+    this.begins = 0;
     let wasAtEnd = true;
     frame.addEventListener("scroll", () => {
       wasAtEnd = this.isAtEnd();
@@ -52,7 +54,7 @@ export class Log {
     list.replaceChildren();
     /** The log shows all lines in `first..next`. */
     this.first = this.next = slot;
-    $("older").hidden = $("empty").hidden = true;
+    $("older").hidden = $("begins").hidden = $("empty").hidden = true;
   }
 
   covers(slot) {
@@ -93,10 +95,23 @@ export class Log {
     list.append(...newer);
     if (isLive && isAtEnd) this.trim();
     for (const item of [...older, top, ...newer]) if (item?.isConnected) this.separate(item);
-    $("older").hidden = this.first === 0;
-    this.showIfEmpty();
+    this.showStart();
     if (isAtEnd && (isLive || !top)) this.goToEnd();
     else frame.scrollTop += offset() - before;
+  }
+
+  /** Removes the lines below a slot, where retention has cut the history. */
+  cut(slot) {
+    this.begins = slot;
+    this.remove(line => line.slot < slot);
+    this.change(() => this.showStart());
+  }
+
+  /** Offers older lines, or says why there are none. */
+  showStart() {
+    $("older").hidden = this.first === null || this.first <= this.begins;
+    $("begins").hidden = !$("older").hidden || !this.begins;
+    if (this.first !== null || this.begins) this.showIfEmpty();
   }
 
   showIfEmpty() {

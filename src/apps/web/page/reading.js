@@ -41,6 +41,7 @@ export class Reading {
 
   /** Forgets the log. `seen` is the first slot that the reader has not seen, if that is known. */
   reset(seen) {
+    this.log.begins = 0;
     /** The gateway has sent all new lines below `end`; there are none in `quiet..end`. */
     this.end = this.quiet = null;
     this.seen = seen;

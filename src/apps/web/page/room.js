@@ -129,6 +129,7 @@ const on = {
     reading.onLines(first, next, session.onLines(first, next, lines), entry.you.name);
     drawWaiting();
   },
+  begins: slot => reading.log.cut(slot),
   older: answer => reading.onAnswer("older", answer),
   newer: answer => reading.onAnswer("newer", answer),
   around: answer => reading.onAnswer("around", answer),

@@ -8,6 +8,7 @@ use super::person::sentence;
 use super::query_client::QueryClient;
 use super::text::check_line;
 use super::{Hub, frames::Line, session::own_id};
+use crate::client;
 use crate::cluster::Service;
 use crate::paxos::{ClientId, Slot};
 use crate::services::all::client::{Error, RoomClient};
@@ -58,7 +59,11 @@ impl Backend for RoomClient {
         Box::pin(async move {
             let mut from = Slot(first);
             loop {
-                let page = self.lines(&Query::From { from, limit: PAGE_LINES }).await.ok()?;
+                from = from.max(self.0.first_slot());
+                let page = match self.lines(&Query::From { from, limit: PAGE_LINES }).await {
+                    Err(Error::Client(client::Error::HISTORY_GONE)) => continue,
+                    page => page.ok()?,
+                };
                 let span = Span::of_room(&page);
                 if !span.lines.is_empty() || page.next >= page.end {
                     return Some(Span { first, next: span.next.max(first), ..span });
@@ -141,5 +146,6 @@ async fn chat_before(
         lines.extend(entries.filter_map(chat_line).filter(&is_wanted));
         more = history.next;
     }
+    let first = if first <= queries.client().first_slot().0 { 0 } else { first };
     Some(Span { first, next, lines })
 }

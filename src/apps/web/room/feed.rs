@@ -5,13 +5,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::history::{PAGE_LINES, Span, chat_line, room_line};
 use super::lines::LineCache;
 use super::nodes::Nodes;
 use super::query_client::{self, QueryClient};
+use crate::client::{Client, Page};
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::services::all::client::RoomClient;
@@ -39,6 +40,28 @@ const QUIET_LINES: usize = 5;
 
 /// The time for which a starting gateway waits for a majority, once a node runs.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The interval at which the gateway looks whether the history was cut.
+const CUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Applies each cut of the history that the nodes report to this client.
+pub(super) async fn of_cuts(client: Client, lines: LineCache) {
+    loop {
+        lines.cut(client.first_slot());
+        sleep(CUT_CHECK_INTERVAL).await;
+    }
+}
+
+/// Returns the page of a subscription that begins at `first`. A cut that overtakes the subscription
+/// yields an empty page, after which it goes on.
+async fn next_page(client: &Client, pages: &mut mpsc::Receiver<Page>, first: Slot) -> Option<Page> {
+    if let Some(page) = pages.recv().await {
+        return Some(page);
+    }
+    let next = Some(client.first_slot()).filter(|next| *next > first)?;
+    *pages = client.subscribe(next).await.ok()?;
+    Some(Page { first, next, entries: Vec::new() })
+}
 
 /// Returns the first of the last `count` slots.
 fn last_slots(end: Slot, count: usize) -> Slot {
@@ -68,7 +91,7 @@ pub(super) async fn of_chat(
     let subscriber = query_client::open(&cluster);
     let Ok(mut pages) = subscriber.subscribe(from).await else { return };
     while from < end
-        && let Some(page) = pages.recv().await
+        && let Some(page) = next_page(&subscriber, &mut pages, from).await
     {
         add(page.first, page.next, &page.entries, CACHED_MAX);
         from = page.next;
@@ -116,7 +139,12 @@ pub(super) async fn of_room(
     let (mut first, mut pause_ends) = (start.next, Instant::now());
     lines.add(start, CACHED_MAX);
     let Ok(mut pages) = room.0.subscribe(Slot(first)).await else { return };
-    while let Some(mut page) = pages.recv().await {
+    let mut cursor = Slot(first);
+    while let Some(mut page) = next_page(&room.0, &mut pages, cursor).await {
+        // The events in a cut range are unknown.
+        if page.next <= room.0.first_slot() {
+            [&polls_changed, &settings_changed].iter().for_each(|it| it.notify_one());
+        }
         let (mut batch, mut hidden) = (VecDeque::<(Slot, all::Line)>::new(), Vec::new());
         let mut removals = Vec::new();
         let next = loop {
@@ -149,6 +177,7 @@ pub(super) async fn of_room(
             };
             page = more;
         };
+        cursor = Slot(next);
         pause_ends =
             Instant::now() + if batch.len() > QUIET_LINES { BUSY_READ_DELAY } else { READ_DELAY.0 };
         if !batch.is_empty() {

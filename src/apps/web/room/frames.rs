@@ -154,6 +154,8 @@ pub(super) enum ToPage {
     You(You),
     /// All visible lines in a range of slots: its start, its exclusive end, and the lines.
     Lines(u64, u64, Vec<Line>),
+    /// Retention has cut the history before this slot. The page removes those lines, and says so.
+    Begins(u64),
     /// Like `Lines`, in answer to `older`. A long answer is split, with the newest part first. The
     /// range starts at 0 if there are no older lines.
     Older(u64, u64, Vec<Line>),

@@ -27,6 +27,8 @@ const BACKLOG_MAX: usize = 1024;
 struct Newest {
     first: u64,
     next: u64,
+    /// The slot below which retention has cut the history.
+    begins: u64,
     lines: VecDeque<Line>,
     /// Encoded messages by first slot, shared between tabs. Any change of the lines clears them.
     messages: Mutex<BTreeMap<u64, (u64, Utf8Bytes)>>,
@@ -61,7 +63,7 @@ impl Newest {
     /// Appends lines, and evicts all but the last `limit`. A gap before the span clears the cache.
     fn add(&mut self, Span { first, next, lines }: Span, limit: usize) {
         if first != self.next {
-            *self = Newest { first, ..Newest::default() };
+            *self = Newest { first, begins: self.begins, ..Newest::default() };
         }
         self.messages = Mutex::default();
         self.lines.extend(lines);
@@ -69,6 +71,14 @@ impl Newest {
         if let Some(last) = self.lines.drain(..self.lines.len().saturating_sub(limit)).next_back() {
             self.first = last.slot + 1;
         }
+        self.cut(self.begins);
+    }
+
+    /// Drops the lines below a slot. A range from 0 tells a page that no older lines exist.
+    fn cut(&mut self, begins: u64) {
+        self.lines.drain(..self.lines.partition_point(|line| line.slot < begins));
+        self.first = if self.first <= begins { 0 } else { self.first };
+        (self.begins, self.messages) = (begins, Mutex::default());
     }
 
     fn hide(&mut self, is_hidden: impl Fn(&Line) -> bool) {
@@ -126,6 +136,13 @@ impl LineCache {
         let _ = self.revocations.send(claims.into());
     }
 
+    /// Removes the lines below a slot from the cache and from all open pages, if it is a new cut.
+    pub(super) fn cut(&self, Slot(begins): Slot) {
+        self.newest.send_if_modified(|newest| {
+            newest.as_mut().filter(|it| it.begins < begins).map(|it| it.cut(begins)).is_some()
+        });
+    }
+
     /// Returns the slot after the newest line. Waits until the gateway follows the log.
     pub(super) async fn end(&self) -> u64 {
         let mut newest = self.newest.subscribe();
@@ -146,11 +163,15 @@ impl LineCache {
         mut hides: broadcast::Receiver<Utf8Bytes>,
         out: &Out,
     ) {
-        let mut newest = self.newest.subscribe();
+        let (mut newest, mut reported) = (self.newest.subscribe(), 0);
         loop {
             let update = newest.borrow_and_update().as_ref().and_then(|newest| {
                 newest.after(*shown.get_or_insert_with(|| newest.begin(bytes_max)))
             });
+            let begins = newest.borrow().as_ref().map_or(0, |newest| newest.begins);
+            if std::mem::replace(&mut reported, begins) != begins {
+                out.send(&ToPage::Begins(begins)).await;
+            }
             if let Some((next, text)) = update {
                 shown = Some(next);
                 out.send_text(text).await;
@@ -200,6 +221,18 @@ mod tests {
         assert_eq!(sent(&newest, 1), Some((2, 6, vec![2, 3, 4, 5])), "slot 1 is not kept");
         newest.add(span(9, 10, 9..10), 4);
         assert_eq!(sent(&newest, 6), Some((9, 10, vec![9])));
+    }
+
+    /// Fails if a new page gets cut lines from the cache, or offers older lines than the first.
+    #[test]
+    fn cut_lines_leave_the_cache() {
+        let mut newest = Newest::default();
+        newest.add(span(5, 8, 5..8), 9);
+        newest.cut(7);
+        assert_eq!(sent(&newest, newest.begin(usize::MAX)), Some((0, 8, vec![7])));
+        newest.cut(9);
+        newest.add(span(8, 10, 8..10), 9);
+        assert_eq!(sent(&newest, 0), Some((0, 10, vec![9])));
     }
 
     /// Fails if the cache counts slots instead of lines, or serves a hidden line.

@@ -154,6 +154,7 @@ impl Hub {
             tasks.spawn(feed::of_chat(sources, Arc::clone(&line_sent), lines.clone()));
             (Box::new(queries.clone()), None)
         };
+        tasks.spawn(feed::of_cuts(queries.client().clone(), lines.clone()));
         let (publish_people, people) = watch::channel(Cached::default());
         let (publish_locks, locks) = watch::channel(Cached::default());
         let (publish_unreachable, unreachable) = watch::channel(Cached::default());

@@ -35,10 +35,15 @@ impl QueryClient {
         &self.client
     }
 
-    /// Returns lines from this slot on; `None` if the nodes refuse this client.
+    /// Returns the kept lines from this slot on; `None` if the nodes refuse this client.
     pub(super) async fn history(&self, from: Slot) -> Option<History> {
-        let query = codec::encode(&HistoryAsk { from });
-        let answer = self.client.query(query.into()).await.ok()?;
+        let answer = loop {
+            let query = codec::encode(&HistoryAsk { from: from.max(self.client.first_slot()) });
+            match self.client.query(query.into()).await {
+                Err(client::Error::HISTORY_GONE) => (),
+                answer => break answer.ok()?,
+            }
+        };
         self.answered.send_replace(Instant::now());
         Some(codec::decode(&answer).unwrap_or_default())
     }

@@ -65,6 +65,8 @@ impl History {
         if first < self.end {
             self.blocks.insert(first, ());
         }
+        // Readers continue at the end, which must not lie in the cut history.
+        self.end = self.end.max(first);
     }
 
     pub(super) fn block_count(&self) -> usize {

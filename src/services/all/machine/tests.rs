@@ -7,6 +7,7 @@ mod model;
 mod moderation;
 mod names;
 mod polls;
+mod retention;
 mod services;
 mod topics;
 

@@ -201,6 +201,7 @@ fn rights(cluster: &TestCluster) -> Result<(), Failed> {
     chat(cluster, "--certs=certs/client-ann")?.success()?;
     let why = "only admins may speak under another name, such as \"bob\"";
     chat(cluster, "--certs=certs/client-ann --name=bob")?.fails(FORBIDDEN, why)?;
+    as_ann("retention --before=1")?.fails(FORBIDDEN, "only admins may see or change")?;
     as_ann("handover")?.fails(FORBIDDEN, "only admins may hand over")?;
     as_ann("bench --seconds=1 --clients=1")?.success().map(drop)
 }

@@ -17,6 +17,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test("web::gateway::hidden_text_leaves_every_page", hiding),
         test("web::gateway::a_poll_of_the_room_takes_latecomers", polls),
         test("web::gateway::history_and_search_count_lines", history),
+        test("web::gateway::a_page_learns_where_the_history_begins", cut_history),
     ]
 }
 

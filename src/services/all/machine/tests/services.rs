@@ -28,7 +28,11 @@ pub(super) fn ask_all(for_ms: Option<u64>) -> Bytes {
     tagged(POLL, &poll::Ask::Open { question: "?".into(), for_ms }.encode())
 }
 
-fn ask<A: ServiceMessage>(node: &AllHarness, tag: u8, question: &impl ServiceMessage) -> A {
+pub(super) fn ask<A: ServiceMessage>(
+    node: &AllHarness,
+    tag: u8,
+    question: &impl ServiceMessage,
+) -> A {
     A::decode(&node.all.query(&tagged(tag, &question.encode()), &node.archive)).expect("an answer")
 }
 
