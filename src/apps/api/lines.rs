@@ -172,6 +172,7 @@ pub(super) async fn hide(
         (status = 200, description = "Every line that was acknowledged before the call counts.",
             content((Page = "application/json"), ("text/event-stream"))),
         (status = 409, description = "The position is of another log.", body = Error),
+        (status = 410, description = "Retention has cut the history there.", body = Error),
     )
 )]
 pub(super) async fn read(
@@ -189,7 +190,14 @@ pub(super) async fn read(
         return stream::open(gateway, caller, LineSource, from).await;
     }
     let (backend, limit) = (gateway.lines()?, page_limit(limit.or(last))?);
-    let page = backend.page(from.as_ref().map_or(Slot(0), |from| from.slot), limit).await?;
+    let mut slot = from.as_ref().map_or(Slot(0), |from| from.slot);
+    let page = loop {
+        match backend.page(slot, limit).await {
+            // Without a position, a page begins where the history does.
+            Err(Error { first: Some(first), .. }) if from.is_none() => slot = Slot(first),
+            page => break page?,
+        }
+    };
     let is_at_end = page.lines.is_empty() && !page.more;
     let log = position::check(backend.service(), from.as_ref(), is_at_end).await?;
     Ok(([("indelible-log", log.clone())], Json(Page { log, ..page })).into_response())

@@ -39,6 +39,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::narrow_tokens_reach_only_their_routes", rights::narrow_tokens),
         test("api::a_token_hides_its_lines_and_closes_its_polls", rights::own_lines_and_polls),
         test("api::positions_of_another_log_are_refused", positions::another_log),
+        test("api::positions_in_cut_history_are_gone", positions::cut_history),
         test("api::replicas_watch_who_leads", locks::watch),
         test("api::slow_streams_miss_nothing_and_delay_nobody", slow_streams),
         test("api::chat_and_poll_clusters_serve_their_routes", single_services),
