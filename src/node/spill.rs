@@ -146,16 +146,27 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             self.spill.end = end;
             // An earlier release would report the trimmed slots as lost.
             self.persister.mark_versioned();
-            self.first.push(Input::Trim(self.below_margin(end)));
+            let mut below = self.below_margin(end);
+            // A trim drops earlier configurations, but a transfer needs that of its snapshot.
+            if self.replica.config().since() > self.durable_slot() {
+                below = below.min(self.durable_slot());
+                if self.schedule.pending.is_empty() {
+                    self.schedule.log_limit.force_next();
+                }
+            }
+            self.first.push(Input::Trim(below));
         }
     }
 
-    /// Returns the first slot from which this node can serve the whole log to a peer.
+    /// Returns the first slot from which this node can serve the whole log to a peer, and knows the
+    /// members.
     pub(super) fn first_served(&self) -> Slot {
-        let trimmed = self.replica.state().trimmed();
+        let (Spill { keep_from, gaps_below, .. }, state) = (&self.spill, self.replica.state());
+        let trimmed = state.trimmed();
+        let since = state.members_at(trimmed).map_or(Slot(0), |(since, _)| since);
         match self.is_witness() || self.spill.store.is_none() || self.spill.is_empty {
             true => trimmed,
-            false => trimmed.min(self.spill.keep_from.max(self.spill.gaps_below)),
+            false => since.max(*keep_from).max(*gaps_below).min(trimmed),
         }
     }
 

@@ -281,15 +281,15 @@ impl Stores {
         &mut self,
         machine: impl Fn() -> M,
     ) -> Result<(Executor<M>, Recovered), StoresError> {
-        let mut snapshots = std::mem::take(&mut self.snapshots).into_iter();
-        loop {
-            // The default is the empty state, whose archive in memory cannot fail.
-            let (store, files) = snapshots.next().unwrap_or_default();
+        let mut first_gap = None;
+        // The default is the empty state.
+        let snapshots = std::mem::take(&mut self.snapshots).into_iter().chain([Default::default()]);
+        for (store, files) in snapshots {
             match self.recover_from(files, machine()) {
                 Ok(recovered) => return Ok(recovered),
-                // The missing slots may be intact in the file that could not be read.
+                // The store of an earlier snapshot may have spilled the missing slots.
                 Err(Failed::Final(gap @ StoresError::Gap { .. })) => {
-                    return Err(self.read_error.take().map_or(gap, StoresError::Store));
+                    first_gap.get_or_insert(gap);
                 }
                 Err(Failed::Final(error)) => return Err(error),
                 Err(Failed::Archive(error)) if error.is_unreadable() => {
@@ -298,6 +298,9 @@ impl Stores {
                 Err(Failed::Archive(error)) => skip(&error, &mut self.read_error),
             }
         }
+        let gap = first_gap.expect("the archive of the empty state is in memory, and cannot fail");
+        // The missing slots may be intact in the file that could not be read.
+        Err(self.read_error.take().map_or(gap, StoresError::Store))
     }
 
     /// Applies the commands of all logs to the snapshot in `files`.
