@@ -6,8 +6,8 @@
 //!   update is lost or doubled.
 //! - *Fencing*: an event is added only while its token holds, so no event of a deposed holder
 //!   follows one of its successor.
-//! - *Exactly once*: the events of a producer have the numbers 1, 2, 3, and a retry gets the slot of
-//!   its first copy.
+//! - *Exactly once*: the events of a producer have the numbers 1, 2, 3, and a retry gets the slot
+//!   of its first copy.
 //! - *Deadlines*: no command is applied after its deadline, and none is refused before it.
 //! - *Refusals* are true, and *reads* return exactly the acknowledged events.
 

@@ -166,7 +166,7 @@ impl Connection {
         Ok(Connection(BufReader::new(socket), address.to_owned()))
     }
 
-    /// Makes a call, and returns the body of its answer. Repeats the call after 503, if that is safe.
+    /// Makes a call, and returns the answer's body. Repeats the call after 503, if that is safe.
     async fn call(&mut self, request: &str, body: &str) -> Result<Vec<u8>, Failed> {
         let (Connection(socket, host), length) = (self, body.len());
         let sent =

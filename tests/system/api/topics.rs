@@ -163,7 +163,7 @@ pub(super) async fn refusals() -> Result<(), Failed> {
     http.publish("a?producer=p&seq=1&name=other", "3").await?;
     assert_eq!(http.data("*", "").await?, json!([1, 2, 3]));
 
-    cluster.command(&format!("retention --yes --before={second}")).run()?.success()?;
+    cluster.command(&format!("retention --before={second}")).run()?.success()?;
     let answer = http.call(&format!("GET /v1/topics/a/events?from={first}")).await?;
     assert_eq!((answer.status, &answer.json()["first"]), (410, &json!(second)));
     assert_eq!(http.call("GET /v1/topics/a/events?since_ms=1").await?.status, 410);

@@ -265,8 +265,8 @@ fn the_search_for_a_time_survives_a_wrong_clock() {
     }
 }
 
-/// Fails if a late command is applied, if a wrapped command escapes `admit`, or if version 1 applies
-/// a command of version 2.
+/// Fails if a late command is applied, if a wrapped command escapes `admit`, or if version 1
+/// applies a command of version 2.
 #[test]
 fn a_command_past_its_deadline_has_no_effect() {
     let mut line = say(&token("CI"), Some(1), "hi");

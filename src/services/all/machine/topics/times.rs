@@ -2,7 +2,7 @@
 //!
 //! Times in the archive ascend, except where an admin has set log time back. An entry before such a
 //! point was really written no later than the new time, whatever time it carries. The search
-//! therefore begins after the last point whose time is too early, and is a binary search from there.
+//! therefore begins after the last point whose time is too early, and bisects from there.
 
 use std::collections::BTreeMap;
 
