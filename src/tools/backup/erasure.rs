@@ -167,19 +167,31 @@ mod tests {
     use super::*;
     use crate::paxos::{self, ClientId, Request, RequestNumber};
     use crate::rsm::Executor;
-    use crate::services::all::messages::IdempotencyKey;
+    use crate::services::all::messages::{IdempotencyKey, NewPoll, PollId};
+    use crate::services::all::moderation::{Measure, Who};
     use crate::services::all::{Actor, Command, Proof};
 
-    /// Returns the erased backup of a room in which this text was pasted with a key, and hidden.
+    /// Returns the erased backup of a room in which this text is hidden in three ways: as a line,
+    /// as a poll, and with all lines of its author.
     fn backup_with(secret: &'static str) -> Vec<u8> {
         let mut executor = Executor::new(All::default()).with_checkpoints(2);
         executor.apply(Slot(0), &paxos::Command::Activate(2));
         let by = Actor { is_moderator: true, ..Actor::new("ann", Proof::Token) };
-        let say = |key, text| Command::Say { by: by.clone(), key, text: Bytes::from(text) };
+        let (key, bob) = (|key| Some(IdempotencyKey(key)), Actor::new("bob", Proof::None));
+        let say =
+            |by: &Actor, key, text| Command::Say { by: by.clone(), key, text: Bytes::from(text) };
+        let moderate = |measure| Command::Moderate { by: by.clone(), measure };
+        let choices = vec![secret.to_owned(), "other".to_owned()];
+        let poll = NewPoll { question: secret.to_owned(), choices, for_ms: None };
+        let who = Who::Author { name: bob.name.clone(), claim: None };
         let commands = [
-            say(Some(IdempotencyKey(1)), secret),
-            say(None, "oops"),
-            Command::Hide { by: by.clone(), line: Slot(1), claim: None },
+            say(&by, None, "oops"),
+            say(&by, key(1), secret),
+            Command::Hide { by: by.clone(), line: Slot(2), claim: None },
+            Command::Open { by: by.clone(), key: key(2), poll },
+            moderate(Measure::HidePoll(PollId(1))),
+            say(&bob, key(3), secret),
+            moderate(Measure::People { who, hides: true, change: None }),
         ];
         for (slot, command) in (1..).zip(commands) {
             let (client, number, body) = (ClientId(1), RequestNumber(slot), command.encode());
@@ -200,7 +212,7 @@ mod tests {
         file.add_page(&executor.archive().page(Slot(0), usize::MAX)).expect("added");
         file.finish().expect("finished");
         let mut reader = Reader::open(&path).expect("a backup");
-        assert_eq!(reader.page().expect("intact").map(|page| page.len()), Some(3));
+        assert_eq!(reader.page().expect("intact").map(|page| page.len()), Some(7));
         assert_eq!(reader.page().expect("complete"), None);
         std::fs::read(path).expect("read")
     }

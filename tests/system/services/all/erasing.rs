@@ -20,11 +20,14 @@ fn has_secret(path: &Path) -> Result<bool, Failed> {
     Ok(fs::read(path)?.windows(SECRET.len()).any(|bytes| bytes == SECRET.as_bytes()))
 }
 
-/// Fails if a backup of a running cluster, to a pipe or from stores keeps the hidden text, if the
-/// new cluster has it in any file, or if that cluster lacks a line or fails `verify` or `audit`.
+/// Fails if a backup of a running cluster, to a pipe or from stores keeps hidden or cut text, if
+/// the new cluster has it in any file, or if that cluster lacks a line or fails `verify` or
+/// `audit`.
 pub(super) async fn leaves_no_byte() -> Result<(), Failed> {
     let mut old = running(1).await?;
-    say(&old, "hello")?;
+    say(&old, &format!("{SECRET}, in history that is cut"))?;
+    let first = say(&old, "hello")?;
+    output(&old, &format!("retention --before {first}"))?;
     let secret = say(&old, SECRET)?;
     Room::open(&old).hide(secret).await?;
     say(&old, "oops")?;
