@@ -228,7 +228,7 @@ fn check(path: &Path) -> Result<(), Failure> {
         harmless(header.cluster.as_bytes()),
         harmless(header.service.as_bytes()),
         header.snapshot.applied,
-        header.snapshot.archive.entries,
+        header.snapshot.archive.entries - header.snapshot.base().entries,
         size(bytes),
         text::date(Duration::from_millis(header.made_ms))
     ))
