@@ -18,11 +18,14 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 use crate::support::browser::Browser;
 use crate::support::checkers::NEEDS;
+use crate::support::need::Need;
 use crate::support::{Child, Output, Run, TIMEOUT, data, exit, indelible, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
+    let needs = &[Need::Browser, Need::Program("chromedriver")];
     vec![
-        test_if("web::live::a_person_breaks_nodes_and_checks_their_disks", NEEDS, breaks),
+        test_if("web::live::a_person_breaks_nodes_and_checks_their_disks", needs, breaks),
+        test_if("web::live::the_view_is_accessible", NEEDS, accessible),
         test("web::live::the_banner_counts_only_nodes_that_vote", wipes),
         test("web::live::a_run_is_a_page_and_its_traces_are_too", plays_traces),
     ]
@@ -81,6 +84,22 @@ impl Live {
     }
 }
 
+/// Fails if axe-core finds a fault, on a wide page, on a phone or in a dialog. The load stops
+/// first, because a page that draws all the time leaves a busy machine no time for the check.
+async fn accessible() -> Result<(), Failed> {
+    let browser = Browser::start()?;
+    let live = Live::start()?;
+    browser.go(&format!("http://{}/", live.address))?;
+    browser.wait_for("document.querySelector('.rates') && document.querySelector('.decided')")?;
+    click(&browser, "0")?;
+    browser.check_accessibility()?;
+    let phone = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
+    browser.command("Emulation.setDeviceMetricsOverride", &phone)?;
+    browser.check_accessibility()?;
+    click(&browser, "Check the disks")?;
+    browser.check_accessibility()
+}
+
 /// Fails if a button does nothing, if the page shows another disk than the nodes have, if a lost
 /// leader is not replaced, or if the check of the disks finds no proof.
 async fn breaks() -> Result<(), Failed> {
@@ -106,7 +125,6 @@ async fn breaks() -> Result<(), Failed> {
     browser.command("Emulation.setDeviceMetricsOverride", &laptop)?;
     browser
         .wait_for("(it => it.scrollHeight <= it.clientHeight)(document.querySelector('main'))")?;
-    browser.check_accessibility()?;
     click(&browser, "Send one line, slowly")?;
     let current = "document.querySelector('#steps [aria-current]').textContent";
     browser.wait_for(&format!("{current}.includes('You send one line')"))?;
@@ -118,7 +136,6 @@ async fn breaks() -> Result<(), Failed> {
     let phone = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
     browser.command("Emulation.setDeviceMetricsOverride", &phone)?;
     assert_eq!(browser.run("return document.documentElement.scrollWidth")?, json!(320));
-    browser.check_accessibility()?;
     browser.command("Emulation.clearDeviceMetricsOverride", &json!({}))?;
 
     click(&browser, "Kill all")?;
@@ -136,7 +153,6 @@ async fn breaks() -> Result<(), Failed> {
     click(&browser, "Check the disks")?;
     click(&browser, "Check")?;
     browser.wait_for("document.querySelector('dialog pre')?.textContent.includes('proved')")?;
-    browser.check_accessibility()?;
     click(&browser, "Close")?;
     browser.wait_for(&banner("leads. 5 of 5"))?;
     drop(browser);

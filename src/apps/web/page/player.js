@@ -64,8 +64,6 @@ function show(number) {
   drawGrid($("grid"), cluster, slotsToShow(cluster), colour, buttonsOf);
   drawDiagram($("diagram"), scene.steps, lines, index, cluster.nodes.length, colour);
   $("caption").replaceChildren(...textOf(step));
-  // Only a narrow page shows the caption, and a long one scrolls there.
-  $("caption").tabIndex = $("steps").offsetParent ? -1 : 0;
   $("track").value = index;
   $("track").ariaValueText = `Step ${index + 1} of ${scene.steps.length}`;
   $("count").textContent = `${index + 1} of ${scene.steps.length}`;
@@ -154,6 +152,11 @@ $("predict").addEventListener("click", togglePredicting);
 $("contents").addEventListener("click", () => toggleContents(!$("scenes").classList.contains("open")));
 window.addEventListener("hashchange", openScene);
 window.addEventListener("resize", () => show(index));
+
+// Only a narrow page shows the caption, and a long one scrolls there.
+const narrow = matchMedia("(max-width: 66rem)");
+narrow.onchange = () => { $("caption").tabIndex = narrow.matches ? 0 : -1; };
+narrow.onchange();
 
 let chapter = "", list;
 for (const { name, title, chapter: of } of scenes) {
