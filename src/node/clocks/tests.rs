@@ -6,12 +6,45 @@ use super::*;
 use crate::node::{Event, RecoveredFiles};
 use crate::paxos::doubles::SharedWal;
 use crate::paxos::{ClientId, Config, Envelope, Incarnation, RequestNumber, Timing};
-use crate::services::poll::{Ask, Polls, ServiceMessage};
+use crate::rsm::{Archive, Context};
 use crate::wire::protocol::NEWEST;
 
 const YEAR_MS: i64 = 365 * 86_400_000;
 
 const STEP_MS: u64 = 5;
+
+/// The deadline of one poll. Any command that holds a duration opens the poll.
+#[derive(Default)]
+struct Polls(Option<u64>);
+
+impl StateMachine for Polls {
+    fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
+        self.0 = command.try_into().ok().map(|for_ms| context.time_ms + u64::from_le_bytes(for_ms));
+        Vec::new()
+    }
+
+    fn deadline(&self) -> Option<u64> {
+        self.0
+    }
+
+    fn wake(&mut self, context: &mut Context<'_>) {
+        self.0 = self.0.filter(|at_ms| *at_ms > context.time_ms);
+    }
+
+    fn set_time_back(&mut self, from_ms: u64, to_ms: u64) {
+        self.0 = self.0.map(|at_ms| at_ms - (from_ms - to_ms));
+    }
+
+    fn query(&self, _query: &[u8], _archive: &Archive) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn restore(&mut self, _snapshot: &[u8]) {}
+}
 
 struct TestCluster {
     nodes: BTreeMap<u16, Node<SharedWal, Polls>>,
@@ -68,10 +101,10 @@ impl TestCluster {
     }
 
     /// Sends a command through a node, and returns how far log time is then ahead, in seconds.
-    fn send(&mut self, through: u16, ask: &Ask) -> i64 {
+    fn send(&mut self, through: u16, command: &[u8]) -> i64 {
         self.requests += 1;
         let (client, number) = (ClientId(1), RequestNumber(self.requests));
-        let (time_ms, body) = (self.clock(through), ask.encode());
+        let (time_ms, body) = (self.clock(through), command.to_vec().into());
         let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms, body };
         self.handle(through, [Event::Post(request)]);
         self.run(50);
@@ -80,8 +113,7 @@ impl TestCluster {
     }
 
     fn open_poll(&mut self, for_ms: u64) {
-        self.send(0, &Ask::Join { name: "ann".into() });
-        self.send(0, &Ask::Open { question: "lunch?".into(), for_ms: Some(for_ms) });
+        self.send(0, &for_ms.to_le_bytes());
     }
 
     fn has_open_poll(&self) -> bool {
@@ -112,7 +144,7 @@ fn one_wrong_clock_neither_moves_nor_stops_log_time() {
             offsets_ms[usize::from(wrong)] = offset_ms;
             let mut cluster = TestCluster::new(if jumps { [0; 3] } else { offsets_ms }, &[]);
             cluster.offsets_ms = offsets_ms;
-            assert_eq!(cluster.send(wrong, &Ask::Leave), 0);
+            assert_eq!(cluster.send(wrong, &[]), 0);
             cluster.open_poll(3000);
             cluster.run(2500);
             assert!(cluster.has_open_poll());
@@ -133,7 +165,7 @@ fn the_earlier_of_two_clocks_decides() {
     cluster.run(11_000);
     cluster.offsets_ms[0] = YEAR_MS;
     cluster.run(50);
-    assert_eq!(cluster.send(0, &Ask::Leave), 0);
+    assert_eq!(cluster.send(0, &[]), 0);
     assert!(cluster.warnings()[0].contains("that of node 1, and no majority of clocks agrees"));
     assert!(cluster.set_time_back().is_err_and(|why| why.contains("no majority agree")));
 }
@@ -146,7 +178,7 @@ fn released_members_neither_stop_nor_move_log_time() {
         let mut offsets_ms = [0; 3];
         offsets_ms[usize::from(wrong)] = YEAR_MS;
         let mut cluster = TestCluster::new(offsets_ms, released);
-        assert_eq!(cluster.send(wrong, &Ask::Leave), 0, "{released:?}, {wrong}");
+        assert_eq!(cluster.send(wrong, &[]), 0, "{released:?}, {wrong}");
     }
     let refused = TestCluster::new([0; 3], &[2]).set_time_back();
     assert!(refused.is_err_and(|why| why.ends_with("upgrade, start or remove node 2")));
