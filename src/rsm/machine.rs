@@ -104,7 +104,7 @@ pub trait StateMachine {
     /// of that session follows.
     fn end(&mut self, _context: &mut Context<'_>) {}
 
-    /// Returns the time of the next deadline in milliseconds since 1970. Once the clocks have passed
+    /// Returns the next deadline in milliseconds since 1970. Once the clocks of a majority pass
     /// the deadline, the leader adds a [`wake`](StateMachine::wake) to the log. Called often.
     fn deadline(&self) -> Option<u64> {
         None
