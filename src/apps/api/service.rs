@@ -38,8 +38,8 @@ const PAGE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// The time to live of the command session, so that the session of a dead gateway expires.
 const SESSION_TTL: Duration = Duration::from_secs(60);
 
-/// The timeout of one attempt to ask the leader for the end of the log.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for which the answer to a write waits for the name of the log.
+const LOG_HEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The delay between attempts to ask the leader for the end of the log.
 const PROBE_BACKOFF: Duration = Duration::from_millis(50);
@@ -143,7 +143,7 @@ impl ServiceClient {
     /// the name is unknown.
     pub(super) async fn log_headers(&self) -> HeaderMap {
         let mut headers = HeaderMap::new();
-        if let Ok(Ok(name)) = timeout(PROBE_TIMEOUT, self.log_name()).await {
+        if let Ok(Ok(name)) = timeout(LOG_HEADER_TIMEOUT, self.log_name()).await {
             name.add_to(&mut headers);
         }
         headers
@@ -178,12 +178,20 @@ impl ServiceClient {
         let ask = async || {
             let mut reader = client.status();
             let node = reader.borrow_and_update().connected?;
-            let mut probe = Probe::find_node(&self.cluster, node, PROBE_TIMEOUT).await.ok()?;
-            Some((probe.status_after_read().await.ok()??, reader))
+            let probing = async {
+                let mut probe = Probe::find_node(&self.cluster, node, CALL_TIMEOUT).await.ok()?;
+                probe.status_after_read().await.ok()?
+            };
+            // A slow link gets all the time. The reader leaves a node that does not answer.
+            let status = tokio::select! {
+                status = probing => status?,
+                _ = reader.changed() => return None,
+            };
+            Some((status, reader))
         };
         let asking = async {
             loop {
-                if let Ok(Some(found)) = timeout(PROBE_TIMEOUT, ask()).await {
+                if let Some(found) = ask().await {
                     return Ok(found);
                 }
                 sleep(PROBE_BACKOFF).await;
