@@ -103,10 +103,7 @@ fn dated_history_goes_at_once_and_a_snapshot_keeps_the_state() {
     assert_eq!((executor.archive().first(), executor.deadline()), (Slot(2), Some(5500)));
     let mut restored = Executor::on(Journal, executor.archive().clone());
     restored.archive_mut().set_first(Slot(0));
-    restored.restore(
-        &bincode::deserialize(&bincode::serialize(&executor.snapshot()).expect("encoded"))
-            .expect("decoded"),
-    );
+    restored.restore(&executor.snapshot());
     let archive = restored.archive();
     assert_eq!((restored.retention(), archive.first()), (executor.retention(), Slot(2)));
     assert_eq!(archive.unless_cut(|| archive.page(Slot(1), 0).len()), Err(Slot(2)));

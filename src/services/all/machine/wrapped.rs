@@ -1,8 +1,8 @@
 //! Embeds the lock or poll state machine in [`All`](super::All).
 //!
 //! Both machines assume that they own the whole archive. The wrapper therefore tags a machine's
-//! entries, records their slots, and gives the machine a view with only those slots. When the history
-//! is cut, the entries that the machine still needs move from the archive into the state.
+//! entries, records their slots, and gives the machine a view with only those slots. When the
+//! history is cut, the entries that the machine still needs move from the archive into the state.
 
 use std::cell::OnceCell;
 
