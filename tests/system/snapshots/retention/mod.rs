@@ -118,7 +118,8 @@ async fn by_size() -> Result<(), Failed> {
     for backup in ["running", "stopped"] {
         let mut restored = TestCluster::new(options(1), Cluster::with_all_services)?;
         restored.wipe(NODES[0])?;
-        let mut restore = restored.on_store(NODES[0], "restore --id=0 --ballast=0");
+        let line = "restore --id=0 --ballast=0 --first-slot=900000000";
+        let mut restore = restored.on_store(NODES[0], line);
         restore.arg(cluster.path(backup)).run()?.success()?;
         restored.up().await?;
         assert_eq!(restored.send("")?, chat, "from the {backup} cluster");
