@@ -20,7 +20,7 @@ use bytes::BufMut;
 
 use super::repair::Summary;
 use super::tail::Fill;
-use crate::paxos::{Command, Record};
+use crate::paxos::Record;
 use crate::wire::codec;
 use crate::wire::protocol::{self, Since};
 

@@ -4,12 +4,34 @@ use std::fmt::Write;
 
 use super::services::{ask_all, take, take_away};
 use super::*;
-use crate::services::all::ClaimId;
+use crate::services::all::moderation::{Measure, NameChange, Who};
+use crate::services::all::topics::{self, Append, Data, Once, ProducerId};
+use crate::services::all::{ClaimId, deadline};
 use crate::wire::service_tag;
 
 fn hex(bytes: &[u8]) -> String {
     let line = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     bytes.chunks(44).map(line).collect::<Vec<_>>().join("\n         ")
+}
+
+/// Applies the commands, and lists their bytes with replies and entries. The list ends with the
+/// entry of slot 1 as readers get it, the snapshot and the hash.
+fn transcript(node: &mut AllHarness, commands: impl Iterator<Item = Bytes>) -> String {
+    let mut found = String::new();
+    let mut record = |what: &str, bytes: &[u8]| {
+        writeln!(found, "{}", format!("{what:8} {}", hex(bytes)).trim_end()).expect("a string");
+    };
+    for command in commands {
+        let slot = node.next;
+        record("command", &command);
+        record("reply", &node.apply(&command));
+        node.archive.page(slot, 0).iter().for_each(|(_, entry)| record("entry", entry));
+    }
+    let (_, line) = node.archive.page(Slot(1), 0).remove(0);
+    record("shown", &node.all.shown(Slot(1), line));
+    record("snapshot", &node.all.snapshot());
+    record("hash", &node.all.state_hash().expect("a hash").to_le_bytes());
+    found
 }
 
 /// Later releases must read stored logs, archives and snapshots, and must compute the same replies
@@ -33,24 +55,57 @@ fn stored_bytes_never_change() {
         Command::Free { by: token("c"), name: Name::new("c") },
     ];
     let others = [take("door"), take_away(Slot(12)), ask_all(None)];
-    let (mut node, mut found) = (AllHarness::of_first_version(), String::new());
-    let mut record = |what: &str, bytes: &[u8]| {
-        writeln!(found, "{}", format!("{what:8} {}", hex(bytes)).trim_end()).expect("a string");
-    };
-    for command in commands.iter().map(Command::encode).chain(others) {
-        let slot = node.next;
-        record("command", &command);
-        record("reply", &node.apply(&command));
-        node.archive.page(slot, 0).iter().for_each(|(_, entry)| record("entry", entry));
-    }
-    let (_, line) = node.archive.page(Slot(1), 0).remove(0);
-    record("shown", &node.all.shown(Slot(1), line.clone()));
-    record("snapshot", &node.all.snapshot());
-    record("hash", &node.all.state_hash().expect("a hash").to_le_bytes());
+    let mut node = AllHarness::of_first_version();
+    let found = transcript(&mut node, commands.iter().map(Command::encode).chain(others));
     assert!(found == include_str!("formats.txt"), "the bytes are now:\n{found}");
 
+    let (_, line) = node.archive.page(Slot(1), 0).remove(0);
     let message = node.line(Slot(1)).and_then(|line| line.message()).expect("a line").encode();
     assert_eq!(service_tag::split_line(&line), Some((1000, 1, &message[..])));
+}
+
+/// The same for the commands and tables of version 2.
+#[test]
+fn stored_bytes_of_version_2_never_change() {
+    let (ann, teacher) = (browser("Ann", 0xaa), Actor { is_moderator: true, ..browser("T", 0xbb) });
+    let moderate = |measure| Command::Moderate { by: moderator(), measure };
+    let people = |who, change| moderate(Measure::People { who, hides: true, change: Some(change) });
+    let author = Who::Author { name: Name::new("Ann"), claim: Some(ClaimId(Slot(0))) };
+    let room = [
+        Command::Claim { by: ann.clone() },
+        say(&ann, None, "hi"),
+        Command::Claim { by: browser("\u{410}nn", 0xcc) },
+        Command::Claim { by: teacher.clone() },
+        say(&teacher, None, "hi"),
+        say(&token("c"), None, "hi"),
+        Command::Open { by: teacher.clone(), key: None, poll: new_poll(&[], None) },
+        Command::Open { by: teacher.clone(), key: None, poll: new_poll(&[], None) },
+        Command::Vote { by: teacher, poll: PollId(1), choice: 1 },
+        moderate(Measure::HidePoll(PollId(2))),
+        people(author, NameChange::Block),
+        people(Who::Names(vec![Name::new("c")]), NameChange::Free),
+        moderate(Measure::Close(true)),
+        moderate(Measure::RestrictPolls(true)),
+        moderate(Measure::Pin("x".to_owned())),
+    ];
+    let append = |topic: &str, once, if_last, fence| {
+        let (by, data) = (token("d"), Data { is_json: true, bytes: "1".into() });
+        let append = Append { by, topic: topic.into(), data, once, if_last, fence };
+        topics::Command::Append(append).encode()
+    };
+    let sequence = Once::Sequence { producer: ProducerId(5), seq: 1 };
+    let events = [
+        take("door"),
+        append("a", Some(sequence), Some(None), Some(("door".into(), Slot(15)))),
+        append("a", None, Some(None), None),
+        deadline::wrap(1000, &append("b", Some(Once::Key(IdempotencyKey(9))), None, None)),
+        deadline::wrap(999, &append("b", None, None, None)),
+        topics::Command::Delete { topic: "b".to_owned() }.encode(),
+    ];
+    let mut node = AllHarness::new();
+    let found = transcript(&mut node, room.iter().map(Command::encode).chain(events));
+    assert!(found == include_str!("formats_2.txt"), "the bytes are now:\n{found}");
+    node.restart();
 }
 
 /// Fails if a snapshot of a later version or of another service is restored as an empty room.
