@@ -33,6 +33,7 @@ pub(crate) const PRODUCER_TTL_MS: u64 = 60 * 60 * 1000;
 
 /// A command for topics. Only admins may send it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "almost every command is an append")]
 pub(crate) enum Command {
     /// Adds an event: [`Reply::Said`].
     Append(Append),
