@@ -5,7 +5,7 @@
 //! *spilled log* on another thread, and then trims them from the write-ahead log. A restart replays
 //! the spilled log after the snapshot, and lagging peers catch up from it.
 //!
-//! A cluster with witnesses does not spill, because a witness trims only by the replicas' snapshots.
+//! A cluster with witnesses does not spill, because a witness trims only by snapshots.
 //!
 //! Invariant: the spilled log and the write-ahead log together hold every slot from the older
 //! snapshot on, unless a peer's snapshot has replaced those slots.
@@ -65,7 +65,7 @@ impl Spill {
         Spill { store: store.can_spill().then(|| store.clone_box()), ..Spill::default() }
     }
 
-    /// Advances the first retained slot to the older snapshot. For the receiver of a transfer, which
+    /// Advances the first retained slot to the older snapshot. If the receiver of a transfer
     /// `needs` earlier slots, the files are retained for one more snapshot.
     pub(super) fn on_older_snapshot(&mut self, older: Slot, needs: Option<Slot>) {
         self.keep_from = needs.unwrap_or(older).max(self.older).min(older);

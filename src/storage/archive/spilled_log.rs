@@ -95,7 +95,7 @@ impl Folder {
         });
         decoded.unwrap_or_else(|what| {
             let path = path.display();
-            tracing::warn!(target: LOG_TARGET, "{path}: this node ignores the damaged file: {what}");
+            tracing::warn!(target: LOG_TARGET, "{path}: this node ignores a damaged file: {what}");
             Vec::new()
         })
     }
