@@ -212,6 +212,10 @@ pub(super) fn page_limit(limit: Option<usize>) -> Result<usize, Error> {
 }
 
 impl Source for LineSource {
+    fn has_plain_ids(&self) -> bool {
+        true
+    }
+
     fn service<'a>(&self, gateway: &'a Gateway) -> Result<&'a ServiceClient, Error> {
         Ok(gateway.lines()?.service())
     }

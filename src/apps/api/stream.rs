@@ -56,6 +56,11 @@ pub(super) trait Source: Send + Sync + 'static {
     fn decode(&self, gateway: &Gateway, entry: &Entry) -> Vec<Item>;
     /// Whether the stream gets the items of the feed that have this [`Item::topic`].
     fn wants(&self, topic: &[u8]) -> bool;
+    /// Whether ids are plain slots unless the caller's position names a log. Released clients of
+    /// lines read ids as numbers.
+    fn has_plain_ids(&self) -> bool {
+        false
+    }
     /// Reads the stream's first items from a slot on.
     fn read<'a>(&'a self, gateway: &'a Gateway, from: Slot) -> BoxFuture<'a, Result<Batch, Error>>;
 }
@@ -103,6 +108,7 @@ struct Stream {
     gateway: Arc<Gateway>,
     source: Arc<dyn Source>,
     output: Output,
+    has_plain_ids: bool,
 }
 
 /// Answers with a stream that begins at this position, or at the end of the log.
@@ -126,8 +132,9 @@ pub(super) async fn open(
         }
     }
     let log = end.as_ref().map(|(log, _)| log.clone());
-    let mut response = sse::respond(gateway, caller, permit, |gateway, output| async move {
-        Stream { gateway, source: Arc::new(source), output }.run(from, end).await
+    let has_plain_ids = source.has_plain_ids() && from.as_ref().is_none_or(|it| it.log.is_none());
+    let mut response = sse::respond(gateway, caller, permit, move |gateway, output| async move {
+        Stream { gateway, source: Arc::new(source), output, has_plain_ids }.run(from, end).await
     });
     if let Some(log) = log {
         log.add_to(response.headers_mut());
@@ -169,7 +176,7 @@ impl Stream {
             let (data, mut text) =
                 (json!({ "next": end.0, "log": log.to_string() }), String::new());
             Item { name: Some("start"), ..Item::new(end, &data) }.write(&mut text, end, &log);
-            self.output.send(text).await?;
+            self.send(text.into()).await?;
         }
         let mut has_majority = self.source.feed(&self.gateway).has_majority.subscribe();
         let reporting = async {
@@ -197,7 +204,7 @@ impl Stream {
             };
             self.catch_up(&mut cursor, chunk.slots.start).await?;
             let is_wanted = |slot, topic: &[u8]| slot >= cursor.slot && self.source.wants(topic);
-            self.output.send(chunk.select(is_wanted)).await?;
+            self.send(chunk.select(is_wanted)).await?;
             cursor.slot = cursor.slot.max(chunk.slots.end);
         }
     }
@@ -227,9 +234,25 @@ impl Stream {
             let bytes = Chunk::new(cursor.slot..next, items, &log).bytes;
             *cursor = Position { slot: next, log: Some(log) };
             self.output.report(true).await?;
-            self.output.send(bytes).await?;
+            self.send(bytes).await?;
         }
         Some(())
+    }
+
+    /// Sends encoded events, with the ids in this stream's form.
+    async fn send(&self, events: Bytes) -> Option<()> {
+        if !self.has_plain_ids {
+            return self.output.send(events).await;
+        }
+        let mut plain = String::with_capacity(events.len());
+        // The data of an event is one line, so only an id begins with these bytes.
+        for line in String::from_utf8_lossy(&events).split_inclusive('\n') {
+            match line.starts_with("id: ").then(|| line.split_once('-')).flatten() {
+                Some((id, _)) => plain.extend([id, "\n"]),
+                None => plain.push_str(line),
+            }
+        }
+        self.output.send(plain).await
     }
 
     /// Reads one page. The cluster may have been replaced since the last one.

@@ -202,7 +202,7 @@ pub(super) fn decode(encoded: &[u8]) -> Result<(Summary, Vec<Record>), codec::Ma
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::{ClientId, Run, Slot, testing};
+    use crate::paxos::{ClientId, Command, Run, Slot, testing};
 
     fn big(bytes: usize) -> Vec<Record> {
         let mut commands = vec![Command::Noop; bytes / 4];

@@ -14,8 +14,11 @@ pub(super) async fn another_log() -> Result<(), Failed> {
     cluster.send("one\n")?;
     let first = ApiGateway::start(&cluster, "").await?;
     let answer = first.http.call("GET /v1/lines").await?;
-    let (page, id) = (answer.ok(), first.http.follow("?from=0").await?.event().await?.id);
+    let page = answer.ok();
     let log = page["log"].as_str().ok_or("no log")?;
+    let plain: u64 = first.http.follow("?from=0").await?.event().await?.id.parse()?;
+    assert_eq!(page["next"], plain, "released clients read the id as a number");
+    let id = first.http.follow(&format!("?from=0&log={log}")).await?.event().await?.id;
     assert!(answer.head.contains(&format!("indelible-log: {log}\r")), "{answer:?}");
     assert!(first.http.send("POST /v1/lines", "two").await?.head.contains("indelible-log: "));
     let (next, resume) =
