@@ -39,7 +39,7 @@ struct Record {
 struct Claim {
     id: ClaimId,
     proof: Proof,
-    /// The number of lines that the owner has hidden.
+    /// The number of lines that the owner has hidden since hidden lines were last cut.
     hidden: u32,
 }
 
@@ -168,6 +168,17 @@ impl Names {
         claim.hidden += 1;
         self.records.insert(name.folded.clone(), record);
         Ok(())
+    }
+
+    /// Gives every claim its full quota of hidden lines again.
+    pub(super) fn reset_hidden(&mut self) {
+        let has_hidden = |record: &Record| record.claim.is_some_and(|claim| claim.hidden > 0);
+        let used = self.records.iter().filter(|(_, record)| has_hidden(record));
+        let used: Vec<_> = used.map(|(name, record)| (name.clone(), record.clone())).collect();
+        for (name, record) in used {
+            let claim = record.claim.map(|claim| Claim { hidden: 0, ..claim });
+            self.records.insert(name, Record { claim, ..record });
+        }
     }
 
     /// Returns a page of the names whose folded form sorts after `after`.

@@ -95,6 +95,9 @@ impl Room {
 
     /// Shrinks the tables that refer to the history below a slot.
     pub(super) fn cut(&mut self, first: Slot) {
+        if self.history.hidden.range(..first).next().is_some() {
+            self.names.reset_hidden();
+        }
         self.history.cut(first);
         self.polls.cut(first);
         self.cut_tables(first);

@@ -107,6 +107,9 @@ fn hidden_lines_have_a_quota_a_limit_and_a_reserve() {
         let refusal = (at == HIDDEN_PER_CLAIM_MAX).then_some(Refusal::HiddenQuota);
         assert_eq!(node.hide(&ann, line).err(), refusal);
     }
+    node.all.cut(Slot(1), &node.archive);
+    let line = node.say(&ann, "oops").expect("said");
+    assert_eq!(node.hide(&ann, line), Ok(()), "a cut of hidden lines renews the quota");
     let fill = |node: &mut AllHarness, count| {
         let hidden = &mut node.all.room.history.hidden;
         (hidden.len()..count).for_each(|at| hidden.insert(Slot(u64::MAX - at as u64), ()));
