@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::paxos::{ClientId, Command, Request, RequestNumber, Slot};
+use crate::paxos::{ClientId, Command, Request, RequestNumber, Retain, Slot};
 use crate::rsm::{Notice, Outcome, SlotEffect};
 use crate::services::all;
 use crate::services::poll::messages::UNSETTLED_MAX;
@@ -39,8 +39,11 @@ pub(crate) struct PollChecker {
     confirmed: BTreeMap<Bytes, PollId>,
     polls: Vec<PollRecord>,
     replies: BTreeMap<(ClientId, RequestNumber), (Slot, Bytes)>,
-    /// The earliest deadline of any poll so far, including polls of the chat room.
+    /// The earliest deadline of any poll so far, including polls of the chat room, or of the
+    /// history's age.
     earliest: Option<u64>,
+    /// The earliest time that a retention policy has given to any entry.
+    oldest_date: Option<u64>,
     /// The notices that the current slot must send.
     told: Vec<(ClientId, Told)>,
 }
@@ -50,6 +53,8 @@ pub(crate) struct PollChecker {
 struct PollRecord {
     answers: BTreeMap<Bytes, Option<bool>>,
     closes_ms: Option<u64>,
+    /// The deadlines before log time was set back, which a late answer may still show.
+    former_closes_ms: Vec<Option<u64>>,
     closed: Option<Closed>,
 }
 
@@ -86,6 +91,12 @@ impl PollChecker {
             (Command::End(session), _) => self.leave(*session),
             (Command::Wake(at_ms), _) => self.on_wake(*slot, *at_ms, is_sound),
             (Command::SetTime(to_ms), _) => self.set_time_back(*to_ms),
+            (Command::Retain(Retain::Policy(policy, dates)), _) => {
+                let dates = dates.iter().map(|(_, time_ms)| *time_ms).chain(self.oldest_date);
+                let oldest = *self.oldest_date.insert(dates.fold(self.time_ms, u64::min));
+                let deadline = policy.max_age_ms.map(|age_ms| oldest + age_ms);
+                self.earliest = self.earliest.into_iter().chain(deadline).min();
+            }
             (
                 Command::Noop | Command::Members(_) | Command::Activate(_) | Command::Retain(_),
                 _,
@@ -156,7 +167,12 @@ impl PollChecker {
         }
         let closes_ms = for_ms.map(|for_ms| self.time_ms + for_ms);
         let answers = self.joined.keys().map(|name| (name.clone(), None)).collect();
-        self.polls.push(PollRecord { answers, closes_ms, closed: None });
+        self.polls.push(PollRecord {
+            answers,
+            closes_ms,
+            former_closes_ms: Vec::new(),
+            closed: None,
+        });
         let (poll, asked) = (PollId(self.polls.len() as u64), self.joined.len() as u64);
         self.notify_all(&Told::Asked { poll, question: question.clone(), asked, closes_ms });
         self.earliest = self.earliest.into_iter().chain(closes_ms).min();
@@ -227,9 +243,12 @@ impl PollChecker {
     fn set_time_back(&mut self, to_ms: u64) {
         let by_ms = self.time_ms.saturating_sub(to_ms);
         self.time_ms -= by_ms;
-        let open = self.polls.iter_mut().filter(|held| held.closed.is_none());
-        let deadlines = open.filter_map(|held| held.closes_ms.as_mut()).chain(&mut self.earliest);
-        deadlines.for_each(|at_ms| *at_ms = at_ms.saturating_sub(by_ms));
+        let moved = |at_ms: Option<u64>| at_ms.map(|at_ms| at_ms.saturating_sub(by_ms));
+        for held in self.polls.iter_mut().filter(|held| held.closed.is_none()) {
+            held.former_closes_ms.push(held.closes_ms);
+            held.closes_ms = moved(held.closes_ms);
+        }
+        (self.earliest, self.oldest_date) = (moved(self.earliest), moved(self.oldest_date));
     }
 
     fn close_if_complete(&mut self, poll: PollId) {
@@ -329,7 +348,9 @@ impl PollChecker {
         let is_asked = name.is_none_or(|name| held.answers.contains_key(name));
         let asked = held.answers.len() as u64;
         assert!(is_asked && row.asked == asked, "asked: {row:?} of {name:?} and {held:?}");
-        assert_eq!(row.closes_ms, held.closes_ms, "the deadline of {}", row.poll);
+        if !held.former_closes_ms.contains(&row.closes_ms) {
+            assert_eq!(row.closes_ms, held.closes_ms, "the deadline of {}", row.poll);
+        }
         let own = name.and_then(|name| held.answers.get(name).copied().flatten());
         assert!(row.own.is_none() || row.own == own, "first answer: {row:?} of {name:?}: {own:?}");
         if let Some(tally) = row.tally {
