@@ -13,7 +13,7 @@ use crate::cluster::Service;
 use crate::paxos::{ClientId, Slot};
 use crate::services::all::client::{Error, RoomClient};
 use crate::services::all::{self, Actor, Command, Member, Proof, Query, Refusal};
-use crate::services::chat::Message;
+use crate::services::chat::{History, Message};
 use crate::text::search::Terms;
 
 /// The number of slots that one search query scans in a chat cluster.
@@ -30,8 +30,9 @@ pub(super) trait Backend: Send + Sync {
     fn say(&self, by: Actor, text: String) -> Result<Bytes, String>;
     /// Returns up to `count` lines before a slot.
     fn older(&self, slot: u64, count: u32) -> Read<'_>;
-    /// Returns a page of lines from a slot on. The page is empty only at the end of the log.
-    fn newer(&self, first: u64) -> Read<'_>;
+    /// Returns a page of lines from a slot on, and whether the log goes on after it. Only the last
+    /// page can be empty.
+    fn newer(&self, first: u64) -> BoxFuture<'_, Option<(Span, bool)>>;
     /// Returns a page of the lines that match `term`, before a slot or the end of the log.
     fn search<'a>(&'a self, hub: &'a Hub, term: &'a str, before: Option<u64>) -> Read<'a>;
     /// Checks that the actor may use its name, and returns the name's claim if it has one.
@@ -55,7 +56,7 @@ impl Backend for RoomClient {
         })
     }
 
-    fn newer(&self, first: u64) -> Read<'_> {
+    fn newer(&self, first: u64) -> BoxFuture<'_, Option<(Span, bool)>> {
         Box::pin(async move {
             let mut from = Slot(first);
             loop {
@@ -66,7 +67,8 @@ impl Backend for RoomClient {
                 };
                 let span = Span::of_room(&page);
                 if !span.lines.is_empty() || page.next >= page.end {
-                    return Some(Span { first, next: span.next.max(first), ..span });
+                    let span = Span { first, next: span.next.max(first), ..span };
+                    return Some((span, page.next < page.end));
                 }
                 from = page.next;
             }
@@ -108,11 +110,13 @@ impl Backend for QueryClient {
         Box::pin(chat_before(self, slot, count, |_| true))
     }
 
-    fn newer(&self, first: u64) -> Read<'_> {
+    fn newer(&self, first: u64) -> BoxFuture<'_, Option<(Span, bool)>> {
         Box::pin(async move {
-            let entries = self.history(Slot(first)).await?.entries;
+            let History { entries, next } = self.history(Slot(first)).await?;
             let lines = Vec::from_iter(entries.iter().filter_map(chat_line).take(PAGE_LINES as _));
-            Some(Span { first, next: lines.last().map_or(first, |last| last.slot + 1), lines })
+            let more = next.is_some() || entries.len() > PAGE_LINES as usize;
+            let next = lines.last().map_or(first, |last| last.slot + 1);
+            Some((Span { first, next, lines }, more))
         })
     }
 

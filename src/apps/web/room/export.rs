@@ -64,12 +64,10 @@ pub(super) async fn send(hub: &Hub, table: Table, from: Option<u64>, out: &Out) 
 }
 
 async fn send_log(hub: &Hub, mut from: Option<u64>, out: &Out) -> Option<()> {
-    // A busy room never has an empty last page, so the export also ends beyond this slot.
-    let end = hub.lines.end().await;
     let (mut reads, mut bytes) = (0, 0);
     loop {
-        let span = limited(&hub.reads, hub.backend.newer(from.unwrap_or(0))).await?;
-        let after = (!span.lines.is_empty() && span.next <= end).then_some(span.next);
+        let (span, more) = limited(&hub.reads, hub.backend.newer(from.unwrap_or(0))).await?;
+        let after = (more && !span.lines.is_empty()).then_some(span.next);
         reads += 1;
         bytes += span.lines.iter().map(Line::bytes).sum::<usize>();
         let is_last = after.is_none() || reads >= BATCH.0 || bytes >= BATCH.1;

@@ -106,7 +106,7 @@ pub(super) async fn answer(hub: &Hub, mut queries: mpsc::Receiver<HistoryQuery>,
 
 async fn answer_one(hub: &Hub, query: HistoryQuery, out: &Out) -> Option<()> {
     let older = |slot, count| limited(&hub.reads, hub.backend.older(slot, count));
-    let newer = |slot| limited(&hub.reads, hub.backend.newer(slot));
+    let newer = async |slot| Some(limited(&hub.reads, hub.backend.newer(slot)).await?.0);
     let answer = match query {
         HistoryQuery::Older(slot) => {
             let mut rest = older(slot, PAGE_LINES).await?;
@@ -147,10 +147,10 @@ async fn answer_one(hub: &Hub, query: HistoryQuery, out: &Out) -> Option<()> {
 }
 
 /// Runs a read once a permit is free.
-pub(super) async fn limited(
+pub(super) async fn limited<T>(
     permits: &Semaphore,
-    read: impl Future<Output = Option<Span>>,
-) -> Option<Span> {
+    read: impl Future<Output = Option<T>>,
+) -> Option<T> {
     let _permit = permits.acquire().await.ok()?;
     read.await
 }
