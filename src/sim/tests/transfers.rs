@@ -142,7 +142,11 @@ fn what_came_before_a_crash_is_not_asked_for_again() {
 fn what_came_to_nothing_is_asked_for_again() {
     let (mut useless, mut regained) = (0, 0);
     let seeds = count(4, 20);
-    for seed in 0..seeds {
+    for seed in 0..4 * seeds {
+        // Only some seeds have a transfer that fails.
+        if seed >= seeds && useless > count(0, 5) {
+            break;
+        }
         let run = TransferRun::play(seed, 0.02);
         let needed = run.whole - run.own + run.lost;
         useless += u64::from(run.world.report.fetched > needed);
