@@ -34,6 +34,8 @@ struct SpaceWatch {
     min_free: Option<u64>,
     ballast: Option<Ballast>,
     is_short: bool,
+    /// The least free space since the disk is almost full.
+    least_free: u64,
     /// Whether the log says that the ballast is missing.
     is_missing_logged: bool,
 }
@@ -43,8 +45,14 @@ pub(super) fn start(store: PathBuf, min_free: Option<u64>, jobs: JobQueue) -> io
     let (stop, stopped) = channel();
     std::thread::Builder::new().name("space".to_owned()).spawn(move || {
         let ballast = Ballast::of_store(&store);
-        let mut watch =
-            SpaceWatch { store, min_free, ballast, is_short: false, is_missing_logged: false };
+        let mut watch = SpaceWatch {
+            store,
+            min_free,
+            ballast,
+            is_short: false,
+            least_free: 0,
+            is_missing_logged: false,
+        };
         while stopped.recv_timeout(watch.check(&jobs)) == Err(RecvTimeoutError::Timeout) {}
     })?;
     Ok(Running { _stop: stop })
@@ -57,8 +65,10 @@ impl SpaceWatch {
             return Duration::from_millis(INTERVAL_MS.1);
         };
         let min_free = self.min_free.unwrap_or_else(|| default_min_free(total));
-        // The higher mark for the way back keeps a disk near the limit from changing state often.
-        let mark = if self.is_short { min_free.saturating_add(min_free / 8) } else { min_free };
+        // The way back needs a clear gain, or a disk near the limit would change state often.
+        self.least_free = if self.is_short { self.least_free.min(free) } else { free };
+        let gained = self.least_free.saturating_add(min_free / 8);
+        let mark = if self.is_short { min_free.max(gained) } else { min_free };
         if self.is_short != (free < mark) {
             self.is_short = !self.is_short;
             // An error means that the node is stopping.

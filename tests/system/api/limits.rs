@@ -17,7 +17,8 @@ use crate::support::exit::DISK;
 use crate::support::small_disk::SmallDisk;
 use crate::support::{Run, TIMEOUT, until};
 
-const DISK_MEBIBYTES: u64 = 96;
+/// The write-ahead log of long lines takes up to half of this size, and no cut frees that.
+const DISK_MEBIBYTES: u64 = 192;
 
 const LINE_BYTES: usize = 100 << 10;
 
