@@ -232,7 +232,7 @@ async fn limits() -> Result<(), Failed> {
 
     let mut tab = web.tab(json!({ "secret": "a" })).await?;
     for number in 0..25 {
-        tab.send(json!({ "name": format!("ann {number}") })).await?;
+        tab.send(json!({ "name": format!("ann {}", number % 2) })).await?;
         tab.send(json!({ "do": ["", { "ask": { "question": "", "seconds": 1 } }] })).await?;
     }
     assert_says(&tab.when("you", |you| you["sorry"].is_string()).await?["sorry"], "names a minute");
