@@ -46,7 +46,7 @@ impl Log {
     }
 
     /// Returns the evidence that two logs belong to different clusters, whose names may be equal.
-    fn contradiction(&self, other: &Log) -> Option<String> {
+    fn contradiction(&self, other: &Log, all: &[Log]) -> Option<String> {
         let (cluster, others) = (&self.identity.cluster, &other.identity.cluster);
         if cluster != others {
             let (cluster, others) = (describe_identity(cluster), describe_identity(others));
@@ -64,13 +64,12 @@ impl Log {
             return None;
         }
         let (mut own, mut theirs) = (self.known_stores(), other.known_stores());
-        // Ignore incarnations that one of these two stores has replaced; they prove nothing.
+        // Ignore incarnations that any of the given stores has replaced; they prove nothing.
         if self.identity.node != other.identity.node {
-            let is_replaced_by = |log: &Log, node: NodeId, store: Incarnation| {
-                node == log.identity.node && store < log.identity.incarnation
-            };
-            own.retain(|node, store| !is_replaced_by(other, *node, *store));
-            theirs.retain(|node, store| !is_replaced_by(self, *node, *store));
+            for Identity { node, incarnation, .. } in all.iter().map(|log| &log.identity) {
+                own.retain(|of, store| of != node || *store >= *incarnation);
+                theirs.retain(|of, store| of != node || *store >= *incarnation);
+            }
         }
         let is_same = |(node, store)| theirs.get(&node).map(|theirs| *theirs == store);
         let common: Vec<bool> = own.into_iter().filter_map(is_same).collect();
@@ -90,7 +89,7 @@ impl Logs {
         }
         for (at, log) in logs.iter().enumerate() {
             for other in &logs[at + 1..] {
-                if let Some(evidence) = log.contradiction(other) {
+                if let Some(evidence) = log.contradiction(other, &logs) {
                     return Err(StoresError::Mismatch(format!(
                         "{} and {} belong to different clusters: {evidence}. Give the stores of \
                          one cluster only",
@@ -308,6 +307,15 @@ mod tests {
         }
         let half = Logs(vec![log(0, [voted()])]).minority(&THREE[..2]);
         assert!(half.is_some(), "half is no majority");
+    }
+
+    /// Fails if two stores count as foreign because only one has learnt of a third's replacement.
+    #[test]
+    fn a_replacement_explains_what_two_other_stores_know() {
+        let third =
+            Log { identity: Identity::new("room", NodeId(2), Incarnation(2)), ..log(2, []) };
+        let logs = vec![log(0, [met(2, 1), trimmed(9)]), log(1, [met(2, 2), trimmed(9)]), third];
+        assert!(Logs::of_one_cluster(logs).is_ok());
     }
 
     /// Fails if only the names are compared: most clusters have the default name. Also fails if a
