@@ -41,6 +41,12 @@ impl Log {
         all.filter(|(_, incarnation)| *incarnation != Incarnation::NONE).collect()
     }
 
+    /// Whether both logs record the same store of any node.
+    fn shares_a_store(&self, other: &Log) -> bool {
+        let theirs = other.known_stores();
+        self.known_stores().iter().any(|(node, store)| theirs.get(node) == Some(store))
+    }
+
     fn is_empty(&self) -> bool {
         self.state.commitments() == 0 && self.state.end() == Slot(0)
     }
@@ -60,16 +66,19 @@ impl Log {
             }
             shares_a_request |= own.request().is_some();
         }
-        if shares_a_request || self.is_empty() || other.is_empty() {
+        // Two logs may be from before and after replacements, which a third log connects.
+        let connects = |third: &Log| third.shares_a_store(self) && third.shares_a_store(other);
+        if shares_a_request || self.is_empty() || other.is_empty() || all.iter().any(connects) {
             return None;
         }
         let (mut own, mut theirs) = (self.known_stores(), other.known_stores());
-        // Ignore incarnations that any of the given stores has replaced; they prove nothing.
+        // Ignore incarnations that one of these two stores has replaced; they prove nothing.
         if self.identity.node != other.identity.node {
-            for Identity { node, incarnation, .. } in all.iter().map(|log| &log.identity) {
-                own.retain(|of, store| of != node || *store >= *incarnation);
-                theirs.retain(|of, store| of != node || *store >= *incarnation);
-            }
+            let is_replaced_by = |log: &Log, node: NodeId, store: Incarnation| {
+                node == log.identity.node && store < log.identity.incarnation
+            };
+            own.retain(|node, store| !is_replaced_by(other, *node, *store));
+            theirs.retain(|node, store| !is_replaced_by(self, *node, *store));
         }
         let is_same = |(node, store)| theirs.get(&node).map(|theirs| *theirs == store);
         let common: Vec<bool> = own.into_iter().filter_map(is_same).collect();
@@ -309,13 +318,13 @@ mod tests {
         assert!(half.is_some(), "half is no majority");
     }
 
-    /// Fails if two stores count as foreign because only one has learnt of a third's replacement.
+    /// Fails if two stores count as foreign although a third one knows both.
     #[test]
-    fn a_replacement_explains_what_two_other_stores_know() {
-        let third =
-            Log { identity: Identity::new("room", NodeId(2), Incarnation(2)), ..log(2, []) };
-        let logs = vec![log(0, [met(2, 1), trimmed(9)]), log(1, [met(2, 2), trimmed(9)]), third];
-        assert!(Logs::of_one_cluster(logs).is_ok());
+    fn a_third_log_connects_two_that_share_no_store() {
+        let two = || vec![log(0, [met(3, 1), trimmed(9)]), log(1, [met(3, 2), trimmed(9)])];
+        assert!(Logs::of_one_cluster(two()).is_err());
+        let three = two().into_iter().chain([log(2, [met(0, 1), met(1, 1)])]);
+        assert!(Logs::of_one_cluster(three.collect()).is_ok());
     }
 
     /// Fails if only the names are compared: most clusters have the default name. Also fails if a
