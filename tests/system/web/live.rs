@@ -210,9 +210,14 @@ fn same(shown: &Value, store: &Value) -> Result<(), String> {
     let accepted: BTreeMap<u64, String> =
         accepted.map(|it| (it["slot"].as_u64().unwrap_or(0), ballot(it))).collect();
     let decided = store["decided"].as_u64().unwrap_or(0);
-    for cell in shown["cells"].as_array().into_iter().flatten() {
+    let cells = shown["cells"].as_array().into_iter().flatten();
+    let shown_decided = cells.clone().rfind(|cell| cell["is"] == "decided");
+    let shown_decided = shown_decided.and_then(|cell| cell["slot"].as_u64());
+    for cell in cells {
         let (slot, is) = (cell["slot"].as_u64().unwrap_or(0), cell["is"].as_str().unwrap_or(""));
         let expected = match accepted.get(&slot) {
+            // The page shows only synced marks, but an unsynced one may survive the kill.
+            _ if slot < decided && is == "accepted" && Some(slot) > shown_decided => "accepted",
             _ if slot < decided => "decided",
             Some(ballot) if cell["text"].as_str() == Some(ballot) => "accepted",
             Some(ballot) => return Err(format!("slot {slot} is from ballot {ballot}: {cell}")),
