@@ -85,7 +85,7 @@ pub(crate) struct Settings {
     pub(crate) notice: String,
 }
 
-/// What the room knows about the use of a name. Use under version 1 is unknown.
+/// The recorded use of a name. Use under version 1 is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Activity {
     /// The log time of the claim.

@@ -1,4 +1,4 @@
-//! What version 2 knows about the holders of names: their browsers, and their last use.
+//! The records of version 2 about the holders of names: their browsers, and their last use.
 //!
 //! Invariant: `usage` has a row for each claimed or blocked name, and `browsers` indexes those rows
 //! that have a browser.

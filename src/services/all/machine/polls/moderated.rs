@@ -1,4 +1,4 @@
-//! What version 2 adds to the polls of the room: one vote per browser, and hidden polls.
+//! The rules that version 2 adds to the polls of the room: one vote per browser, and hidden polls.
 
 use std::collections::BTreeSet;
 
