@@ -32,6 +32,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.schedule.applied_bytes += command.weight() as u64;
         if self.schedule.log_limit.count(slot, &command) {
             self.force_snapshot_after_cut(&command);
+            self.estimate_snapshot();
             self.spill_if_large();
             self.take_snapshot(outputs)?;
         }

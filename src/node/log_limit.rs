@@ -5,9 +5,10 @@
 //! retained below the older snapshot, for lagging replicas. The rest leaves room for commands that
 //! are decided while a snapshot is written.
 //!
-//! A node with a large state skips due snapshots until the log has grown by the size of its last
-//! snapshot, so that snapshots write no more than the log. Such a log goes to disk (`spill`). For a
-//! node that cannot spill, memory caps the interval: at the size limit plus a tenth of the state.
+//! A node with a large state skips due snapshots until the log has grown by the expected size of
+//! the next one, so that snapshots write no more than the log. Such a log goes to disk (`spill`).
+//! For a node that cannot spill, memory caps the interval: at the size limit plus a tenth of the
+//! state.
 //!
 //! Invariant: snapshots are due at the same slots on all replicas, so that stores can be compared.
 //! The byte count therefore depends only on the log. The count restarts at each slot
@@ -33,7 +34,7 @@ pub(super) struct LogLimit {
     counted: u64,
     /// The size of all commands since a snapshot was last taken, in bytes.
     uncovered: u64,
-    /// The size of the newest snapshot, or 0 if it is small.
+    /// The expected size of the next snapshot, or 0 if it is small.
     large_bytes: u64,
     /// The size up to which a snapshot is small.
     pub(super) small_bytes: u64,
@@ -63,7 +64,7 @@ impl LogLimit {
         (self.counted, self.uncovered) = (0, 0);
     }
 
-    /// Records the size of the newest snapshot.
+    /// Records the expected size of the next snapshot.
     pub(super) fn set_snapshot_bytes(&mut self, bytes: u64) {
         self.large_bytes = if bytes > self.small_bytes { bytes } else { 0 };
     }

@@ -234,6 +234,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ) -> Result<(), Arc<ArchiveError>> {
         if self.schedule.pending.is_empty() && self.schedule.log_limit.has_grown(self.spills()) {
             self.schedule.log_limit.restart();
+            self.executor.reset_growth();
             let (slot, archive) = (self.executor.applied(), self.executor.archive().extent());
             let base = self.executor.retention().base();
             let content = Content::Own(Box::new(self.executor.freeze()));
@@ -344,8 +345,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Advances the snapshot timers, and returns the due requests of an incoming transfer. A
-    /// transfer first recovers archive entries received before a restart. Only a few batches are
-    /// recovered per tick, because each batch is read and synced.
+    /// transfer first recovers the data received before a restart. Only a few batches are recovered
+    /// per tick, because each batch is read and hashed.
     pub(super) fn tick_snapshots(&mut self, elapsed: u64) -> Result<Vec<Input>, Arc<ArchiveError>> {
         self.schedule.now += elapsed;
         if self.is_witness() {
@@ -371,6 +372,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             transfer.on_regained(self.executor.archive(), *now);
             return Ok(Vec::new());
         }
+        transfer.resume_snapshot(*now)?;
         Ok(self.transfer_requests())
     }
 
@@ -461,12 +463,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(members.into_iter().chain(self.transfer_requests()).collect())
     }
 
-    /// Aborts an incoming transfer, and discards the archive entries received in it.
+    /// Aborts an incoming transfer, and discards the data received in it.
     pub(super) fn drop_transfer(&mut self) -> Result<(), Arc<ArchiveError>> {
-        match self.schedule.transfer.take() {
-            Some(transfer) => self.executor.archive_mut().give_up(transfer.own()),
-            None => Ok(()),
-        }
+        let Some(mut transfer) = self.schedule.transfer.take() else { return Ok(()) };
+        transfer.discard_snapshot()?;
+        self.executor.archive_mut().give_up(transfer.own())
     }
 
     /// The progress of a transfer to this node, for status reports.

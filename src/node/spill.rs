@@ -96,9 +96,23 @@ pub(crate) fn replay_spilled<M: StateMachine>(
 impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Whether the log between two snapshots goes to the spilled log.
     pub(super) fn spills(&self) -> bool {
-        self.spill.store.is_some()
-            && self.replica.config().witnesses.is_empty()
-            && self.schedule.log_limit.is_state_large()
+        self.can_spill() && self.schedule.log_limit.is_state_large()
+    }
+
+    fn can_spill(&self) -> bool {
+        self.spill.store.is_some() && self.replica.config().witnesses.is_empty()
+    }
+
+    /// Adds the growth of the state to the expected size of the next snapshot. A node that cannot
+    /// spill uses the size of the last snapshot, which is all that a witness knows.
+    pub(super) fn estimate_snapshot(&mut self) {
+        if let Some(newest) = &self.schedule.offered
+            && self.schedule.pending.is_empty()
+            && self.can_spill()
+        {
+            let bytes = newest.length().saturating_add(self.executor.growth());
+            self.schedule.log_limit.set_snapshot_bytes(bytes);
+        }
     }
 
     /// Adds the spilled commands since the newest snapshot to the log's byte count.

@@ -211,9 +211,9 @@ impl Archive {
         self.extent.bytes - self.store.extent().bytes
     }
 
-    /// Returns a place beside the archive for an arriving snapshot of this length.
-    pub(crate) fn spool(&self, length: u64) -> Result<Spool, ArchiveError> {
-        self.store.spool(length)
+    /// Returns a place beside the archive for an arriving snapshot of this length and hash.
+    pub(crate) fn spool(&self, length: u64, hash: u64) -> Result<Spool, ArchiveError> {
+        self.store.spool(length, hash)
     }
 
     /// Returns [spilled commands](ArchiveStore::read_spilled) of the store.

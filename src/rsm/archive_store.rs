@@ -137,13 +137,14 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
     /// If the disk fails; such an error is final.
     fn regain(&mut self) -> Result<bool, ArchiveError>;
 
-    /// Returns a place for an arriving snapshot of this length. The default is in memory.
+    /// Returns a place for an arriving snapshot of this length and hash, with any part of it that
+    /// arrived before a restart. The default is in memory.
     ///
     /// # Errors
     ///
     /// If the disk fails; such an error is final.
     #[doc(hidden)]
-    fn spool(&self, _length: u64) -> Result<Spool, ArchiveError> {
+    fn spool(&self, _length: u64, _hash: u64) -> Result<Spool, ArchiveError> {
         Ok(Spool::default())
     }
 

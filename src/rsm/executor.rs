@@ -44,6 +44,8 @@ pub struct Executor<M> {
     /// The frozen checkpoint whose hash is awaited, and whether the caller has taken it.
     hashing: Option<(FrozenCheckpoint, bool)>,
     timer: Option<Arc<dyn SnapshotTimer>>,
+    /// The size of the frozen view at the node's last snapshot, taken or restored.
+    base_size: u64,
 }
 
 /// Measures the time that snapshots take, since the executor has no clock.
@@ -107,6 +109,7 @@ impl<M: StateMachine> Executor<M> {
             checkpoint: None,
             passed: Vec::new(),
             defers_hashes: false,
+            base_size: 0,
             hashing: None,
             timer: None,
         }
@@ -251,6 +254,21 @@ impl<M: StateMachine> Executor<M> {
         self.call("freeze").run(|| self.machine.freeze())
     }
 
+    /// The size of the service's frozen view, if it offers one.
+    pub(super) fn view_size(&self) -> Option<u64> {
+        self.frozen_state().map(|view| self.call("size").run(|| view.size()))
+    }
+
+    /// The bytes by which a state with a frozen view has grown since the last restore or
+    /// [`reset_growth`](Executor::reset_growth).
+    pub(crate) fn growth(&self) -> u64 {
+        self.view_size().unwrap_or(0).saturating_sub(self.base_size)
+    }
+
+    pub(crate) fn reset_growth(&mut self) {
+        self.base_size = self.view_size().unwrap_or(0);
+    }
+
     /// Restores a snapshot. The archive must already hold the entries that the snapshot covers.
     ///
     /// The executor adopts the snapshot's last checkpoint. If the snapshot was taken exactly at a
@@ -281,6 +299,7 @@ impl<M: StateMachine> Executor<M> {
         versions::advance(&mut self.machine, from, to)?;
         let call = Call::of("try_restore").at(snapshot.applied);
         call.run(|| self.machine.restore_from(machine))?;
+        self.reset_growth();
         self.sessions = snapshot.sessions.clone();
         self.archive.set_first(self.retention().first());
         (self.applied, self.time_ms) = (snapshot.applied, snapshot.time_ms);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 
 use super::archive_store::ArchiveError;
+use super::hash::Rolling;
 
 /// A function that writes an encoded snapshot to a stream.
 pub type WriteSnapshot<'a> = dyn FnMut(&mut dyn io::Write) -> io::Result<()> + 'a;
@@ -17,9 +18,12 @@ pub(crate) trait ReadAt: Debug + Send + Sync {
     fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, ArchiveError>;
 }
 
-/// A file without a name, which disappears with its last handle or in a crash.
+/// A file that is never synced, so that a power cut may leave any content.
 pub(crate) trait Scratch: ReadAt {
     fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), ArchiveError>;
+
+    /// Discards the content.
+    fn clear(&self) -> Result<(), ArchiveError>;
 }
 
 /// An encoded snapshot. It stays readable after the store has removed its file.
@@ -46,6 +50,10 @@ pub struct Spool {
     file: Option<Arc<dyn Scratch>>,
     memory: Vec<u8>,
     length: u64,
+    hash: Rolling,
+    /// The number of bytes that an earlier process has left in the file. They count as arrived once
+    /// [`resume`](Spool::resume) has hashed them.
+    inherited: u64,
 }
 
 const PIECE_BYTES: usize = 256 << 10;
@@ -111,8 +119,40 @@ impl io::Read for Reader<'_> {
 }
 
 impl Spool {
-    pub(crate) fn in_file(file: Arc<dyn Scratch>) -> Spool {
-        Spool { file: Some(file), ..Spool::default() }
+    /// Creates a spool in a file that already has `inherited` bytes.
+    pub(crate) fn in_file(file: Arc<dyn Scratch>, inherited: u64) -> Spool {
+        Spool { file: Some(file), inherited, ..Spool::default() }
+    }
+
+    /// Whether an earlier process has written some of the bytes.
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.inherited > 0
+    }
+
+    /// Whether inherited bytes are still to be hashed. Nothing may be appended until then.
+    pub(crate) fn is_resuming(&self) -> bool {
+        self.length < self.inherited
+    }
+
+    /// Hashes the next piece of the inherited bytes, if any are left.
+    pub(crate) fn resume(&mut self) -> Result<(), ArchiveError> {
+        if let Some(file) = self.file.as_ref().filter(|_| self.is_resuming()) {
+            let length = (self.inherited - self.length).min(PIECE_BYTES as u64);
+            self.hash.mix(&file.read_at(self.length, length as usize)?);
+            self.length += length;
+        }
+        Ok(())
+    }
+
+    /// Discards all bytes, also on disk.
+    pub(crate) fn clear(&mut self) -> Result<(), ArchiveError> {
+        *self = Spool { file: self.file.take(), ..Spool::default() };
+        self.file.as_ref().map_or(Ok(()), |file| file.clear())
+    }
+
+    /// The hash of the bytes that have arrived.
+    pub(crate) fn hash(&self) -> u64 {
+        self.hash.value()
     }
 
     pub(crate) fn length(&self) -> u64 {
@@ -120,6 +160,8 @@ impl Spool {
     }
 
     pub(crate) fn append(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
+        assert!(!self.is_resuming(), "new bytes follow the inherited ones");
+        self.hash.mix(bytes);
         match &self.file {
             Some(file) => file.write_at(bytes, self.length)?,
             None => self.memory.extend_from_slice(bytes),
@@ -128,7 +170,7 @@ impl Spool {
         Ok(())
     }
 
-    /// Returns all that was appended.
+    /// Returns the bytes that have arrived.
     pub(crate) fn bytes(&self) -> SnapshotBytes {
         match self.file.clone() {
             Some(file) => SnapshotBytes::new(self.length, file),

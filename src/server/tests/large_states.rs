@@ -23,6 +23,8 @@ struct Control {
     restores: AtomicU64,
     /// The size limit of the log, if it is not the default.
     log_bytes: Option<u64>,
+    /// The number of commands that each add a block to the snapshot.
+    growth: u64,
 }
 
 /// Counts commands. The snapshot repeats the count, and the methods for whole snapshots panic.
@@ -32,6 +34,10 @@ struct Counter(u64, Arc<Control>);
 impl Counter {
     fn block(&self) -> Vec<u8> {
         self.0.to_le_bytes().repeat(BLOCK_BYTES / 8)
+    }
+
+    fn blocks(&self) -> u64 {
+        BLOCKS + self.0.min(self.1.growth)
     }
 }
 
@@ -62,18 +68,20 @@ impl StateMachine for Counter {
         snapshot.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
         self.0 = u64::from_le_bytes(*bytes.first_chunk().ok_or("too short")?);
         self.1.restores.fetch_add(1, Ordering::Relaxed);
-        (bytes == self.block().repeat(BLOCKS as usize)).then_some(()).ok_or("torn".to_owned())
+        (bytes == self.block().repeat(self.blocks() as usize))
+            .then_some(())
+            .ok_or("torn".to_owned())
     }
 }
 
 impl FrozenState for Counter {
     fn size(&self) -> u64 {
-        BLOCKS * BLOCK_BYTES as u64
+        self.blocks() * BLOCK_BYTES as u64
     }
 
     fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         drop(self.1.gate.read());
-        (0..BLOCKS).try_for_each(|_| out.write_all(&self.block()))
+        (0..self.blocks()).try_for_each(|_| out.write_all(&self.block()))
     }
 }
 
@@ -122,6 +130,14 @@ async fn status(cluster: &Cluster, id: u16) -> NodeStatus {
     let address = &cluster.member(NodeId(id)).expect("a member").address;
     let mut probe = Probe::dial(address, &cluster.name, TEST_TIMEOUT).await.expect("greets");
     probe.status().await.expect("answers")
+}
+
+fn snapshot_slots(store: &Path) -> Vec<u64> {
+    let files = std::fs::read_dir(store.join("snapshots")).expect("a folder").flatten();
+    let slot = |name: &str| name.strip_suffix(".snap")?.parse::<u64>().ok();
+    let mut slots: Vec<_> = files.filter_map(|it| slot(it.file_name().to_str()?)).collect();
+    slots.sort_unstable();
+    slots
 }
 
 /// Fails if the event loop writes a view or waits for one, or if a snapshot, a transfer or a
@@ -181,20 +197,13 @@ async fn the_log_of_a_large_state_is_spilled() {
     let control = Arc::new(Control { log_bytes: Some(512 << 10), ..Control::default() });
     let server = start(&cluster, folder.path(), port, 0, &control);
     let (client, store) = (Client::open(&cluster, ClientId(7)), folder.path().join("0"));
-    let snapshots = || {
-        let files = std::fs::read_dir(store.join("snapshots")).expect("a folder").flatten();
-        let slot = |name: &str| name.strip_suffix(".snap")?.parse::<u64>().ok();
-        let mut slots: Vec<_> = files.filter_map(|it| slot(it.file_name().to_str()?)).collect();
-        slots.sort_unstable();
-        slots
-    };
     let scenario = async {
         loop {
             let count = write(&client).await;
             // A job ends without an event, so the node needs a tick to see the result.
             tokio::time::sleep(Duration::from_millis(20)).await;
             let trimmed = status(&cluster, 0).await.trimmed;
-            if let [.., older, newest] = snapshots()[..]
+            if let [.., older, newest] = snapshot_slots(&store)[..]
                 && trimmed > Slot(newest)
             {
                 assert!(newest - older >= BLOCKS, "snapshots at {older} and {newest}");
@@ -210,4 +219,41 @@ async fn the_log_of_a_large_state_is_spilled() {
     let machine = Counter(0, control);
     let replayed = crate::node::replay_stored::<_, ()>(&storage.wal.state(), files, machine);
     assert_eq!(replayed.expect("the log has no gap").machine().0, count);
+}
+
+/// Fails if the interval follows the size of the previous snapshot, or if the growth does not count
+/// from that snapshot, be it taken or restored.
+#[tokio::test]
+async fn a_snapshot_waits_until_the_log_has_outgrown_the_state() {
+    const GROWTH: u64 = 40;
+    for restarts in [false, true] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let port = listen("127.0.0.1:0").expect("a port").into_std().expect("a port");
+        let address = port.local_addr().expect("bound").to_string();
+        let cluster = Cluster::from_addresses("room", &[address]).expect("a cluster");
+        let (log_bytes, store) = (Some(1 << 20), folder.path().join("0"));
+        let control = Arc::new(Control { log_bytes, growth: GROWTH, ..Control::default() });
+        let run = || {
+            let port = port.try_clone().and_then(TcpListener::from_std).expect("a port");
+            start(&cluster, folder.path(), port, 0, &control)
+        };
+        let (mut server, client) = (run(), Client::open(&cluster, ClientId(7)));
+        let scenario = async {
+            while write(&client).await < 4 {}
+            while snapshot_slots(&store).is_empty() {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            if restarts {
+                stop(server).await;
+                server = run();
+            }
+            while snapshot_slots(&store).len() < 2 {
+                write(&client).await;
+            }
+            stop(server).await;
+        };
+        tokio::time::timeout(6 * TEST_TIMEOUT, scenario).await.expect("in time");
+        let (slots, size) = (snapshot_slots(&store), BLOCKS + GROWTH);
+        assert!((size..size + BLOCKS).contains(&(slots[1] - slots[0])), "snapshots at {slots:?}");
+    }
 }

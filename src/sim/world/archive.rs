@@ -195,8 +195,8 @@ impl ArchiveStore for SimArchive {
         self.state().store.regain()
     }
 
-    fn spool(&self, length: u64) -> Result<Spool, ArchiveError> {
-        self.state().store.spool(length)
+    fn spool(&self, length: u64, hash: u64) -> Result<Spool, ArchiveError> {
+        self.state().store.spool(length, hash)
     }
 
     fn can_spill(&self) -> bool {

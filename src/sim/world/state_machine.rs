@@ -340,12 +340,12 @@ impl StateMachine for SimStateMachine {
     }
 
     fn freeze(&self) -> Option<Box<dyn FrozenState>> {
+        let bytes = (self.freezing != Freezing::Never).then(|| self.snapshot())?;
         let size = match self.freezing {
-            Freezing::Never => return None,
-            Freezing::WithHash => 0,
             Freezing::WithoutHash(size) => size,
+            Freezing::Never | Freezing::WithHash => bytes.len() as u64,
         };
-        Some(Box::new(View(self.snapshot(), size)))
+        Some(Box::new(View(bytes, size)))
     }
 
     fn state_hash(&self) -> Option<u64> {

@@ -12,7 +12,6 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 
 use super::file_system::{FileSystem, Os};
-use super::large_snapshot::SpoolFile;
 use super::segments::Segments;
 use super::snapshots::{Folder, Snapshots};
 use crate::paxos::{Command, Slot};
@@ -244,18 +243,8 @@ impl ArchiveStore for DiskArchive {
         self.write(|| self.segments().regain())
     }
 
-    fn spool(&self, length: u64) -> Result<Spool, ArchiveError> {
-        let Folder { files, path, small_bytes, .. } = &self.shared.snapshot_folder;
-        if length <= *small_bytes {
-            return Ok(Spool::default());
-        }
-        let file =
-            self.write(|| files.create_unnamed(path).map_err(|it| ArchiveError::io(path, it)))?;
-        Ok(Spool::in_file(Arc::new(SpoolFile {
-            folder: path.clone(),
-            file,
-            failure: self.failure(),
-        })))
+    fn spool(&self, length: u64, hash: u64) -> Result<Spool, ArchiveError> {
+        self.write(|| self.shared.snapshot_folder.spool(length, hash, self.failure()))
     }
 
     fn can_spill(&self) -> bool {

@@ -4,10 +4,12 @@ use std::ffi::OsString;
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
-use std::os::unix::fs::FileExt;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tempfile::NamedTempFile;
@@ -42,8 +44,8 @@ pub(super) trait FileSystem: Debug + Send + Sync + RefUnwindSafe {
     /// Creates a large file beside `path`, with a name that begins with `.tmp`.
     fn create_temporary(&self, path: &Path) -> io::Result<(PathBuf, Arc<dyn OpenFile>)>;
 
-    /// Creates a large file without a name, on the disk of a folder.
-    fn create_unnamed(&self, folder: &Path) -> io::Result<Arc<dyn OpenFile>>;
+    /// Opens or creates a large file for reading and writing. Returns its length too.
+    fn open_or_create(&self, path: &Path) -> io::Result<(Arc<dyn OpenFile>, u64)>;
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
@@ -77,6 +79,11 @@ pub(super) struct Os;
 /// takes too long for the event loop.
 #[derive(Debug)]
 struct LargeFile(Option<File>);
+
+/// The bytes of a removed file that are freed at a time, and the pause after each step. A disk that
+/// discards a gigabyte at once stalls the syncs of the log for several hundred milliseconds.
+const FREE_STEP_BYTES: u64 = 16 << 20;
+const FREE_PAUSE: Duration = Duration::from_millis(20);
 
 impl FileSystem for Os {
     fn is_folder(&self, path: &Path) -> io::Result<bool> {
@@ -119,8 +126,11 @@ impl FileSystem for Os {
         Ok((path, Arc::new(LargeFile(Some(file)))))
     }
 
-    fn create_unnamed(&self, folder: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        Ok(Arc::new(LargeFile(Some(tempfile::tempfile_in(folder)?))))
+    fn open_or_create(&self, path: &Path) -> io::Result<(Arc<dyn OpenFile>, u64)> {
+        let mut options = OpenOptions::new();
+        let file = options.read(true).write(true).create(true).truncate(false).open(path)?;
+        let length = file.metadata()?.len();
+        Ok((Arc::new(LargeFile(Some(file))), length))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -191,7 +201,43 @@ impl OpenFile for LargeFile {
 impl Drop for LargeFile {
     fn drop(&mut self) {
         let file = self.0.take();
-        // If no thread can be started, this thread closes the file.
-        let _ = std::thread::Builder::new().name("close".to_owned()).spawn(move || drop(file));
+        // Errors are ignored, because closing the file frees the rest.
+        let close = move || file.as_ref().map(shrink_if_removed).map(drop);
+        let _ = std::thread::Builder::new().name("close".to_owned()).spawn(close);
+    }
+}
+
+/// Frees the blocks of a file without a name, step by step.
+fn shrink_if_removed(file: &File) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    if metadata.nlink() > 0 {
+        return Ok(());
+    }
+    // The descriptor may be read-only.
+    let file = File::options().write(true).open(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
+    for steps in (1..metadata.len().div_ceil(FREE_STEP_BYTES)).rev() {
+        file.set_len(steps * FREE_STEP_BYTES)?;
+        std::thread::sleep(FREE_PAUSE);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a file that still has a name is truncated, or if a removed one is not.
+    #[test]
+    fn only_a_file_without_a_name_is_shrunk() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [path, link] = ["snapshot", "link"].map(|name| folder.path().join(name));
+        File::create(&path).and_then(|it| it.set_len(3 * FREE_STEP_BYTES)).expect("created");
+        fs::hard_link(&path, &link).expect("linked");
+        let file = File::open(&path).expect("opens");
+        for (name, steps) in [(path, 3), (link, 1)] {
+            fs::remove_file(name).expect("removed");
+            shrink_if_removed(&file).expect("no error");
+            assert_eq!(file.metadata().expect("open").len(), steps * FREE_STEP_BYTES);
+        }
     }
 }

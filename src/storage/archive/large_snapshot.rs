@@ -13,9 +13,8 @@ use crc32fast::Hasher;
 use super::file::{SEAL_BYTES, SNAPSHOT};
 use super::file_system::{FileSystem, OpenFile};
 use crate::rsm::frozen::Pieces;
-use crate::rsm::snapshot_bytes::{ReadAt, Scratch, WriteSnapshot};
+use crate::rsm::snapshot_bytes::{ReadAt, WriteSnapshot};
 use crate::rsm::{ArchiveError, SnapshotBytes};
-use crate::storage::disk::failure::FirstFailure;
 
 /// The length of the fields before the state: fingerprint, slot, extent, and the state's length.
 const HEADER_BYTES: usize = 4 + 8 + 32 + 8;
@@ -38,14 +37,6 @@ struct StateFile {
     file: Arc<dyn OpenFile>,
     length: u64,
     blocks: Vec<u32>,
-}
-
-/// The file of a spool.
-#[derive(Debug)]
-pub(super) struct SpoolFile {
-    pub(super) folder: PathBuf,
-    pub(super) file: Arc<dyn OpenFile>,
-    pub(super) failure: FirstFailure,
 }
 
 /// The checksums of a file's content, and of each block of its state.
@@ -156,20 +147,5 @@ impl ReadAt for StateFile {
         }
         let skipped = (offset - start) as usize;
         Ok(bytes.slice(skipped..skipped + length))
-    }
-}
-
-impl ReadAt for SpoolFile {
-    fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, ArchiveError> {
-        self.file.read(offset, length).map_err(|error| ArchiveError::io(&self.folder, error))
-    }
-}
-
-impl Scratch for SpoolFile {
-    fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), ArchiveError> {
-        self.file.write(bytes, offset).map_err(|error| {
-            self.failure.set(&self.folder, &error);
-            ArchiveError::io(&self.folder, error)
-        })
     }
 }

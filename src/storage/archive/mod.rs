@@ -50,6 +50,7 @@ mod segments;
 pub(crate) mod sim;
 mod snapshots;
 mod spilled_log;
+mod spool;
 #[cfg(test)]
 mod tests;
 

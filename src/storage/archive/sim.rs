@@ -221,8 +221,8 @@ impl FileSystem for SimFiles {
         self.open(&temporary, true).map(|file| (temporary, file))
     }
 
-    fn create_unnamed(&self, _folder: &Path) -> io::Result<Arc<dyn OpenFile>> {
-        Ok(Arc::new(Descriptor { files: self.clone(), inode: Arc::default() }))
+    fn open_or_create(&self, path: &Path) -> io::Result<(Arc<dyn OpenFile>, u64)> {
+        Ok((self.open(path, self.inode(path).is_err())?, self.length(path)?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

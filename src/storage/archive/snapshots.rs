@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::file::SNAPSHOT;
 use super::file_system::FileSystem;
 use super::large_snapshot::{self, STATE_OFFSET};
+use super::spool;
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveError, Extent, SnapshotBytes, WriteSnapshot};
 use crate::wire::codec;
@@ -91,7 +92,9 @@ impl Folder {
         length: u64,
         state: &mut WriteSnapshot<'_>,
     ) -> Result<Prepared, ArchiveError> {
-        self.remove_temporaries().map_err(|error| ArchiveError::io(&self.path, error))?;
+        // `tempfile` gives its names this prefix.
+        let is_leftover = |name: &str| name.starts_with(".tmp") && !name.starts_with(spool::PREFIX);
+        self.remove_where(is_leftover).map_err(|error| ArchiveError::io(&self.path, error))?;
         let path = SNAPSHOT.path(&self.path, slot);
         let failed = |error| ArchiveError::io(&path, error);
         let mut content =
@@ -124,11 +127,13 @@ impl Folder {
         Ok(Snapshot { slot, archive: header.archive, state })
     }
 
-    /// Removes leftover temporary files, recognised by the name prefix that `tempfile` uses.
-    fn remove_temporaries(&self) -> io::Result<()> {
-        for name in self.files.names(&self.path)? {
-            if name.to_string_lossy().starts_with(".tmp") {
-                self.files.remove(&self.path.join(name))?;
+    /// Removes the files with these names. Another thread may remove the same files.
+    pub(super) fn remove_where(&self, is_unused: impl Fn(&str) -> bool) -> io::Result<()> {
+        let names = self.files.names(&self.path)?;
+        for name in names.iter().filter(|name| is_unused(&name.to_string_lossy())) {
+            match self.files.remove(&self.path.join(name)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => (),
+                removed => removed?,
             }
         }
         Ok(())
@@ -188,6 +193,7 @@ impl Snapshots {
     fn remove_all_but(&mut self, retained: [Option<Slot>; SNAPSHOTS_MAX]) -> io::Result<()> {
         let mut others = SNAPSHOT.list(&*self.folder.files, &self.folder.path)?;
         others.retain(|slot| !retained.contains(&Some(*slot)));
+        self.folder.remove_where(|name| name.starts_with(spool::PREFIX))?;
         self.remove(&others)
     }
 
@@ -196,9 +202,13 @@ impl Snapshots {
     fn remove(&mut self, slots: &[Slot]) -> io::Result<()> {
         for slot in slots {
             self.folder.files.remove(&SNAPSHOT.path(&self.folder.path, *slot))?;
-            self.large.remove(slot);
         }
-        if slots.is_empty() { Ok(()) } else { self.folder.files.sync_folder(&self.folder.path) }
+        if !slots.is_empty() {
+            self.folder.files.sync_folder(&self.folder.path)?;
+        }
+        // Dropping the last handle truncates a file, so its removal must be durable by then.
+        self.large.retain(|slot, _| !slots.contains(slot));
+        Ok(())
     }
 
     /// The two newest valid snapshots of the current history, newest first.
