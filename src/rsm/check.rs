@@ -4,10 +4,13 @@
 //! A first replica applies a generated log, and its observable state is recorded after each slot. A
 //! second replica replays the same log later. A third replica replays it too, and is restored from
 //! snapshots at random slots. A difference in the second replica is nondeterminism. A difference in
-//! only the third is a snapshot bug.
+//! only the third is a snapshot bug. Snapshots of a large state are compared only after some slots.
 
+#[cfg(test)]
+mod tests;
 mod upgrade;
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -39,6 +42,15 @@ const TTL_MS: [u64; 3] = [0, 10_000, 60_000];
 
 /// The minimum number of fuzzed commands.
 const FUZZED_MIN: usize = 256;
+
+/// The total size of the snapshots after which they are no longer compared at each slot.
+const SNAPSHOT_BUDGET_BYTES: usize = 256 << 20;
+
+/// The factor by which the intervals between compared snapshots grow, once that budget is spent.
+const INTERVAL_FACTOR: u64 = 4;
+
+/// The number of bytes of a snapshot that are recorded. A checksum covers the rest.
+const SNAPSHOT_BYTES_MAX: usize = 1 << 20;
 
 /// The number of bytes of a value that an error shows.
 const EXCERPT_BYTES: usize = 48;
@@ -81,8 +93,11 @@ pub enum Flaw {
 /// `seed` gives the same log. A frozen view must write the snapshot of its slot, also after later
 /// commands. All of this repeats for each version that the machine knows.
 ///
-/// The check sleeps for one second, to expose use of a clock, and keeps a snapshot of each slot in
-/// memory. A flaw is found only if these commands make it visible in a compared value.
+/// After 256 MiB of snapshots, the check compares and restores them at growing intervals, and after
+/// the last slot. It holds the whole log and several copies of the state in memory.
+///
+/// The check sleeps for one second, to expose use of a clock. A flaw is found only if these
+/// commands make it visible in a compared value.
 ///
 /// # Errors
 ///
@@ -110,17 +125,23 @@ fn replay<M: StateMachine>(
         let shown = step.input.catch(|| step.input.apply(&mut replica))?;
         step.compare(&shown, None)?;
     }
+    drop(replica);
     replay_with_restores(&make, log, rng)?;
     check_views(make(), log)?;
     check_hash_changes(log)
 }
 
 /// A slot of the generated log.
+#[derive(Clone)]
 struct Input {
     slot: Slot,
     command: Command,
     /// The bytes that the client sent, which also serve as the query. Empty without a client.
     sent: Bytes,
+    /// Whether the snapshots after this slot are compared.
+    has_snapshot: bool,
+    /// The length of the snapshot that was last taken after this slot.
+    snapshot_bytes: Cell<usize>,
 }
 
 /// A slot of the generated log, and the first replica's observable values after it.
@@ -133,6 +154,7 @@ struct Step {
 type Value = (&'static str, Bytes);
 
 const SNAPSHOT: &str = "the snapshot";
+const CHECKSUM: &str = "the length and checksum of the snapshot";
 const STATE_HASH: &str = "the state hash";
 const EXTENT: &str = "the archive's extent";
 const VIEW_SIZE: &str = "the size of the frozen view";
@@ -151,7 +173,7 @@ fn record<M: StateMachine>(
         bodies.extend(model.cloned());
         bodies.push(fuzz(model.map_or(&[], |model| model), rng));
     }
-    let (mut replica, mut log) = (Executor::new(machine), Vec::new());
+    let (mut replica, mut recorder) = (Executor::new(machine), Recorder::default());
     let mut generator = Generator { rng, time_ms: START_MS, sessions: [1, 2, 3] };
     let versions = 1..=replica.newest_version();
     let rounds =
@@ -162,16 +184,55 @@ fn record<M: StateMachine>(
             false => (at >= commands.len()).then(|| generator.event(&replica)).flatten(),
         };
         if let Some(command) = event {
-            let input = Input { slot: replica.applied(), command, sent: Bytes::new() };
-            log.push(Step { shown: input.catch(|| input.apply(&mut replica))?, input });
+            recorder.apply(recorder.input(command, Bytes::new()), &mut replica)?;
         }
         let request = generator.request(&replica, sent.clone());
-        let mut input =
-            Input { slot: replica.applied(), command: Command::Request(request.clone()), sent };
+        let mut input = recorder.input(Command::Request(request.clone()), sent);
+        input.has_snapshot |= at + 1 == bodies.len();
         input.command = Command::Request(input.catch(|| admit(&replica, request))?);
-        log.push(Step { shown: input.catch(|| input.apply(&mut replica))?, input });
+        recorder.apply(input, &mut replica)?;
     }
-    Ok(log)
+    Ok(recorder.log)
+}
+
+/// Records the log, and selects the slots after which snapshots are compared.
+#[derive(Default)]
+struct Recorder {
+    log: Vec<Step>,
+    /// The total size of the snapshots so far.
+    snapshot_bytes: usize,
+    /// The next slot with a snapshot, and its distance from the previous one.
+    next: Slot,
+    interval: u64,
+}
+
+impl Recorder {
+    fn input(&self, command: Command, sent: Bytes) -> Input {
+        let slot = Slot(self.log.len() as u64);
+        Input {
+            slot,
+            command,
+            sent,
+            has_snapshot: slot >= self.next,
+            snapshot_bytes: Cell::default(),
+        }
+    }
+
+    fn apply<M: StateMachine>(
+        &mut self,
+        input: Input,
+        replica: &mut Executor<M>,
+    ) -> Result<(), CheckError> {
+        let step = Step { shown: input.catch(|| input.apply(replica))?, input };
+        if step.input.has_snapshot {
+            self.snapshot_bytes += step.input.snapshot_bytes.get();
+            let is_spent = self.snapshot_bytes > SNAPSHOT_BUDGET_BYTES;
+            self.interval = if is_spent { self.interval.max(1) * INTERVAL_FACTOR } else { 1 };
+            self.next = step.input.slot.plus(self.interval);
+        }
+        self.log.push(step);
+        Ok(())
+    }
 }
 
 /// Generates random requests, session ends and wake-ups for the log.
@@ -246,10 +307,11 @@ fn replay_with_restores<M: StateMachine>(
 ) -> Result<(), CheckError> {
     let mut replica = Executor::new(make());
     let (mut earlier, mut restored_at) = (None, None);
-    for step in log {
+    for (at, step) in log.iter().enumerate() {
         let Step { input, .. } = step;
         step.compare(&input.catch(|| input.apply(&mut replica))?, restored_at)?;
-        if rng.u8(..4) > 0 {
+        let is_rare = log.get(at + 1).is_none_or(|next| !next.input.has_snapshot);
+        if !input.has_snapshot || !is_rare && rng.u8(..4) > 0 {
             continue;
         }
         let snapshot = input.catch(|| replica.snapshot())?;
@@ -279,10 +341,6 @@ impl Read for Trickle<'_> {
     }
 }
 
-fn view_size<M: StateMachine>(replica: &Executor<M>) -> Option<u64> {
-    replica.frozen_state().map(|view| view.size())
-}
-
 /// Checks that a frozen view writes the snapshot of its slot: at once, and after the next command.
 fn check_views<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckError> {
     let mut replica = Executor::new(machine);
@@ -298,7 +356,8 @@ fn check_views<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckErr
             }
         };
         earlier.iter().try_for_each(|it| compare(it, "an earlier frozen view has changed"))?;
-        earlier = input.catch(|| Some((replica.frozen_state()?, replica.machine().snapshot())))?;
+        let view = || replica.frozen_state().filter(|_| input.has_snapshot);
+        earlier = input.catch(|| Some((view()?, replica.machine().snapshot())))?;
         earlier
             .iter()
             .try_for_each(|it| compare(it, "the frozen view differs from the snapshot"))?;
@@ -308,10 +367,11 @@ fn check_views<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckErr
 
 /// Checks that the state hash changes whenever the snapshot does.
 fn check_hash_changes(log: &[Step]) -> Result<(), CheckError> {
-    for (before, after) in log.iter().zip(log.iter().skip(1)) {
+    let has_snapshots = |pair: &&[Step; 2]| pair.iter().all(|step| step.input.has_snapshot);
+    for [before, after] in log.array_windows().filter(has_snapshots) {
         let stays = |name| before.value(name) == after.value(name);
         // An activation may change the layout of the snapshot alone.
-        let is_changed = !stays(SNAPSHOT) && !matches!(after.input.command, Command::Activate(_));
+        let is_changed = !stays(CHECKSUM) && !matches!(after.input.command, Command::Activate(_));
         if is_changed && stays(STATE_HASH) && after.value(STATE_HASH) != "None" {
             let what = "the snapshot has changed, but the state hash has not";
             return Err(after.input.error(Flaw::StateHash, what));
@@ -345,13 +405,20 @@ impl Input {
     /// Returns a replica's observable state. The state hash comes last, so that it is reported as
     /// the flaw only if all other values are equal.
     fn state<M: StateMachine>(&self, replica: &Executor<M>) -> Vec<Value> {
-        vec![
-            (SNAPSHOT, replica.snapshot().machine),
-            (VIEW_SIZE, format!("{:?}", view_size(replica)).into()),
+        let snapshot = self.has_snapshot.then(|| {
+            let bytes = replica.snapshot().machine;
+            self.snapshot_bytes.set(bytes.len());
+            let checksum = format!("{} {:08x}", bytes.len(), crc32fast::hash(&bytes));
+            let start = Bytes::copy_from_slice(&bytes[..bytes.len().min(SNAPSHOT_BYTES_MAX)]);
+            [(SNAPSHOT, start), (CHECKSUM, checksum.into())]
+        });
+        let others = [
+            (VIEW_SIZE, format!("{:?}", replica.view_size()).into()),
             (ANSWER, replica.query(&self.sent)),
             ("the deadline", format!("{:?}", replica.deadline()).into()),
             (STATE_HASH, format!("{:?}", replica.state_hash()).into()),
-        ]
+        ];
+        snapshot.into_iter().flatten().chain(others).collect()
     }
 
     /// Turns a panic into an error.
@@ -374,7 +441,7 @@ impl Input {
 impl Step {
     fn value(&self, name: &str) -> &Bytes {
         let found = self.shown.iter().find(|(known, _)| *known == name);
-        &found.expect("every step shows all values").1
+        &found.expect("all replicas show the same values after a slot").1
     }
 
     /// Compares another replica's values with this step's. `restored_at` is its last restore.

@@ -4,7 +4,9 @@
 use bytes::Bytes;
 use fastrand::Rng;
 
-use super::{ANSWER, CheckError, EXTENT, Flaw, Input, SNAPSHOT, Step, VIEW_SIZE, record, replay};
+use super::{
+    ANSWER, CHECKSUM, CheckError, EXTENT, Flaw, Input, SNAPSHOT, Step, VIEW_SIZE, record, replay,
+};
 use crate::paxos::{Command, Request};
 use crate::rsm::{Executor, StateMachine};
 
@@ -55,7 +57,7 @@ fn compare_old<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckErr
 fn check_refused_commands<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckError> {
     let mut replica = Executor::new(machine);
     for step in log {
-        let Input { slot, command, sent } = &step.input;
+        let Input { slot, command, .. } = &step.input;
         let refused = step.input.catch(|| {
             let request = command.request()?;
             Some((request, replica.missing_version(*slot, &request.body)?))
@@ -65,9 +67,9 @@ fn check_refused_commands<M: StateMachine>(machine: M, log: &[Step]) -> Result<(
             continue;
         };
         let command = Command::Request(Request { body: Bytes::new(), ..request.clone() });
-        let empty = Input { slot: *slot, command, sent: sent.clone() };
+        let empty = Input { command, ..step.input.clone() };
         let mut shown = empty.catch(|| empty.apply(&mut replica))?;
-        shown.retain(|(name, _)| [SNAPSHOT, EXTENT].contains(name));
+        shown.retain(|(name, _)| [SNAPSHOT, CHECKSUM, EXTENT].contains(name));
         if let Some((_, what)) = step.difference(&shown, "a replica with an empty command instead")
         {
             let what = format!("a command has an effect before its version {version}: {what}");
