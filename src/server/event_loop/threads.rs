@@ -4,6 +4,9 @@
 //! would cost a tenth of the throughput on a fast disk. If the commit is slow, the standby thread
 //! takes over the parked loop, and the two threads swap roles. While commits stay slow, the standby
 //! is woken as soon as a commit begins.
+//!
+//! The second thread returns the loop at its next commit. Allocators keep a heap for each thread,
+//! so a large state that is written on one thread and replaced on the other would fill two heaps.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::mpsc::Sender;
@@ -73,8 +76,9 @@ where
 impl<W: Wal, M: StateMachine> Threads<W, M> {
     /// Alternates between running the loop and standing by, until the loop ends on either thread.
     fn work(&self, mut first: Option<Box<EventLoop<W, M>>>) {
+        let is_second = first.is_none();
         while let Some(event_loop) = first.take().or_else(|| self.stand_by()) {
-            let outcome = catch_unwind(AssertUnwindSafe(|| self.drive(event_loop)));
+            let outcome = catch_unwind(AssertUnwindSafe(|| self.drive(event_loop, is_second)));
             if let Some(outcome) = outcome.transpose() {
                 self.state().outcome = Some(outcome);
                 self.wake.notify_one();
@@ -83,7 +87,7 @@ impl<W: Wal, M: StateMachine> Threads<W, M> {
     }
 
     /// Runs the loop and its commits. Returns `None` if the other thread has taken over.
-    fn drive(&self, mut event_loop: Box<EventLoop<W, M>>) -> Option<Outcome<W>> {
+    fn drive(&self, mut event_loop: Box<EventLoop<W, M>>, is_second: bool) -> Option<Outcome<W>> {
         let mut ended = None;
         loop {
             let commit = match event_loop.resume(ended.take()) {
@@ -92,7 +96,8 @@ impl<W: Wal, M: StateMachine> Threads<W, M> {
                 Err(error) => return Some(Err(error)),
             };
             let (began, has_records) = (Instant::now(), commit.has_records());
-            self.park(event_loop, began);
+            let is_slow = event_loop.batcher.commit_time() >= TAKEOVER_DELAY;
+            self.park(event_loop, began, is_slow || is_second);
             let committed = catch_unwind(AssertUnwindSafe(|| commit.run()));
             let end = (committed, has_records.then(|| began.elapsed()));
             let parked = self.state().parked.take();
@@ -106,12 +111,12 @@ impl<W: Wal, M: StateMachine> Threads<W, M> {
         }
     }
 
-    fn park(&self, event_loop: Box<EventLoop<W, M>>, now: Instant) {
-        let is_slow = event_loop.batcher.commit_time() >= TAKEOVER_DELAY;
+    /// Offers the loop to the standby thread: at once if this thread `yields`, or after a delay.
+    fn park(&self, event_loop: Box<EventLoop<W, M>>, now: Instant, yields: bool) {
         let mut state = self.state();
-        state.parked = Some((event_loop, if is_slow { now } else { now + TAKEOVER_DELAY }));
+        state.parked = Some((event_loop, if yields { now } else { now + TAKEOVER_DELAY }));
         state.has_committed = true;
-        let wakes = std::mem::take(&mut state.is_asleep) || is_slow;
+        let wakes = std::mem::take(&mut state.is_asleep) || yields;
         drop(state);
         if wakes {
             self.wake.notify_one();

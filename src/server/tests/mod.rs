@@ -4,6 +4,7 @@ mod bad_clients;
 mod large_states;
 mod long_replies;
 mod panics;
+mod threads;
 #[cfg(feature = "cli")]
 mod tls;
 
