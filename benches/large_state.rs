@@ -4,11 +4,13 @@
 //! until each node has written further snapshots. The bench prints the elections, the waits of the
 //! writes, the peak memory of each node, and the bytes of snapshots for each byte of commands.
 //!
-//! It then times a restart, a `replace`, a `join`, a backup and a restore. After each, the node
-//! with the new state takes the lead, and the bench reads and checks every key.
+//! It then times a restart, a `replace`, a `join` that is killed halfway, and backups of the running
+//! cluster and of its stores, each with a restore. After each, the node with the new state takes
+//! the lead, and the bench reads and checks every key. `rsm::check` on such a state comes last.
 //!
 //! `INDELIBLE_BENCH_DIR` selects the folder, and so the disk. The stores need about 20 times the
-//! state, and the processes 6 times the state in memory.
+//! state, and the processes 9 times the state in memory. A tmpfs shows the waits without those that
+//! the disk causes.
 
 #![allow(clippy::print_stdout, reason = "the table is what it is for")]
 
@@ -32,7 +34,7 @@ use indelible::tools::backup;
 use indelible::tools::local::ports::Ports;
 use indelible::tools::local::tied;
 use indelible::wire::client::{NodeStatus, Role};
-use indelible::{Client, Cluster, NodeId, Slot, Storage, server};
+use indelible::{Client, Cluster, NodeId, Slot, Storage, rsm, server};
 use support::{Outcome, TIMEOUT};
 use tokio::time::{sleep, timeout};
 
@@ -78,12 +80,22 @@ fn main() -> Outcome<()> {
     }
     let state_mb = support::numbers()?.first().copied().unwrap_or(STATE_MB).max(1);
     println!("{}\nmake bench-state MB={state_mb}", support::conditions()?);
-    runtime.block_on(async { timeout(2 * TIMEOUT, measure(state_mb)).await? })
+    runtime.block_on(async { timeout(2 * TIMEOUT, measure(state_mb)).await? })?;
+    check(state_mb)
+}
+
+/// Times `rsm::check` with commands that fill the state.
+fn check(state_mb: u64) -> Outcome<()> {
+    let write = |key| format!(r#"{{"key": "{key}", "new": "{}"}}"#, value(key, 1));
+    let began = Instant::now();
+    rsm::check(example::Kv::default, (0..keys(state_mb)).map(write), 1)?;
+    println!("`rsm::check`: {:.0?}, {} MB", began.elapsed(), peak_mb("self")?);
+    Ok(())
 }
 
 async fn run_node(node: NodeId, store: &Path, cluster_file: &Path) -> Outcome<()> {
     tracing_subscriber::fmt()
-        .with_max_level(tracing::Level::WARN)
+        .with_max_level(tracing::Level::ERROR)
         .with_writer(std::io::stderr)
         .init();
     let cluster = Cluster::read(cluster_file)?;
@@ -101,7 +113,7 @@ async fn measure(state_mb: u64) -> Outcome<()> {
         cluster: Cluster::from_addresses("large", &addresses[..3])?,
         addresses,
         folder: tempfile::tempdir_in(support::data())?,
-        versions: vec![Cell::new(0); state_mb as usize * 1_000_000 / VALUE_BYTES],
+        versions: vec![Cell::new(0); keys(state_mb)],
         snapshots: RefCell::default(),
     };
     (0..3).try_for_each(|id| bench.start(NodeId(id)))?;
@@ -212,7 +224,8 @@ impl Bench {
         let (node, address, began) = (NodeId(3), self.addresses[3].clone(), Instant::now());
         let newcomer = server::Newcomer { node, address, is_witness: false };
         server::join(&self.store(node), &self.cluster, &newcomer, options).await?;
-        self.time_start("join", began, node, end).await?;
+        self.kill_halfway(node).await?;
+        self.time_start("join, killed halfway", began, node, end).await?;
 
         let (file, began) = (self.folder.path().join("state.backup"), Instant::now());
         let source = backup::fetch(&self.cluster, &file).await?.from;
@@ -221,14 +234,39 @@ impl Bench {
 
         self.processes.clear();
         self.addresses.drain(..PROCESSES - 1);
-        self.cluster = Cluster::from_addresses("restored", &self.addresses)?;
-        let (node, began) = (NodeId(0), Instant::now());
-        let first = backup::restore(&file, &self.cluster, node, &self.store(node), options, None)?;
+        let stores = [0, 1, 2, 3].map(|id| self.store(NodeId(id)));
+        self.time_restore("restored", &file).await?;
+        let peak = peak_mb("self")?;
+
+        let (file, began) = (self.folder.path().join("stores.backup"), Instant::now());
+        backup::Stores::read(&stores)?.back_up(example::Kv::default, &file)?;
+        let seconds = began.elapsed().as_secs_f64();
+        println!("| backup of stores | {seconds:.1} | {} | see restore |", peak_mb("self")?);
+        self.time_restore("recovered", &file).await?;
+        println!("\npeak memory of the bench during the first backup and restore: {peak} MB");
+        Ok(())
+    }
+
+    /// Restores a backup to a new cluster of one node, and prints a row.
+    async fn time_restore(&mut self, name: &str, file: &Path) -> Outcome<()> {
+        self.cluster = Cluster::from_addresses(name, &self.addresses)?;
+        let (node, began, options) = (NodeId(0), Instant::now(), wal::Options::default());
+        let first = backup::restore(file, &self.cluster, node, &self.store(node), options, None)?;
         self.time_start("restore", began, node, first).await?;
-        println!(
-            "\npeak memory of the bench, which ran backup and restore: {} MB",
-            peak_mb("self")?
-        );
+        self.processes.clear();
+        Ok(())
+    }
+
+    /// Starts a node, and kills it when half of its snapshot has arrived.
+    async fn kill_halfway(&mut self, node: NodeId) -> Outcome<()> {
+        self.start(node)?;
+        let (folder, half) =
+            (self.store(node).join("snapshots"), self.versions.len() * VALUE_BYTES / 2);
+        let has_half = |file: fs::DirEntry| file.metadata().is_ok_and(|it| it.len() > half as u64);
+        while !fs::read_dir(&folder).is_ok_and(|files| files.flatten().any(has_half)) {
+            sleep(POLL_INTERVAL).await;
+        }
+        self.processes.remove(&node);
         Ok(())
     }
 
@@ -339,6 +377,10 @@ impl Drop for Process {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
+}
+
+fn keys(state_mb: u64) -> usize {
+    state_mb as usize * 1_000_000 / VALUE_BYTES
 }
 
 /// Returns the value of a key after this many writes.
