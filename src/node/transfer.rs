@@ -402,7 +402,8 @@ impl Transfer {
             return Ok(None);
         };
         if self.snapshot.hash() != offer.hash && self.snapshot.is_inherited() {
-            // A power cut may have damaged the spool. The archive entries are still of use.
+            // A power cut may have damaged the spool. Ask for a new offer, but keep the archive.
+            self.flow = None;
             return archive.or_fault(self.snapshot.clear()).map(|()| None).ok_or(TransferFailed);
         }
         if self.opened.is_none() {

@@ -245,7 +245,7 @@ fn a_restarted_receiver_resumes_its_snapshot() {
     let cases = [
         ("half", &theirs, 1 + 5, 1 + 5),
         ("all", &theirs, 1 + 10, 1 + 1),
-        ("damaged", &theirs, 1 + 5, 1 + 5 + 10),
+        ("damaged", &theirs, 1 + 5, 1 + 5 + 1 + 10),
         ("discarded", &theirs, 1 + 5, 1 + 10),
         ("foreign", &other, 1 + 5, 1 + 10),
     ];
