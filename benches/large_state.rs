@@ -309,7 +309,8 @@ impl Bench {
     }
 
     fn start(&mut self, node: NodeId) -> Outcome<()> {
-        let file = self.folder.path().join("cluster.toml");
+        // Each node has its own file, because another node may be reading its file now.
+        let file = self.store(node).with_extension("toml");
         self.cluster.write(&file)?;
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["node", &std::process::id().to_string(), &node.0.to_string()]);
