@@ -82,7 +82,7 @@ struct LargeFile(Option<File>);
 
 /// The bytes of a removed file that are freed at a time, and the pause after each step. A disk that
 /// discards a gigabyte at once stalls the syncs of the log for several hundred milliseconds.
-const FREE_STEP_BYTES: u64 = 16 << 20;
+const FREE_STEP_BYTES: u64 = 4 << 20;
 const FREE_PAUSE: Duration = Duration::from_millis(20);
 
 impl FileSystem for Os {

@@ -6,6 +6,7 @@
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crc32fast::Hasher;
@@ -28,7 +29,20 @@ const BLOCK_BYTES: usize = 64 << 10;
 const PIECE_BYTES: usize = 256 << 10;
 
 /// The bytes between two syncs. A sync of the log may have to wait until these are on the disk.
-const SYNC_BYTES: u64 = 2 << 20;
+const SYNC_BYTES: u64 = 512 << 10;
+
+/// If even the fastest sync takes this long, the disk's latency would limit the rate of a snapshot.
+const SLOW_SYNC: Duration = Duration::from_millis(5);
+
+/// The bytes between two syncs on a disk with slow syncs.
+const SLOW_SYNC_BYTES: u64 = 2 << 20;
+
+/// Decides when a growing file is synced.
+#[derive(Default)]
+struct SyncPacer {
+    synced: u64,
+    fastest: Option<Duration>,
+}
 
 /// The state in a verified snapshot file.
 #[derive(Debug)]
@@ -56,14 +70,15 @@ pub(super) fn write(
 ) -> io::Result<(PathBuf, SnapshotBytes)> {
     let (temporary, file) = files.create_temporary(path)?;
     file.write(&[&[0; SEAL_BYTES], header].concat(), 0)?;
-    let (mut sums, mut synced) = (Checksums::after(header), 0);
+    let (mut sums, mut pacer) = (Checksums::after(header), SyncPacer::default());
     let pieces = Pieces(|bytes: &[u8]| {
         for piece in bytes.chunks(PIECE_BYTES) {
             file.write(piece, STATE_OFFSET + sums.length)?;
             sums.add(piece);
-            if sums.length - synced >= SYNC_BYTES {
+            if pacer.is_due(sums.length) {
+                let began = Instant::now();
                 file.sync()?;
-                synced = sums.length;
+                pacer.record(sums.length, began.elapsed());
             }
         }
         Ok(())
@@ -104,6 +119,18 @@ pub(super) fn verify(
     }
     let checked = SNAPSHOT.unseal_with(&start, |_| sums.content.clone().finalize());
     Ok(checked.map(|_| (header, sums.into_state(path, file))))
+}
+
+impl SyncPacer {
+    fn is_due(&self, length: u64) -> bool {
+        let is_fast = self.fastest.is_none_or(|fastest| fastest < SLOW_SYNC);
+        length - self.synced >= if is_fast { SYNC_BYTES } else { SLOW_SYNC_BYTES }
+    }
+
+    fn record(&mut self, length: u64, took: Duration) {
+        self.synced = length;
+        self.fastest = Some(self.fastest.map_or(took, |fastest| fastest.min(took)));
+    }
 }
 
 impl Checksums {
@@ -147,5 +174,21 @@ impl ReadAt for StateFile {
         }
         let skipped = (offset - start) as usize;
         Ok(bytes.slice(skipped..skipped + length))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a disk with slow syncs gets many of them, or if one stall marks a disk as slow.
+    #[test]
+    fn only_a_disk_without_any_fast_sync_gets_long_intervals() {
+        let (mut pacer, mut length) = (SyncPacer::default(), 0);
+        for (interval_kib, sync_ms) in [(512, 80), (2048, 5), (2048, 1), (512, 300), (512, 1)] {
+            length += interval_kib << 10;
+            assert!(!pacer.is_due(length - 1) && pacer.is_due(length), "at {length}");
+            pacer.record(length, Duration::from_millis(sync_ms));
+        }
     }
 }
