@@ -177,7 +177,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         files: StoredFiles,
         machine: M,
     ) -> Result<Node<W, M>, Error<W::Error>> {
-        let spill = Spill::on(&*files.archive);
+        let spill = Spill::on(&files);
         let mut node = Node { spill, ..Node::open_stored(config, wal, files, machine)? };
         node.schedule.is_streaming = true;
         node.executor.defer_hashes();

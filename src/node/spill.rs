@@ -10,12 +10,18 @@
 //! Invariant: the spilled log and the write-ahead log together hold every slot from the older
 //! snapshot on, unless a peer's snapshot has replaced those slots.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use super::Node;
+use super::recovery::StoredFiles;
 use crate::paxos::{Command, Input, NodeId, Slot, Wal};
-use crate::rsm::{ArchiveError, ArchiveStore, Executor, StateMachine};
+use crate::rsm::{ArchiveError, ArchiveStore, Executor, SnapshotToken, StateMachine};
+
+/// The number of ticks between two jobs while obsolete files remain.
+const REMOVAL_PAUSE_TICKS: u64 = 100;
+
+/// The result of a job once it has finished: whether obsolete files remain.
+type JobResult = Arc<OnceLock<bool>>;
 
 /// The state of the spilled log.
 #[derive(Clone, Debug, Default)]
@@ -33,8 +39,10 @@ pub(super) struct Spill {
     /// Whether no files exist. An earlier process may have left some.
     is_empty: bool,
     is_due: bool,
-    /// The end of the running job's commands, and whether that job has finished.
-    running: Option<(Slot, Arc<AtomicBool>)>,
+    /// The tick at which a job is due because obsolete files remain.
+    next_removal: Option<u64>,
+    /// The end of the running job's commands, and its result.
+    running: Option<(Slot, JobResult)>,
 }
 
 /// One update of the spilled log, which the caller of a streaming node runs on another thread.
@@ -44,7 +52,7 @@ pub(crate) struct SpillJob {
     first: Slot,
     commands: Vec<Command>,
     keep_from: Slot,
-    is_done: Arc<AtomicBool>,
+    result: JobResult,
 }
 
 impl SpillJob {
@@ -54,15 +62,18 @@ impl SpillJob {
     ///
     /// If the disk fails. The node must then stop.
     pub(crate) fn run(mut self) -> Result<(), ArchiveError> {
-        self.store.spill(self.first, &self.commands, self.keep_from)?;
-        self.is_done.store(true, Ordering::Release);
+        let has_obsolete = self.store.spill(self.first, &self.commands, self.keep_from)?;
+        self.result.get_or_init(|| has_obsolete);
         Ok(())
     }
 }
 
 impl Spill {
-    pub(super) fn on(store: &dyn ArchiveStore) -> Spill {
-        Spill { store: store.can_spill().then(|| store.clone_box()), ..Spill::default() }
+    /// Returns the state at a start. The first job resumes any interrupted removal.
+    pub(super) fn on(files: &StoredFiles) -> Spill {
+        let store = files.archive.can_spill().then(|| files.archive.clone_box());
+        let older = SnapshotToken::of_older(&files.snapshots).map_or(Slot(0), SnapshotToken::slot);
+        Spill { store, keep_from: older, older, ..Spill::default() }
     }
 
     /// Advances the first retained slot to the older snapshot. If the receiver of a transfer
@@ -145,18 +156,24 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let commands: Vec<Command> = (first.0..to.0)
             .map_while(|slot| Some(state.vote(Slot(slot))?.command.clone()))
             .collect();
-        let (keep_from, is_done) = (self.spill.keep_from, Arc::default());
+        let (keep_from, result) = (self.spill.keep_from, Arc::default());
         self.spill.is_empty = commands.is_empty() && (self.spill.is_empty || first <= keep_from);
         let end =
             if commands.is_empty() { self.spill.end } else { first.plus(commands.len() as u64) };
-        self.spill.running = Some((end, Arc::clone(&is_done)));
-        Some(SpillJob { store, first, commands, keep_from, is_done })
+        self.spill.running = Some((end, Arc::clone(&result)));
+        Some(SpillJob { store, first, commands, keep_from, result })
     }
 
-    /// Trims the slots that a finished job has spilled, except for the margin.
+    /// Trims the slots that a finished job has spilled, except for the margin. Schedules the next
+    /// removal of obsolete files.
     pub(super) fn tick_spill(&mut self) {
-        let done = self.spill.running.take_if(|(_, is_done)| is_done.load(Ordering::Acquire));
-        if let Some((end, _)) = done.filter(|(end, _)| *end > self.spill.end) {
+        let now = self.schedule.now;
+        self.spill.is_due |= self.spill.next_removal.take_if(|due| *due <= now).is_some();
+        let done = self.spill.running.take_if(|(_, result)| result.get().is_some());
+        let Some((end, result)) = done else { return };
+        let has_obsolete = result.get() == Some(&true);
+        self.spill.next_removal = has_obsolete.then_some(now + REMOVAL_PAUSE_TICKS);
+        if end > self.spill.end {
             self.spill.end = end;
             // An earlier release would report the trimmed slots as lost.
             self.persister.mark_versioned();

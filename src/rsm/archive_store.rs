@@ -203,8 +203,8 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
         false
     }
 
-    /// Durably replaces the spilled log from slot `first` on with these decided commands. May drop
-    /// the slots below `keep_from`.
+    /// Durably replaces the spilled log from slot `first` on with these decided commands. Drops
+    /// some slots below `keep_from`, and returns whether another call would drop more.
     ///
     /// # Errors
     ///
@@ -215,7 +215,7 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
         _first: Slot,
         _commands: &[Command],
         _keep_from: Slot,
-    ) -> Result<(), ArchiveError> {
+    ) -> Result<bool, ArchiveError> {
         Err(ArchiveError::of_snapshot(io::ErrorKind::Unsupported.into()))
     }
 

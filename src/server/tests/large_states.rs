@@ -257,3 +257,43 @@ async fn a_snapshot_waits_until_the_log_has_outgrown_the_state() {
         assert!((size..size + BLOCKS).contains(&(slots[1] - slots[0])), "snapshots at {slots:?}");
     }
 }
+
+/// Fails if an idle node stops removing obsolete files of the spilled log after one step, or if a
+/// restarted node keeps them until its next snapshot.
+#[tokio::test]
+async fn obsolete_files_of_the_spilled_log_are_removed_after_a_restart() {
+    const OBSOLETE: u64 = 40;
+    let folder = tempfile::tempdir().expect("a folder");
+    let port = listen("127.0.0.1:0").expect("a port").into_std().expect("a port");
+    let address = port.local_addr().expect("bound").to_string();
+    let cluster = Cluster::from_addresses("room", &[address]).expect("a cluster");
+    let control = Arc::new(Control { log_bytes: Some(1 << 20), ..Control::default() });
+    let run = || {
+        let port = port.try_clone().and_then(TcpListener::from_std).expect("a port");
+        start(&cluster, folder.path(), port, 0, &control)
+    };
+    let (server, client) = (run(), Client::open(&cluster, ClientId(7)));
+    let store = folder.path().join("0");
+    let obsolete = || (0..OBSOLETE).map(|slot| store.join(format!("snapshots/{slot:020}.log")));
+    let scenario = async {
+        while snapshot_slots(&store).first().is_none_or(|older| *older < OBSOLETE)
+            || status(&cluster, 0).await.trimmed < Slot(OBSOLETE)
+        {
+            write(&client).await;
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        stop(server).await;
+        obsolete().for_each(|path| std::fs::write(path, "").expect("written"));
+        let server = run();
+        // Four slots make one job due.
+        for _ in 0..4 {
+            write(&client).await;
+        }
+        // The last file stays if no later one begins at or below the older snapshot.
+        while obsolete().rev().skip(1).any(|path| path.exists()) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        stop(server).await;
+    };
+    tokio::time::timeout(6 * TEST_TIMEOUT, scenario).await.expect("in time");
+}

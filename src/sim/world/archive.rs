@@ -208,7 +208,7 @@ impl ArchiveStore for SimArchive {
         first: Slot,
         commands: &[Command],
         keep_from: Slot,
-    ) -> Result<(), ArchiveError> {
+    ) -> Result<bool, ArchiveError> {
         self.state().store.spill(first, commands, keep_from)
     }
 

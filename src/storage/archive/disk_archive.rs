@@ -256,7 +256,7 @@ impl ArchiveStore for DiskArchive {
         first: Slot,
         commands: &[Command],
         keep_from: Slot,
-    ) -> Result<(), ArchiveError> {
+    ) -> Result<bool, ArchiveError> {
         self.write(|| self.shared.snapshot_folder.spill(first, commands, keep_from))
     }
 

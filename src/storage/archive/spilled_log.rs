@@ -18,6 +18,10 @@ use crate::wire::codec;
 
 const LOG_TARGET: &str = "indelible::shelf::snapshots";
 
+/// The number of obsolete files that one call removes, in addition to as many as it writes. The
+/// removal of a thousand files at once would stall the syncs of the log, and delay the next spill.
+const REMOVALS_MAX: usize = 16;
+
 impl Folder {
     /// Implements [`ArchiveStore::spill`](crate::rsm::ArchiveStore::spill).
     pub(super) fn spill(
@@ -25,12 +29,21 @@ impl Folder {
         first: Slot,
         commands: &[Command],
         keep_from: Slot,
-    ) -> Result<(), ArchiveError> {
+    ) -> Result<bool, ArchiveError> {
         let spill = || {
-            let has_removed = self.remove_spilled(first, keep_from)?;
-            self.write_spilled(first, commands)?;
-            let has_changed = has_removed || !commands.is_empty();
-            if has_changed { self.files.sync_folder(&self.path) } else { Ok(()) }
+            let slots = SPILLED_LOG.list(&*self.files, &self.path)?;
+            let (earlier, replaced) = slots.split_at(slots.partition_point(|slot| *slot < first));
+            self.remove_spilled(replaced)?;
+            let written = self.write_spilled(first, commands)?;
+            // A file is read up to the slot at which the next one begins.
+            let ends = earlier.iter().chain([&first]).skip(1);
+            let obsolete = ends.take_while(|end| **end <= keep_from).count();
+            let removed = obsolete.min(written + REMOVALS_MAX);
+            self.remove_spilled(&earlier[..removed])?;
+            if replaced.len() + written + removed > 0 {
+                self.files.sync_folder(&self.path)?;
+            }
+            Ok(removed < obsolete)
         };
         spill().map_err(|error| ArchiveError::io(&self.path, error))
     }
@@ -52,23 +65,14 @@ impl Folder {
         Ok(commands.split_off(from.since(first).min(commands.len() as u64) as usize))
     }
 
-    /// Removes the files that begin at or above `first`, and those that are not read for any slot
-    /// from `keep_from` on. Returns whether there were any.
-    fn remove_spilled(&self, first: Slot, keep_from: Slot) -> io::Result<bool> {
-        let slots = SPILLED_LOG.list(&*self.files, &self.path)?;
-        let ends = slots.iter().skip(1).map(|next| first.min(*next)).chain([first]);
-        let mut has_removed = false;
-        for (slot, end) in slots.iter().zip(ends) {
-            if *slot >= first || end <= keep_from {
-                self.files.remove(&SPILLED_LOG.path(&self.path, *slot))?;
-                has_removed = true;
-            }
-        }
-        Ok(has_removed)
+    fn remove_spilled(&self, slots: &[Slot]) -> io::Result<()> {
+        slots.iter().try_for_each(|slot| self.files.remove(&SPILLED_LOG.path(&self.path, *slot)))
     }
 
-    /// Writes and syncs files of about a segment's size, because a read takes a whole file.
-    fn write_spilled(&self, mut first: Slot, mut commands: &[Command]) -> io::Result<()> {
+    /// Writes and syncs files of about a segment's size, because a read takes a whole file. Returns
+    /// their number.
+    fn write_spilled(&self, mut first: Slot, mut commands: &[Command]) -> io::Result<usize> {
+        let mut written = 0;
         while !commands.is_empty() {
             let mut bytes = 0;
             let is_full = |command: &Command| {
@@ -81,8 +85,9 @@ impl Folder {
             file.write(&SPILLED_LOG.seal(&codec::encode(&(self.fingerprint, first, part))), 0)?;
             file.sync()?;
             (first, commands) = (first.plus(count as u64), rest);
+            written += 1;
         }
-        Ok(())
+        Ok(written)
     }
 
     /// Returns the commands of a file. A damaged file has none, and gets a warning.
@@ -138,6 +143,23 @@ mod tests {
         assert_eq!([read(21), read(29), read(31)], [commands(21..25), commands(29..31), vec![]]);
         assert_eq!(spill(31..32, 15), [15, 22, 31]);
         assert_eq!(spill(32..32, 32), [0; 0]);
+    }
+
+    /// Fails if all obsolete files go at once, if writes can outpace the removals, or if the caller
+    /// does not learn of the remaining files.
+    #[test]
+    fn obsolete_files_are_removed_in_steps() {
+        let temporary = tempfile::tempdir().expect("a folder");
+        let folder = folder(temporary.path(), 7);
+        let spill = |slots: Range<u64>, keep_from| {
+            let has_more = folder.spill(Slot(slots.start), &commands(slots), Slot(keep_from));
+            let files = SPILLED_LOG.list(&Os, temporary.path()).expect("listed");
+            (files[0].0, has_more.expect("written"))
+        };
+        assert_eq!(spill(0..500, 0), (0, false));
+        assert_eq!(spill(500..500, 405), (160, true));
+        assert_eq!(spill(500..530, 405), (350, true));
+        assert_eq!(spill(530..530, 405), (400, false));
     }
 
     /// Fails if the commands of a damaged, renamed or foreign file are used.
