@@ -1,8 +1,10 @@
 //! Measures a cluster of `examples/kv.rs` with a large state, and with the default settings.
 //!
 //! Three node processes run on this machine. Clients fill the state, and then overwrite random keys
-//! until each node has written further snapshots. The bench prints the elections, the waits of the
-//! writes, the peak memory of each node, and the bytes of snapshots for each byte of commands.
+//! until each node has written further snapshots, and removed the files that these replace. The
+//! bench prints the elections, the peak memory of each node, and the bytes of snapshots for each
+//! byte of commands. It prints the waits during snapshots apart from the others, which show how
+//! long the machine stalls anyway.
 //!
 //! It then times a restart, a `replace`, a `join` that is killed halfway, and backups of the running
 //! cluster and of its stores, each with a restore. After each, the node with the new state takes
@@ -45,13 +47,24 @@ const VALUE_BYTES: usize = 4000;
 
 const CLIENTS: usize = 16;
 
-/// The number of snapshots that each node writes after the state is full.
-const SNAPSHOTS: usize = 2;
+/// The number of snapshots that each node writes after the state is full. The third is the first
+/// to replace a snapshot of the full size.
+const SNAPSHOTS: usize = 3;
+
+/// The time around a snapshot's file operations that counts as part of the snapshot. A node
+/// measures the state before it creates the file, and frees blocks after it has removed a file.
+const SNAPSHOT_MARGIN: Duration = Duration::from_secs(5);
+
+/// The goal is that no write waits this long for a snapshot.
+const WAIT_LIMIT: Duration = Duration::from_millis(100);
 
 /// The three founding nodes, the one that joins, and the only node of the restored cluster.
 const PROCESSES: usize = 5;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The interval between two listings of the snapshot folders, which hold thousands of files.
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -67,6 +80,10 @@ struct Bench {
     versions: Vec<Cell<u32>>,
     /// The size of each snapshot file that each founding node has had.
     snapshots: RefCell<[BTreeMap<OsString, u64>; 3]>,
+    /// The times at which a node was writing a snapshot or removing files, in ascending order.
+    snapshot_times: RefCell<Vec<Instant>>,
+    /// The start and the duration of each write.
+    waits: RefCell<Vec<(Instant, Duration)>>,
 }
 
 fn main() -> Outcome<()> {
@@ -115,23 +132,24 @@ async fn measure(state_mb: u64) -> Outcome<()> {
         folder: tempfile::tempdir_in(support::data())?,
         versions: vec![Cell::new(0); keys(state_mb)],
         snapshots: RefCell::default(),
+        snapshot_times: RefCell::default(),
+        waits: RefCell::default(),
     };
     (0..3).try_for_each(|id| bench.start(NodeId(id)))?;
     for id in 0..3 {
         bench.wait_until_ready(NodeId(id), Slot(0)).await?;
     }
-    println!(
-        "\n| writes | seconds | MB/s | new views | p99 wait | longest wait | snapshots / log |"
-    );
-    println!("|---|---:|---:|---:|---:|---:|---:|");
+    println!("\n| writes | seconds | MB/s | new views | snapshots / log |");
+    println!("|---|---:|---:|---:|---:|");
     bench.write("fill", |_, count| count < bench.versions.len()).await?;
     let before = bench.snapshot_counts();
-    let is_short = |(now, before): (usize, usize)| now < before + SNAPSHOTS;
-    bench
-        .write("overwrite", |bench, _| {
-            bench.snapshot_counts().into_iter().zip(before).any(is_short)
-        })
-        .await?;
+    let goes_on = |bench: &Bench, _| {
+        let counts = bench.snapshot_counts().into_iter().zip(before);
+        let written = counts.map(|(now, before)| now - before).min().unwrap_or_default();
+        written < SNAPSHOTS || written == SNAPSHOTS && bench.is_during_snapshot(Instant::now())
+    };
+    bench.write("overwrite", goes_on).await?;
+    bench.print_waits();
     let peaks = (0..3).map(|id| Ok(bench.peak_mb(NodeId(id))?.to_string()));
     let (peaks, limit) = (peaks.collect::<Outcome<Vec<_>>>()?.join(", "), state_mb * 3 / 2 + 250);
     println!("\npeak memory of the nodes: {peaks} MB; the limit is {limit} MB\n");
@@ -143,7 +161,7 @@ impl Bench {
     /// Writes while `goes_on` holds for the number of writes so far, and prints a row.
     async fn write(&self, name: &str, goes_on: impl Fn(&Bench, usize) -> bool) -> Outcome<()> {
         let view = self.view().await?;
-        let (began, next, waits) = (Instant::now(), Cell::new(0), RefCell::new(Vec::new()));
+        let (began, next) = (Instant::now(), Cell::new(0));
         let keys = self.versions.len();
         let client = async |number: usize| -> Outcome<()> {
             let client = Client::connect(&self.cluster);
@@ -157,7 +175,7 @@ impl Bench {
                 let version = self.versions[key].get() + 1;
                 let (value, sent) = (value(key, version), Instant::now());
                 example::write(&client, &key.to_string(), None, &value).await?;
-                waits.borrow_mut().push(sent.elapsed());
+                self.waits.borrow_mut().push((sent, sent.elapsed()));
                 self.versions[key].set(version);
             }
             Ok(())
@@ -166,34 +184,59 @@ impl Bench {
             written = try_join_all((0..CLIENTS).map(client)) => written?,
             error = self.watch_snapshots() => return error,
         };
-        let (seconds, mut waits) = (began.elapsed().as_secs_f64(), waits.into_inner());
-        waits.sort();
-        let logged = (waits.len() * VALUE_BYTES) as f64;
+        let seconds = began.elapsed().as_secs_f64();
         // A snapshot is due because of earlier writes, so the ratio counts from the start.
-        let writes: u64 = self.versions.iter().map(|version| u64::from(version.get())).sum();
+        let logged = (self.waits.borrow().len() * VALUE_BYTES) as f64;
         println!(
-            "| {name} | {seconds:.1} | {:.1} | {} | {:.1?} | {:.1?} | {:.2} |",
-            logged / seconds / 1e6,
+            "| {name} | {seconds:.1} | {:.1} | {} | {:.2} |",
+            (next.get() * VALUE_BYTES) as f64 / seconds / 1e6,
             self.view().await? - view,
-            waits[waits.len() * 99 / 100],
-            waits[waits.len() - 1],
-            self.snapshot_bytes() as f64 / 3.0 / (writes as f64 * VALUE_BYTES as f64),
+            self.snapshot_bytes() as f64 / 3.0 / logged,
         );
         Ok(())
     }
 
-    /// Records the snapshot files as they appear. Returns only on an error.
+    fn print_waits(&self) {
+        println!("\n| waits | writes | p99 | p99.9 | longest | above {WAIT_LIMIT:?} |");
+        println!("|---|---:|---:|---:|---:|---:|");
+        let (during, between): (Vec<(Instant, Duration)>, _) =
+            self.waits.take().into_iter().partition(|(sent, _)| self.is_during_snapshot(*sent));
+        for (name, mut waits) in [("during snapshots", during), ("between them", between)] {
+            let Some(last) = waits.len().checked_sub(1) else { continue };
+            waits.sort_by_key(|(_, wait)| *wait);
+            let [p99, p999, longest] = [990, 999, 1000].map(|rank| waits[last * rank / 1000].1);
+            let above = waits.iter().filter(|(_, wait)| *wait > WAIT_LIMIT).count();
+            let count = waits.len();
+            println!("| {name} | {count} | {p99:.0?} | {p999:.0?} | {longest:.0?} | {above} |");
+        }
+    }
+
+    fn is_during_snapshot(&self, time: Instant) -> bool {
+        let times = self.snapshot_times.borrow();
+        let next = times.partition_point(|it| *it + SNAPSHOT_MARGIN < time);
+        times.get(next).is_some_and(|it| *it < time + SNAPSHOT_MARGIN)
+    }
+
+    /// Records the snapshot files as they appear and disappear. Returns only on an error.
     async fn watch_snapshots(&self) -> Outcome<()> {
+        let mut files_before = 0;
         loop {
+            let (mut files, mut is_writing) = (0, false);
             for (id, sizes) in (0..).zip(self.snapshots.borrow_mut().iter_mut()) {
                 for file in fs::read_dir(self.store(NodeId(id)).join("snapshots"))?.flatten() {
-                    let is_finished = file.path().extension().is_some_and(|it| it == "snap");
+                    let name = file.file_name();
+                    files += 1;
+                    is_writing |= name.as_encoded_bytes().starts_with(b".tmp");
+                    let is_finished = name.as_encoded_bytes().ends_with(b".snap");
                     if is_finished && let Ok(metadata) = file.metadata() {
-                        sizes.insert(file.file_name(), metadata.len());
+                        sizes.insert(name, metadata.len());
                     }
                 }
             }
-            sleep(POLL_INTERVAL).await;
+            if files < std::mem::replace(&mut files_before, files) || is_writing {
+                self.snapshot_times.borrow_mut().push(Instant::now());
+            }
+            sleep(WATCH_INTERVAL).await;
         }
     }
 
