@@ -67,8 +67,8 @@ async fn measure(megabytes: u64, message_bytes: usize) -> Outcome<()> {
     let (mut clients, mut writers) = (CLIENTS, Writers::start(&cluster, CLIENTS, message_bytes));
     let full = writers.rate().await;
     let mut before = full;
-    while before > 0.6 * full && clients > 1 {
-        clients /= 2;
+    while before > 0.55 * full && clients > 1 {
+        clients = clients * 4 / 5;
         writers = Writers::start(&cluster, clients, message_bytes);
         before = writers.rate().await;
     }

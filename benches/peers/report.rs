@@ -19,6 +19,8 @@ pub(crate) struct Row {
     pub(crate) p99_ms: f64,
     /// Flushes of the disk for each write.
     flushes: f64,
+    /// Wake-ups of the servers' threads for each write, including those by the disk.
+    wake_ups: f64,
     /// Processor time for each write, in microseconds: of all servers, and of all clients.
     pub(crate) servers_us: f64,
     clients_us: f64,
@@ -43,6 +45,7 @@ impl Row {
             p50_ms: quantile(0.5),
             p99_ms: quantile(0.99),
             flushes: usage.flushes as f64 / writes,
+            wake_ups: usage.wake_ups as f64 / writes,
             servers_us: usage.servers.as_secs_f64() * 1e6 / writes,
             clients_us: usage.clients.as_secs_f64() * 1e6 / writes,
             amplification: case.bytes.map_or(0.0, |it| usage.written as f64 / writes / it as f64),
@@ -52,7 +55,7 @@ impl Row {
 
     pub(crate) fn print_heading() {
         println!(
-            "{:<11} {:>7} {:>6} {:>9} {:>9} {:>9} {:>9} {:>11} {:>11} {:>8} {:>7}",
+            "{:<11} {:>7} {:>6} {:>9} {:>9} {:>9} {:>9} {:>9} {:>11} {:>11} {:>8} {:>7}",
             "system",
             "clients",
             "bytes",
@@ -60,6 +63,7 @@ impl Row {
             "p50 ms",
             "p99 ms",
             "flushes",
+            "wake-ups",
             "servers us",
             "clients us",
             "written",
@@ -70,14 +74,14 @@ impl Row {
 
 impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Row { system, case, rate, p50_ms, p99_ms, flushes, .. } = self;
+        let Row { system, case, rate, p50_ms, p99_ms, flushes, wake_ups, .. } = self;
         let Row { servers_us, clients_us, amplification, memory_mb, .. } = self;
         let (clients, bytes) = (case.clients, case.bytes.unwrap_or(0));
         write!(
             f,
             "{system:<11} {clients:>7} {bytes:>6} {rate:>9.0} {p50_ms:>9.2} {p99_ms:>9.2} \
-             {flushes:>9.3} {servers_us:>11.0} {clients_us:>11.0} {amplification:>8.2} \
-             {memory_mb:>7}"
+             {flushes:>9.3} {wake_ups:>9.2} {servers_us:>11.0} {clients_us:>11.0} \
+             {amplification:>8.2} {memory_mb:>7}"
         )
     }
 }
@@ -114,6 +118,7 @@ impl Report {
                 p50_ms: median(|row| row.p50_ms),
                 p99_ms: median(|row| row.p99_ms),
                 flushes: median(|row| row.flushes),
+                wake_ups: median(|row| row.wake_ups),
                 servers_us: median(|row| row.servers_us),
                 clients_us: median(|row| row.clients_us),
                 amplification: median(|row| row.amplification),

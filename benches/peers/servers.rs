@@ -149,6 +149,8 @@ pub(crate) struct Usage {
     pub(crate) servers: Duration,
     /// Processor time of this process, which has the clients.
     pub(crate) clients: Duration,
+    /// Voluntary context switches of the servers' threads: each ends with a wake-up.
+    pub(crate) wake_ups: u64,
     /// Flushes of the disks of this machine: an `fdatasync` takes one.
     pub(crate) flushes: u64,
     /// Bytes that those disks have written, for each server.
@@ -160,6 +162,7 @@ impl Usage {
         Usage {
             servers: servers.iter().map(|id| processor_time(&id.to_string())).sum(),
             clients: processor_time("self"),
+            wake_ups: servers.iter().map(|id| wake_ups(*id)).sum(),
             flushes: disks(18),
             written: disks(9) * 512 / servers.len() as u64,
         }
@@ -169,6 +172,7 @@ impl Usage {
         Usage {
             servers: self.servers.saturating_sub(earlier.servers),
             clients: self.clients.saturating_sub(earlier.clients),
+            wake_ups: self.wake_ups.saturating_sub(earlier.wake_ups),
             flushes: self.flushes.saturating_sub(earlier.flushes),
             written: self.written.saturating_sub(earlier.written),
         }
@@ -186,12 +190,21 @@ fn processor_time(process: &str) -> Duration {
 
 /// The memory of the largest of these processes, in megabytes.
 pub(crate) fn memory_mb(processes: &[u32]) -> u64 {
-    let of = |id: &u32| {
-        let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0)
-    };
+    let of = |id: &u32| status_field(format!("/proc/{id}").as_ref(), "VmRSS:");
     processes.iter().map(of).max().unwrap_or(0) / 1024
+}
+
+/// The voluntary context switches of the living threads of a process.
+fn wake_ups(process: u32) -> u64 {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    threads.map(|thread| status_field(&thread.path(), "voluntary_ctxt_switches:")).sum()
+}
+
+/// A number from the status of a process or thread; 0 if it has ended.
+fn status_field(folder: &Path, name: &str) -> u64 {
+    let status = fs::read_to_string(folder.join("status")).unwrap_or_default();
+    let line = status.lines().find_map(|line| line.strip_prefix(name));
+    line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0)
 }
 
 /// The sum of one column of `/proc/diskstats` over all whole disks.
