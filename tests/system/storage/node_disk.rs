@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;
 use std::io::read_to_string;
+use std::ops::Range;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -119,8 +120,8 @@ async fn failed_syncs() -> Result<(), Failed> {
     let count = scale::failing_syncs();
     let points: Vec<u64> = (1..=count).map(|life| life * scale::count(3, 1)).collect();
     let answered = lives(&points, None, |trace, received| {
-        let failed = nothing_synced_after_failure(trace)?;
-        nothing_answered_after(failed, trace, received)
+        nothing_synced_after_failure(trace)?;
+        only_synced_messages_answered(trace, received)
     })
     .await?;
     assert!(answered >= count / 2, "most syncs failed before the first answer");
@@ -131,8 +132,7 @@ async fn failed_syncs() -> Result<(), Failed> {
 /// or the second of these syncs fails.
 async fn failed_high_water() -> Result<(), Failed> {
     // In this test strace traces only this file, so it sees no answers.
-    lives(&[1, 2], Some("high-water"), |trace, _| nothing_synced_after_failure(trace).map(drop))
-        .await?;
+    lives(&[1, 2], Some("high-water"), |trace, _| nothing_synced_after_failure(trace)).await?;
     Ok(())
 }
 
@@ -177,25 +177,27 @@ async fn commit_modes() -> Result<(), Failed> {
 }
 
 /// Starts a node several times, and makes a later sync fail each time. `check` gets the trace of
-/// each run and the number of received answers. Returns the number of runs with at least one
+/// each run and the numbers of the acknowledged messages. Returns the number of runs with an
 /// answer. If `only` names a file of the store, strace traces only the calls on that file.
 async fn lives(
     points: &[u64],
     only: Option<&str>,
-    check: impl Fn(&str, usize) -> Result<(), String>,
+    check: impl Fn(&str, Range<u64>) -> Result<(), String>,
 ) -> Result<u64, Failed> {
     let (cluster, mut messages) = (TestCluster::by_addresses(1)?, Messages::default());
     let mut answered = 0;
     for point in points {
         let trace = cluster.path(&format!("trace-{point}"));
         // With `-D` the child process is the node itself, not strace.
-        let mut strace = command("strace", "-D -f -q -yy -xx -s 1000000 -o");
-        strace.arg(&trace).args(["-e", "trace=fdatasync,write,writev,sendto,sendmsg"]);
-        strace.args(["-e", &format!("inject=fdatasync:error=EIO:when={point}")]);
+        let mut strace = command("strace", "-D -f -q -yy -xx -s 1000 -o");
+        strace.arg(&trace).args(["-e", "trace=fdatasync,pwrite64,write,writev,sendto,sendmsg"]);
+        // The failing sync takes 50 ms, so that the standby thread sends all that it may.
+        strace.args(["-e", &format!("inject=fdatasync:error=EIO:delay_exit=50000:when={point}")]);
         if let Some(file) = only {
             strace.arg("-P").arg(cluster.store(NODE).join(file));
         }
         let mut node = start(strace.wrap(&cluster.node(NODE, "")))?;
+        let first = messages.sent;
         let received = messages.send_until_it_ends(&cluster, &mut node, ONE_BY_ONE).await?;
         ended_for(&cluster, node, "the disk failed").await?;
         answered += u64::from(received > 0);
@@ -203,7 +205,8 @@ async fn lives(
             |text: &String| text.trim_end().ends_with("+++") && text.contains("+++ exited with");
         let read = async || Ok(fs::read_to_string(&trace).ok().filter(is_whole));
         let trace = until("strace ends after the node", read).await?;
-        check(&trace, received).map_err(|why| format!("sync {point}: {why}"))?;
+        check(&trace, first..first + received as u64)
+            .map_err(|why| format!("sync {point}: {why}"))?;
         messages.survives_restart(&cluster).await?;
     }
     let count = messages.acknowledged.len();
@@ -211,25 +214,35 @@ async fn lives(
     Ok(answered)
 }
 
-/// Returns the line of the failed sync, and checks that no other sync follows it.
-fn nothing_synced_after_failure(trace: &str) -> Result<usize, String> {
+/// Checks that a sync has failed, and that no other sync follows it.
+fn nothing_synced_after_failure(trace: &str) -> Result<(), String> {
     let failed = trace.lines().position(|line| line.contains("INJECTED"));
     let failed = failed.ok_or("no sync failed")?;
     match trace.lines().skip(failed + 1).find(|line| line.contains("fdatasync(")) {
         Some(line) => Err(format!("it synced once more: {line}")),
-        None => Ok(failed),
+        None => Ok(()),
     }
 }
 
-/// Checks that no answer was sent after the line `failed`, and that at least as many answers were
-/// sent before it as the client received.
-fn nothing_answered_after(failed: usize, trace: &str, received: usize) -> Result<(), String> {
-    let sent = strace::sent::<FromNode>(&strace::parse(trace));
-    let answers = sent.iter().filter(|(_, message)| matches!(message, FromNode::Reply { .. }));
-    let (before, after): (Vec<_>, Vec<_>) = answers.partition(|(began, _)| *began < failed);
-    if before.len() < received || !after.is_empty() {
-        let (before, after) = (before.len(), after.len());
-        return Err(format!("{before} answers before and {after} after it, {received} heard"));
+/// Checks that the trace has all `received` answers, and that each answer follows a successful sync
+/// of its message. An answer may follow the failed sync of a later commit, because the standby
+/// thread runs the event loop during a slow commit.
+fn only_synced_messages_answered(trace: &str, received: Range<u64>) -> Result<(), String> {
+    let calls = strace::parse(trace);
+    let mut answers = BTreeMap::new();
+    for (began, message) in strace::sent(&calls) {
+        if let FromNode::Reply { number, .. } = message {
+            let first = answers.entry(number).or_insert(began);
+            *first = began.min(*first);
+        }
+    }
+    if received.start + (answers.len() as u64) < received.end {
+        return Err(format!("the trace has {} answers for {received:?}", answers.len()));
+    }
+    for (number, began) in (received.start..).zip(answers.into_values()) {
+        if !strace::is_synced_before(&calls, "/tail", format!("{number:08} x").as_bytes(), began) {
+            return Err(format!("message {number} was acknowledged without a successful sync"));
+        }
     }
     Ok(())
 }
