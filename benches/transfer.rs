@@ -30,8 +30,11 @@ const HISTORY_MESSAGE_BYTES: u64 = 20_000;
 /// The number of clients that reach the full rate.
 const CLIENTS: usize = 64;
 
-/// The time in which a rate is measured.
-const WINDOW: Duration = Duration::from_secs(2);
+/// The time in which a rate is measured during the search for half the full rate.
+const WINDOW: Duration = Duration::from_secs(3);
+
+/// The time in which each printed rate without a transfer is measured.
+const BASELINE: Duration = Duration::from_secs(8);
 
 /// Clients that write until this value is dropped.
 struct Writers {
@@ -65,21 +68,21 @@ async fn measure(megabytes: u64, message_bytes: usize) -> Outcome<()> {
     );
 
     let (mut clients, mut writers) = (CLIENTS, Writers::start(&cluster, CLIENTS, message_bytes));
-    let full = writers.rate().await;
-    let mut before = full;
-    while before > 0.55 * full && clients > 1 {
+    let full = writers.rate(BASELINE).await;
+    while writers.rate(WINDOW).await > 0.55 * full && clients > 1 {
         clients = clients * 4 / 5;
         writers = Writers::start(&cluster, clients, message_bytes);
-        before = writers.rate().await;
     }
+    let before = writers.rate(BASELINE).await;
     let follower = wipe_follower(&mut cluster).await?;
     let first = writers.count();
     let busy = replace(&mut cluster, follower).await?;
     let during = (writers.count() - first) / busy;
+    let after = writers.rate(BASELINE).await;
     println!(
-        "| {clients} clients: {during:.0} writes/s | {busy:.1} | before: {before:.0}, of {full:.0} \
-         writes/s | {:.2} |",
-        during / before
+        "| {clients} clients: {during:.0} writes/s | {busy:.1} | before: {before:.0}, after: \
+         {after:.0}, of {full:.0} writes/s | {:.2} |",
+        during / before.midpoint(after)
     );
     Ok(())
 }
@@ -126,10 +129,10 @@ impl Writers {
     }
 
     /// Returns the acknowledgements per second, after a warm-up.
-    async fn rate(&self) -> f64 {
+    async fn rate(&self, window: Duration) -> f64 {
         sleep(WINDOW / 4).await;
         let (first, began) = (self.count(), Instant::now());
-        sleep(WINDOW).await;
+        sleep(window).await;
         (self.count() - first) / began.elapsed().as_secs_f64()
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::window::CHUNKS_MAX;
 
 /// The ticks in which a paced transfer earns one chunk, unless heartbeats are more frequent.
-const CHUNK_TICKS: u64 = 5;
+const CHUNK_TICKS: u64 = 10;
 
 /// The work that a node has done for clients since its start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,7 +95,7 @@ mod tests {
     fn only_a_busy_source_is_paced_and_never_below_its_writers() {
         assert_eq!(chunks(|_| (7, 7)), 10_000);
         assert_eq!(chunks(|now| (now / 20, now)), 10_000);
-        assert!((200..=220).contains(&chunks(|now| (now * 30, 0))));
-        assert!((2100..=2220).contains(&chunks(|now| (now * 30, now * 1000))));
+        assert!((100..=120).contains(&chunks(|now| (now * 30, 0))));
+        assert!((2000..=2120).contains(&chunks(|now| (now * 30, now * 1000))));
     }
 }
