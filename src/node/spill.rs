@@ -69,11 +69,11 @@ impl SpillJob {
 }
 
 impl Spill {
-    /// Returns the state at a start. The first job resumes any interrupted removal.
+    /// Returns the state at a start, with a job that resumes any interrupted removal.
     pub(super) fn on(files: &StoredFiles) -> Spill {
         let store = files.archive.can_spill().then(|| files.archive.clone_box());
         let older = SnapshotToken::of_older(&files.snapshots).map_or(Slot(0), SnapshotToken::slot);
-        Spill { store, keep_from: older, older, ..Spill::default() }
+        Spill { store, keep_from: older, older, is_due: older > Slot(0), ..Spill::default() }
     }
 
     /// Advances the first retained slot to the older snapshot. If the receiver of a transfer

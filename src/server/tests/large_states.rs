@@ -285,10 +285,6 @@ async fn obsolete_files_of_the_spilled_log_are_removed_after_a_restart() {
         stop(server).await;
         obsolete().for_each(|path| std::fs::write(path, "").expect("written"));
         let server = run();
-        // Four slots make one job due.
-        for _ in 0..4 {
-            write(&client).await;
-        }
         // The last file stays if no later one begins at or below the older snapshot.
         while obsolete().rev().skip(1).any(|path| path.exists()) {
             tokio::time::sleep(Duration::from_millis(20)).await;
