@@ -164,3 +164,27 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         outputs
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::RecoveredFiles;
+    use crate::paxos::testing::command;
+    use crate::paxos::{Command, Config, Incarnation, NodeId, Timing};
+    use crate::rsm::machine::Stateless;
+    use crate::storage::wal::MemoryWal;
+
+    /// Fails if the decided mark gets a commit of its own after a flush that has written a vote.
+    #[test]
+    fn a_write_costs_one_commit() {
+        let config = Config::new(NodeId(0), Incarnation(1), 1, Timing::from_election(400));
+        let node = Node::open(config, MemoryWal::default(), RecoveredFiles::default(), Stateless);
+        let (mut node, mut network) = (node.expect("it opens"), Vec::new());
+        node.handle([Event::Tick { elapsed: 2000 }], &mut network).expect("no error");
+        let before = node.persister.committed();
+        let Command::Request(request) = command(1) else { unreachable!("a request") };
+        let outputs = node.handle([Event::Request(request)], &mut network).expect("no error");
+        assert!(outputs.iter().any(|it| matches!(it, Output::Reply { .. })), "{outputs:?}");
+        assert_eq!(node.persister.committed(), before + 1);
+    }
+}

@@ -156,7 +156,7 @@ impl Replica {
         if self.is_stopped() {
             return fx;
         }
-        let decided = self.learner.decided();
+        let (decided, is_flush) = (self.learner.decided(), matches!(input, Input::Flush));
         match input {
             Input::Message(envelope) => self.on_message(envelope, &mut fx),
             Input::Propose { request, applied } => self.on_propose(request, applied, &mut fx),
@@ -181,7 +181,7 @@ impl Replica {
                 }
             }
         }
-        self.recorded |= fx.is_recording();
+        self.recorded = !is_flush && (self.recorded || fx.is_recording());
         if self.is_stopped() {
             self.step_down(&mut fx);
         }
@@ -496,7 +496,6 @@ impl Replica {
             self.acceptor.raise_mark(self.learner.decided(), fx);
             self.record_peer_commitments(fx);
         }
-        self.recorded = false;
         self.check_state(fx);
     }
 
