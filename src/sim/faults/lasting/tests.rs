@@ -128,12 +128,13 @@ fn candidates_with_slow_quorums_back_off() {
 #[test]
 fn a_slow_leader_hands_over_only_to_a_better_one() {
     type Case = (&'static [u64], &'static [(u16, u16)], &'static [u16]);
-    let cases: [Case; 5] = [
+    let cases: [Case; 6] = [
         (&[300, 0, 0], &[], &[0, 1]),
         (&[300, 300, 0, 0, 0], &[], &[0, 2]),
         (&[300, 0, 0], &[(1, 2)], &[0]),
         (&[300, 0, 0, 0, 300], &[(1, 2), (1, 3), (1, 4)], &[0]),
         (&[700, 300, 300], &[], &[0]),
+        (&[140, 60, 60], &[], &[0]),
     ];
     for seed in seeds() {
         for (sync_ticks, links, expected) in cases {
