@@ -20,13 +20,16 @@ use crate::support::{Run, TIMEOUT, until};
 /// The write-ahead log of long lines takes up to half of this size, and no cut frees that.
 const DISK_MEBIBYTES: u64 = 192;
 
+/// The free space of a disk that stays short, although sled's file may shrink by 24 MiB.
+const SHORT_MEBIBYTES: u64 = 20;
+
 const LINE_BYTES: usize = 100 << 10;
 
 /// Fails if a node runs out of space, if a refusal ends a session or passes for an acknowledgement,
 /// if anything but new lines and polls is refused, or if lines stay refused after a cut.
 pub(super) async fn full_disks() -> Result<(), Failed> {
     let (mut cluster, ports) = (formatted("all", 3)?, Ports::reserve(1)?);
-    let _disks = SmallDisk::for_each_store(&mut cluster, DISK_MEBIBYTES)?;
+    let disks = SmallDisk::for_each_store(&mut cluster, DISK_MEBIBYTES)?;
     cluster.set_election(Duration::from_secs(2))?;
     cluster.up().await?;
     let page = format!("--listen=127.0.0.1:{}", ports.port(0));
@@ -49,6 +52,11 @@ pub(super) async fn full_disks() -> Result<(), Failed> {
     assert!(refused.fails("507 storage_full").contains("indelible retention"));
     assert!(count > 100, "only {count} lines fit");
 
+    for disk in &disks {
+        disk.fill_until(SHORT_MEBIBYTES)?;
+    }
+    let is_refused = async || Ok(http.send("POST /v1/lines", "more").await?.status == 507);
+    until("lines are refused", is_refused).await?;
     for round in 1..=20 {
         http.send("POST /v1/lines", &line).await?.fails("507 storage_full");
         lock_and_read(http, 10_000 + round, keyed).await?;
