@@ -12,7 +12,7 @@
 
 use std::fmt::Write;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use axum::response::Response;
@@ -99,6 +99,8 @@ pub(super) struct Feed {
 struct Chunk {
     slots: Range<Slot>,
     bytes: Bytes,
+    /// The same events with plain ids, once a stream has needed them.
+    plain: OnceLock<Bytes>,
     /// The slot and the topic of each event, and its place in `bytes`.
     events: Vec<(Slot, Bytes, Range<usize>)>,
 }
@@ -204,7 +206,7 @@ impl Stream {
             };
             self.catch_up(&mut cursor, chunk.slots.start).await?;
             let is_wanted = |slot, topic: &[u8]| slot >= cursor.slot && self.source.wants(topic);
-            self.send(chunk.select(is_wanted)).await?;
+            self.output.send(chunk.select(is_wanted, self.has_plain_ids)).await?;
             cursor.slot = cursor.slot.max(chunk.slots.end);
         }
     }
@@ -241,18 +243,7 @@ impl Stream {
 
     /// Sends encoded events, with the ids in this stream's form.
     async fn send(&self, events: Bytes) -> Option<()> {
-        if !self.has_plain_ids {
-            return self.output.send(events).await;
-        }
-        let mut plain = String::with_capacity(events.len());
-        // The data of an event is one line, so only an id begins with these bytes.
-        for line in String::from_utf8_lossy(&events).split_inclusive('\n') {
-            match line.starts_with("id: ").then(|| line.split_once('-')).flatten() {
-                Some((id, _)) => plain.extend([id, "\n"]),
-                None => plain.push_str(line),
-            }
-        }
-        self.output.send(plain).await
+        self.output.send(if self.has_plain_ids { with_plain_ids(&events) } else { events }).await
     }
 
     /// Reads one page. The cluster may have been replaced since the last one.
@@ -367,15 +358,32 @@ impl Chunk {
             item.write(&mut text, if is_last { item.slot.next() } else { item.slot }, log);
             events.push((item.slot, item.topic, start..text.len()));
         }
-        Chunk { slots, bytes: text.into(), events }
+        Chunk { slots, bytes: text.into(), plain: OnceLock::new(), events }
     }
 
     /// Returns the wanted events. A stream that wants all shares the bytes with the others.
-    fn select(&self, is_wanted: impl Fn(Slot, &[u8]) -> bool) -> Bytes {
+    fn select(&self, is_wanted: impl Fn(Slot, &[u8]) -> bool, has_plain_ids: bool) -> Bytes {
         if self.events.iter().all(|(slot, topic, _)| is_wanted(*slot, topic)) {
-            return self.bytes.clone();
+            return match has_plain_ids {
+                true => self.plain.get_or_init(|| with_plain_ids(&self.bytes)).clone(),
+                false => self.bytes.clone(),
+            };
         }
         let wanted = self.events.iter().filter(|(slot, topic, _)| is_wanted(*slot, topic));
-        wanted.map(|(.., place)| &self.bytes[place.clone()]).collect::<Vec<_>>().concat().into()
+        let parts: Vec<_> = wanted.map(|(.., place)| &self.bytes[place.clone()]).collect();
+        if has_plain_ids { with_plain_ids(&parts.concat()) } else { parts.concat().into() }
     }
+}
+
+/// Removes the log's name from the ids of encoded events.
+fn with_plain_ids(events: &[u8]) -> Bytes {
+    let mut plain = String::with_capacity(events.len());
+    // The data of an event is one line, so only an id begins with these bytes.
+    for line in String::from_utf8_lossy(events).split_inclusive('\n') {
+        match line.starts_with("id: ").then(|| line.split_once('-')).flatten() {
+            Some((id, _)) => plain.extend([id, "\n"]),
+            None => plain.push_str(line),
+        }
+    }
+    plain.into()
 }
