@@ -40,7 +40,7 @@ async fn mocks(count: u16) -> (Cluster, Vec<MockNode>) {
     }
     let (name, service) = ("room".to_owned(), Service::Chat);
     // Most scripted nodes send no pings, and a shorter timeout would cause inquiries.
-    (Cluster { name, service, election: LEADERLESS_TIMEOUT, nodes }, mocks)
+    (Cluster { name, service, election: 100 * TEST_TIMEOUT, nodes }, mocks)
 }
 
 impl MockNode {
@@ -51,15 +51,25 @@ impl MockNode {
 
     /// Accepts the next connection and performs the handshake with this introduction.
     async fn open_as(&self, leader: Option<u16>, introduction: Introduction) -> MockConnection {
-        let (stream, _) = within(self.listener.accept()).await.expect("a call");
-        let mut conn = MockConnection(Framed::new(stream, frame::codec(64 << 20)));
-        let hello: Hello = conn.next().await.expect("a hello");
+        let (mut conn, hello) = within(self.accept()).await;
         assert_eq!(hello.cluster, "room");
         let leader = leader.map(NodeId);
         conn.send(&Greeting::Welcome { node: self.id, leader, found: Vec::new() }).await;
         conn.send(&introduction).await;
         conn.next::<Introduction>().await;
         conn
+    }
+
+    /// Returns the next connection that sends a hello. A client may cancel an attempt before that.
+    async fn accept(&self) -> (MockConnection, Hello) {
+        loop {
+            let (stream, _) = self.listener.accept().await.expect("a call");
+            stream.set_nodelay(true).expect("a socket");
+            let mut conn = MockConnection(Framed::new(stream, frame::codec(64 << 20)));
+            if let Some(hello) = conn.next().await {
+                return (conn, hello);
+            }
+        }
     }
 }
 
@@ -273,6 +283,8 @@ async fn the_client_goes_to_a_leader_that_has_joined() {
     assert_eq!(removed.request().await, 1);
     removed.send(&FromNode::Leader(None)).await;
     while !matches!(removed.next::<ToNode>().await, Some(ToNode::Members { .. })) {}
+    // The client also asks node 2 for a successor, over a connection that carries no requests.
+    let _inquiry = mocks[2].open(None).await;
     removed.send(&members(6, &[2])).await;
     let mut leader = tokio::select! {
         conn = mocks[2].open(Some(2)) => conn,
@@ -315,6 +327,7 @@ async fn without_a_leader_the_archive_still_comes() {
 async fn a_node_that_knows_no_leader_is_left_once_the_client_waits() {
     let leaves = async |subscribes: bool| {
         let (cluster, mocks) = mocks(2).await;
+        let cluster = Cluster { election: LEADERLESS_TIMEOUT, ..cluster };
         let client = Client::open(&cluster, ClientId(1));
         let (zero, one) = (&mocks[0], &mocks[1]);
         let (conn, other) = tokio::select! {
@@ -344,7 +357,6 @@ async fn a_node_that_knows_no_leader_is_left_once_the_client_waits() {
 async fn the_clients_of_a_process_share_one_inquiry() {
     const CLIENTS: usize = 20;
     let (cluster, mocks) = mocks(2).await;
-    let cluster = Cluster { election: 100 * TEST_TIMEOUT, ..cluster };
     let mut clients = vec![Client::connect(&cluster)];
     let (conn, old, new) = tokio::select! {
         conn = mocks[0].open(Some(0)) => (conn, &mocks[0], &mocks[1]),
@@ -355,9 +367,15 @@ async fn the_clients_of_a_process_share_one_inquiry() {
     while clients.len() < CLIENTS {
         clients.push(Client::connect(&cluster));
         conns.push(old.open(Some(old.id.0)).await);
+        // All handshakes together may take longer than a client's silence timeout.
+        for conn in &mut conns {
+            conn.send(&FromNode::Pulse).await;
+        }
     }
-    for (client, mut conn) in clients.iter().zip(conns) {
+    for client in &clients {
         tickets.push(client.submit(body("a")).await.expect("taken"));
+    }
+    for mut conn in conns {
         assert_eq!(conn.request().await, 1);
         conn.send(&FromNode::Leader(None)).await;
         tokio::spawn(conn.send_pings());
@@ -468,14 +486,12 @@ async fn a_silent_connection_is_reset_with_its_unsent_requests() {
 #[tokio::test]
 async fn a_node_that_neither_speaks_nor_reads_is_left() {
     let (cluster, mocks) = mocks(2).await;
-    // With this election timeout, the silence timeout ends before an inquiry begins.
-    let cluster = Cluster { election: TEST_TIMEOUT, ..cluster };
     let client = Client::open(&cluster, ClientId(1));
     let (zero, one) = (&mocks[0], &mocks[1]);
-    // More data than the buffers of any socket can hold.
+    // Nearly twice the 4 MiB to which Linux grows a socket's send buffer.
     let jam = Bytes::from(vec![7; BODY_BYTES_MAX]);
     let mut tickets = Vec::new();
-    for _ in 0..200 {
+    for _ in 0..40 {
         tickets.push(client.submit(jam.clone()).await.expect("taken"));
     }
     let (_stopped, other) = tokio::select! {
@@ -483,7 +499,7 @@ async fn a_node_that_neither_speaks_nor_reads_is_left() {
         conn = one.open(Some(1)) => (conn, zero),
     };
     let mut conn = other.open(Some(other.id.0)).await;
-    for number in 1..=200 {
+    for number in 1..=40 {
         assert_eq!(conn.request().await, number);
         conn.apply(number, number).await;
     }
