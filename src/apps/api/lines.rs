@@ -101,7 +101,10 @@ pub(super) struct Page {
 }
 
 /// The lines of the room, and the hiding of lines, as the source of a stream.
-struct LineSource;
+struct LineSource {
+    /// Released clients read ids as numbers, so ids name the log only if the caller has named it.
+    has_plain_ids: bool,
+}
 
 /// Append a line
 #[utoipa::path(
@@ -187,7 +190,8 @@ pub(super) async fn read(
     let from = start.position(&headers, gateway.lines()?.service(), None).await?;
     if sse::is_wanted(&headers) {
         sse::refuse_limit(limit)?;
-        return stream::open(gateway, caller, LineSource, from).await;
+        let has_plain_ids = from.as_ref().is_none_or(|from| from.log.is_none());
+        return stream::open(gateway, caller, LineSource { has_plain_ids }, from).await;
     }
     let (backend, limit) = (gateway.lines()?, page_limit(limit.or(last))?);
     let mut slot = from.as_ref().map_or(Slot(0), |from| from.slot);
@@ -212,8 +216,8 @@ pub(super) fn page_limit(limit: Option<usize>) -> Result<usize, Error> {
 }
 
 impl Source for LineSource {
-    fn has_plain_ids(&self) -> bool {
-        true
+    fn log_in_ids<'a>(&self, log: &'a LogName) -> Option<&'a LogName> {
+        (!self.has_plain_ids).then_some(log)
     }
 
     fn service<'a>(&self, gateway: &'a Gateway) -> Result<&'a ServiceClient, Error> {
@@ -221,7 +225,7 @@ impl Source for LineSource {
     }
 
     fn feed<'a>(&self, gateway: &'a Gateway) -> &'a Feed {
-        &gateway.feed
+        if self.has_plain_ids { &gateway.plain_line_feed } else { &gateway.line_feed }
     }
 
     fn decode(&self, gateway: &Gateway, entry: &Entry) -> Vec<Item> {

@@ -80,7 +80,9 @@ struct Gateway {
     locks: Option<ServiceClient>,
     polls: Option<Box<dyn Backend>>,
     topics: Option<ServiceClient>,
-    feed: Feed,
+    line_feed: Feed,
+    /// The same lines with ids that do not name the log.
+    plain_line_feed: Feed,
     topic_feed: Feed,
     /// The current tokens; `None` if callers need none.
     tokens: Option<watch::Receiver<Tokens>>,
@@ -122,7 +124,8 @@ pub(crate) async fn serve(
         locks: single(cluster::Service::Lock).or_else(|| in_all(cluster::Service::Lock.name())),
         polls: backend(cluster::Service::Poll),
         topics: in_all(all::NAME),
-        feed: Feed::default(),
+        line_feed: Feed::default(),
+        plain_line_feed: Feed::default(),
         topic_feed: Feed::default(),
         tokens: tokens.as_ref().map(TokenFile::subscribe),
         guard: Guard::new(hosts, &[]),

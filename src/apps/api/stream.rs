@@ -12,7 +12,7 @@
 
 use std::fmt::Write;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::response::Response;
@@ -50,16 +50,15 @@ const READS_MAX: usize = 4;
 /// The part of the log that a stream follows.
 pub(super) trait Source: Send + Sync + 'static {
     fn service<'a>(&self, gateway: &'a Gateway) -> Result<&'a ServiceClient, Error>;
-    /// Returns the feed that all sources of this type share.
+    /// Returns the feed that all sources of this type, and with this form of ids, share.
     fn feed<'a>(&self, gateway: &'a Gateway) -> &'a Feed;
     /// Decodes an archive entry for the feed, and so for all sources of this type.
     fn decode(&self, gateway: &Gateway, entry: &Entry) -> Vec<Item>;
     /// Whether the stream gets the items of the feed that have this [`Item::topic`].
     fn wants(&self, topic: &[u8]) -> bool;
-    /// Whether ids are plain slots unless the caller's position names a log. Released clients of
-    /// lines read ids as numbers.
-    fn has_plain_ids(&self) -> bool {
-        false
+    /// Returns the name of the log as the ids carry it; `None` if they are plain slots.
+    fn log_in_ids<'a>(&self, log: &'a LogName) -> Option<&'a LogName> {
+        Some(log)
     }
     /// Reads the stream's first items from a slot on.
     fn read<'a>(&'a self, gateway: &'a Gateway, from: Slot) -> BoxFuture<'a, Result<Batch, Error>>;
@@ -99,8 +98,6 @@ pub(super) struct Feed {
 struct Chunk {
     slots: Range<Slot>,
     bytes: Bytes,
-    /// The same events with plain ids, once a stream has needed them.
-    plain: OnceLock<Bytes>,
     /// The slot and the topic of each event, and its place in `bytes`.
     events: Vec<(Slot, Bytes, Range<usize>)>,
 }
@@ -110,7 +107,6 @@ struct Stream {
     gateway: Arc<Gateway>,
     source: Arc<dyn Source>,
     output: Output,
-    has_plain_ids: bool,
 }
 
 /// Answers with a stream that begins at this position, or at the end of the log.
@@ -134,9 +130,8 @@ pub(super) async fn open(
         }
     }
     let log = end.as_ref().map(|(log, _)| log.clone());
-    let has_plain_ids = source.has_plain_ids() && from.as_ref().is_none_or(|it| it.log.is_none());
     let mut response = sse::respond(gateway, caller, permit, move |gateway, output| async move {
-        Stream { gateway, source: Arc::new(source), output, has_plain_ids }.run(from, end).await
+        Stream { gateway, source: Arc::new(source), output }.run(from, end).await
     });
     if let Some(log) = log {
         log.add_to(response.headers_mut());
@@ -149,12 +144,16 @@ impl Item {
         Item { slot, name: None, topic: Bytes::new(), data: sse::data(data) }
     }
 
-    fn write(&self, text: &mut String, id: Slot, log: &LogName) {
+    fn write(&self, text: &mut String, id: Slot, log: Option<&LogName>) {
         if let Some(name) = self.name {
             text.extend(["event: ", name, "\n"]);
         }
         // Writing to a string cannot fail.
-        let _ = write!(text, "id: {id}-{log}\ndata: {}\n\n", self.data);
+        let _ = match log {
+            Some(log) => write!(text, "id: {id}-{log}"),
+            None => write!(text, "id: {id}"),
+        };
+        text.extend(["\ndata: ", &self.data, "\n\n"]);
     }
 }
 
@@ -177,8 +176,9 @@ impl Stream {
             // Without an id, a client that reconnects before the first event would skip events.
             let (data, mut text) =
                 (json!({ "next": end.0, "log": log.to_string() }), String::new());
-            Item { name: Some("start"), ..Item::new(end, &data) }.write(&mut text, end, &log);
-            self.send(text.into()).await?;
+            let start = Item { name: Some("start"), ..Item::new(end, &data) };
+            start.write(&mut text, end, self.source.log_in_ids(&log));
+            self.output.send(text).await?;
         }
         let mut has_majority = self.source.feed(&self.gateway).has_majority.subscribe();
         let reporting = async {
@@ -206,7 +206,7 @@ impl Stream {
             };
             self.catch_up(&mut cursor, chunk.slots.start).await?;
             let is_wanted = |slot, topic: &[u8]| slot >= cursor.slot && self.source.wants(topic);
-            self.output.send(chunk.select(is_wanted, self.has_plain_ids)).await?;
+            self.output.send(chunk.select(is_wanted)).await?;
             cursor.slot = cursor.slot.max(chunk.slots.end);
         }
     }
@@ -233,17 +233,12 @@ impl Stream {
                 next = items[last + 1].slot;
                 items.truncate(last + 1);
             }
-            let bytes = Chunk::new(cursor.slot..next, items, &log).bytes;
+            let bytes = Chunk::new(cursor.slot..next, items, self.source.log_in_ids(&log)).bytes;
             *cursor = Position { slot: next, log: Some(log) };
             self.output.report(true).await?;
-            self.send(bytes).await?;
+            self.output.send(bytes).await?;
         }
         Some(())
-    }
-
-    /// Sends encoded events, with the ids in this stream's form.
-    async fn send(&self, events: Bytes) -> Option<()> {
-        self.output.send(if self.has_plain_ids { with_plain_ids(&events) } else { events }).await
     }
 
     /// Reads one page. The cluster may have been replaced since the last one.
@@ -294,7 +289,7 @@ impl Feed {
         let (client, log) = (service.open(client::new_id(), Duration::ZERO), Mutex::new(log));
         let encode = |page: client::Page| {
             let items = page.entries.iter().flat_map(|entry| source.decode(gateway, entry));
-            Chunk::new(page.first..page.next, items.collect(), &lock(&log))
+            Chunk::new(page.first..page.next, items.collect(), source.log_in_ids(&lock(&log)))
         };
         tokio::select! {
             ended = self.publish_chunks(&client, from, encode) => ended,
@@ -348,7 +343,7 @@ async fn watch_log_name(service: &ServiceClient, log: &Mutex<LogName>) -> Option
 }
 
 impl Chunk {
-    fn new(slots: Range<Slot>, items: Vec<Item>, log: &LogName) -> Chunk {
+    fn new(slots: Range<Slot>, items: Vec<Item>, log: Option<&LogName>) -> Chunk {
         let (mut text, mut events) = (String::new(), Vec::with_capacity(items.len()));
         let mut items = items.into_iter().peekable();
         while let Some(item) = items.next() {
@@ -358,32 +353,34 @@ impl Chunk {
             item.write(&mut text, if is_last { item.slot.next() } else { item.slot }, log);
             events.push((item.slot, item.topic, start..text.len()));
         }
-        Chunk { slots, bytes: text.into(), plain: OnceLock::new(), events }
+        Chunk { slots, bytes: text.into(), events }
     }
 
     /// Returns the wanted events. A stream that wants all shares the bytes with the others.
-    fn select(&self, is_wanted: impl Fn(Slot, &[u8]) -> bool, has_plain_ids: bool) -> Bytes {
+    fn select(&self, is_wanted: impl Fn(Slot, &[u8]) -> bool) -> Bytes {
         if self.events.iter().all(|(slot, topic, _)| is_wanted(*slot, topic)) {
-            return match has_plain_ids {
-                true => self.plain.get_or_init(|| with_plain_ids(&self.bytes)).clone(),
-                false => self.bytes.clone(),
-            };
+            return self.bytes.clone();
         }
         let wanted = self.events.iter().filter(|(slot, topic, _)| is_wanted(*slot, topic));
         let parts: Vec<_> = wanted.map(|(.., place)| &self.bytes[place.clone()]).collect();
-        if has_plain_ids { with_plain_ids(&parts.concat()) } else { parts.concat().into() }
+        parts.concat().into()
     }
 }
 
-/// Removes the log's name from the ids of encoded events.
-fn with_plain_ids(events: &[u8]) -> Bytes {
-    let mut plain = String::with_capacity(events.len());
-    // The data of an event is one line, so only an id begins with these bytes.
-    for line in String::from_utf8_lossy(events).split_inclusive('\n') {
-        match line.starts_with("id: ").then(|| line.split_once('-')).flatten() {
-            Some((id, _)) => plain.extend([id, "\n"]),
-            None => plain.push_str(line),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if each stream gets its own copy of a whole chunk, or if an id has the wrong form.
+    #[test]
+    fn streams_share_a_chunk_with_either_form_of_ids() {
+        let log = LogName::try_from("abc123".to_owned()).expect("a name");
+        for (log, last) in [(None, "id: 6\ndata: 5\n\n"), (Some(&log), "id: 6-abc123\ndata: 5\n\n")]
+        {
+            let items = [4, 5].map(|slot| Item::new(Slot(slot), &slot));
+            let chunk = Chunk::new(Slot(4)..Slot(6), items.into(), log);
+            assert_eq!(chunk.select(|_, _| true).as_ptr(), chunk.bytes.as_ptr());
+            assert_eq!(chunk.select(|slot, _| slot == Slot(5)), last);
         }
     }
-    plain.into()
 }

@@ -16,11 +16,17 @@ pub(super) async fn another_log() -> Result<(), Failed> {
     let answer = first.http.call("GET /v1/lines").await?;
     let page = answer.ok();
     let log = page["log"].as_str().ok_or("no log")?;
-    let plain: u64 = first.http.follow("?from=0").await?.event().await?.id.parse()?;
-    assert_eq!(page["next"], plain, "released clients read the id as a number");
-    let id = first.http.follow(&format!("?from=0&log={log}")).await?.event().await?.id;
+    let mut plain = first.http.follow("?from=0").await?;
+    let number: u64 = plain.event().await?.id.parse()?;
+    assert_eq!(page["next"], number, "released clients read the id as a number");
+    let mut named = first.http.follow(&format!("?from=0&log={log}")).await?;
+    let id = named.event().await?.id;
     assert!(answer.head.contains(&format!("indelible-log: {log}\r")), "{answer:?}");
     assert!(first.http.send("POST /v1/lines", "two").await?.head.contains("indelible-log: "));
+    // A live event keeps the form of its stream's ids.
+    let number: u64 = plain.event().await?.id.parse()?;
+    assert!(named.event().await?.id.starts_with(&format!("{number}-")));
+    drop((plain, named));
     let (next, resume) =
         (format!("GET /v1/lines?from={}&log={log}", page["next"]), format!("Last-Event-ID: {id}"));
 
