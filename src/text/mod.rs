@@ -197,7 +197,7 @@ impl Lines {
     fn first_end(&mut self, encoding: Encoding) -> Option<usize> {
         let (wanted, all) = (encoding.unit(self.end), &self.rest[self.searched..]);
         let width = wanted.len();
-        match all.chunks_exact(width).position(|unit| unit == wanted) {
+        match position(all, wanted) {
             Some(at) => Some(self.searched + (at + 1) * width),
             None => {
                 self.searched += all.len() / width * width;
@@ -212,7 +212,7 @@ impl Lines {
         let turns = self.line == 1
             && self.end == b'\n'
             && !self.is_skipping
-            && self.rest.chunks_exact(cr.len()).any(|unit| unit == cr);
+            && position(&self.rest, cr).is_some();
         if turns {
             (self.end, self.searched) = (b'\r', 0);
         }
@@ -234,6 +234,14 @@ impl Lines {
             encoding.read(&raw).map(|text| with_lf(text, self.end))
         };
         Some(read.map_err(|cause| Unreadable { line, cause }))
+    }
+}
+
+/// Returns the index of the first code unit that equals `wanted`.
+fn position(text: &[u8], wanted: &[u8]) -> Option<usize> {
+    match wanted {
+        [wanted] => memchr::memchr(*wanted, text),
+        _ => text.chunks_exact(wanted.len()).position(|unit| unit == wanted),
     }
 }
 
