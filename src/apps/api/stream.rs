@@ -44,6 +44,9 @@ const CHUNKS_MAX: usize = 32;
 /// The target size of a chunk while a stream catches up. A chunk has at least one slot.
 const CATCH_UP_BYTES: usize = 32 << 10;
 
+/// The space that is reserved for the name, the id and the line ends of an event.
+const EVENT_OVERHEAD_BYTES: usize = 96;
+
 /// The maximum number of streams that read a page at the same time.
 const READS_MAX: usize = 4;
 
@@ -344,7 +347,10 @@ async fn watch_log_name(service: &ServiceClient, log: &Mutex<LogName>) -> Option
 
 impl Chunk {
     fn new(slots: Range<Slot>, items: Vec<Item>, log: Option<&LogName>) -> Chunk {
-        let (mut text, mut events) = (String::new(), Vec::with_capacity(items.len()));
+        // A string that grows would double the memory of a long event.
+        let bytes = items.iter().map(|item| item.data.len() + EVENT_OVERHEAD_BYTES).sum();
+        let (mut text, mut events) =
+            (String::with_capacity(bytes), Vec::with_capacity(items.len()));
         let mut items = items.into_iter().peekable();
         while let Some(item) = items.next() {
             // A client that resumes amid the events of one slot gets all of them again.
