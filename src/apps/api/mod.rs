@@ -74,7 +74,6 @@ const WAITS_MAX: usize = CALLS_MAX / 2;
 const LIMITS: http::Limits = http::Limits { connections: 1024, bytes_per_second: None };
 
 /// The state that all calls share.
-#[derive(Debug)]
 struct Gateway {
     lines: Option<Box<dyn Backend>>,
     locks: Option<ServiceClient>,
@@ -87,6 +86,7 @@ struct Gateway {
     /// The current tokens; `None` if callers need none.
     tokens: Option<watch::Receiver<Tokens>>,
     guard: Guard,
+    monitor: GatewayMonitor,
     calls: Limit,
     waits: Limit,
     streams: Limit,
@@ -129,6 +129,7 @@ pub(crate) async fn serve(
         topic_feed: Feed::default(),
         tokens: tokens.as_ref().map(TokenFile::subscribe),
         guard: Guard::new(hosts, &[]),
+        monitor: monitor.clone(),
         calls: Limit::new(CALLS_MAX, "calls in progress"),
         waits: Limit::new(WAITS_MAX, "calls that wait for locks"),
         streams: Limit::new(STREAMS_MAX, "open streams"),
@@ -143,7 +144,7 @@ pub(crate) async fn serve(
     gateway.calls.export("calls", monitor);
     gateway.waits.export("waits", monitor);
     gateway.streams.export("streams", monitor);
-    let routes = monitor.routes().merge(monitor.count_responses(routes(&gateway)));
+    let routes = monitor.routes().merge(routes(&gateway));
     let serving = http::serve(listener, routes, LIMITS, ending.clone());
     tokio::join!(serving, ending.run_until_cancelled(following));
 }
@@ -175,7 +176,8 @@ fn routes(gateway: &Arc<Gateway>) -> Router {
         .with_state(Arc::clone(gateway))
 }
 
-/// Middleware: rejects cross-origin calls and calls over the limit, and adds response headers.
+/// Middleware: rejects cross-origin calls and calls over the limit. Counts the responses, and adds
+/// their common headers.
 async fn admit(State(gateway): State<Arc<Gateway>>, request: Request, next: Next) -> Response {
     let permit = match gateway.guard.refusal(request.headers()) {
         Some(refusal) => Err(Code::Forbidden.with(refusal.trim_end())),
@@ -185,6 +187,7 @@ async fn admit(State(gateway): State<Arc<Gateway>>, request: Request, next: Next
         Ok(_permit) => next.run(request).await,
         Err(error) => error.into_response(),
     };
+    gateway.monitor.count_response(response.status());
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

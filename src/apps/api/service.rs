@@ -157,18 +157,20 @@ impl ServiceClient {
             let log = log.as_ref().filter(|it| it.reader.same_channel(&client.status()))?;
             (!log.reader.has_changed().ok()?).then(|| (log.name.clone(), log.expires))
         };
-        let asking = async {
-            let _permit = match cached() {
-                Some((name, expires)) if Instant::now() < expires => return Ok(name),
-                // Other calls use an expired name while one asks.
-                Some((name, _)) if self.naming.available_permits() == 0 => return Ok(name),
-                _ => self.naming.acquire().await,
-            };
+        // Other calls use an expired name while one asks.
+        if let Some((name, expires)) = cached()
+            && (Instant::now() < expires || self.naming.available_permits() == 0)
+        {
+            return Ok(name);
+        }
+        // Unboxed, this large and rare future would be copied with that of every write.
+        let asking = Box::pin(async {
+            let _permit = self.naming.acquire().await;
             match cached() {
                 Some((name, expires)) if Instant::now() < expires => Ok(name),
                 _ => self.end_of_log().await.map(|(name, _)| name),
             }
-        };
+        });
         client.within(CALL_TIMEOUT, asking).await.unwrap_or_else(|| Err(unavailable(&client)))
     }
 
@@ -251,4 +253,17 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if the future of each write contains that of a connection attempt.
+    #[test]
+    fn the_future_that_names_the_log_is_small() {
+        let cluster = Cluster::from_addresses("room", &["127.0.0.1:1".into()]).expect("a cluster");
+        let bytes = size_of_val(&ServiceClient::new("chat", &cluster).log_headers());
+        assert!(bytes < 2048, "{bytes} bytes");
+    }
 }

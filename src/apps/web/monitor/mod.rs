@@ -15,8 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use axum::Router;
 use axum::extract::State;
 use axum::http::{StatusCode, header};
-use axum::middleware::map_response;
-use axum::response::{IntoResponse, Response};
+use axum::response::IntoResponse;
 use axum::routing::get;
 use futures_util::future::{OptionFuture, join_all};
 use tokio::sync::watch;
@@ -115,13 +114,9 @@ impl GatewayMonitor {
         self.stats().failed_reloads.insert(file, has_failed);
     }
 
-    /// Returns the API's routes with a layer that counts their responses.
-    pub(crate) fn count_responses(&self, routes: Router) -> Router {
-        let monitor = self.clone();
-        routes.layer(map_response(move |response: Response| {
-            *monitor.stats().responses.entry(response.status().as_u16()).or_default() += 1;
-            std::future::ready(response)
-        }))
+    /// Counts a response of the API.
+    pub(crate) fn count_response(&self, status: StatusCode) {
+        *self.stats().responses.entry(status.as_u16()).or_default() += 1;
     }
 
     fn is_ready(&self) -> bool {
