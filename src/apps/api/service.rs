@@ -260,9 +260,11 @@ mod tests {
     use super::*;
 
     /// Fails if the future of each write contains that of a connection attempt.
-    #[test]
-    fn the_future_that_names_the_log_is_small() {
-        let cluster = Cluster::from_addresses("room", &["127.0.0.1:1".into()]).expect("a cluster");
+    #[tokio::test]
+    async fn the_future_that_names_the_log_is_small() {
+        let port = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = port.local_addr().expect("bound").to_string();
+        let cluster = Cluster::from_addresses("room", &[address]).expect("a cluster");
         let bytes = size_of_val(&ServiceClient::new("chat", &cluster).log_headers());
         assert!(bytes < 2048, "{bytes} bytes");
     }
