@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::Node;
 use super::recovery::StoredFiles;
-use crate::paxos::{Command, Input, NodeId, Slot, Wal};
+use crate::paxos::{AcceptorState, Command, Input, NodeId, Slot, Wal};
 use crate::rsm::{ArchiveError, ArchiveStore, Executor, SnapshotToken, StateMachine};
 
 /// The number of ticks between two jobs while obsolete files remain.
@@ -104,6 +104,12 @@ pub(crate) fn replay_spilled<M: StateMachine>(
     Ok(())
 }
 
+/// Whether a trim below `end` would drop the configuration of `slot`. Configurations after `end`
+/// do not count: a joining node knows its own from the start, and must trim while it catches up.
+fn trim_drops_members(state: &AcceptorState, end: Slot, slot: Slot) -> bool {
+    state.members_at(end).is_some_and(|(since, _)| since > slot)
+}
+
 impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Whether the log between two snapshots goes to the spilled log.
     pub(super) fn spills(&self) -> bool {
@@ -178,8 +184,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             // An earlier release would report the trimmed slots as lost.
             self.persister.mark_versioned();
             let mut below = self.below_margin(end);
-            // A trim drops earlier configurations, but a transfer needs that of its snapshot.
-            if self.replica.config().since() > self.durable_slot() {
+            // A transfer needs the configuration of its snapshot.
+            if trim_drops_members(self.replica.state(), end, self.durable_slot()) {
                 below = below.min(self.durable_slot());
                 if self.schedule.pending.is_empty() {
                     self.schedule.log_limit.force_next();
@@ -216,5 +222,26 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         commands.truncate(trimmed.since(from) as usize);
         self.replica.serve_trimmed(peer, from, commands);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::{Config, Incarnation, Members, Record, Timing};
+
+    /// Fails if a configuration that the node has not reached keeps its log in memory.
+    #[test]
+    fn only_a_reconfiguration_between_snapshot_and_trim_blocks_the_trim() {
+        let config = Config::new(NodeId(0), Incarnation(1), 3, Timing::from_election(400));
+        let state = AcceptorState::replay([(1, 10), (2, 90)].map(|(number, at)| Record::Members {
+            at: Slot(at),
+            members: Members { number, ..Members::first(&config) },
+        }));
+        for (snapshot, end, drops) in
+            [(5, 9, false), (5, 10, true), (10, 89, false), (10, 90, true), (90, 99, false)]
+        {
+            assert_eq!(trim_drops_members(&state, Slot(end), Slot(snapshot)), drops, "at {end}");
+        }
     }
 }
