@@ -128,13 +128,17 @@ impl History {
 
     /// Returns the first lines from a slot on.
     pub(super) fn from(&self, first: Slot, limit: u32, archive: &Archive) -> Lines {
-        let mut page = PageBuilder::new(limit);
-        let (entries, mut next) = self.forward(first, archive);
-        for (slot, entry) in entries {
-            if self.line(slot, &entry).is_some_and(|line| !page.add(slot, line)) {
-                next = slot;
-                break;
+        let (mut page, mut next) = (PageBuilder::new(limit), first);
+        // One block usually fills the page, and each entry that is read costs a copy.
+        'reads: for bytes in [BLOCK_BYTES as usize, PAGE_BYTES_MAX - BLOCK_BYTES as usize] {
+            let (entries, after) = self.forward(next, bytes, archive);
+            for (slot, entry) in entries {
+                if self.line(slot, &entry).is_some_and(|line| !page.add(slot, line)) {
+                    next = slot;
+                    break 'reads;
+                }
             }
+            next = after;
         }
         Lines { lines: page.lines, first, next, end: self.end }
     }
@@ -149,7 +153,7 @@ impl History {
 
     /// Answers the query of the chat service, without the hidden lines.
     pub(super) fn chat(&self, from: Slot, archive: &Archive) -> chat::History {
-        let (mut entries, next) = self.forward(from, archive);
+        let (mut entries, next) = self.forward(from, PAGE_BYTES_MAX, archive);
         entries.retain(|(slot, entry)| !self.is_hidden(*slot, entry));
         let message = |(slot, entry): &(Slot, Bytes)| {
             Some(Entry { slot: *slot, body: service_tag::untagged(service_tag::CHAT, entry)? })
@@ -163,8 +167,8 @@ impl History {
     }
 
     /// Reads one page of entries. Returns them, and the slot at which the next page begins.
-    fn forward(&self, from: Slot, archive: &Archive) -> (Vec<(Slot, Bytes)>, Slot) {
-        let mut entries = archive.page(from, PAGE_BYTES_MAX);
+    fn forward(&self, from: Slot, bytes: usize, archive: &Archive) -> (Vec<(Slot, Bytes)>, Slot) {
+        let mut entries = archive.page(from, bytes);
         entries.retain(|(slot, _)| *slot < self.end);
         let next = entries.last().map_or(self.end.max(from), |(slot, _)| slot.next());
         (entries, next)

@@ -118,15 +118,16 @@ fn a_query_reads_a_bounded_part_of_a_long_room() {
     node.all.restore(&import.snapshot());
     let middle = Slot(total / 2 * 1000);
     let cases = [
-        (Query::Before { before: None, limit: 200 }, 200),
-        (Query::Before { before: Some(middle), limit: u32::MAX }, 1000),
-        (Query::From { from: middle, limit: 200 }, 200),
-        (search("needle", None), 0),
+        (Query::Before { before: None, limit: 200 }, 200, 512),
+        (Query::Before { before: Some(middle), limit: u32::MAX }, 1000, 512),
+        (Query::From { from: middle, limit: 200 }, 200, 64),
+        (Query::From { from: middle, limit: u32::MAX }, 1000, 256),
+        (search("needle", None), 0, 512),
     ];
-    for (query, lines) in cases {
+    for (query, lines, kibibytes) in cases {
         store.1.store(0, Ordering::Relaxed);
         assert_eq!(node.lines(&query).lines.len(), lines, "{query:?}");
-        assert!(store.1.load(Ordering::Relaxed) <= 512 << 10, "{query:?}");
+        assert!(store.1.load(Ordering::Relaxed) <= kibibytes << 10, "{query:?}");
     }
     let line = Line { time_ms: None, claim: None, sender: "a".into(), text: Some("needle".into()) };
     assert_eq!(backwards(&node, |before| search("NEEDLE", before)), [(Slot(5000), line)]);
