@@ -29,8 +29,9 @@ pub(crate) fn parse(command: fn() -> Command, line: &[OsString]) -> Result<ArgMa
     // clap returns `--help` as an error even with `ignore_errors`.
     let given = command().ignore_errors(true).try_get_matches_from(line);
     let given = given.map_err(|error| (error, Vec::new()))?;
-    let mut settled = filter_env(command(), &given);
-    settled.clone().try_get_matches_from(line).map_err(|error| {
+    let settled = || filter_env(command(), &given);
+    settled().try_get_matches_from(line).map_err(|error| {
+        let mut settled = settled();
         // An `Arg` can only be formatted after `build`.
         settled.build();
         let variables = causing_variables(&error, &settled, &given);
