@@ -114,6 +114,8 @@ fn causing_variables(error: &clap::Error, command: &Command, given: &ArgMatches)
                 variable.push("=");
                 variable.push(if arg.is_hide_env_values_set() { "..".into() } else { value });
                 found.push(variable.display().to_string());
+                // Each subcommand repeats the global arguments.
+                named.retain(|flag| *flag != arg.to_string());
             }
         }
         let Some((name, below)) = given.subcommand() else { return found };

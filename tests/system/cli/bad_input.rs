@@ -79,8 +79,10 @@ async fn huge_files() -> Result<(), Failed> {
 
 /// Fails if a member whose id comes from an environment variable is removed without confirmation at
 /// a terminal, if a typed id needs confirmation, or if `lock list` takes a lock called `list`
-/// without a hint.
+/// without a hint. Also fails if an error names an invalid global variable twice.
 async fn mistakes() -> Result<(), Failed> {
+    let refused = command(PROGRAM, "status").env("INDELIBLE_LOG_FORMAT", "bad").run()?;
+    assert_eq!(refused.err.matches("INDELIBLE_LOG_FORMAT=bad").count(), 1);
     let mut cluster = TestCluster::new(options(1), |it| it.with_service(Service::Lock))?;
     cluster.up().await?;
     let remove = |id: &str| {
