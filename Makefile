@@ -15,6 +15,7 @@ BINARY := target/release/indelible
 SKIPPED := $(CURDIR)/target/skipped-tests.txt
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := indelible-$(VERSION)
+RELEASES := tests/released/releases.txt
 
 .PHONY: build run demo test all-tests test-build seeds cases lint lint-scripts tools quick check \
 	licenses soak sim api-schema bench-api bench-room bench-retention bench-topics \
@@ -200,13 +201,17 @@ man: build
 	@CARGO=$(CARGO) packaging/third-party-licenses > $(SHARE)/LICENSE-THIRD-PARTY
 	@echo "manual pages: $(SHARE)/man; completions: $(SHARE)/bash, zsh and fish"
 
-## Builds the newest release from the git history, for the tests of upgrades.
-# Releases are built with today's dependencies, one at a time, and again when those change.
-released: target/released/indelible-ed00de3
+# Builds the releases whose last column in the table is this target. All builds write the same file
+# before they move it, so they must run one at a time.
+BUILD_RELEASES = for commit in $$(awk '/^[0-9]/ && $$4 == "$@" { print $$2 }' $(RELEASES)); do \
+	$(MAKE) --no-print-directory target/released/indelible-$$commit || exit; done
+## Builds the newest releases from the git history, for the tests of upgrades.
+# Releases are built with today's dependencies, and again when those change.
+released:
+	+@$(BUILD_RELEASES)
 ## Builds all releases from the git history.
-released-all: target/released/indelible-ceb705f
-target/released/indelible-ceb705f: | target/released/indelible-2b1fd2b
-target/released/indelible-2b1fd2b: | target/released/indelible-ed00de3
+released-all: released
+	+@$(BUILD_RELEASES)
 target/released/indelible-%: Cargo.toml Cargo.lock
 	CARGO=$(CARGO) tests/build-released $* $@
 

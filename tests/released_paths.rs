@@ -1,5 +1,5 @@
-//! Every public path of release 0.2.0 (commit `2b1fd2b`), which has all paths of 0.1.0, too, and
-//! the paths that release 0.3.0 (commit `ed00de3`) has added.
+//! Every public path of release 0.2.0, which has all paths of 0.1.0, too, and the paths that each
+//! later release has added.
 //!
 //! The test is that this file compiles. The first list comes from the rustdoc JSON of its commit,
 //! and the second from the `pub` items in the public modules of its sources. Both include hidden

@@ -63,7 +63,7 @@ fn released_log_targets_exist() {
             targets.insert(declared.map_or(format!("indelible::{module}"), str::to_owned));
         }
     }
-    let released = include_str!("../released/2b1fd2b/log_targets.txt").lines();
+    let released = include_str!("../released/0.2.0/log_targets.txt").lines();
     let lost: Vec<&str> = released.filter(|target| !targets.contains(*target)).collect();
     assert_eq!(lost, [""; 0], "no file logs under these targets");
 }

@@ -12,7 +12,7 @@ use libtest_mimic::Failed;
 use serde_json::{Value, json};
 
 use super::http_client::ApiGateway;
-use crate::support::released::{RELEASE_0_3, unpack};
+use crate::support::released::unpack;
 use crate::support::{Run, TestCluster, options};
 
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
@@ -39,7 +39,7 @@ pub(super) async fn backup() -> Result<(), Failed> {
 fn without_stores(name: &str) -> Result<TestCluster, Failed> {
     let named = |it: Cluster| Cluster { name: name.to_owned(), ..it }.with_all_services();
     let mut cluster = TestCluster::new(options(3), named)?;
-    unpack(RELEASE_0_3, "team", cluster.folder())?;
+    unpack("0.3.0", "team", cluster.folder())?;
     NODES.into_iter().try_for_each(|node| cluster.wipe(node))?;
     Ok(cluster)
 }

@@ -146,10 +146,10 @@ async fn tokens() -> Result<(), Failed> {
 /// after a reconfiguration, or if two clusters with the same name are mixed.
 async fn releases() -> Result<(), Failed> {
     let data = data()?;
-    let [first, second] = ["ceb705f", "2b1fd2b"].map(|commit| data.path().join(commit));
-    for (commit, folder) in [("ceb705f", &first), ("2b1fd2b", &second)] {
+    let [first, second] = ["0.1.0", "0.2.0"].map(|version| data.path().join(version));
+    for (version, folder) in [("0.1.0", &first), ("0.2.0", &second)] {
         fs::create_dir(folder)?;
-        unpack(commit, "", folder)?;
+        unpack(version, "", folder)?;
     }
     let before = checksums(&[data.path().to_owned()])?;
     let clusters = [

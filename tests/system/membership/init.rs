@@ -9,8 +9,8 @@ use indelible::storage::wal::Store;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{CONFIG, USAGE};
-use crate::support::need::{Need, PROGRAM_0_2};
-use crate::support::{PROGRAM, Run, TestCluster, command, test, test_if, until};
+use crate::support::need::Need;
+use crate::support::{PROGRAM, Run, TestCluster, command, released, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -22,7 +22,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("membership::init::only_founding_members_get_a_store", refused),
         test_if(
             "membership::init::beside_release_0_2",
-            &[Need::Released(PROGRAM_0_2)],
+            &[Need::Released(released::release("0.2.0"))],
             beside_release,
         ),
     ]
@@ -143,7 +143,8 @@ async fn refused() -> Result<(), Failed> {
 /// or if the wait needs a message that the release does not know.
 async fn beside_release() -> Result<(), Failed> {
     let mut cluster = TestCluster::formatted(3)?;
-    let (new, release) = (NodeId(0), Path::new(PROGRAM_0_2));
+    let new = NodeId(0);
+    let release = Path::new(released::release("0.2.0").program);
     ALL[1..].iter().for_each(|node| cluster.set_program_of(*node, release));
     cluster.wipe(new)?;
     cluster.set_flags_of(new, &INIT);

@@ -1,4 +1,4 @@
-//! Tests that programs written against releases 0.1.0 to 0.3.0 compile and run unchanged.
+//! Tests that programs written against earlier releases compile and run unchanged.
 //!
 //! The tests fail if a name, an argument or a field that these programs use is removed or changes
 //! its meaning.
@@ -32,6 +32,14 @@ pub(crate) fn tests() -> Vec<Trial> {
                 async |it, key, old, new| Ok(write(it, key, old, new).await?),
             )
         }),
+        test("releases::programs::the_kv_example_of_0_4_survives_a_restart", || {
+            use kv_0_4::{Kv, read, write};
+            kv(
+                Kv::default,
+                async |it| Ok(read(it, "colour").await?),
+                async |it, key, old, new| Ok(write(it, key, old, new).await?),
+            )
+        }),
     ]
 }
 
@@ -53,19 +61,24 @@ macro_rules! program {
     };
 }
 
-program!(counter, "../../released/ceb705f/api/counter.rs");
-program!(lock, "../../released/ceb705f/api/lock.rs");
-program!(shapes, "../../released/2b1fd2b/api/shapes.rs");
+program!(counter, "../../released/0.1.0/api/counter.rs");
+program!(lock, "../../released/0.1.0/api/lock.rs");
+program!(shapes, "../../released/0.2.0/api/shapes.rs");
 
 #[rustfmt::skip]
-#[path = "../../released/2b1fd2b/api/kv_example.rs"]
+#[path = "../../released/0.2.0/api/kv_example.rs"]
 #[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
 mod kv_0_2;
 
 #[rustfmt::skip]
-#[path = "../../released/ed00de3/api/kv_example.rs"]
+#[path = "../../released/0.3.0/api/kv_example.rs"]
 #[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
 pub(crate) mod kv_0_3;
+
+#[rustfmt::skip]
+#[path = "../../released/0.4.0/api/kv_example.rs"]
+#[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
+mod kv_0_4;
 
 /// Runs the service and the client functions of the example. Its `main` has fixed ports, and is
 /// only compiled. Fails if a restart no longer reaches `restore` of a service of that time.

@@ -1,15 +1,15 @@
 //! Tests with stores of earlier releases: this version opens them, reads their content, and
 //! continues to write to them.
 //!
-//! The archive `tests/released/COMMIT/stores.tar.xz` holds clusters as the program of that commit
+//! The archive `tests/released/VERSION/stores.tar.xz` holds clusters as the program of that version
 //! left them, and the output of that program. Each cluster has three members.
 //!
-//! | commit | clusters |
+//! | version | clusters |
 //! |---|---|
-//! | `ceb705f`, release 0.1.0 | a room, a lock and a poll cluster |
-//! | `8bf83cb`, the first with the tail | a killed room, with commits in the tails |
-//! | `2b1fd2b`, release 0.2.0 | all three; a room killed after a reconfiguration, its backup |
-//! | `ed00de3`, release 0.3.0 | the same; in `team.tar.xz`, an `all` cluster (`api::released`) |
+//! | 0.1.0 | a room, a lock and a poll cluster |
+//! | `first-tail`, between 0.1.0 and 0.2.0 | a killed room, with commits in the tails |
+//! | 0.2.0 | all three; a room killed after a reconfiguration, its backup |
+//! | from 0.3.0 on | the same; in `team.tar.xz`, an `all` cluster (`api::released`) |
 //!
 //! The tests fail if a record, a tail, a snapshot, an identity or a backup has a new layout under
 //! the same version, or if the state of a service has an additional field.
@@ -22,11 +22,12 @@ use std::process::{Command, Stdio};
 
 use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
+use indelible::wire::protocol::CHANGING;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 
 use crate::support::need::Need;
-use crate::support::released::{RELEASE_0_3, checksums, unpack};
+use crate::support::released::{self, checksums, unpack};
 use crate::support::{Child, Run, TestCluster, command, indelible, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -37,44 +38,39 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("releases::stores::a_killed_room_goes_on", xz, || room(WITH_TAILS)),
         Trial::test("releases::stores::all_flags_exist", flags),
     ];
-    for commit in [RELEASE_0_1, RELEASE_0_2, RELEASE_0_3] {
-        let name = |test| format!("releases::stores::{commit}::{test}");
+    for release in released::all() {
+        let version = release.version;
+        let name = |test| format!("releases::stores::of_{}::{test}", release.label());
         tests.extend([
-            test_if(&name("a_room_goes_on"), xz, move || room(commit)),
-            test_if(&name("locks_go_on"), xz, move || locks(commit)),
-            test_if(&name("polls_go_on"), xz, move || polls(commit)),
-            test_if(&name("looking_changes_nothing"), reader, move || read_only(commit)),
+            test_if(&name("a_room_goes_on"), xz, move || room(version)),
+            test_if(&name("locks_go_on"), xz, move || locks(version)),
+            test_if(&name("polls_go_on"), xz, move || polls(version)),
+            test_if(&name("looking_changes_nothing"), reader, move || read_only(version)),
         ]);
-        if commit != RELEASE_0_1 {
+        if release.protocol >= CHANGING {
             tests.extend([
                 test_if(&name("a_reconfigured_room_goes_on"), network, move || {
-                    reconfigured(commit)
+                    reconfigured(version)
                 }),
-                test_if(&name("a_backup_is_restored"), xz, move || backup(commit)),
+                test_if(&name("a_backup_is_restored"), xz, move || backup(version)),
             ]);
         }
     }
     tests
 }
 
-/// The commit of release 0.1.0.
-const RELEASE_0_1: &str = "ceb705f";
+/// The fixtures of commit `8bf83cb`, the first that writes the newest commits to the tail.
+const WITH_TAILS: &str = "first-tail";
 
-/// The first commit that writes the newest commits to the tail.
-const WITH_TAILS: &str = "8bf83cb";
-
-/// The commit of release 0.2.0.
-const RELEASE_0_2: &str = "2b1fd2b";
-
-async fn room(commit: &str) -> Result<(), Failed> {
-    let mut fixture = Fixture::unpack(commit, "room")?;
+async fn room(version: &str) -> Result<(), Failed> {
+    let mut fixture = Fixture::unpack(version, "room")?;
     fixture.continues_room().await?;
     fixture.stop_and_audit().await
 }
 
 /// Node 3 has joined and node 0 was removed. All lines and all lists of members are in the tails.
-async fn reconfigured(commit: &str) -> Result<(), Failed> {
-    let mut fixture = Fixture::unpack(commit, "moved")?;
+async fn reconfigured(version: &str) -> Result<(), Failed> {
+    let mut fixture = Fixture::unpack(version, "moved")?;
     fixture.use_recorded_addresses()?;
     fixture.continues_room().await?;
     let members = fixture.output("members")?;
@@ -82,8 +78,8 @@ async fn reconfigured(commit: &str) -> Result<(), Failed> {
     fixture.stop_and_audit().await
 }
 
-async fn backup(commit: &str) -> Result<(), Failed> {
-    let mut fixture = Fixture::unpack(commit, "moved")?;
+async fn backup(version: &str) -> Result<(), Failed> {
+    let mut fixture = Fixture::unpack(version, "moved")?;
     let (cluster, checked) = (&fixture.cluster, "moved (chat), all below slot 83, 80 entries");
     cluster.offline("backup --check moved.backup").run()?.prints(0, checked)?;
     fixture.stores().iter().try_for_each(fs::remove_dir_all)?;
@@ -102,11 +98,11 @@ async fn backup(commit: &str) -> Result<(), Failed> {
 /// gone, or if its help no longer lists the flag.
 fn flags() -> Result<(), Failed> {
     let mut commands: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    let released = [
-        include_str!("../../released/2b1fd2b/flags.txt"),
-        include_str!("../../released/ed00de3/flags.txt"),
-    ];
-    for line in released.into_iter().flat_map(str::lines) {
+    let mut listed = String::new();
+    for release in released::since("0.2.0") {
+        listed += &fs::read_to_string(release.fixture("flags.txt"))?;
+    }
+    for line in listed.lines() {
         let (command, flag) = line.split_at(line.find("--").unwrap_or(line.len()));
         commands.entry(command.trim()).or_default().extend(flag.split_whitespace());
     }
@@ -124,8 +120,8 @@ fn flags() -> Result<(), Failed> {
     Ok(())
 }
 
-async fn locks(commit: &str) -> Result<(), Failed> {
-    let mut fixture = Fixture::unpack(commit, "vault")?;
+async fn locks(version: &str) -> Result<(), Failed> {
+    let mut fixture = Fixture::unpack(version, "vault")?;
     fixture.start().await?;
     assert_eq!(fixture.output("ls")?, fixture.recorded("ls")?);
     let holder = |text: &str| text.split("its session has").next().map(str::to_owned);
@@ -135,8 +131,8 @@ async fn locks(commit: &str) -> Result<(), Failed> {
     fixture.stop_and_audit().await
 }
 
-async fn polls(commit: &str) -> Result<(), Failed> {
-    let mut fixture = Fixture::unpack(commit, "hall")?;
+async fn polls(version: &str) -> Result<(), Failed> {
+    let mut fixture = Fixture::unpack(version, "hall")?;
     fixture.start().await?;
     assert_eq!(fixture.output("poll show 1")?, fixture.recorded("show")?);
     let opened = fixture.command("poll open").arg("Once more?").run()?;
@@ -148,8 +144,8 @@ async fn polls(commit: &str) -> Result<(), Failed> {
 ///
 /// Fails if a log is opened in place, if an archive on disk is updated from its log, or if the lock
 /// file is opened for writing.
-async fn read_only(commit: &str) -> Result<(), Failed> {
-    let fixture = Fixture::unpack(commit, "room")?;
+async fn read_only(version: &str) -> Result<(), Failed> {
+    let fixture = Fixture::unpack(version, "room")?;
     let (cluster, stores) = (&fixture.cluster, fixture.stores());
     let contents = || {
         let mut all = checksums(&stores)?;
@@ -188,9 +184,9 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn unpack(commit: &str, name: &'static str) -> Result<Fixture, Failed> {
+    fn unpack(version: &str, name: &'static str) -> Result<Fixture, Failed> {
         let cluster = TestCluster::formatted(3)?;
-        unpack(commit, name, cluster.folder())?;
+        unpack(version, name, cluster.folder())?;
         let mut listed = fs::read_to_string(cluster.path(&format!("{name}.toml")))?;
         let ids = listed.lines().filter_map(|line| line.strip_prefix("id = ")).map(str::parse);
         let ids: Vec<u16> = ids.collect::<Result<_, _>>()?;

@@ -1,5 +1,5 @@
 //! Tests of upgrades from each release, node by node and under load. The continuous integration
-//! builds only the newest release, and `make soak` all of them.
+//! builds only the newest releases, and `make soak` all of them.
 //!
 //! The released program formats the stores, and clients of both releases use every mix of nodes.
 //! Each release leads once while it is in the minority. One node is upgraded after a SIGKILL.
@@ -24,9 +24,11 @@ use indelible::paxos::{NodeId, Slot};
 use indelible::tools::load::storm::Storm;
 use indelible::tools::local::Options;
 use indelible::tools::local::ports::Ports;
+use indelible::wire::protocol::CHANGING;
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::need::{Need, PROGRAM_0_1, PROGRAM_0_2, PROGRAM_0_3};
+use crate::support::need::Need;
+use crate::support::released::{self, Release};
 use crate::support::{
     Output, PROGRAM, Run, TIMEOUT, TestCluster, command, exit, final_checks, history, options,
     test_if, until,
@@ -38,19 +40,11 @@ const NODES: u16 = 3;
 const PACE: [&str; 2] = ["--snapshot-every=200", "--margin-slots=50"];
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let first = &[Need::Released(PROGRAM_0_1)];
-    let (second, third) = (&[Need::Released(PROGRAM_0_2)], &[Need::Released(PROGRAM_0_3)]);
-    vec![
-        test_if("releases::upgrade::from_0_1_node_by_node", first, || {
-            upgrade(PROGRAM_0_1, "0.1.0")
-        }),
-        test_if("releases::upgrade::from_0_2_node_by_node", second, || {
-            upgrade(PROGRAM_0_2, "0.2.0")
-        }),
-        test_if("releases::upgrade::from_0_3_node_by_node", third, || {
-            upgrade(PROGRAM_0_3, "0.3.0")
-        }),
-    ]
+    let from = |release: &'static Release| {
+        let name = format!("releases::upgrade::from_{}_node_by_node", release.label());
+        test_if(&name, &[Need::Released(release)], move || upgrade(release))
+    };
+    released::all().iter().map(from).collect()
 }
 
 /// A cluster under load, with the list of its upgraded nodes.
@@ -62,9 +56,10 @@ struct Upgrade {
     upgraded: [bool; NODES as usize],
 }
 
-async fn upgrade(released: &'static str, version: &str) -> Result<(), Failed> {
-    let mut it = start(released).await?;
-    let can_reconfigure = released != PROGRAM_0_1;
+async fn upgrade(release: &Release) -> Result<(), Failed> {
+    let released = release.program;
+    let mut it = start(release).await?;
+    let can_reconfigure = release.protocol >= CHANGING;
     if can_reconfigure {
         it.works_with(PROGRAM, NODES).await?;
     }
@@ -72,7 +67,7 @@ async fn upgrade(released: &'static str, version: &str) -> Result<(), Failed> {
     let [first, second] = [1, 2].map(|step| NodeId((old_leader.0 + step) % NODES));
 
     it.replace(first, true).await?;
-    it.shows_versions(version).await?;
+    it.shows_versions(release.version).await?;
     it.let_lead(true).await?;
     if can_reconfigure {
         it.works_with(PROGRAM, NODES + 1).await?;
@@ -104,7 +99,8 @@ async fn upgrade(released: &'static str, version: &str) -> Result<(), Failed> {
 }
 
 /// Starts a cluster of the released program, on stores that this program has formatted.
-async fn start(released: &'static str) -> Result<Upgrade, Failed> {
+async fn start(release: &Release) -> Result<Upgrade, Failed> {
+    let released = release.program;
     let mut cluster =
         TestCluster::new(Options { program: released.into(), ..options(NODES) }, |it| it)?;
     cluster.command("certs make --out=certs").run()?.success()?;
@@ -112,7 +108,7 @@ async fn start(released: &'static str) -> Result<Upgrade, Failed> {
         cluster.wipe(NodeId(id))?;
         run(&cluster, released, &format!("format --id={id} --store=node-{id}")).await?.success()?;
     }
-    if released != PROGRAM_0_1 {
+    if release.protocol >= CHANGING {
         cluster.set_flags(&PACE);
     }
     cluster.up().await?;

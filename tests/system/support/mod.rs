@@ -54,7 +54,7 @@ pub(crate) fn test(
 /// Like [`test`], but the test runs only if all `needs` are met.
 pub(crate) fn test_if(
     name: &str,
-    needs: &'static [Need],
+    needs: &[Need],
     body: impl AsyncFnOnce() -> Result<(), Failed> + Send + 'static,
 ) -> Trial {
     need::test(name, needs, move || block_on(body()))

@@ -11,19 +11,8 @@ use std::sync::{LazyLock, Mutex};
 
 use libtest_mimic::{Completion, Failed, Trial};
 
+use super::released::{self, Release};
 use super::{Run, command, scale};
-
-/// The program of release 0.1.0, as built by `make released-all`.
-pub(crate) const PROGRAM_0_1: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/indelible-ceb705f");
-
-/// The program of release 0.2.0, as built by `make released-all`.
-pub(crate) const PROGRAM_0_2: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/indelible-2b1fd2b");
-
-/// The program of release 0.3.0, as built by `make released`.
-pub(crate) const PROGRAM_0_3: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/indelible-ed00de3");
 
 /// Flags for Chromium. The resolver rule restricts the browser to the loopback address. File access
 /// lets a test page inspect the page under test.
@@ -46,8 +35,8 @@ pub(crate) enum Need {
     /// A program on the PATH, or in the folders where Debian keeps programs for root. Programs that
     /// every Linux has, such as `sh` and `tar`, are not listed.
     Program(&'static str),
-    /// The program of a release, at this path.
-    Released(&'static str),
+    /// The program of a release, which `make` builds from the git history.
+    Released(&'static Release),
     /// A file that `make tools` installs, at this path.
     Tool(&'static str),
     /// Root privileges.
@@ -77,7 +66,8 @@ impl Need {
         };
         match self {
             Need::Program(name) => on_path(name),
-            Need::Released(path) | Need::Tool(path) => Path::new(path).exists(),
+            Need::Released(release) => release.is_built(),
+            Need::Tool(path) => Path::new(path).exists(),
             Need::Root => rustix::process::geteuid().is_root(),
             Need::Loop => Path::new("/dev/loop-control").exists(),
             Need::Container => succeeds(&mut container("true")),
@@ -96,7 +86,9 @@ impl Need {
         const HOST: &str = "run the tests outside of a container";
         let (what, remedy) = match self {
             Need::Program(name) => (name, INSTALL),
-            Need::Released(PROGRAM_0_3) => ("the newest release", "run `make released`"),
+            Need::Released(release) if release.is_built_in_ci => {
+                ("a recent release", "run `make released`")
+            }
             Need::Released(_) => ("an older release", "run `make released-all` or `make soak`"),
             Need::Tool(_) => ("packages from npm", "run `make tools`"),
             Need::Root => ("root", "run the tests as root"),
@@ -212,7 +204,9 @@ pub(crate) fn tests() -> Vec<Trial> {
             Ok(())
         }),
         Trial::test("support::need::a_skip_is_a_failure_where_all_is_asked", || {
-            let (present, optional) = (Need::Program("sh"), Need::Released("/no/such/program"));
+            let present = Need::Program("sh");
+            let unbuilt = Release { program: "/no/such/program", ..*released::newest() };
+            let optional = Need::Released(Box::leak(Box::new(unbuilt)));
             assert!(reason_to_skip(&[present, ABSENT], true).is_err());
             assert_eq!(reason_to_skip(&[present, ABSENT], false)?, Some(ABSENT));
             assert_eq!(reason_to_skip(&[present], true)?, None);

@@ -1,22 +1,94 @@
-//! Unpacks the stores that earlier releases wrote, which are archived in `tests/released`.
+//! The earlier releases: their table `tests/released/releases.txt`, their programs, and the stores
+//! that they wrote.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use libtest_mimic::Failed;
 
 use super::{Run, command, entries};
 
-/// The commit of release 0.3.0.
-pub(crate) const RELEASE_0_3: &str = "ed00de3";
+const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// Unpacks those files of a commit's archive whose names begin with `prefix`.
-pub(crate) fn unpack(commit: &str, prefix: &str, folder: &Path) -> Result<(), Failed> {
+/// A row of the table. A test that runs its program lists `Need::Released(release)`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Release {
+    /// Such as `0.4.0`. This is also the name of its folder in `tests/released`.
+    pub(crate) version: &'static str,
+    /// The newest protocol that the release speaks.
+    pub(crate) protocol: u16,
+    /// The path to which `make` builds the program.
+    pub(crate) program: &'static str,
+    /// Whether `make released` builds the program, and not only `make released-all`.
+    pub(crate) is_built_in_ci: bool,
+}
+
+impl Release {
+    fn parse(row: &'static str) -> Release {
+        let columns: Vec<&str> = row.split_whitespace().collect();
+        let [version, commit, protocol, target @ ("released" | "released-all")] = columns[..]
+        else {
+            panic!("expected a version, a commit, a protocol and a target: {row}");
+        };
+        Release {
+            version,
+            protocol: protocol.parse().expect("a protocol is a number"),
+            program: format!("{ROOT}/target/released/indelible-{commit}").leak(),
+            is_built_in_ci: target == "released",
+        }
+    }
+
+    pub(crate) fn is_built(&self) -> bool {
+        Path::new(self.program).exists()
+    }
+
+    /// Returns the version for the name of a test, such as `0_4`.
+    pub(crate) fn label(&self) -> String {
+        self.version.strip_suffix(".0").unwrap_or(self.version).replace('.', "_")
+    }
+
+    /// Returns the path of a file that the release wrote.
+    pub(crate) fn fixture(&self, name: &str) -> PathBuf {
+        fixtures(self.version).join(name)
+    }
+}
+
+/// Returns all releases, oldest first.
+pub(crate) fn all() -> &'static [Release] {
+    static RELEASES: LazyLock<Vec<Release>> = LazyLock::new(|| {
+        let lines = include_str!("../../released/releases.txt").lines();
+        lines.filter(|line| !line.starts_with('#')).map(Release::parse).collect()
+    });
+    &RELEASES
+}
+
+/// Returns the release with this version, and all later ones.
+pub(crate) fn since(version: &str) -> &'static [Release] {
+    let at = all().iter().position(|release| release.version == version);
+    &all()[at.unwrap_or_else(|| panic!("{version} is not in the table of releases"))..]
+}
+
+/// Returns the release with this version, such as `0.3.0`.
+pub(crate) fn release(version: &str) -> &'static Release {
+    &since(version)[0]
+}
+
+pub(crate) fn newest() -> &'static Release {
+    all().last().expect("the table has rows")
+}
+
+fn fixtures(version: &str) -> PathBuf {
+    Path::new(ROOT).join("tests/released").join(version)
+}
+
+/// Unpacks those archived files of a version whose names begin with `prefix`.
+pub(crate) fn unpack(version: &str, prefix: &str, folder: &Path) -> Result<(), Failed> {
     let name = if prefix.starts_with("team") { "team" } else { "stores" };
-    let archive = format!("{}/tests/released/{commit}/{name}.tar.xz", env!("CARGO_MANIFEST_DIR"));
     let mut tar = command("tar", "--no-same-owner --wildcards -xJf");
-    tar.args([archive, format!("{prefix}*")]).current_dir(folder).run()?.success().map(drop)
+    tar.arg(fixtures(version).join(format!("{name}.tar.xz"))).arg(format!("{prefix}*"));
+    tar.current_dir(folder).run()?.success().map(drop)
 }
 
 /// Returns the checksum of every file below these folders, and 0 for each folder.

@@ -341,7 +341,7 @@ async fn certificates() -> Result<(), Failed> {
 async fn chat_backup() -> Result<(), Failed> {
     let named = |it: Cluster| Cluster { name: "moved".to_owned(), ..it }.with_all_services();
     let mut cluster = TestCluster::new(options(3), named)?;
-    released::unpack("2b1fd2b", "moved.", cluster.folder())?;
+    released::unpack("0.2.0", "moved.", cluster.folder())?;
     for node in NODES {
         cluster.wipe(node)?;
         let restore = format!("restore moved.backup --id={} --ballast=0", node.0);

@@ -15,8 +15,8 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::super::network::Hosts;
-use crate::support::need::{self, PROGRAM_0_3};
-use crate::support::{Child, PROGRAM, Run, command, entries, until};
+use crate::support::need;
+use crate::support::{Child, PROGRAM, Run, command, entries, released, until};
 
 pub(super) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 pub(super) const DOCKERFILE: &str = include_str!("../../../../../packaging/Dockerfile");
@@ -47,7 +47,8 @@ impl Engine {
         for folder in ["bin", "root", "packaging"] {
             fs::create_dir(data.join(folder))?;
         }
-        let old = if Path::new(PROGRAM_0_3).exists() { PROGRAM_0_3 } else { PROGRAM };
+        let release = released::release("0.3.0");
+        let old = if release.is_built() { release.program } else { PROGRAM };
         fs::copy(old, bin.join("indelible-0.3"))?;
         fs::copy(PROGRAM, bin.join("indelible"))?;
         for script in entries(&packaging.join("image"))? {
