@@ -228,10 +228,9 @@ dist:
 	tar -czf target/dist/$(DIST).tar.gz -C $$work $(DIST) && \
 	ls -lh target/dist/$(DIST).tar.gz
 
-## Removes all builds, and the stores in data.
+## Removes all builds. The stores in data stay.
 clean:
 	$(CARGO) clean
-	find data -mindepth 1 ! -name README.md -delete
 
 ## Lists these targets.
 help:

@@ -25,6 +25,11 @@ pub(crate) fn tests() -> Vec<Trial> {
         Trial::test("operations::packaging::the_summary_fits_into_a_line", summary),
         Trial::test("operations::packaging::the_documents_are_complete", documents),
         need::test(
+            "operations::packaging::make_clean_keeps_the_stores",
+            &[Need::Program("make")],
+            clean,
+        ),
+        need::test(
             "operations::packaging::man_reads_the_manual_pages",
             &[Need::Program("man")],
             manual,
@@ -59,6 +64,24 @@ fn completions() -> Result<(), Failed> {
         fs::write(folder.path().join(shell), script)?;
     }
     quiet(Command::new("bash").arg("-n").arg(folder.path().join("bash"))).map(drop)
+}
+
+/// Fails if `make clean` deletes the room of `make run`, or another store in `data`.
+fn clean() -> Result<(), Failed> {
+    let folder = data()?;
+    let stores = ["data/team/node-0", "data/kv-0", "data/run-1-kept/node-0"];
+    let stores = stores.map(|store| folder.path().join(store));
+    for store in &stores {
+        fs::create_dir_all(store)?;
+        fs::write(store.join("identity"), "")?;
+    }
+    fs::write(folder.path().join("Makefile"), include_str!("../../../../Makefile"))?;
+    // The real cargo would find the project above this folder, and remove the running tests.
+    command("make", "clean CARGO=true").current_dir(folder.path()).run()?.success()?;
+    for store in &stores {
+        assert!(store.join("identity").exists(), "{store:?} is gone");
+    }
+    Ok(())
 }
 
 /// Fails if a package would begin its description with the end of the summary.
