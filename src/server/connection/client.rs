@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 use super::authentication::Principal;
-use super::download::Download;
+use super::download::{self, Download};
 use super::reply_queue::ReplyQueue;
 use super::subscription::Subscription;
 use crate::net::dns::limit_unsent;
@@ -261,7 +261,12 @@ impl Reader {
             let (answer, snapshot) = oneshot::channel();
             self.shared.jobs.push(Job::Snapshot(answer), 0).await?;
             self.download = match snapshot.await.ok()? {
-                Ok(snapshot) => Download::of_snapshot(snapshot),
+                Ok(snapshot) => {
+                    if let Err(why) = download::check_readable(&snapshot, self.replies.protocol()) {
+                        return Some(Err(Refusal::Denied(why)));
+                    }
+                    Download::of_snapshot(snapshot)
+                }
                 Err(why) => return Some(Err(why)),
             };
         }

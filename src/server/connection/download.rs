@@ -14,6 +14,7 @@ use crate::rsm::frozen::{FrozenSnapshot, Pieces};
 use crate::server::event_loop::PAGE_BYTES;
 use crate::wire::client::SnapshotPart;
 use crate::wire::codec;
+use crate::wire::protocol::RETENTION;
 
 const LOG_TARGET: &str = "indelible::server::download";
 
@@ -74,6 +75,17 @@ impl Download {
         }
         part
     }
+}
+
+/// Refuses a snapshot to a program with this protocol that cannot decode it. Such a program would
+/// try the other replicas, and then report a lost majority.
+pub(super) fn check_readable(snapshot: &FrozenSnapshot, protocol: u16) -> Result<(), String> {
+    if protocol >= RETENTION || !snapshot.head.sessions.is_extended() {
+        return Ok(());
+    }
+    Err("the cluster uses retention of its history, which programs before release 0.4.0 do not \
+         know: upgrade the program that makes the backup"
+        .to_owned())
 }
 
 /// Sends the encoding of a snapshot, in parts of equal length except for the last.

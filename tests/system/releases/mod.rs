@@ -1,6 +1,7 @@
 //! Tests of compatibility with earlier releases: their stores, the programs written against them,
 //! and rolling upgrades.
 
+mod cut_history;
 pub(crate) mod programs;
 mod stores;
 mod upgrade;
@@ -8,6 +9,6 @@ mod upgrade;
 use libtest_mimic::Trial;
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let parts = [programs::tests(), stores::tests(), upgrade::tests()];
+    let parts = [cut_history::tests(), programs::tests(), stores::tests(), upgrade::tests()];
     parts.into_iter().flatten().collect()
 }
