@@ -7,12 +7,14 @@ use futures_util::future::BoxFuture;
 
 use super::deadline;
 use super::error::{Code, Error};
-use super::input::{Body, Key, check_text};
+use super::input::{Body, check_text};
+use super::keys::Key;
 use super::lines::{self, LIMIT_DEFAULT, Line, Page, TEXT_BYTES_MAX};
 use super::polls::{Poll, new_poll};
 use super::service::{ServiceClient, decode};
 use super::stream::Batch;
 use crate::paxos::Slot;
+use crate::services::all::messages::IdempotencyKey;
 use crate::services::all::{self, Actor, Answer, Command, Event, Query, Refusal, Reply};
 use crate::services::chat::{History, HistoryAsk, Message};
 use crate::services::poll::{self, Ask, PollId, Question, Said, ServiceMessage};
@@ -59,12 +61,23 @@ pub(super) struct SingleBackend(pub(super) ServiceClient);
 impl RoomBackend {
     /// Sends a command to the room. A refusal becomes an error.
     async fn command(&self, command: Command) -> Result<Reply, Error> {
-        let (slot, reply) = match command {
-            Command::Say { key: Some(_), .. } | Command::Open { key: Some(_), .. } => {
-                deadline::submit(&self.0, command.encode()).await?
-            }
-            _ => self.0.submit(command.encode()).await?,
-        };
+        let (slot, reply) = self.0.submit(command.encode()).await?;
+        room_reply(slot, &reply)
+    }
+
+    /// Like [`command`](RoomBackend::command), for a command that may have a key.
+    async fn keyed_command(
+        &self,
+        by: Actor,
+        Key(key): Key,
+        command: impl FnOnce(Actor, Option<IdempotencyKey>) -> Command,
+    ) -> Result<Reply, Error> {
+        let Some(hashes) = key else { return self.command(command(by, None)).await };
+        // The choice may take seconds, which must not extend the deadline.
+        let deadline_ms = deadline::of_new_call(&self.0)?;
+        let key = hashes.choose(&self.0, &by).await?;
+        let command = command(by, Some(key)).encode();
+        let (slot, reply) = deadline::submit_by(&self.0, deadline_ms, command).await?;
         room_reply(slot, &reply)
     }
 }
@@ -83,10 +96,11 @@ impl Backend for RoomBackend {
         &self.0
     }
 
-    fn append(&self, by: Actor, Key(key): Key, text: String) -> Call<'_, Slot> {
+    fn append(&self, by: Actor, key: Key, text: String) -> Call<'_, Slot> {
         Box::pin(async move {
             check_text("the text", &text, TEXT_BYTES_MAX, &['\t', '\n'])?;
-            let reply = self.command(Command::Say { by, key, text: text.into() }).await?;
+            let say = |by, key| Command::Say { by, key, text: text.into() };
+            let reply = self.keyed_command(by, key, say).await?;
             if let Reply::Said { slot, .. } = reply { Ok(slot) } else { Err(Error::unexpected()) }
         })
     }
@@ -147,9 +161,11 @@ impl Backend for RoomBackend {
         Box::pin(async move { self.command(Command::Claim { by }).await.map(drop) })
     }
 
-    fn open_poll(&self, by: Actor, Key(key): Key, body: Body) -> Call<'_, PollId> {
+    fn open_poll(&self, by: Actor, key: Key, body: Body) -> Call<'_, PollId> {
         Box::pin(async move {
-            let reply = self.command(Command::Open { by, key, poll: new_poll(&body)? }).await?;
+            let poll = new_poll(&body)?;
+            let reply =
+                self.keyed_command(by, key, |by, key| Command::Open { by, key, poll }).await?;
             if let Reply::Opened { poll, .. } = reply { Ok(poll) } else { Err(Error::unexpected()) }
         })
     }

@@ -12,6 +12,7 @@ use super::Gateway;
 use super::charset::Charset;
 use super::error::{Code, Error};
 use super::input::{self, Segments, lossy};
+use super::refusals::TokenName;
 use super::rights::{Access, Area, Rights};
 use super::tokens::{SecretHash, Token, check_name};
 use crate::services::all::{Actor, Proof};
@@ -109,6 +110,10 @@ impl Caller {
             "this token lacks the right `{access} {area}`: use another token, or change the words \
              after its secret in the tokens file"
         )))
+    }
+
+    pub(super) fn token_name(&self) -> TokenName {
+        TokenName(self.secret.is_some().then(|| self.name.clone()))
     }
 
     /// Returns the caller's name and proof, for commands to the room.

@@ -1,4 +1,9 @@
 //! The character encodings that the header `Content-Type` of a body may declare.
+//!
+//! Many clients declare a default charset and send UTF-8, which release 0.3.0 took under any label.
+//! Text in another encoding is hardly ever valid UTF-8, so the bytes overrule the label.
+
+use serde::de::IgnoredAny;
 
 use super::error::{Code, Error};
 use crate::text;
@@ -9,6 +14,9 @@ const WINDOWS_1252: [char; 32] = [
     '\u{90}', '‘', '’', '“', '”', '•', '–', '—', '˜', '™', 'š', '›', 'œ', '\u{9d}', 'ž', 'Ÿ',
 ];
 
+/// The byte order marks of UTF-8, UTF-16LE and UTF-16BE.
+const MARKS: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Charset {
     /// UTF-8, or UTF-16 that can be recognised.
@@ -18,7 +26,7 @@ pub(super) enum Charset {
     Utf16Be,
     /// Latin-1. As in browsers, it is read as Windows-1252, which most senders mean.
     Latin1,
-    /// Any other encoding. Only its ASCII is readable.
+    /// Any other encoding. It is readable only if it is ASCII, or UTF-8 after all.
     Unknown,
 }
 
@@ -37,40 +45,65 @@ impl Charset {
 
     /// Converts bytes to UTF-8 with LF as the line end. A byte order mark overrides the encoding.
     pub(super) fn decode(self, bytes: &[u8]) -> Result<String, Error> {
-        let marks: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
-        let latin = |byte: &u8| match byte {
-            0x80..0xa0 => WINDOWS_1252[usize::from(byte - 0x80)],
-            _ => char::from(*byte),
-        };
+        let as_unicode = text::decode(bytes);
         let text = match self {
-            _ if marks.iter().any(|mark| bytes.starts_with(mark)) => text::decode(bytes),
-            Charset::Utf16Le => text::decode(&[marks[1], bytes].concat()),
-            Charset::Utf16Be => text::decode(&[marks[2], bytes].concat()),
-            Charset::Latin1 => text::decode(bytes.iter().map(latin).collect::<String>().as_bytes()),
-            Charset::Unknown if !bytes.is_ascii() => {
+            _ if MARKS.iter().any(|mark| bytes.starts_with(mark)) => as_unicode,
+            // Short UTF-16 is often valid UTF-8 too, but never a JSON object.
+            Charset::Utf16Le | Charset::Utf16Be if is_json_object(bytes) => as_unicode,
+            Charset::Utf16Le => text::decode(&[MARKS[1], bytes].concat()).or(as_unicode),
+            Charset::Utf16Be => text::decode(&[MARKS[2], bytes].concat()).or(as_unicode),
+            Charset::Latin1 => as_unicode.or_else(|_| decode_latin1(bytes)),
+            Charset::Unknown if as_unicode.is_err() && !bytes.is_ascii() => {
                 let message = "the body's charset is unknown: send UTF-8, UTF-16 or ISO-8859-1";
                 return Err(Code::UnsupportedType.with(message));
             }
-            Charset::Unicode | Charset::Unknown => text::decode(bytes),
+            Charset::Unicode | Charset::Unknown => as_unicode,
         };
         text.map_err(|why| Code::BadRequest.with(format!("the body is not text: {why}")))
     }
+
+    /// Returns the text that release 0.4.0 made of UTF-8 with the label Latin-1; `None` for any
+    /// other body.
+    pub(super) fn misread(self, bytes: &[u8]) -> Option<String> {
+        if self != Charset::Latin1 || bytes.is_ascii() || bytes.starts_with(MARKS[0]) {
+            return None;
+        }
+        std::str::from_utf8(bytes).ok()?;
+        decode_latin1(bytes).ok()
+    }
+}
+
+fn decode_latin1(bytes: &[u8]) -> Result<String, text::Unreadable> {
+    let char_of = |byte: &u8| match byte {
+        0x80..0xa0 => WINDOWS_1252[usize::from(byte - 0x80)],
+        _ => char::from(*byte),
+    };
+    text::decode(bytes.iter().map(char_of).collect::<String>().as_bytes())
+}
+
+fn is_json_object(bytes: &[u8]) -> bool {
+    bytes.starts_with(b"{") && serde_json::from_slice::<IgnoredAny>(bytes).is_ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Fails if a declared encoding is ignored, or if an unknown one is guessed.
+    /// Fails if a declared encoding is ignored, if an unknown one is guessed, or if UTF-8 is
+    /// garbled or refused for its label.
     #[test]
     fn a_declared_charset_is_converted_or_refused() {
-        let cases: [(&str, &[u8], Option<&str>); 7] = [
+        let cases: [(&str, &[u8], Option<&str>); 11] = [
             ("iso-8859-1", b"K\xf6ln\r\n", Some("Köln\n")),
             ("\"windows-1252\"", b"5 \x80 \x9f", Some("5 € Ÿ")),
             ("latin1", "\u{feff}ö".as_bytes(), Some("ö")),
             ("utf-16be", b"\x4f\x5c", Some("作")),
             ("koi8-r", b"plain", Some("plain")),
-            ("koi8-r", b"\xd0\xb0", None),
+            ("koi8-r", b"\xc4\xc1", None),
+            ("utf8mb4", "Köln".as_bytes(), Some("Köln")),
+            ("iso-8859-1", "Köln ”Á”".as_bytes(), Some("Köln ”Á”")),
+            ("utf-16le", b"odd", Some("odd")),
+            ("utf-16le", br#"{"a":10}"#, Some(r#"{"a":10}"#)),
             ("utf-8", b"K\xf6ln", None),
         ];
         for (name, bytes, text) in cases {

@@ -89,8 +89,22 @@ pub(super) async fn submit(
     service: &ServiceClient,
     command: Bytes,
 ) -> Result<(Slot, Bytes), Error> {
-    let (estimate, sent_ms) = (&service.clock.0, wall_ms());
-    let deadline_ms = lock(estimate).deadline(sent_ms).ok_or_else(late)?;
+    submit_by(service, of_new_call(service)?, command).await
+}
+
+/// Returns the deadline of a call that has just been read, in log time.
+pub(super) fn of_new_call(service: &ServiceClient) -> Result<u64, Error> {
+    lock(&service.clock.0).deadline(wall_ms()).ok_or_else(late)
+}
+
+/// Like [`submit`], with a deadline from [`of_new_call`].
+pub(super) async fn submit_by(
+    service: &ServiceClient,
+    deadline_ms: u64,
+    command: Bytes,
+) -> Result<(Slot, Bytes), Error> {
+    let estimate = &service.clock.0;
+    let sent_ms = wall_ms();
     let (slot, reply) = service.submit(deadline::wrap(deadline_ms, &command)).await?;
     if let Some(TimedReply { time_ms, reply }) = TimedReply::decode(&reply) {
         lock(estimate).on_reply(time_ms, sent_ms, wall_ms());

@@ -47,7 +47,7 @@ pub(super) enum Code {
 }
 
 /// The body of every answer with a status of 400 or above.
-#[derive(Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub(super) struct Error {
     pub(super) error: Code,
     /// The cause and a remedy. The wording may change.
@@ -152,10 +152,12 @@ impl IntoResponse for Error {
             Code::Limit | Code::Unavailable => (header::RETRY_AFTER, &["1"]),
             _ => (header::RETRY_AFTER, &[]),
         };
-        let mut response = (self.error.status(), Json(self)).into_response();
+        let mut response = (self.error.status(), Json(&self)).into_response();
         for value in values {
             response.headers_mut().append(&name, HeaderValue::from_static(value));
         }
+        // The log of refused webhooks reads it there.
+        response.extensions_mut().insert(self);
         response
     }
 }

@@ -1,16 +1,22 @@
 //! The incoming webhook, which accepts messages in Slack's format.
+//!
+//! Like Slack, the route ignores unknown parameters, fields and conditions. Its senders cannot be
+//! changed, and a refusal would lose an alert.
 
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::extract::State;
 use serde::Deserialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::caller::HookCaller;
+use super::caller::{Caller, HookCaller};
 use super::error::{Code, Error};
-use super::input::{self, Body, Key, Kind, NoParams, Params};
+use super::input::{self, Body, Kind};
+use super::keys::{self, Key};
 use super::lines::TEXT_BYTES_MAX;
+use super::refusals::TokenName;
 use super::rights::{Access, Area};
 use super::{Gateway, slack};
 
@@ -41,7 +47,7 @@ struct Form {
 
 /// Append a line as to a webhook of Slack
 ///
-/// The line is the text that Slack would show. A long text is cut.
+/// The line is the text that Slack would show. A long text is cut. Unknown parameters are ignored.
 #[utoipa::path(
     post, path = "/hooks/{secret}", operation_id = "hook", security(()),
     params(
@@ -60,36 +66,74 @@ struct Form {
 pub(super) async fn post(
     State(gateway): State<Arc<Gateway>>,
     HookCaller(caller): HookCaller,
-    _: Params<NoParams>,
-    key: Key,
-    body: Body,
-) -> Result<&'static str, Error> {
+    key: Result<Key, Error>,
+    body: Result<Body, Error>,
+) -> (Extension<TokenName>, Result<&'static str, Error>) {
+    // Every error passes through here, so that the log can name the token.
+    let appended = async { append(&gateway, &caller, key?, body?).await }.await;
+    // Alertmanager expects exactly this response body.
+    (Extension(caller.token_name()), appended.map(|()| "ok"))
+}
+
+async fn append(gateway: &Gateway, caller: &Caller, key: Key, body: Body) -> Result<(), Error> {
     caller.may(Access::Write, Area::Room)?;
-    let (mut text, backend) = (line(body)?, gateway.lines()?);
+    let message = Message::parse(&body)?;
+    let mut text = message.line().ok_or_else(|| {
+        Code::BadRequest.with("the message has no text: send {\"text\": \"hello\"}")
+    })?;
+    let backend = gateway.lines()?;
     if !backend.service().cluster().runs_all() {
         // The lines of a `chat` cluster have no line ends.
         text = text.replace('\n', " ");
     }
-    backend.append(caller.actor(), key, text).await?;
-    // Alertmanager expects exactly this response body.
-    Ok("ok")
+    let mut released = Vec::new();
+    if key.0.is_some() {
+        released.extend(message.flat_line());
+        released.extend(body.misread().and_then(|body| Message::parse(&body).ok()?.line()));
+        released.retain(|line| *line != text);
+    }
+    let append = |text| backend.append(caller.actor(), key, text);
+    keys::send_or_find(text, released, append).await.map(drop)
 }
 
-/// Extracts the text of a chat line from a Slack message.
-fn line(Body { kind, text, charset }: Body) -> Result<String, Error> {
-    let is_form = kind == Kind::Undeclared && !text.trim_start().starts_with('{');
-    let payload = if is_form { input::field(&text, "payload", charset)? } else { None };
-    let Message { text, attachments, blocks } = input::json(&payload.unwrap_or(text))?;
-    let (blocks, attachments) = (blocks.unwrap_or_default(), attachments.unwrap_or_default());
-    let mut line = slack::render(&text.unwrap_or_default(), &blocks, &attachments);
-    if line.is_empty() {
-        return Err(Code::BadRequest.with("the message has no text: send {\"text\": \"hello\"}"));
+impl Message {
+    fn parse(body: &Body) -> Result<Message, Error> {
+        let is_form = body.kind == Kind::Undeclared && !body.text.trim_start().starts_with('{');
+        let payload =
+            if is_form { input::field(&body.text, "payload", body.charset)? } else { None };
+        input::json(payload.as_ref().unwrap_or(&body.text))
     }
+
+    /// Returns the text that Slack would show. If that is none, any text is better than a refusal.
+    fn line(&self) -> Option<String> {
+        let line = slack::render(self.text(), self.blocks(), self.attachments());
+        if line.is_empty() { self.flat_line() } else { Some(cut(line)) }
+    }
+
+    /// Returns the line that release 0.3.0 made.
+    fn flat_line(&self) -> Option<String> {
+        slack::flatten(self.text(), self.blocks(), self.attachments()).map(cut)
+    }
+
+    fn text(&self) -> &str {
+        self.text.as_deref().unwrap_or_default()
+    }
+
+    fn blocks(&self) -> &[Value] {
+        self.blocks.as_deref().unwrap_or_default()
+    }
+
+    fn attachments(&self) -> &[Value] {
+        self.attachments.as_deref().unwrap_or_default()
+    }
+}
+
+fn cut(mut line: String) -> String {
     if line.len() > TEXT_BYTES_MAX {
         line.truncate(line.floor_char_boundary(TEXT_BYTES_MAX - CUT.len()));
         line.push_str(CUT);
     }
-    Ok(line)
+    line
 }
 
 #[cfg(test)]
@@ -98,7 +142,7 @@ mod tests {
     use super::*;
 
     fn line_of(kind: Kind, text: &str) -> Option<String> {
-        line(Body { kind, text: text.to_owned(), charset: Charset::Unicode }).ok()
+        Message::parse(&Body::new(kind, Charset::Unicode, text.as_bytes()).ok()?).ok()?.line()
     }
 
     /// Fails if a shape that a common sender uses gives no line.
@@ -110,6 +154,8 @@ mod tests {
             (r#"{"text":null,"blocks":[{"text":{"type":"mrkdwn","text":"a"}},{}]}"#, "a"),
             (r#"{"text":"1+1 is 100%25 &payload=2"}"#, "1+1 is 100%25 &payload=2"),
             ("a=1&payload=%7B%22text%22%3A%22gr%C3%BCn+%26+5%25%22%7D", "grün & 5%"),
+            (r#"{"attachments":["a",{"text":{"text":"b"}}]}"#, "a b"),
+            (r#"{"blocks":[{"title":"a"},{"fallback":"b"}]}"#, "a b"),
             (r#"payload={"text": "100% done"}"#, "100% done"),
         ];
         for (body, line) in cases {

@@ -1,7 +1,7 @@
 //! Extractors for a request's path, query and body. Invalid input becomes a JSON error.
 //!
-//! No input is ignored in silence. Each route takes [`Params`] of a type that denies unknown
-//! fields, and either a [`Body`] or [`NoBody`].
+//! Each route but the webhook takes [`Params`] of a type that denies unknown fields, so that a
+//! misspelt parameter is an error.
 
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts;
@@ -10,13 +10,10 @@ use futures_util::StreamExt;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
-use utoipa::IntoParams;
 
 use super::charset::Charset;
-use super::digest;
 use super::error::{Code, Error};
 use crate::net::http::{GRACE, READ_TIMEOUT};
-use crate::services::all::messages::IdempotencyKey;
 
 /// The maximum body size. The longest allowed text fits even if every character is JSON-escaped.
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -35,26 +32,15 @@ pub(super) struct Params<T>(pub(super) T);
 #[serde(deny_unknown_fields)]
 pub(super) struct NoParams {}
 
-/// The header that makes a call safe to repeat.
-#[derive(IntoParams)]
-#[into_params(names("Idempotency-Key"), parameter_in = Header)]
-pub(super) struct Key(
-    /// For ten minutes, a call with the same key and content has no effect and gets the first
-    /// answer. Needs a cluster with `service = "all"`.
-    #[param(value_type = Option<String>, nullable = false, min_length = 1, max_length = 128)]
-    pub(super) Option<IdempotencyKey>,
-);
-
 /// The body of a request, as UTF-8 with LF as the line end.
 pub(super) struct Body {
     pub(super) kind: Kind,
     pub(super) text: String,
     /// The declared encoding, which also applies to the escapes of a form.
     pub(super) charset: Charset,
+    /// The text as release 0.4.0 read it, if that differs.
+    misread: Option<String>,
 }
-
-/// The body of a route that takes none. Some clients send `{}` or `null` in its place.
-pub(super) struct NoBody;
 
 /// The content type of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,11 +64,6 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Error> {
-        let conditions = ["if-match", "if-none-match", "if-unmodified-since"];
-        if !parts.method.is_safe() && conditions.iter().any(|it| parts.headers.contains_key(*it)) {
-            return Err(Code::BadRequest
-                .with("`If-` headers are not supported: use a lock, or `if_last` of a topic"));
-        }
         let pairs = parts.uri.query().unwrap_or_default().split('&');
         let pairs: Vec<&str> = pairs.filter(|pair| !pair.starts_with("name=")).collect();
         // Removing parameters from a valid query leaves a valid query.
@@ -95,32 +76,6 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
     }
 }
 
-impl<S: Send + Sync> FromRequestParts<S> for Key {
-    type Rejection = Error;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Key, Error> {
-        let mut keys = parts.headers.get_all("idempotency-key").iter();
-        let Some(key) = keys.next() else { return Ok(Key(None)) };
-        if keys.any(|other| other != key) {
-            return Err(Code::BadRequest.with("send only one Idempotency-Key"));
-        }
-        let key = unquote(key.as_bytes());
-        check_id("an Idempotency-Key", &key)?;
-        Ok(Key(Some(IdempotencyKey(digest([&key[..]])))))
-    }
-}
-
-/// Decodes a quoted string of HTTP, the form that the header's standard gives a key. Any other
-/// value stays as it is.
-fn unquote(value: &[u8]) -> Vec<u8> {
-    let [b'"', inner @ .., b'"'] = value else { return value.to_vec() };
-    let mut bytes = inner.iter().copied();
-    std::iter::from_fn(|| {
-        bytes.next().and_then(|it| if it == b'\\' { bytes.next() } else { Some(it) })
-    })
-    .collect()
-}
-
 impl<S: Send + Sync> FromRequest<S> for Body {
     type Rejection = Error;
 
@@ -129,25 +84,23 @@ impl<S: Send + Sync> FromRequest<S> for Body {
         let declared = declared.map(|it| lossy(it.as_bytes()).to_ascii_lowercase());
         let declared = declared.unwrap_or_default();
         let (kind, charset) = (Kind::of(request.headers(), &declared)?, Charset::of(&declared));
-        Ok(Body { kind, text: charset.decode(&read_in_time(request).await?)?, charset })
+        Body::new(kind, charset, &read_body(request).await?)
     }
 }
 
-impl<S: Send + Sync> FromRequest<S> for NoBody {
-    type Rejection = Error;
+impl Body {
+    pub(super) fn new(kind: Kind, charset: Charset, bytes: &[u8]) -> Result<Body, Error> {
+        Ok(Body { kind, text: charset.decode(bytes)?, charset, misread: charset.misread(bytes) })
+    }
 
-    async fn from_request(request: Request, _: &S) -> Result<NoBody, Error> {
-        let mut body = read_in_time(request).await?;
-        body.retain(|byte| !byte.is_ascii_whitespace());
-        if let b"" | b"{}" | b"null" = &body[..] {
-            return Ok(NoBody);
-        }
-        Err(Code::BadRequest
-            .with("this call takes no body: put its parameters into the URL, as in ?NAME=VALUE"))
+    /// Returns the body as release 0.4.0 read it, if that differs.
+    pub(super) fn misread(&self) -> Option<Body> {
+        let text = self.misread.clone()?;
+        Some(Body { kind: self.kind, text, charset: self.charset, misread: None })
     }
 }
 
-async fn read_in_time(request: Request) -> Result<Vec<u8>, Error> {
+pub(super) async fn read_body(request: Request) -> Result<Vec<u8>, Error> {
     timeout(READ_TIMEOUT, read(request)).await.map_err(|_| {
         Code::Timeout.with(format!("the body has not arrived within {READ_TIMEOUT:?}"))
     })?

@@ -16,12 +16,14 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::caller::Caller;
 use super::error::{Code, Error};
-use super::input::{self, Body, Key, Kind, NoBody, NoParams, Params, Segments, lossy};
+use super::input::{self, Body, Kind, NoParams, Params, Segments, lossy};
+use super::keys::{self, Key};
 use super::position::{self, LogName, Position};
 use super::rights::{Access, Area};
 use super::service::ServiceClient;
 use super::start::Start;
 use super::stream::{self, Batch, Feed, Item, Source};
+use super::unused::{NoBody, NoConditions, NoVersion, UnusedBody};
 use super::{Gateway, sse};
 use crate::paxos::Slot;
 use crate::services::all::moderation::Author;
@@ -63,7 +65,7 @@ pub(super) struct ReadParams {
     last: Option<usize>,
     /// In place of `from`: begins at this time, in milliseconds since 1970.
     since_ms: Option<u64>,
-    /// The maximum number of lines in a page; by default `last`, or else 100.
+    /// The maximum number of lines in a page; by default `last`, or else 100. A stream ignores it.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
@@ -119,18 +121,26 @@ pub(super) async fn append(
     State(gateway): State<Arc<Gateway>>,
     caller: Caller,
     _: Params<NoParams>,
+    _: NoVersion,
     key: Key,
-    Body { kind, mut text, .. }: Body,
+    body: Body,
 ) -> Result<(HeaderMap, Json<Appended>), Error> {
     caller.may(Access::Write, Area::Room)?;
+    let misread = body.misread().and_then(|body| text_of(body).ok());
+    let text = text_of(body)?;
+    let backend = gateway.lines()?;
+    let append = |text| backend.append(caller.actor(), key, text);
+    let slot = keys::send_or_find(text, misread, append).await?.0;
+    Ok((backend.service().log_headers().await, Json(Appended { slot })))
+}
+
+fn text_of(Body { kind, mut text, .. }: Body) -> Result<String, Error> {
     if kind == Kind::Json {
         text = input::json::<NewLine>(&text)?.text.replace("\r\n", "\n");
     }
     // Files and program output usually end with a newline, which is not part of the line.
     text.truncate(text.trim_end_matches('\n').len());
-    let backend = gateway.lines()?;
-    let slot = backend.append(caller.actor(), key, text).await?.0;
-    Ok((backend.service().log_headers().await, Json(Appended { slot })))
+    Ok(text)
 }
 
 /// Hide a line of the token's name
@@ -145,6 +155,7 @@ pub(super) async fn hide(
     caller: Caller,
     Segments(slot): Segments<u64>,
     _: Params<NoParams>,
+    _: NoConditions,
     _: NoBody,
 ) -> Result<StatusCode, Error> {
     caller.may(Access::Write, Area::Room)?;
@@ -183,17 +194,24 @@ pub(super) async fn read(
     caller: Caller,
     Params(ReadParams { from, log, last, since_ms, limit }): Params<ReadParams>,
     headers: HeaderMap,
-    _: NoBody,
+    body: UnusedBody,
 ) -> Result<Response, Error> {
     caller.may(Access::Read, Area::Room)?;
+    let is_stream = sse::is_wanted(&headers);
+    // Without a position, only a page begins at 0.
+    let first = from.as_ref().map(|from| from.slot.0).or((!is_stream).then_some(0));
+    body.check_number("from", first)?;
+    body.check_number("last", last.map(|last| last as u64))?;
+    body.check_number("since_ms", since_ms)?;
     let start = Start { from, log, last, since_ms };
     let from = start.position(&headers, gateway.lines()?.service(), None).await?;
-    if sse::is_wanted(&headers) {
-        sse::refuse_limit(limit)?;
+    if is_stream {
         let has_plain_ids = from.as_ref().is_none_or(|from| from.log.is_none());
         return stream::open(gateway, caller, LineSource { has_plain_ids }, from).await;
     }
-    let (backend, limit) = (gateway.lines()?, page_limit(limit.or(last))?);
+    let backend = gateway.lines()?;
+    let limit = page_limit(limit.or(last))?;
+    body.check_number("limit", Some(limit as u64))?;
     let mut slot = from.as_ref().map_or(Slot(0), |from| from.slot);
     let page = loop {
         match backend.page(slot, limit).await {

@@ -22,10 +22,11 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::caller::Caller;
 use super::error::{Code, Error};
-use super::input::{NoBody, NoParams, Params, Segments, check_id, check_text, lossy};
+use super::input::{NoParams, Params, Segments, check_id, check_text, lossy};
 use super::rights::{Access, Area};
 use super::service::{CALL_TIMEOUT, ServiceClient, decode, unavailable};
 use super::sse::{self, Output, RETRY_DELAY};
+use super::unused::{NoVersion, UnusedBody};
 use super::{Gateway, digest};
 use crate::client::{self, Client};
 use crate::net::tls;
@@ -156,7 +157,8 @@ pub(super) async fn acquire(
     caller: Caller,
     Segments(path): Segments<HoldPath>,
     Params(AcquireParams { ttl_ms, wait_ms, label }): Params<AcquireParams>,
-    _: NoBody,
+    _: NoVersion,
+    body: UnusedBody,
 ) -> Result<Json<Grant>, Error> {
     caller.may(Access::Write, Area::Locks)?;
     label.iter().try_for_each(|label| check_text("the label", label, LABEL_BYTES_MAX, &[]))?;
@@ -168,6 +170,8 @@ pub(super) async fn acquire(
     }
     let ttl = ttl_ms.map_or(TTL_DEFAULT, Duration::from_millis);
     let wait = Duration::from_millis(wait_ms.unwrap_or(0));
+    body.check_number("ttl_ms", Some(ttl.as_millis() as u64))?;
+    body.check_number("wait_ms", Some(wait_ms.unwrap_or(0)))?;
     let until = Instant::now() + wait.min(ttl / 3).min(WAIT_MAX);
     let _permit = wait_ms.map(|_| gateway.waits.enter()).transpose()?;
     let hold = Hold::open(gateway.locks()?, &caller, &path, ttl)?;
@@ -202,10 +206,17 @@ pub(super) async fn renew(
     caller: Caller,
     Segments(path): Segments<HoldPath>,
     _: Params<NoParams>,
-    _: NoBody,
+    _: NoVersion,
+    body: UnusedBody,
 ) -> Result<Json<Grant>, Error> {
     caller.may(Access::Write, Area::Locks)?;
-    Hold::open(gateway.locks()?, &caller, &path, TTL_DEFAULT)?.renew().await
+    let grant = Hold::open(gateway.locks()?, &caller, &path, TTL_DEFAULT)?.renew().await?;
+    // A caller may send its grant back, but must not believe that it has got more time.
+    if body.check_number("ttl_ms", Some(grant.ttl_ms)).is_err() {
+        let why = format!("a renewal cannot change ttl_ms from {}: send no body", grant.ttl_ms);
+        return Err(Code::BadRequest.with(why));
+    }
+    Ok(grant)
 }
 
 /// Release locks, or leave the queue
@@ -218,7 +229,8 @@ pub(super) async fn release(
     caller: Caller,
     Segments(path): Segments<HoldPath>,
     _: Params<NoParams>,
-    _: NoBody,
+    _: NoVersion,
+    _: UnusedBody,
 ) -> Result<StatusCode, Error> {
     caller.may(Access::Write, Area::Locks)?;
     let hold = Hold::open(gateway.locks()?, &caller, &path, TTL_DEFAULT)?;
@@ -235,9 +247,11 @@ pub(super) async fn list(
     State(gateway): State<Arc<Gateway>>,
     caller: Caller,
     Params(ListParams { prefix, after }): Params<ListParams>,
-    _: NoBody,
+    body: UnusedBody,
 ) -> Result<Json<Locks>, Error> {
     caller.may(Access::Read, Area::Locks)?;
+    body.check_text("prefix", prefix.as_deref())?;
+    body.check_text("after", after.as_deref())?;
     let (prefix, after) = (prefix.unwrap_or_default().into(), after.map(Bytes::from));
     let answer = gateway.locks()?.query_page(Question::List { after, prefix }.encode()).await?;
     let Answer::List { locks, next } = answer else { return Err(Error::unexpected()) };
@@ -266,9 +280,10 @@ pub(super) async fn show(
     Segments(name): Segments<String>,
     Params(ShowParams { token }): Params<ShowParams>,
     headers: HeaderMap,
-    _: NoBody,
+    body: UnusedBody,
 ) -> Result<Response, Error> {
     caller.may(Access::Read, Area::Locks)?;
+    body.check_number("token", token)?;
     let Ok([name]) = <[Bytes; 1]>::try_from(lock_names(&name)?) else {
         return Err(Code::BadRequest.with("ask for one lock at a time"));
     };

@@ -7,10 +7,14 @@
 //! | `start`, `deadline` | the parameters `last` and `since_ms`; the deadlines of keyed calls |
 //! | `openapi` | the OpenAPI document, generated from the routes |
 //! | `input`, `charset`, `caller`, `error` | the parts of a request, its sender, and the errors |
+//! | `unused`, `keys` | input that a route ignores or refuses; idempotency keys |
+//! | `refusals` | the log of refused webhooks |
 //! | `tokens`, `rights` | the tokens file, and what a token may do |
 //! | `service`, `backend` | the shared cluster clients; the commands for each kind of cluster |
 //!
 //! **Architecture invariant:** gateways are stateless, so any call may go to any gateway.
+//!
+//! **Compatibility invariant:** a request that a release has served correctly is still served.
 //!
 //! Nodes see only the gateway's certificate. The gateway therefore puts the caller's name into each
 //! command, and no route sends a command that needs operator rights.
@@ -22,11 +26,13 @@ mod deadline;
 mod error;
 mod hook;
 mod input;
+mod keys;
 mod lines;
 mod locks;
 mod openapi;
 mod polls;
 mod position;
+mod refusals;
 mod rights;
 mod service;
 mod slack;
@@ -35,6 +41,7 @@ mod start;
 mod stream;
 mod tokens;
 mod topics;
+mod unused;
 
 use std::sync::Arc;
 
@@ -52,6 +59,7 @@ use tokio_util::sync::CancellationToken;
 use self::backend::{Backend, RoomBackend, SingleBackend};
 use self::caller::Caller;
 use self::error::{Code, Error};
+use self::refusals::{HookCall, RefusalLog};
 use self::service::ServiceClient;
 use self::stream::Feed;
 use self::tokens::Tokens;
@@ -87,6 +95,7 @@ struct Gateway {
     tokens: Option<watch::Receiver<Tokens>>,
     guard: Guard,
     monitor: GatewayMonitor,
+    refused_hooks: RefusalLog,
     calls: Limit,
     waits: Limit,
     streams: Limit,
@@ -130,6 +139,7 @@ pub(crate) async fn serve(
         tokens: tokens.as_ref().map(TokenFile::subscribe),
         guard: Guard::new(hosts, &[]),
         monitor: monitor.clone(),
+        refused_hooks: RefusalLog::default(),
         calls: Limit::new(CALLS_MAX, "calls in progress"),
         waits: Limit::new(WAITS_MAX, "calls that wait for locks"),
         streams: Limit::new(STREAMS_MAX, "open streams"),
@@ -176,9 +186,10 @@ fn routes(gateway: &Arc<Gateway>) -> Router {
         .with_state(Arc::clone(gateway))
 }
 
-/// Middleware: rejects cross-origin calls and calls over the limit. Counts the responses, and adds
-/// their common headers.
+/// Middleware: rejects cross-origin calls and calls over the limit. Counts the responses, logs
+/// refused webhooks, and adds the common headers.
 async fn admit(State(gateway): State<Arc<Gateway>>, request: Request, next: Next) -> Response {
+    let hook_call = HookCall::of(&request);
     let permit = match gateway.guard.refusal(request.headers()) {
         Some(refusal) => Err(Code::Forbidden.with(refusal.trim_end())),
         None => gateway.calls.enter(),
@@ -188,6 +199,9 @@ async fn admit(State(gateway): State<Arc<Gateway>>, request: Request, next: Next
         Err(error) => error.into_response(),
     };
     gateway.monitor.count_response(response.status());
+    if let Some(call) = hook_call {
+        gateway.refused_hooks.on_answer(&call, &response);
+    }
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));

@@ -14,8 +14,10 @@ use super::Gateway;
 use super::backend::Backend;
 use super::caller::Caller;
 use super::error::{Code, Error};
-use super::input::{self, Body, Key, Kind, NoBody, NoParams, Params, Segments, check_text, lossy};
+use super::input::{self, Body, Kind, NoParams, Params, Segments, check_text, lossy};
+use super::keys::{self, Key};
 use super::rights::{Access, Area};
+use super::unused::{NoVersion, UnusedBody};
 use crate::services::all::messages::{self, CHOICE_BYTES_MAX, FOR_MS_MAX, QUESTION_BYTES_MAX};
 use crate::services::all::{self, Refusal};
 use crate::services::poll::{self, PollId};
@@ -64,12 +66,15 @@ pub(super) async fn open(
     State(gateway): State<Arc<Gateway>>,
     caller: Caller,
     _: Params<NoParams>,
+    _: NoVersion,
     key: Key,
     body: Body,
 ) -> Result<Json<Poll>, Error> {
     caller.may(Access::Write, Area::Polls)?;
     let backend = gateway.polls()?;
-    read(backend, backend.open_poll(caller.actor(), key, body).await?).await
+    let misread = body.misread();
+    let open = |body| backend.open_poll(caller.actor(), key, body);
+    read(backend, keys::send_or_find(body, misread, open).await?).await
 }
 
 /// Show a poll
@@ -83,7 +88,7 @@ pub(super) async fn show(
     caller: Caller,
     Segments(id): Segments<u64>,
     _: Params<NoParams>,
-    _: NoBody,
+    _: UnusedBody,
 ) -> Result<Json<Poll>, Error> {
     caller.may(Access::Read, Area::Polls)?;
     read(gateway.polls()?, PollId(id)).await
@@ -105,7 +110,8 @@ pub(super) async fn close(
     caller: Caller,
     Segments(id): Segments<u64>,
     _: Params<NoParams>,
-    _: NoBody,
+    _: NoVersion,
+    _: UnusedBody,
 ) -> Result<Response, Error> {
     caller.may(Access::Write, Area::Polls)?;
     let (backend, poll) = (gateway.polls()?, PollId(id));

@@ -14,6 +14,37 @@ pub(super) fn render(text: &str, blocks: &[Value], attachments: &[Value]) -> Str
     join([main].into_iter().chain(attachments.iter().map(attachment)), "\n")
 }
 
+/// Returns the text, or else the attachments, or else the blocks, as one line with its markup. This
+/// is the line of release 0.3.0, by which retries find their copies, so it must never change.
+pub(super) fn flatten(text: &str, blocks: &[Value], attachments: &[Value]) -> Option<String> {
+    let of_parts = |parts: &[Value]| {
+        let texts: Vec<&str> = parts.iter().flat_map(texts).collect();
+        one_line(&texts.join(" "))
+    };
+    one_line(text).or_else(|| of_parts(attachments)).or_else(|| of_parts(blocks))
+}
+
+/// Returns the texts in an attachment or a block of any shape, in reading order.
+fn texts(part: &Value) -> Vec<&str> {
+    const FIELDS: [&str; 7] = ["pretext", "title", "text", "value", "fields", "elements", "blocks"];
+    match part {
+        Value::String(text) if !text.trim().is_empty() => vec![text],
+        Value::Array(parts) => parts.iter().flat_map(texts).collect(),
+        Value::Object(_) => match texts(&part["fallback"]) {
+            fallback if !fallback.is_empty() => fallback,
+            _ => FIELDS.iter().flat_map(|field| texts(&part[field])).collect(),
+        },
+        _ => Vec::new(),
+    }
+}
+
+/// Replaces each run of control characters other than tabs with a blank; `None` if no text is left.
+fn one_line(text: &str) -> Option<String> {
+    let parts = text.split(|char: char| char.is_control() && char != '\t');
+    let line = parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ");
+    (!line.trim().is_empty()).then_some(line)
+}
+
 fn attachment(it: &Value) -> String {
     let text = |field: &str| markup(&scalar(&it[field]));
     let field = |it: &Value| join(["title", "value"].map(|part| markup(&scalar(&it[part]))), ": ");

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::Gateway;
 use super::caller::Caller;
-use super::error::{Code, Error};
+use super::error::Error;
 use super::input::lossy;
 
 /// The interval between the comments of an idle stream. Python's `httpx` gives up after 5 s of
@@ -52,11 +52,6 @@ pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
     let any = || Some((find("application/*").or_else(|| find("*/*"))?.0, usize::MAX));
     let (json, json_at) = find("application/json").or_else(any).unwrap_or((0.0, 0));
     stream > 0.0 && (stream, json_at) > (json, stream_at)
-}
-
-/// Refuses the parameter `limit`, which a stream would ignore.
-pub(super) fn refuse_limit(limit: Option<usize>) -> Result<(), Error> {
-    limit.map_or(Ok(()), |_| Err(Code::BadRequest.with("a stream has no end: leave out `limit`")))
 }
 
 /// Answers with the events that `produce` sends, until the client or its token is gone.

@@ -15,6 +15,7 @@ mod released;
 mod rights;
 mod topic_rates;
 mod topics;
+mod webhook;
 
 use std::fs;
 
@@ -36,6 +37,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::bad_calls_get_json_errors_and_change_nothing", bad_calls),
         test("api::lines_keys_and_polls", lines_keys_and_polls),
         test("api::tokens_give_names_and_rights_until_they_are_removed", tokens),
+        test("api::refused_webhooks_are_logged", webhook::refusals_are_logged),
         test("api::narrow_tokens_reach_only_their_routes", rights::narrow_tokens),
         test("api::a_token_hides_its_lines_and_closes_its_polls", rights::own_lines_and_polls),
         test("api::positions_of_another_log_are_refused", positions::another_log),
@@ -160,11 +162,9 @@ async fn bad_calls() -> Result<(), Failed> {
         ("PUT /v1/locks/a/holds/1", JSON, br#"{"ttl_ms":600000}"#, BAD),
         ("PUT /v1/locks/a/holds/1?label=a%0Ab", "", b"", BAD),
         ("GET /v1/lines", "", b"from=1", BAD),
-        ("GET /v1/lines?limit=5", "Accept: text/event-stream", b"", BAD),
         ("GET /v1/lines?log=abcdef", "", b"", BAD),
         ("POST /v1/lines", "If-Match: \"4\"", b"hi", BAD),
         ("POST /v1/lines", "Idempotency-Key: a\r\nIdempotency-Key: b", b"hi", BAD),
-        ("POST /hooks/any?nam=ann", "", br#"{"text":"hi"}"#, BAD),
         ("DELETE /v1/lines/0", "", b"", "403 forbidden"),
         ("PUT /v1/locks/a,,b/holds/1", "", b"", BAD),
         ("PUT /v1/locks/%ff/holds/1", "", b"", BAD),

@@ -15,13 +15,14 @@ use utoipa::{IntoParams, ToSchema};
 use super::super::backend::{FILLED_BYTES, QUERIES_MAX};
 use super::super::caller::Caller;
 use super::super::error::Error;
-use super::super::input::{NoBody, Params, Segments, lossy};
+use super::super::input::{Params, Segments, lossy};
 use super::super::lines::{LIMIT_DEFAULT, page_limit};
 use super::super::position::{self, LogName, Position};
 use super::super::rights::{Access, Area};
 use super::super::service::ServiceClient;
 use super::super::start::Start;
 use super::super::stream::{self, Batch, Feed, Item, Source};
+use super::super::unused::NoBody;
 use super::super::{Gateway, sse};
 use super::{ask, selection};
 use crate::paxos::Slot;
@@ -43,7 +44,7 @@ pub(in super::super) struct ReadParams {
     last: Option<usize>,
     /// In place of `from`: begins at this time, in milliseconds since 1970.
     since_ms: Option<u64>,
-    /// The maximum number of events in a page; by default `last`, or else 100.
+    /// The maximum number of events in a page; by default `last`, or else 100. A stream ignores it.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
@@ -137,7 +138,6 @@ pub(in super::super) async fn events(
     let start = Start { from, log, last, since_ms };
     let from = start.position(&headers, service, Some(&topics)).await?;
     if sse::is_wanted(&headers) {
-        sse::refuse_limit(limit)?;
         return stream::open(gateway, caller, TopicSource(topics), from).await;
     }
     let slot = from.as_ref().map(|from| from.slot);

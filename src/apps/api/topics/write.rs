@@ -12,10 +12,12 @@ use utoipa::IntoParams;
 
 use super::super::caller::Caller;
 use super::super::error::{Code, Error};
-use super::super::input::{Body, Key, Kind, NoBody, NoParams, Params, Segments, check_id};
+use super::super::input::{Body, Kind, NoParams, Params, Segments, check_id};
+use super::super::keys::{self, Key};
 use super::super::lines::Appended;
 use super::super::locks::lock_names;
 use super::super::rights::{Access, Area};
+use super::super::unused::{NoBody, NoConditions};
 use super::super::{Gateway, deadline, digest};
 use crate::paxos::Slot;
 use crate::services::all::Reply;
@@ -73,6 +75,7 @@ pub(in super::super) async fn append(
     caller: Caller,
     Segments(topic): Segments<String>,
     Params(params): Params<AppendParams>,
+    _: NoConditions,
     key: Key,
     body: Body,
 ) -> Result<(HeaderMap, Json<Appended>), Error> {
@@ -84,13 +87,22 @@ pub(in super::super) async fn append(
         let why = "this gateway's locks are in another cluster than its topics: leave out `lock`";
         return Err(Code::Unsupported.with(why));
     }
-    let append = Append { by: caller.actor(), topic, data: data(body)?, once, if_last, fence };
-    let command = Command::Append(append).encode();
-    let replied = match once {
-        Some(_) => deadline::submit(service, command).await?,
-        None => service.submit(command).await?,
+    let misread = body.misread().and_then(|body| data(body).ok());
+    let send = |data| {
+        let topic = topic.clone();
+        let append =
+            Append { by: caller.actor(), topic, data, once, if_last, fence: fence.clone() };
+        let command = Command::Append(append).encode();
+        async move {
+            match once {
+                Some(_) => reply(deadline::submit(service, command).await?),
+                None => reply(service.submit(command).await?),
+            }
+        }
     };
-    let Reply::Said { slot, .. } = reply(replied)? else { return Err(Error::unexpected()) };
+    let Reply::Said { slot, .. } = keys::send_or_find(data(body)?, misread, send).await? else {
+        return Err(Error::unexpected());
+    };
     Ok((service.log_headers().await, Json(Appended { slot: slot.0 })))
 }
 
@@ -108,6 +120,7 @@ pub(in super::super) async fn delete(
     caller: Caller,
     Segments(topic): Segments<String>,
     _: Params<NoParams>,
+    _: NoConditions,
     _: NoBody,
 ) -> Result<StatusCode, Error> {
     topics::check_name(&topic)?;
@@ -129,7 +142,8 @@ fn reply((slot, reply): (Slot, Bytes)) -> Result<Reply, Error> {
 impl AppendParams {
     fn once(&self, caller: &Caller, Key(key): Key) -> Result<Option<Once>, Error> {
         match (key, &self.producer, self.seq) {
-            (key, None, None) => Ok(key.map(Once::Key)),
+            // Release 0.3.0 had no topics, so no event has a key with quotes.
+            (key, None, None) => Ok(key.map(|hashes| Once::Key(hashes.plain))),
             (None, Some(id), Some(seq @ 1..)) => {
                 check_id("the id of a producer", id.as_bytes())?;
                 let producer = ProducerId(digest([caller.name.as_bytes(), id.as_bytes()]));
