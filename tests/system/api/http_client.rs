@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::{Child, Run, TIMEOUT, TestCluster, until};
+use crate::support::{Child, PROGRAM, Run, TIMEOUT, TestCluster, command, until};
 
 /// A process of `indelible web --api`. It keeps its port over restarts.
 pub(super) struct ApiGateway {
@@ -60,10 +60,21 @@ impl ApiGateway {
         flags: &str,
         variables: &[(&str, &str)],
     ) -> Result<ApiGateway, Failed> {
+        ApiGateway::start_program(PROGRAM, cluster, flags, variables).await
+    }
+
+    /// Like [`ApiGateway::start_with`], with any program, such as that of a release.
+    pub(super) async fn start_program(
+        program: &str,
+        cluster: &TestCluster,
+        flags: &str,
+        variables: &[(&str, &str)],
+    ) -> Result<ApiGateway, Failed> {
         let ports = Ports::reserve(1)?;
         let address = format!("127.0.0.1:{}", ports.port(0));
         let log = cluster.path(&format!("gateway-{}.log", ports.port(0)));
-        let mut command = cluster.offline(&format!("web --api={address} {flags}"));
+        let mut command = command(program, &format!("web --api={address} {flags}"));
+        command.current_dir(cluster.folder());
         command.arg(cluster.cluster_file()).stdout(Stdio::null()).stderr(File::create(&log)?);
         command.envs(variables.iter().copied());
         let (process, http) = (command.start()?, Http { address, headers: String::new() });

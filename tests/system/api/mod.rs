@@ -2,6 +2,7 @@
 
 mod chaos;
 mod clients;
+mod comparison;
 mod conditions;
 mod deadlines;
 mod http_client;
@@ -12,6 +13,7 @@ mod page;
 mod partitions;
 mod positions;
 mod released;
+mod retries;
 mod rights;
 mod topic_rates;
 mod topics;
@@ -33,7 +35,7 @@ use crate::support::need::Need::{Browser, Program, Root};
 use crate::support::{Run, TIMEOUT, TestCluster, options, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
-    vec![
+    let mut tests = vec![
         test("api::bad_calls_get_json_errors_and_change_nothing", bad_calls),
         test("api::lines_keys_and_polls", lines_keys_and_polls),
         test("api::tokens_give_names_and_rights_until_they_are_removed", tokens),
@@ -91,7 +93,10 @@ pub(crate) fn tests() -> Vec<Trial> {
             &[Program("chromedriver"), Browser],
             clients::event_source,
         ),
-    ]
+    ];
+    tests.extend(comparison::tests());
+    tests.extend(retries::tests());
+    tests
 }
 
 fn formatted(service: &str, nodes: u16) -> Result<TestCluster, Failed> {
