@@ -20,6 +20,10 @@ tests:
       - {series: 'indelible_clock_offset_seconds{instance="b"}', values: "-60x20"}
       - {series: 'indelible_log_time_ahead_seconds{instance="a"}', values: "1x20"}
       - {series: 'indelible_log_time_ahead_seconds{instance="b"}', values: "60x20"}
+      - {series: 'indelible_retention_waiting_step_seconds{job="e", instance="a"}', values: "0x20"}
+      - {series: 'indelible_retention_waiting_step_seconds{job="f", instance="b"}', values: "9e6x20"}
+      - {series: 'indelible_retention_suspended{job="e", instance="a"}', values: "0x20"}
+      - {series: 'indelible_retention_suspended{job="f", instance="b"}', values: "1x20"}
       - {series: 'indelible_state_differs_total{instance="a"}', values: "3x20"}
       - {series: 'indelible_state_differs_total{instance="b"}', values: "0x10 1x10"}
       - {series: 'indelible_commit_duration_seconds_bucket{instance="a", le="0.1"}', values: "0+9x20"}
@@ -43,6 +47,8 @@ tests:
           - {labels: '{alertname="IndelibleNodeBehind", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleClockWrong", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleLogTimeAhead", instance="b"}', value: 1}
+          - {labels: '{alertname="IndelibleRetentionWaits", job="f"}', value: 1}
+          - {labels: '{alertname="IndelibleRetentionSuspended", job="f"}', value: 1}
           - {labels: '{alertname="IndelibleSlowDisk", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleDiskAlmostFull", instance="b"}', value: 1}
           - {labels: '{alertname="IndelibleTableAlmostFull", job="f"}', value: 1}

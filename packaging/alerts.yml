@@ -216,6 +216,28 @@ groups:
         for: 5m
         annotations:
           summary: "Log time on {{ $labels.instance }} is {{ $value | humanizeDuration }} ahead. See `indelible clock`."
+      - alert: IndelibleRetentionWaits
+        expr: >
+          max by (job, cluster, service) (
+            indelible_retention_waiting_step_seconds
+            * on (job, instance) group_left (cluster, service) indelible:node
+          ) > 0
+        for: 1m
+        annotations:
+          summary: >-
+            Log time of {{ $labels.cluster }} has stepped by {{ $value | humanizeDuration }}. Within
+            a day, retention cuts the history by that much. See `indelible retention`.
+      - alert: IndelibleRetentionSuspended
+        expr: >
+          max by (job, cluster, service) (
+            indelible_retention_suspended
+            * on (job, instance) group_left (cluster, service) indelible:node
+          ) > 0
+        for: 15m
+        annotations:
+          summary: >-
+            The retention policy of {{ $labels.cluster }} is suspended since a restore, so its
+            history grows. See `indelible retention`.
 
       # The disk
       - alert: IndelibleSlowDisk

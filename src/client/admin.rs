@@ -14,6 +14,7 @@ use crate::cluster::{Cluster, Member};
 use crate::paxos::Ballot;
 use crate::wire::client::{ClockStatus, NodeStatus, Role};
 use crate::wire::introduction::{Connections, Introduction};
+use crate::wire::retention::RetentionHold;
 
 /// The default timeout for a member's answer.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -93,6 +94,8 @@ pub(crate) struct MemberReport {
     pub(crate) view: Option<View>,
     /// The member's comparison of the clocks, if it has one.
     pub(crate) clocks: Option<ClockStatus>,
+    /// The reason why cuts of the history wait, if they do.
+    pub(crate) retention_hold: Option<RetentionHold>,
     /// The member's connection counts; zero if it does not answer. Release 0.1.0 reports no counts,
     /// and is assumed to have an unencrypted connection from every peer.
     pub(crate) connections: Connections,
@@ -118,15 +121,16 @@ async fn reports_of(cluster: &Cluster, members: &[Member], timeout: Duration) ->
         let status = probe.status().await;
         let view = if let Ok(status) = &status { probe.view(status).await } else { None };
         let clocks = if status.is_ok() { probe.clocks().await.ok().flatten() } else { None };
-        Ok((probe, status, view, clocks))
+        let hold = if status.is_ok() { probe.retention_hold().await.ok().flatten() } else { None };
+        Ok((probe, status, view, clocks, hold))
     };
     let plain = Connections { links: (u32::from(cluster.members()) - 1, 0), ..Default::default() };
-    let report = |(mut member, answer): (Member, Result<(Probe, _, _, _), _>)| match answer {
-        Ok((probe, status, view, clocks)) => {
+    let report = |(mut member, answer): (Member, Result<(Probe, _, _, _, _), _>)| match answer {
+        Ok((probe, status, view, clocks, retention_hold)) => {
             probe.address().clone_into(&mut member.address);
             let connections = probe.connections().unwrap_or(plain);
             let introduction = Some(probe.introduction().clone());
-            MemberReport { member, status, view, clocks, connections, introduction }
+            MemberReport { member, status, view, clocks, retention_hold, connections, introduction }
         }
         Err(error) => {
             let connections = Connections::default();
@@ -135,6 +139,7 @@ async fn reports_of(cluster: &Cluster, members: &[Member], timeout: Duration) ->
                 status: Err(error),
                 view: None,
                 clocks: None,
+                retention_hold: None,
                 connections,
                 introduction: None,
             }

@@ -364,6 +364,7 @@ impl Session {
             | FromNode::Guests { .. }
             | FromNode::StateHashes { .. }
             | FromNode::Retention { .. }
+            | FromNode::RetentionHold { .. }
             | FromNode::Clocks { .. }
             | FromNode::Snapshot { .. }
             | FromNode::Members { .. } => Action::Leave("it answers what was not asked"),

@@ -117,6 +117,7 @@ impl MockConnection {
                 | ToNode::Retention { .. }
                 | ToNode::Clocks { .. }
                 | ToNode::SetTimeBack { .. }
+                | ToNode::RetentionHold { .. }
                 | ToNode::Change { .. } => panic!("not from a client"),
                 ToNode::Leave => panic!("not while there is a next request"),
             }

@@ -10,9 +10,9 @@
 
 use super::Node;
 use super::membership::list;
-use crate::paxos::{Command, Input, NodeId, Request, Wal};
+use crate::paxos::{Ballot, Command, Input, NodeId, Request, Wal};
 use crate::rsm::StateMachine;
-use crate::wire::clocks::ClockStatus;
+use crate::wire::clocks::{ClockStatus, WRONG_MS};
 use crate::wire::protocol::REPORTS;
 
 /// The distance from the majority time up to which a timestamp stays unchanged. The tolerance hides
@@ -29,6 +29,8 @@ pub(super) struct Clocks {
     /// The monotonic time since the last reading of the wall clock.
     elapsed_ms: u64,
     majority_ms: Option<u64>,
+    /// The ballot in which this node has proposed to set the log time of a backup back.
+    set_back_in: Option<Ballot>,
 }
 
 impl Clocks {
@@ -136,12 +138,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if !self.replica.is_ready() {
             return Err(format!("node {} does not lead: try again", config.node.0));
         }
-        let learners = config.present().seats.into_iter().map(|member| member.id);
-        let learners = learners.filter(|node| config.is_learner(*node));
-        let awaited: Vec<NodeId> = (self.peer_versions.without(config, REPORTS))
-            .chain(learners.filter(|node| !self.peer_versions.supports(*node, REPORTS)))
-            .collect();
-        if !awaited.is_empty() {
+        let awaited = self.peer_versions.present_without(config, REPORTS);
+        // After an earlier command of this protocol, only programs that know it can run a member.
+        if !awaited.is_empty() && !self.executor.sessions().is_extended() {
             let nodes = if awaited.len() > 1 { "nodes" } else { "node" };
             return Err(format!(
                 "every member must know this command: upgrade, start or remove {nodes} {}",
@@ -153,6 +152,22 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         self.first.push(Input::Own(Command::SetTime(self.time_ms())));
         Ok(())
+    }
+
+    /// Sets the log time of a backup back, if the members' clocks agree that it is ahead. The clock
+    /// of the machine that made the backup has only raised the question.
+    pub(super) fn propose_set_back_after_restore(&mut self) -> Option<Input> {
+        if !self.executor.retention().may_be_ahead() || !self.replica.is_ready() {
+            return None;
+        }
+        let ballot = Some(self.replica.tenure()?.ballot);
+        let status = self.clock_status()?;
+        if !status.is_agreed || status.log_ahead_ms <= WRONG_MS || self.clocks.set_back_in == ballot
+        {
+            return None;
+        }
+        self.clocks.set_back_in = ballot;
+        Some(Input::Own(Command::SetTime(self.time_ms())))
     }
 }
 

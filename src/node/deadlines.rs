@@ -19,16 +19,16 @@ pub(super) struct Deadlines {
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// The next deadline of the state machine, in milliseconds since 1970. While a deadline is set,
-    /// the node needs [`Event::Clock`](super::Event::Clock).
+    /// The next deadline of the state machine or of a time check, in milliseconds since 1970. While
+    /// a deadline is set, the node needs [`Event::Clock`](super::Event::Clock).
     #[must_use]
     pub fn deadline(&self) -> Option<u64> {
-        self.executor.deadline()
+        self.executor.deadline().into_iter().chain(self.next_check_ms()).min()
     }
 
     /// Proposes a wake-up if the deadline has passed, at most once per deadline and ballot.
     pub(super) fn propose_due_wakeup(&mut self) -> Option<Input> {
-        let (deadline, clock_ms) = (self.deadline()?, self.time_ms());
+        let (deadline, clock_ms) = (self.executor.deadline()?, self.time_ms());
         if clock_ms < deadline {
             return None;
         }

@@ -82,7 +82,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// confirmed leader and no other command is pending.
     fn confirm_leadership(&mut self, ballot: Ballot) -> Vec<Input> {
         let has_leases = self.executor.sessions().leased().next().is_some();
-        let counts = has_leases || self.deadline().is_some();
+        let counts = has_leases || self.executor.deadline().is_some();
         let is_idle = self.replica.is_ready() && self.replica.outstanding() == 0;
         if !counts || !is_idle || self.leasing.noop_ballot == Some(ballot) {
             return Vec::new();

@@ -18,10 +18,11 @@
 //! | `leases`, `leasing`, `deadlines` | time: expiry of sessions, wake-ups of the state machine |
 //! | `limits` | refusal of requests for lack of disk space or of room in a table |
 //! | `reports`, `clocks` | periodic reports between members; the time that a majority has reached |
+//! | `time_checks` | the time that has really passed, by which history, keys and producers age |
 //! | `membership`, `handover` | checks before a reconfiguration or a leadership transfer |
 //! | `peer_versions`, `last_contact` | each peer's protocol version and last message |
 //! | `versions` | activation of a new version of the service |
-//! | `retention` | orders to cut the history, and the removal of cut entries from the disk |
+//! | `retention_orders`, `retention` | orders to cut the history; the removal of cut entries |
 //! | `forwarding` | reads and leases at a follower |
 //! | `witness` | a member without a state machine |
 //!
@@ -46,12 +47,14 @@ mod peer_versions;
 mod recovery;
 mod reports;
 mod retention;
+mod retention_orders;
 pub(crate) mod snapshot_codec;
 mod snapshot_job;
 mod snapshots;
 mod spill;
 mod status;
 mod storage;
+mod time_checks;
 #[doc(hidden)]
 pub mod trace;
 mod transfer;
@@ -82,6 +85,7 @@ use recovery::{check_missing, recover};
 use reports::Reports;
 use snapshots::SnapshotSchedule;
 use spill::Spill;
+use time_checks::TimeChecks;
 use transfer::Offered;
 use versions::Versions;
 use witness::recover_copy;
@@ -128,6 +132,7 @@ pub struct Node<W, M> {
     deadlines: Deadlines,
     reports: Reports,
     clocks: Clocks,
+    time_checks: TimeChecks,
     last_contact: LastContact,
     peer_versions: PeerVersions,
     versions: Versions,
@@ -229,6 +234,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             deadlines: Deadlines::default(),
             reports: Reports::default(),
             clocks: Clocks::default(),
+            time_checks: TimeChecks::default(),
             last_contact: LastContact::default(),
             peer_versions: PeerVersions::default(),
             versions: Versions::default(),
@@ -238,9 +244,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         };
         node.count_log();
         node.find_bases(stored).map_err(Arc::new)?;
-        if node.executor.sessions().is_extended() {
-            node.persister.mark_versioned();
-        }
+        node.persister.mark_store(node.executor.sessions().store_mark());
+        // The cuts of the replay were logged when they were first made.
+        node.executor.take_cut_causes();
         Ok(node)
     }
 
@@ -293,6 +299,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 inputs.push(Input::Tick { elapsed });
                 self.leasing.tick(elapsed);
                 self.clocks.tick(elapsed);
+                self.tick_time_checks(elapsed);
                 self.tick_reports(elapsed);
                 self.forwarded.tick(elapsed);
                 self.last_contact.tick(elapsed);
@@ -425,6 +432,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let passed = self.executor.take_checkpoints();
         self.replica.record_applied(self.executor.applied(), passed);
         inputs.extend(self.expire_leases());
+        inputs.extend(self.propose_set_back_after_restore());
+        // The first check ends the cuts by log time alone, so it precedes a wake-up for one.
+        inputs.extend(self.propose_time_check());
         inputs.extend(self.propose_due_wakeup());
         inputs.extend(self.propose_activation());
         // Forwarded requests come last, because the commands applied above may include them.

@@ -34,6 +34,14 @@ impl PeerVersions {
         config.nodes().filter(move |node| spoken(*node).is_none_or(|spoken| spoken < protocol))
     }
 
+    /// Like [`without`](PeerVersions::without), for the members and the learners.
+    pub(super) fn present_without(&self, config: &Config, protocol: u16) -> Vec<NodeId> {
+        let present = config.present().seats.into_iter().map(|member| member.id);
+        let learners = present.filter(|node| config.is_learner(*node));
+        let older = learners.filter(|node| !self.supports(*node, protocol));
+        self.without(config, protocol).chain(older).collect()
+    }
+
     /// Whether another member has connected since this node started.
     pub(super) fn has_connected(&self, node: NodeId) -> bool {
         self.0.contains_key(&node)

@@ -1,4 +1,4 @@
-//! Retention at a node: an admin's orders, and the removal of cut entries from the disk.
+//! Retention at a node: the removal of cut entries from the disk.
 //!
 //! The executor decides what is cut (`rsm::retention`). A node removes cut entries only when no
 //! stored snapshot needs them, and no receiver of a transfer. A restart may fall back to the older
@@ -13,26 +13,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Node;
-use super::membership::list;
 use super::node_message::NodeMessage;
 use super::snapshot_codec::decode_head;
 use super::transfer::Offered;
 use crate::paxos::{Command, Input, Retain, Slot, Wal};
-use crate::rsm::call::Call;
-use crate::rsm::retention::Retention;
 use crate::rsm::{ArchiveError, Extent, SnapshotBytes, SnapshotToken, StateMachine};
-use crate::wire::client::{NoChange, Refusal};
-use crate::wire::protocol::RETENTION;
-use crate::wire::retention::{History, RetentionReport};
+use crate::wire::client::Refusal;
 
 /// The least time between two snapshots for the sake of a cut: this many election timeouts, and a
 /// tick for each [`SNAPSHOT_BYTES_PER_TICK`] of the snapshot.
 const PAUSE_ELECTIONS: u64 = 2;
 const SNAPSHOT_BYTES_PER_TICK: u64 = 8 << 10;
-
-/// The number of places at which the existing history is dated, and the bytes read at each.
-const DATES: u64 = 128;
-const DATE_PAGE_BYTES: usize = 16 << 10;
 
 /// The entries that this node's snapshots need.
 #[derive(Clone, Debug, Default)]
@@ -147,91 +138,5 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         reclaim.proposes_at = now + self.replica.config().timing.election_ticks;
         Some(Input::Own(Command::Retain(Retain::Snapshot)))
-    }
-
-    /// Reports the history at the leader, and what an order would leave of it.
-    /// Proposes the order, unless it is a preview. The order takes effect when it is decided.
-    ///
-    /// # Errors
-    ///
-    /// If this node does not lead, or if the service or a member cannot follow the order.
-    pub(crate) fn retain(
-        &mut self,
-        order: Option<Retain>,
-        is_preview: bool,
-    ) -> Result<RetentionReport, NoChange> {
-        if !self.replica.is_ready() || self.replica.is_changing() {
-            let why = format!("node {} does not lead now", self.replica.config().node.0);
-            return Err(NoChange { why, passes: true });
-        }
-        let (applied, mut planned) = (self.applied(), self.executor.retention().clone());
-        let current = self.history(&planned);
-        let Some(order) = order else { return Ok(RetentionReport::new(applied, current, current)) };
-        let order = self.admit_order(order).map_err(|why| NoChange { why, passes: false })?;
-        let (archive, time_ms) = (self.executor.archive(), self.executor.time_ms());
-        planned.step(Some(&order), applied, time_ms, archive);
-        planned.step(None, applied, time_ms.max(self.time_ms()), archive);
-        let planned = self.history(&planned);
-        if !is_preview {
-            self.first.push(Input::Own(Command::Retain(order)));
-        }
-        Ok(RetentionReport::new(applied, current, planned))
-    }
-
-    /// Checks an admin's order, and adds the dates of the existing history to a policy.
-    fn admit_order(&self, order: Retain) -> Result<Retain, String> {
-        Call::of("check_cut").run(|| self.executor.machine().check_cut())?;
-        let older: Vec<_> = self.peer_versions.without(self.replica.config(), RETENTION).collect();
-        // After an earlier command of this protocol, only programs that know it can run a member.
-        if !older.is_empty() && !self.executor.sessions().is_extended() {
-            let has_connected = |node| self.peer_versions.has_connected(node);
-            let (older, silent): (Vec<_>, Vec<_>) =
-                older.iter().partition(|it| has_connected(**it));
-            let (step, nodes) =
-                if older.is_empty() { ("start or remove", silent) } else { ("upgrade", older) };
-            let plural = if nodes.len() > 1 { "s" } else { "" };
-            return Err(format!(
-                "retention needs release 0.4.0 or later on every member: {step} node{plural} {}",
-                list(&nodes)
-            ));
-        }
-        match order {
-            Retain::Policy(policy, _) => Ok(Retain::Policy(
-                policy,
-                policy.max_age_ms.map(|_| self.dates()).unwrap_or_default(),
-            )),
-            Retain::Before(slot) if slot > self.applied() => {
-                Err(format!("the log ends at slot {}, before slot {slot}", self.applied()))
-            }
-            order => Ok(order),
-        }
-    }
-
-    /// Dates the history at evenly spaced slots, as far as its entries record their times.
-    fn dates(&self) -> Vec<(Slot, u64)> {
-        let (archive, machine) = (self.executor.archive(), self.executor.machine());
-        let (mut from, end) = (archive.first(), archive.extent().end.min(self.applied()));
-        let (stride, mut dates) = (end.0.saturating_sub(from.0) / DATES, Vec::new());
-        let time_of = |(slot, entry): &(Slot, Bytes)| {
-            let time_ms = Call::of("entry_time_ms").at(*slot).run(|| machine.entry_time_ms(entry));
-            Some((slot.next(), time_ms?))
-        };
-        while from < end {
-            let page = archive.page(from, DATE_PAGE_BYTES);
-            let Some((next, _)) = page.first() else { break };
-            let date = page.iter().find_map(time_of);
-            from = date.map_or(next.next(), |(slot, _)| slot).plus(stride);
-            let latest = dates.last().map_or(0, |(_, time_ms)| *time_ms);
-            dates.extend(date.map(|(slot, time_ms)| (slot, time_ms.max(latest))));
-        }
-        dates
-    }
-
-    /// Measures the history that a state of the retention keeps.
-    fn history(&self, retention: &Retention) -> History {
-        let (archive, first) = (self.executor.archive(), retention.first());
-        let (cut, all) =
-            (archive.prefix(retention.base(), &|_, slot| slot < first), archive.extent());
-        History::new(retention.policy(), first, all.entries - cut.entries, all.size() - cut.size())
     }
 }

@@ -213,12 +213,18 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Refuses during an incoming snapshot transfer, because the archive is then ahead of the
     /// state. A witness always refuses: it has no state.
     pub fn backup(&self) -> Result<Snapshot, Refusal> {
-        self.check_has_state().map(|()| self.executor.snapshot())
+        self.check_has_state()?;
+        let mut snapshot = self.executor.snapshot();
+        snapshot.clear_aging();
+        Ok(snapshot)
     }
 
     /// Like [`backup`](Node::backup), but without a copy of a state that offers a frozen view.
     pub(crate) fn freeze(&self) -> Result<FrozenSnapshot, Refusal> {
-        self.check_has_state().map(|()| self.executor.freeze())
+        self.check_has_state()?;
+        let mut snapshot = self.executor.freeze();
+        snapshot.head.clear_aging();
+        Ok(snapshot)
     }
 
     fn check_has_state(&self) -> Result<(), Refusal> {
@@ -280,9 +286,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             let snapshot = &opened.head;
             self.observer.hear(Observed::Installed(snapshot.applied));
             self.schedule.reclaim.on_installed(snapshot.base());
-            if snapshot.sessions.is_extended() {
-                self.persister.mark_versioned();
-            }
+            self.persister.mark_store(snapshot.sessions.store_mark());
             if !self.is_witness() {
                 opened.restore(&mut self.executor)?;
                 self.schedule.log_limit.restart();

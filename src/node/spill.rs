@@ -14,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::Node;
 use super::recovery::StoredFiles;
-use crate::paxos::{AcceptorState, Command, Input, NodeId, Slot, Wal};
+use crate::paxos::{AcceptorState, Command, Input, NodeId, Slot, StoreMark, Wal};
 use crate::rsm::{ArchiveError, ArchiveStore, Executor, SnapshotToken, StateMachine};
 
 /// The number of ticks between two jobs while obsolete files remain.
@@ -182,7 +182,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if end > self.spill.end {
             self.spill.end = end;
             // An earlier release would report the trimmed slots as lost.
-            self.persister.mark_versioned();
+            self.persister.mark_store(StoreMark::Versioned);
             let mut below = self.below_margin(end);
             // A transfer needs the configuration of its snapshot.
             if trim_drops_members(self.replica.state(), end, self.durable_slot()) {

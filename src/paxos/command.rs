@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::members::Members;
 use super::retain::Retain;
+use super::time_check::TimeCheck;
 
 /// A client's identifier: 128 random bits, so that no server has to assign identifiers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -59,6 +60,8 @@ pub enum Command {
     Retain(Retain),
     /// Sets log time back to this time in milliseconds since 1970, if log time is later.
     SetTime(u64),
+    /// Records how much time has really passed, for all that expires.
+    TimeCheck(TimeCheck),
 }
 
 impl Command {
@@ -73,8 +76,33 @@ impl Command {
             | Command::SetTime(_)
             | Command::Members(_)
             | Command::Activate(_)
+            | Command::Retain(_)
+            | Command::TimeCheck(_) => None,
+        }
+    }
+
+    /// The time to which this command advances log time, if it has a timestamp.
+    pub(crate) fn time_ms(&self) -> Option<u64> {
+        match self {
+            Command::Wake(time_ms) | Command::TimeCheck(TimeCheck { time_ms, .. }) => {
+                Some(*time_ms)
+            }
+            Command::Request(request) | Command::RequestAfter(_, request) => Some(request.time_ms),
+            Command::Noop
+            | Command::End(_)
+            | Command::SetTime(_)
+            | Command::Members(_)
+            | Command::Activate(_)
             | Command::Retain(_) => None,
         }
+    }
+
+    /// The order about the history in this command, if there is one.
+    pub(crate) fn retain_order(&self) -> Option<&Retain> {
+        if let Command::TimeCheck(check) = self {
+            return check.order.as_ref();
+        }
+        if let Command::Retain(order) = self { Some(order) } else { None }
     }
 
     /// The members that decide all later slots, if this command changes them.
@@ -94,7 +122,9 @@ impl Command {
             | Command::Wake(_)
             | Command::SetTime(_)
             | Command::Activate(_) => FIXED_BYTES,
-            Command::Retain(order) => FIXED_BYTES + order.variable_bytes(),
+            Command::Retain(_) | Command::TimeCheck(_) => {
+                FIXED_BYTES + self.retain_order().map_or(0, Retain::variable_bytes)
+            }
             Command::Request(request) => FIXED_BYTES + request.body.len(),
             Command::RequestAfter(left, request) => {
                 FIXED_BYTES + size_of_val(left.as_slice()) + request.body.len()
@@ -142,6 +172,7 @@ impl fmt::Display for Command {
             Command::Members(members) => write!(f, "members {members}"),
             Command::Activate(version) => write!(f, "activate version {version}"),
             Command::Retain(order) => order.fmt(f),
+            Command::TimeCheck(check) => check.fmt(f),
         }
     }
 }

@@ -105,7 +105,7 @@ mod persister;
 mod record;
 mod state;
 
-pub(crate) use persister::{Commit, Committed};
+pub(crate) use persister::{Commit, Committed, StoreMark};
 
 pub use persister::Persister;
 pub use record::{Chain, Record};
@@ -352,6 +352,13 @@ pub trait Wal {
     /// If the write fails, as for [`commit`](Wal::commit).
     fn mark_versioned(&mut self) -> Result<(), Self::Error> {
         Ok(())
+    }
+
+    /// Like [`mark_versioned`](Wal::mark_versioned), for a state that release 0.4.0 must refuse,
+    /// too, because it holds time checks.
+    #[doc(hidden)]
+    fn mark_aging(&mut self) -> Result<(), Self::Error> {
+        self.mark_versioned()
     }
 
     /// Checks that the log still exists. The node calls this method before each commit, and before

@@ -196,6 +196,7 @@ pub(crate) mod stand_in;
 #[doc(hidden)]
 pub mod state_check;
 mod stores;
+mod time_check;
 
 pub use ballot::{Ballot, Incarnation, NodeId, Slot};
 #[doc(hidden)]
@@ -203,7 +204,7 @@ pub use claims::{Claim, Ground};
 pub use command::{ClientId, Command, Request, RequestNumber};
 pub use config::{Config, Limits, Timing};
 pub use durable::{AcceptorState, Chain, Effects, Network, Persister, Record, Released, Wal};
-pub(crate) use durable::{Commit, Committed};
+pub(crate) use durable::{Commit, Committed, StoreMark};
 pub(crate) use election::scout::Scout;
 pub use members::{Change, MemberEntry, Members};
 pub use message::Message;
@@ -219,6 +220,7 @@ pub use replica::{Input, Replica};
 pub use retain::{Retain, RetentionPolicy};
 #[doc(hidden)]
 pub use state_check::Difference;
+pub use time_check::TimeCheck;
 
 #[doc(hidden)]
 pub use crate::compat::paxos::*;

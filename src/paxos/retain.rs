@@ -27,6 +27,8 @@ pub enum Retain {
     Before(Slot),
     /// Makes a snapshot due, so that a node can drop an older one that still needs cut entries.
     Snapshot,
+    /// Lets the policy make the cuts that wait after a restore, or after a step of log time.
+    Resume,
 }
 
 impl RetentionPolicy {
@@ -61,6 +63,7 @@ impl fmt::Display for Retain {
             }
             Retain::Before(slot) => write!(f, "cut before slot {slot}"),
             Retain::Snapshot => write!(f, "snapshot after a cut"),
+            Retain::Resume => write!(f, "resume retention"),
         }
     }
 }

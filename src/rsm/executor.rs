@@ -20,6 +20,7 @@ use super::frozen::{self, FrozenCheckpoint, FrozenSnapshot, FrozenState, Read};
 use super::hash::Rolling;
 use super::limits::Shortage;
 use super::machine::{Context, Notice, StateMachine};
+use super::retention::{Causes, LogTime};
 use super::sessions::{Outcome, Sessions};
 use super::snapshot::Snapshot;
 use super::{retention, versions};
@@ -46,6 +47,8 @@ pub struct Executor<M> {
     timer: Option<Arc<dyn SnapshotTimer>>,
     /// The size of the frozen view at the node's last snapshot, taken or restored.
     base_size: u64,
+    /// The causes of the cuts since the last call of `take_cut_causes`.
+    cut_causes: Causes,
 }
 
 /// Measures the time that snapshots take, since the executor has no clock.
@@ -110,6 +113,7 @@ impl<M: StateMachine> Executor<M> {
             passed: Vec::new(),
             defers_hashes: false,
             base_size: 0,
+            cut_causes: Causes::default(),
             hashing: None,
             timer: None,
         }
@@ -160,15 +164,20 @@ impl<M: StateMachine> Executor<M> {
 
     /// Cuts the history as far as the command or the policy demands.
     fn retain(&mut self, slot: Slot, command: &Command) {
-        let order = if let Command::Retain(order) = command { Some(order) } else { None };
         let retention = &mut self.sessions.extras.retention;
-        retention.step(order, slot, self.time_ms, &self.archive);
+        let now = LogTime::after(command, self.time_ms);
+        self.cut_causes.add(retention.step(command.retain_order(), slot, now, &self.archive));
         let first = retention.first();
         if first != self.archive.first() {
             Call::of("cut").at(slot).run(|| self.machine.cut(first, &self.archive));
             self.archive.set_first(first);
             self.hash.mix(&first.0.to_le_bytes());
         }
+    }
+
+    /// Removes and returns the causes of the cuts since the last call.
+    pub(crate) fn take_cut_causes(&mut self) -> Causes {
+        std::mem::take(&mut self.cut_causes)
     }
 
     fn execute(
@@ -212,6 +221,12 @@ impl<M: StateMachine> Executor<M> {
             }
             Command::SetTime(to_ms) => {
                 set_time_back(machine, time_ms, *to_ms);
+                SlotEffect::Nothing
+            }
+            Command::TimeCheck(check) => {
+                let measured_ms = sessions.extras.retention.check_time(check, slot, *time_ms);
+                *time_ms = check.time_ms.max(*time_ms);
+                Call::of("elapse").at(slot).run(|| machine.elapse(measured_ms));
                 SlotEffect::Nothing
             }
             Command::Wake(at_ms) => {
@@ -325,10 +340,15 @@ impl<M: StateMachine> Executor<M> {
         Call::of("shown").at(slot).run(|| self.machine.shown(slot, entry))
     }
 
-    /// The next deadline of the service or of the history's age, in milliseconds since 1970.
+    /// The next deadline of the service, or of a history without time checks, in log time.
     pub(crate) fn deadline(&self) -> Option<u64> {
         let own = self.call("deadline").run(|| self.machine.deadline());
         own.into_iter().chain(self.retention().deadline()).min()
+    }
+
+    /// The number of the service's rows that expire by measured time, if it has such tables.
+    pub(crate) fn expiring_rows(&self) -> Option<usize> {
+        self.call("expiring_rows").run(|| self.machine.expiring_rows())
     }
 
     /// The service's own hash of its state, if it keeps one.
@@ -501,6 +521,12 @@ fn hash_head(hash: &mut Rolling, slot: Slot, command: &Command) {
         Command::Members(members) => hash.mix(&members.number.to_le_bytes()),
         Command::Activate(version) => hash.mix(&version.to_le_bytes()),
         Command::Retain(order) => hash.mix(&retention::hash(order).to_le_bytes()),
+        Command::TimeCheck(check) => {
+            let order = check.order.as_ref().map_or(0, retention::hash);
+            for number in [check.time_ms, check.elapsed_ms, order] {
+                hash.mix(&number.to_le_bytes());
+            }
+        }
         Command::RequestAfter(left, _) => {
             left.iter().for_each(|client| hash.mix(&client.0.to_le_bytes()));
         }

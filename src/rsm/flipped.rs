@@ -106,6 +106,14 @@ impl<M: StateMachine> StateMachine for Flipped<M> {
         self.machine.set_time_back(from_ms, to_ms);
     }
 
+    fn expiring_rows(&self) -> Option<usize> {
+        self.machine.expiring_rows()
+    }
+
+    fn elapse(&mut self, measured_ms: u64) {
+        self.machine.elapse(measured_ms);
+    }
+
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
         self.machine.query(query, archive)
     }

@@ -10,6 +10,9 @@ use super::frozen::FrozenState;
 use super::limits::{Shortage, TableUsage};
 use crate::paxos::{ClientId, Slot};
 
+/// The interval between the calls of [`StateMachine::elapse`] while a service has expiring rows.
+pub(crate) const ELAPSE_INTERVAL_MS: u64 = 10_000;
+
 /// A service that can be replicated.
 ///
 /// Commands and queries cannot fail: a user's mistake is reported in the reply. The same commands
@@ -119,6 +122,17 @@ pub trait StateMachine {
     /// `from_ms - to_ms` from each deadline, so that it keeps its remaining time. A state machine
     /// that wraps another must forward this method.
     fn set_time_back(&mut self, _from_ms: u64, _to_ms: u64) {}
+
+    /// Returns the number of rows that expire by [`elapse`](StateMachine::elapse), in a version of
+    /// a built-in service that only programs with time checks know; otherwise `None`.
+    #[doc(hidden)]
+    fn expiring_rows(&self) -> Option<usize> {
+        None
+    }
+
+    /// Called at each time check, with the time that has really passed since the previous one.
+    #[doc(hidden)]
+    fn elapse(&mut self, _measured_ms: u64) {}
 
     /// Answers a query, which may consist of any bytes, without changing anything. The answer must
     /// be shorter than 1 MiB, like a reply.

@@ -7,6 +7,7 @@
 //! the log to it, and drops duplicate requests ([`Sessions`]). A [`Snapshot`] holds the executor's
 //! state, and the [`Archive`] holds the history that is too large for it.
 
+pub(crate) mod aging;
 #[doc(hidden)]
 pub mod archive;
 #[doc(hidden)]

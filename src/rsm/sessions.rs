@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::limits::TableUsage;
 use super::versions::{Activations, Extras, StoredTable};
-use crate::paxos::{ClientId, Request, RequestNumber, Slot};
+use crate::paxos::{ClientId, Request, RequestNumber, Slot, StoreMark};
 
 /// The maximum number of replies kept for one session. A client has fewer requests in flight.
 pub const REPLIES_MAX: usize = 1024;
@@ -86,6 +86,17 @@ impl Sessions {
     /// Whether the cluster has used a command of the log that releases before 0.4.0 cannot follow.
     pub(crate) fn is_extended(&self) -> bool {
         self.activations.has_any() || self.extras != Extras::default()
+    }
+
+    /// The mark that a store needs for this state, so that no earlier release calls it damaged.
+    pub(crate) fn store_mark(&self) -> StoreMark {
+        if self.extras.retention.is_aging() {
+            StoreMark::Aging
+        } else if self.is_extended() {
+            StoreMark::Versioned
+        } else {
+            StoreMark::None
+        }
     }
 
     /// The number of the last applied request in a client's session.

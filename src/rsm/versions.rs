@@ -128,7 +128,7 @@ pub(crate) struct Extras {
 /// Without activations, the encoding is that of the map: its length and its entries. Otherwise
 /// [`MARKER`] and the activations come first. Earlier releases take the marker for a length, so
 /// they can never restore such a snapshot. With [`EXTRAS_MARKER`], the extras follow the
-/// activations.
+/// activations. With [`AGING_MARKER`], the state of aging follows the extras.
 #[derive(Debug)]
 pub(super) struct StoredTable(
     pub(super) Activations,
@@ -138,10 +138,14 @@ pub(super) struct StoredTable(
 
 const MARKER: u64 = u64::MAX;
 const EXTRAS_MARKER: u64 = u64::MAX - 1;
+const AGING_MARKER: u64 = u64::MAX - 2;
 
 impl Serialize for StoredTable {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let StoredTable(activations, extras, table) = self;
+        if let Some(aging) = &extras.retention.aging {
+            return (AGING_MARKER, activations, extras, aging, table).serialize(serializer);
+        }
         if *extras != Extras::default() {
             return (EXTRAS_MARKER, activations, extras, table).serialize(serializer);
         }
@@ -172,6 +176,12 @@ impl<'de> Visitor<'de> for TableVisitor {
             MARKER => Ok(StoredTable(next(&mut parts)?, Extras::default(), next(&mut parts)?)),
             EXTRAS_MARKER => {
                 Ok(StoredTable(next(&mut parts)?, next(&mut parts)?, next(&mut parts)?))
+            }
+            AGING_MARKER => {
+                let activations = next(&mut parts)?;
+                let mut extras: Extras = next(&mut parts)?;
+                extras.retention.aging = Some(next(&mut parts)?);
+                Ok(StoredTable(activations, extras, next(&mut parts)?))
             }
             length => {
                 let entries = (0..length).map(|_| next::<_, (ClientId, Session)>(&mut parts));

@@ -129,6 +129,14 @@ macro_rules! delegate {
                 $inner_mut(self).set_time_back(from_ms, to_ms);
             }
 
+            fn expiring_rows(&self) -> Option<usize> {
+                $inner(self).expiring_rows()
+            }
+
+            fn elapse(&mut self, measured_ms: u64) {
+                $inner_mut(self).elapse(measured_ms);
+            }
+
             fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
                 $inner(self).query(query, archive)
             }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use super::clocks::ClockStatus;
-use super::retention::RetentionReport;
+use super::retention::{RetentionHold, RetentionReport};
 use crate::paxos::{
     Ballot, Change, ClientId, Digest, Incarnation, Members, NodeId, Request, RequestNumber, Retain,
     Slot,
@@ -141,6 +141,11 @@ pub enum ToNode {
         order: Option<Retain>,
         /// Whether the leader only reports what the order would do.
         is_preview: bool,
+    },
+    /// Asks whether cuts of the history wait. Answered by `RetentionHold`.
+    RetentionHold {
+        /// An identifier that the answer repeats.
+        id: u64,
     },
 }
 
@@ -317,6 +322,13 @@ pub enum FromNode {
     },
     /// Reports the first slot of the history, after the handshake and after each cut.
     FirstSlot(Slot),
+    /// The answer to `RetentionHold`.
+    RetentionHold {
+        /// The identifier from the request.
+        id: u64,
+        /// The reason why cuts wait, if they do.
+        hold: Option<RetentionHold>,
+    },
 }
 
 /// The reason why a reconfiguration or a change of the retention was refused.

@@ -19,7 +19,7 @@ use super::frame;
 use super::hello::{Caller, Greeting, Hello};
 use super::introduction::{Configuration, Introduction, Members, Place, ServiceVersions};
 use super::protocol::Since;
-use super::retention::{History, RetentionReport};
+use super::retention::{History, RetentionHold, RetentionReport};
 use crate::paxos::*;
 
 const GOLDEN: &str = include_str!("golden.txt");
@@ -254,6 +254,13 @@ fn records(examples: &mut Examples) {
     examples.add_versioned("command retain before", &Command::Retain(Retain::Before(Slot(9))));
     examples.add_versioned("command retain snapshot", &Command::Retain(Retain::Snapshot));
     examples.add_versioned("command set time", &Command::SetTime(1_700_000_000_002));
+    let check = TimeCheck {
+        time_ms: 1_700_000_000_004,
+        previous: Some(Slot(9)),
+        elapsed_ms: 250,
+        order: Some(Retain::Resume),
+    };
+    examples.add_versioned("command time check", &Command::TimeCheck(check));
 }
 
 fn members() -> crate::paxos::Members {
@@ -341,6 +348,7 @@ fn to_node(examples: &mut Examples) {
         ToNode::Clocks { id: 16 },
         ToNode::SetTimeBack { id: 17 },
         ToNode::Entry { id: 14, slot: Slot(9), from: 5 },
+        ToNode::RetentionHold { id: 18 },
     ];
     for message in others.into_iter().chain(orders) {
         let name = match &message {
@@ -367,6 +375,7 @@ fn to_node(examples: &mut Examples) {
             ToNode::StateHashes { .. } => "state hashes",
             ToNode::Entry { .. } => "entry",
             ToNode::Retention { .. } => "retention",
+            ToNode::RetentionHold { .. } => "retention hold",
             ToNode::Clocks { .. } => "clocks",
             ToNode::SetTimeBack { .. } => "set time back",
         };
@@ -428,6 +437,15 @@ fn from_node(examples: &mut Examples) {
                 log_ahead_ms: 9,
             }),
         },
+        FromNode::RetentionHold { id: 18, hold: Some(RetentionHold::Suspended) },
+        FromNode::RetentionHold {
+            id: 18,
+            hold: Some(RetentionHold::Step {
+                step_ms: 9000,
+                grace_left_ms: 7,
+                cuts_before: Some(Slot(9)),
+            }),
+        },
     ];
     for message in all {
         examples.add_versioned(&format!("from node {}", name_from_node(&message)), &message);
@@ -473,6 +491,8 @@ fn name_from_node(message: &FromNode) -> &'static str {
         FromNode::AnswerTooLong { .. } => "answer too long",
         FromNode::EntryTooLong { .. } => "entry too long",
         FromNode::Retention { .. } => "retention",
+        FromNode::RetentionHold { hold: Some(RetentionHold::Step { .. }), .. } => "retention step",
+        FromNode::RetentionHold { .. } => "retention suspended",
         FromNode::Gone { .. } => "gone",
         FromNode::FirstSlot(_) => "first slot",
         FromNode::StateHashes { .. } => "state hashes",

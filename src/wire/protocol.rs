@@ -24,7 +24,7 @@
 //!   [`Introduction`](super::introduction::Introduction). Receivers ignore unknown parts.
 
 use super::client::{FromNode, Order, Refusal, ToNode};
-use crate::paxos::{Ballot, Command, Envelope, Message, PValue};
+use crate::paxos::{Ballot, Command, Envelope, Message, PValue, Retain};
 
 /// The oldest protocol that this release supports: that of release 0.1.0.
 pub const OLDEST: u16 = 3;
@@ -89,8 +89,11 @@ pub(crate) const SHORTAGES: u16 = 6;
 /// The first protocol in which members report their clocks, and log time can be set back.
 pub(crate) const REPORTS: u16 = 6;
 
-/// The newest protocol that this release supports. Protocols 3 to 5 are released and frozen.
-pub const NEWEST: u16 = 6;
+/// The first protocol with time checks, and with cuts that wait for a grace period or an admin.
+pub(crate) const TIME_CHECKS: u16 = 7;
+
+/// The newest protocol that this release supports. Protocols 3 to 6 are released and frozen.
+pub const NEWEST: u16 = 7;
 
 /// A message or value that only some protocol versions can decode.
 pub trait Since {
@@ -169,7 +172,17 @@ impl Since for Command {
             Command::Members(_) => CHANGING,
             Command::SetTime(_) => REPORTS,
             Command::Activate(_) => VERSIONS,
-            Command::Retain(_) => RETENTION,
+            Command::Retain(order) => order.since(),
+            Command::TimeCheck(_) => TIME_CHECKS,
+        }
+    }
+}
+
+impl Since for Retain {
+    fn since(&self) -> u16 {
+        match self {
+            Retain::Policy(..) | Retain::Before(_) | Retain::Snapshot => RETENTION,
+            Retain::Resume => TIME_CHECKS,
         }
     }
 }
@@ -196,7 +209,8 @@ impl Since for ToNode {
             ToNode::SubscribeRaw { .. } => RAW_ARCHIVE,
             ToNode::StateHashes { .. } => STATE_HASHES,
             ToNode::Entry { .. } => RANGES,
-            ToNode::Retention { .. } => RETENTION,
+            ToNode::Retention { order, .. } => order.as_ref().map_or(RETENTION, Retain::since),
+            ToNode::RetentionHold { .. } => TIME_CHECKS,
             ToNode::Clocks { .. } | ToNode::SetTimeBack { .. } => REPORTS,
         }
     }
@@ -231,6 +245,7 @@ impl Since for FromNode {
                 RETENTION
             }
             FromNode::Clocks { .. } => REPORTS,
+            FromNode::RetentionHold { .. } => TIME_CHECKS,
         }
     }
 }

@@ -1,7 +1,8 @@
-//! The leader's report on the retention of history.
+//! The reports of nodes on the retention of history, and their wording for operators.
 
 use serde::{Deserialize, Serialize};
 
+use super::clocks::span;
 use crate::paxos::{RetentionPolicy, Slot};
 
 /// The history of a cluster, and what an order would leave of it.
@@ -28,6 +29,47 @@ pub struct History {
     pub entries: u64,
     /// The size of the kept entries in a store, in bytes.
     pub bytes: u64,
+}
+
+/// The reason why a policy does not make its cuts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum RetentionHold {
+    /// The policy came from a backup, and waits for an admin.
+    Suspended,
+    /// Log time has advanced by more than the monotonic clocks have measured.
+    #[non_exhaustive]
+    Step {
+        /// The size of the step, in milliseconds.
+        step_ms: u64,
+        /// The measured time until the step ages the history, in milliseconds.
+        grace_left_ms: u64,
+        /// The slot below which the step would cut the history now, if it would cut any.
+        cuts_before: Option<Slot>,
+    },
+}
+
+impl RetentionHold {
+    /// Says what waits, why, and what an admin can do.
+    pub(crate) fn warning(self) -> String {
+        const RESUME: &str = "`indelible retention -f FILE --resume`";
+        let RetentionHold::Step { step_ms, grace_left_ms, cuts_before } = self else {
+            return format!(
+                "the retention policy is suspended since the restore, and cuts nothing. {RESUME} \
+                 resumes it"
+            );
+        };
+        let (step, left) = (span(step_ms), span(grace_left_ms));
+        let waits = match cuts_before {
+            Some(slot) => format!("the cut of the history before slot {slot} waits {left}"),
+            None => format!("retention waits {left} before it counts a step of log time"),
+        };
+        format!(
+            "{waits}: log time has advanced by {step} that the members' monotonic clocks did not \
+             see. If the clocks were wrong, set them right and run `indelible clock -f FILE \
+             --set-back`. If that time has passed, {RESUME} ends the wait"
+        )
+    }
 }
 
 impl RetentionReport {

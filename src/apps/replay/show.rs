@@ -50,7 +50,7 @@ pub(super) fn command(command: &Command) -> String {
         }
         Command::SetTime(time_ms) => format!("set time back to {time_ms}"),
         Command::Members(members) => format!("members {members}"),
-        Command::Activate(_) | Command::Retain(_) => command.to_string(),
+        Command::Activate(_) | Command::Retain(_) | Command::TimeCheck(_) => command.to_string(),
     }
 }
 

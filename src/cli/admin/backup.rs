@@ -239,14 +239,26 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     check_is_new(&args.cluster)?;
     let node = member(&cluster, args.id)?;
     let (options, first) = (args.ballast.options()?, args.first_slot.map(Slot));
-    let begin = backup::restore(&args.backup, &cluster, node, &args.store, options, first)?;
+    let restored =
+        backup::restore_store(&args.backup, &cluster, node, &args.store, options, first)?;
     volume::warn_if_outside(&args.store);
     crate::cli::write_line(&format!(
-        "{}: node {} of {}, begins at slot {begin}",
+        "{}: node {} of {}, begins at slot {}",
         args.store.display(),
         node.0,
-        harmless(cluster.short_name().as_bytes())
-    ))
+        harmless(cluster.short_name().as_bytes()),
+        restored.begin
+    ))?;
+    if !restored.suspended.is_off() {
+        let file = args.cluster.file().map_or("FILE".into(), Path::to_string_lossy);
+        logging::print(&format!(
+            "indelible: the retention policy of the backup ({}) is suspended, so all of the backup \
+             can be read. To cut what the policy does not keep, and to resume it, run `indelible \
+             retention -f {file} --resume` once the new cluster runs",
+            super::retention::policy(restored.suspended)
+        ));
+    }
+    Ok(())
 }
 
 /// Formats a size in kB or MB.

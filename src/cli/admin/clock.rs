@@ -19,13 +19,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Compare the clocks of the members, or set log time back.
 ///
-/// Log time is the time by which polls close and idempotency keys expire. It follows the clocks of
+/// Log time is the time that lines carry, and by which polls close. It follows the clocks of
 /// a majority, and never goes back by itself. If those clocks were ahead for a moment, log time
 /// stands still until they reach it again.
 ///
 /// --set-back sets log time to the time of the majority. Open polls and keys keep the time that
-/// they had left. Earlier lines keep their timestamps. Set the clocks right first. Every member
-/// must run this release, and none can return to an earlier one afterwards.
+/// they had left, and no history is cut for the wrong time. Earlier lines keep their timestamps.
+/// Set the clocks right first. Every member must run release 0.4.0 or later, and none can return to
+/// an earlier one afterwards.
 ///
 /// If the cluster uses TLS, --set-back needs a name that the cluster file lists in `admins`.
 #[derive(clap::Args)]

@@ -8,13 +8,14 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::{confirm, unanswered};
 use crate::cli::write_line;
-use crate::client::{Probe, admin};
+use crate::client::{LinkError, Probe, admin};
 use crate::cluster::Cluster;
 use crate::paxos::{Retain, RetentionPolicy, Slot};
 use crate::text::terminal::harmless;
 use crate::wire::client::NoChange;
+use crate::wire::clocks::span;
 use crate::wire::reason::Reason;
-use crate::wire::retention::{History, RetentionReport};
+use crate::wire::retention::{History, RetentionHold, RetentionReport};
 
 /// Show or limit how much history the cluster keeps.
 ///
@@ -26,6 +27,9 @@ use crate::wire::retention::{History, RetentionReport};
 /// a terminal. What is cut can only be read from an earlier backup. The disks have the room back
 /// within seconds.
 ///
+/// Cuts wait after a restore, and after a step of log time that the members' monotonic clocks did
+/// not see. The command then says what waits, and --resume ends the wait.
+///
 /// Exit status 69 if no leader answers, 77 if the client is no admin, and 78 if the service keeps
 /// all its history or a member needs an upgrade.
 #[derive(clap::Args)]
@@ -34,7 +38,8 @@ Examples:
   indelible retention -f room.toml
   indelible retention -f room.toml --max-age 90d --max-bytes 10GB
   indelible retention -f room.toml --before 120000
-  indelible retention -f room.toml --off")]
+  indelible retention -f room.toml --off
+  indelible retention -f room.toml --resume")]
 pub(crate) struct RetentionArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
@@ -51,6 +56,10 @@ pub(crate) struct RetentionArgs {
     /// End the policy, and keep everything from now on
     #[arg(long, env = "INDELIBLE_OFF", conflicts_with_all = ["max_age", "max_bytes"])]
     off: bool,
+    /// Make the cuts that wait after a restore or a step of log time
+    #[arg(long, env = "INDELIBLE_RESUME")]
+    #[arg(conflicts_with_all = ["max_age", "max_bytes", "off", "before"])]
+    resume: bool,
 }
 
 /// The time within which a leader must answer, and an order must be decided.
@@ -82,6 +91,9 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 impl RetentionArgs {
     fn order(&self) -> Option<Retain> {
+        if self.resume {
+            return Some(Retain::Resume);
+        }
         let policy = RetentionPolicy::new(self.max_age, self.max_bytes);
         let policy = (self.off || !policy.is_off()).then(|| Retain::Policy(policy, Vec::new()));
         self.before.map(|slot| Retain::Before(Slot(slot))).or(policy)
@@ -92,40 +104,62 @@ pub(crate) fn run(args: &RetentionArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
     crate::cli::runtime()?.block_on(async {
         match retain(&cluster, args.order()).await {
-            Ok(history) => write_line(&describe(&history)),
+            Ok(kept) => write_line(&describe(&kept)),
             Err(failure) => Err(unanswered::diagnosed(&cluster, failure).await),
         }
     })
 }
 
+/// The history of a cluster, and the reason why its cuts wait.
+struct Kept {
+    history: History,
+    hold: Option<RetentionHold>,
+}
+
 /// Carries out the order, if there is one, and returns the history after it.
-async fn retain(cluster: &Cluster, order: Option<Retain>) -> Result<History, Failure> {
+async fn retain(cluster: &Cluster, order: Option<Retain>) -> Result<Kept, Failure> {
     let cluster = admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
     let mut leader = Leader { cluster, probe: None };
-    let RetentionReport { current, planned, .. } = leader.ask(order.as_ref(), true).await?;
-    let Some(order) = order.filter(|_| planned != current) else { return Ok(current) };
+    let before = leader.kept().await?;
+    let Some(order) = order else { return Ok(before) };
+    if order == Retain::Resume && before.hold.is_none() {
+        write_line("No cut waits.")?;
+        return Ok(before);
+    }
+    let RetentionReport { current, planned, .. } = leader.ask(Some(&order), true).await?;
+    let ends_hold = match order {
+        Retain::Policy(..) => before.hold == Some(RetentionHold::Suspended),
+        _ => order == Retain::Resume,
+    };
+    if planned == current && !ends_hold {
+        return Ok(before);
+    }
     write_line(&announce(&current, &planned))?;
-    let cuts = planned.entries < current.entries || planned.policy != current.policy;
+    let cuts = planned.entries < current.entries || planned.policy != current.policy || ends_hold;
     let is_off = matches!(order, Retain::Policy(policy, _) if policy.is_off());
-    if cuts && !is_off && !confirm::ask("What is cut cannot be brought back. Go on?") {
+    let name = harmless(leader.cluster.short_name().as_bytes());
+    let question = format!("What is cut from \"{name}\" cannot be brought back. Go on?");
+    if cuts && !is_off && !confirm::ask(&question) {
         return Err(Failure::new(Status::Failed, "nothing has changed"));
     }
-    let is_decided = |history: &History| match order {
-        Retain::Before(slot) => history.first >= slot,
-        _ => history.policy == planned.policy,
+    let is_decided = |kept: &Kept| match order {
+        Retain::Before(slot) => kept.history.first >= slot,
+        _ => kept.history.policy == planned.policy && !(ends_hold && kept.hold.is_some()),
     };
     let start = Instant::now();
     loop {
-        let (mut history, sent) = (leader.ask(Some(&order), false).await?.current, Instant::now());
-        // A cut by age follows the policy in a later slot.
-        while !(is_decided(&history) && history.first >= planned.first)
+        leader.ask(Some(&order), false).await?;
+        let sent = Instant::now();
+        let mut kept = leader.kept().await?;
+        // Beside members of release 0.4.0, a cut by age follows the policy in a later slot.
+        while !(is_decided(&kept) && kept.history.first >= planned.first)
             && sent.elapsed() < REPEAT_INTERVAL
         {
             sleep(POLL_INTERVAL).await;
-            history = leader.ask(None, true).await?.current;
+            kept = leader.kept().await?;
         }
-        if is_decided(&history) {
-            return Ok(history);
+        if is_decided(&kept) {
+            return Ok(kept);
         }
         if start.elapsed() > TIMEOUT {
             return Err(unanswered::no_quorum("the order is not decided yet, but may still be"));
@@ -140,19 +174,33 @@ struct Leader {
 }
 
 impl Leader {
+    async fn kept(&mut self) -> Result<Kept, Failure> {
+        // The hold comes first, so that the history has the cut with which a hold has ended.
+        let hold = self.call(async |probe| probe.retention_hold().await.map(Ok)).await?;
+        Ok(Kept { history: self.ask(None, true).await?.current, hold })
+    }
+
     async fn ask(
         &mut self,
         order: Option<&Retain>,
         is_preview: bool,
     ) -> Result<RetentionReport, Failure> {
+        self.call(async |probe| probe.retention(order.cloned(), is_preview).await).await
+    }
+
+    /// Repeats a request until a leader answers it, or refuses it for good.
+    async fn call<T>(
+        &mut self,
+        request: impl AsyncFn(&mut Probe) -> Result<Result<T, NoChange>, LinkError>,
+    ) -> Result<T, Failure> {
         let start = Instant::now();
         while start.elapsed() < TIMEOUT {
             if self.probe.is_none() {
                 self.probe = admin::wait_for_leader(&self.cluster, None).await.map(|it| it.0);
             }
             let Some(probe) = &mut self.probe else { break };
-            match probe.retention(order.cloned(), is_preview).await {
-                Ok(Ok(report)) => return Ok(report),
+            match request(probe).await {
+                Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(NoChange { why, passes: false })) => return Err(refused(&why)),
                 Ok(Err(_)) | Err(_) => self.probe = None,
             }
@@ -187,17 +235,22 @@ fn announce(current: &History, planned: &History) -> String {
         return format!("{goes}.");
     }
     let (from, to) = (policy(current.policy), policy(planned.policy));
-    format!("The policy changes from \"{from}\" to \"{to}\". {goes}.")
+    // The unit `m` means minutes, and is easily taken for months.
+    let age = planned.policy.max_age_ms.map(|ms| format!(", which keeps {}", span(ms)));
+    format!("The policy changes from \"{from}\" to \"{to}\"{}. {goes}.", age.unwrap_or_default())
 }
 
-fn describe(history: &History) -> String {
+fn describe(Kept { history, hold }: &Kept) -> String {
     let History { first, entries, bytes, .. } = *history;
     let (policy, size) = (policy(history.policy), size(bytes));
-    format!("policy      {policy}\nfirst slot  {first}\nsize        {size} in {entries} entries")
+    let hold = hold.map(|hold| format!("\n{}", hold.warning())).unwrap_or_default();
+    format!(
+        "policy      {policy}\nfirst slot  {first}\nsize        {size} in {entries} entries{hold}"
+    )
 }
 
 /// Formats a policy as the flags that set it.
-fn policy(policy: RetentionPolicy) -> String {
+pub(super) fn policy(policy: RetentionPolicy) -> String {
     let age = policy.max_age_ms.map(|ms| match ms % DAY_MS {
         0 => format!("--max-age {}d", ms / DAY_MS),
         _ => format!("--max-age {}", humantime::format_duration(Duration::from_millis(ms))),

@@ -18,10 +18,10 @@ use crate::wire::introduction::{Connections, Introduction, ServiceVersions};
 
 /// Show the state of each member of a cluster.
 ///
-/// Prints a row for each member. Lines below the table report that nobody leads, wrong clocks, the
-/// version of a service that has several, and the progress of snapshot transfers. If any member has
-/// a certificate, the last line counts the encrypted connections: the links between members, and
-/// the clients. Exit status 69 if no majority answered.
+/// Prints a row for each member. Lines below the table report that nobody leads, wrong clocks, cuts
+/// of the history that wait, the version of a service that has several, and the progress of
+/// snapshot transfers. If any member has a certificate, the last line counts the encrypted
+/// connections: the links between members, and the clients. Exit status 69 if no majority answered.
 ///
 /// The table includes reconfigurations since the cluster file was written, as long as one member in
 /// the file still answers.
@@ -78,6 +78,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
         to_table(&reports)
             + &leaderless
             + &clocks(&reports)
+            + &retention(&reports)
             + &versions(&reports)
             + &transfers(&reports)
             + &encryption(&reports)
@@ -112,6 +113,13 @@ fn clocks(reports: &[MemberReport]) -> String {
     let known = reports.iter().filter_map(|it| it.status.as_ref().ok().zip(it.clocks.as_ref()));
     let best = known.max_by_key(|(status, clocks)| (status.applied, clocks.offsets_ms.len()));
     best.map(|(_, clocks)| clock::warnings(clocks)).unwrap_or_default()
+}
+
+/// Returns a line if cuts of the history wait, from the member that has applied the most.
+fn retention(reports: &[MemberReport]) -> String {
+    let best = reports.iter().max_by_key(|it| it.status.as_ref().ok().map(|status| status.applied));
+    let hold = best.and_then(|report| report.retention_hold);
+    hold.map(|hold| format!("\n{}", hold.warning())).unwrap_or_default()
 }
 
 /// Returns a line with the number of encrypted connections, and a line for each certificate that
@@ -269,7 +277,15 @@ fn pairs(ranges: &[(Slot, Slot)]) -> Vec<[u64; 2]> {
 
 fn to_json(reports: &[MemberReport]) -> String {
     let one = |report: &MemberReport| -> Value {
-        let MemberReport { member, status, view, clocks, connections, introduction } = report;
+        let MemberReport {
+            member,
+            status,
+            view,
+            clocks,
+            retention_hold,
+            connections,
+            introduction,
+        } = report;
         let (id, address) = (member.id.0, &member.address);
         match status {
             Err(error) => json!({ "node": id, "address": address, "error": error.to_string() }),
@@ -282,6 +298,7 @@ fn to_json(reports: &[MemberReport]) -> String {
                 "service_version_newest": versions_of(report).map(|it| it.newest),
                 "clock_offset_ms": clocks.as_ref().and_then(|it| it.offset_ms(member.id)),
                 "log_time_ahead_ms": clocks.as_ref().map(|it| it.log_ahead_ms),
+                "retention_waits": retention_hold.map(|hold| hold.warning()),
                 "incarnation": it.incarnation.0,
                 "role": role(it),
                 "votes": it.votes,

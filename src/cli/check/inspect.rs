@@ -215,6 +215,7 @@ fn describe(command: &Command) -> String {
         Command::Members(members) => format!("members {members}"),
         Command::Activate(version) => format!("activate version {version}"),
         Command::Retain(order) => order.to_string(),
+        Command::TimeCheck(check) => check.to_string(),
         Command::Request(request) => {
             format!(
                 "request {} of {}, {} bytes",

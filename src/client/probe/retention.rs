@@ -4,8 +4,8 @@ use super::Probe;
 use crate::client::LinkError;
 use crate::paxos::{Retain, Slot};
 use crate::wire::client::{FromNode, NoChange, ToNode};
-use crate::wire::protocol::RETENTION;
-use crate::wire::retention::RetentionReport;
+use crate::wire::protocol::{RETENTION, Since, TIME_CHECKS};
+use crate::wire::retention::{RetentionHold, RetentionReport};
 
 impl Probe {
     /// Asks the leader for the history, and for what an order would leave of it. Unless it is a
@@ -27,11 +27,30 @@ impl Probe {
             );
             return Ok(Err(NoChange { why, passes: false }));
         }
+        if order.as_ref().is_some_and(|order| !order.is_known_to(self.link.protocol())) {
+            let why = format!("no cut waits: node {} runs release 0.4.0", self.link.node.0);
+            return Ok(Err(NoChange { why, passes: false }));
+        }
         self.asked += 1;
         let asked = self.asked;
         self.ask(ToNode::Retention { id: asked, order, is_preview }, None, |answer| {
             let FromNode::Retention { id, result } = answer else { return None };
             (id == asked).then_some(result)
+        })
+        .await
+    }
+
+    /// Returns the reason why cuts of the history wait, if they do. Earlier releases never wait.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
+    pub(crate) async fn retention_hold(&mut self) -> Result<Option<RetentionHold>, LinkError> {
+        if self.link.protocol() < TIME_CHECKS {
+            return Ok(None);
+        }
+        self.asked += 1;
+        let asked = self.asked;
+        self.ask(ToNode::RetentionHold { id: asked }, Some(self.timeout / 10), |answer| {
+            let FromNode::RetentionHold { id, hold } = answer else { return None };
+            (id == asked).then_some(hold)
         })
         .await
     }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::paxos::{ClientId, Command, Request, RequestNumber, Retain, RetentionPolicy, Slot};
+use crate::paxos::{
+    ClientId, Command, Request, RequestNumber, Retain, RetentionPolicy, Slot, TimeCheck,
+};
 use crate::rsm::sessions::Session;
 use crate::rsm::versions::testing::Counter;
 use crate::rsm::{Executor, Snapshot, StateMachine};
@@ -48,7 +50,7 @@ fn the_active_version_survives_a_snapshot() {
     assert!(why.contains("version 2 of the service, but this program knows only"), "{why}");
 }
 
-/// Fails if the layout of the retention in a snapshot changes.
+/// Fails if the layout of the retention in a snapshot changes, without or with time checks.
 #[test]
 fn retention_has_a_fixed_layout() {
     let mut executor = after(2, true);
@@ -58,13 +60,24 @@ fn retention_has_a_fixed_layout() {
     for order in [Retain::Policy(policy, Vec::new()), Retain::Before(Slot(2))] {
         executor.apply(executor.applied(), &Command::Retain(order));
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/snapshot.retention");
-    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-        std::fs::write(path, codec::encode(&executor.snapshot())).expect("writable");
-    }
-    let snapshot: Snapshot =
-        codec::decode(&std::fs::read(path).expect("a file")).expect("readable");
+    let snapshot = fixture("snapshot.retention", &executor);
     assert_eq!((snapshot.base().entries, snapshot), (1, executor.snapshot()));
+
+    for (time_ms, previous) in [(100, None), (9000, Some(Slot(6)))] {
+        let check = TimeCheck { time_ms, previous, elapsed_ms: 20, order: None };
+        executor.apply(executor.applied(), &Command::TimeCheck(check));
+    }
+    assert!(executor.retention().waiting().is_some());
+    assert_eq!(fixture("snapshot.aging", &executor), executor.snapshot());
+}
+
+/// Reads a stored snapshot, which `UPDATE_GOLDENFILES` first replaces with that of the executor.
+fn fixture(name: &str, executor: &Executor<Counter>) -> Snapshot {
+    let path = format!("{}/tests/fixtures/{name}", env!("CARGO_MANIFEST_DIR"));
+    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
+        std::fs::write(&path, codec::encode(&executor.snapshot())).expect("writable");
+    }
+    codec::decode(&std::fs::read(path).expect("a file")).expect("readable")
 }
 
 /// Fails if earlier releases, which expect a plain map, can decode a table with activations.

@@ -34,8 +34,8 @@ pub struct Persister<W> {
     wal: Option<W>,
     next_step: u64,
     failed: bool,
-    /// Whether each commit calls [`Wal::mark_versioned`] first.
-    is_versioned: bool,
+    /// The mark that each commit gives the store first.
+    mark: StoreMark,
     /// The batches that are not durable yet, oldest first.
     queue: VecDeque<Batch>,
     /// The number of durable batches.
@@ -63,7 +63,17 @@ struct Batch {
 pub(crate) struct Commit<W> {
     wal: W,
     records: Vec<Record>,
-    is_versioned: bool,
+    mark: StoreMark,
+}
+
+/// The marks by which earlier releases refuse a store, from the weakest to the strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum StoreMark {
+    None,
+    /// See [`Wal::mark_versioned`].
+    Versioned,
+    /// See [`Wal::mark_aging`].
+    Aging,
 }
 
 /// The outcome of a commit, for [`Persister::finish`].
@@ -84,8 +94,12 @@ impl<W: Wal> Commit<W> {
     /// Writes the records, and waits until they are on disk.
     pub(crate) fn run(self) -> Committed<W> {
         let had_records = self.has_records();
-        let Commit { mut wal, records, is_versioned } = self;
-        let mark = |wal: &mut W| if is_versioned { wal.mark_versioned() } else { Ok(()) };
+        let Commit { mut wal, records, mark } = self;
+        let mark = |wal: &mut W| match mark {
+            StoreMark::None => Ok(()),
+            StoreMark::Versioned => wal.mark_versioned(),
+            StoreMark::Aging => wal.mark_aging(),
+        };
         let outcome = match had_records {
             true => wal.check().and_then(|()| mark(&mut wal)).and_then(|()| wal.commit(&records)),
             false => wal.settle(),
@@ -102,7 +116,7 @@ impl<W: Wal> Persister<W> {
             wal: Some(wal),
             next_step: 0,
             failed: false,
-            is_versioned: false,
+            mark: StoreMark::None,
             queue: VecDeque::new(),
             committed: 0,
             durable: Vec::new(),
@@ -196,7 +210,7 @@ impl<W: Wal> Persister<W> {
         let batch = self.queue.front_mut()?;
         let (wal, records) = (self.wal.take()?, mem::take(&mut batch.records));
         records.iter().for_each(|record| observer.hear(Observed::Recorded(record)));
-        Some(Commit { wal, records, is_versioned: self.is_versioned })
+        Some(Commit { wal, records, mark: self.mark })
     }
 
     /// Completes the commit in flight. After an error, the persister must not be used again.
@@ -274,9 +288,9 @@ impl<W: Wal> Persister<W> {
         self.wal_mut().settle()
     }
 
-    /// Marks the store as versioned before the next commit. The log may be busy with one now.
-    pub(crate) fn mark_versioned(&mut self) {
-        self.is_versioned = true;
+    /// Marks the store before the next commit. The log may be busy with one now.
+    pub(crate) fn mark_store(&mut self, mark: StoreMark) {
+        self.mark = self.mark.max(mark);
     }
 
     pub(crate) fn end_founding(&mut self) -> Result<(), W::Error> {

@@ -241,6 +241,12 @@ impl Reader {
                 };
                 return self.replies.send(&FromNode::Retention { id, result }).then_some(());
             }
+            ToNode::RetentionHold { id } => {
+                let (answer, hold) = oneshot::channel();
+                self.shared.jobs.push(Job::RetentionHold(answer), bytes).await?;
+                let hold = hold.await.ok()?;
+                return self.replies.send(&FromNode::RetentionHold { id, hold }).then_some(());
+            }
             ToNode::Order { id, order } => {
                 let result = self.order(order).await?;
                 return self.replies.send(&FromNode::Done { id, result }).then_some(());

@@ -17,7 +17,7 @@ use crate::rsm::frozen::FrozenSnapshot;
 use crate::server::connection::reply_queue::ReplyQueue;
 use crate::server::transport::incoming::Sink;
 use crate::wire::client::{ClockStatus, NoChange, NodeStatus, Order, Refusal};
-use crate::wire::retention::RetentionReport;
+use crate::wire::retention::{RetentionHold, RetentionReport};
 
 /// The maximum size of waiting client jobs in bytes.
 const CLIENTS_BYTES_MAX: usize = 8 << 20;
@@ -65,6 +65,8 @@ pub(crate) enum Job {
     Change(u32, Change, oneshot::Sender<Result<(Slot, Members), NoChange>>),
     /// A request for the retention of history, with an order and whether that is only a preview.
     Retention(Option<Retain>, bool, oneshot::Sender<Result<RetentionReport, NoChange>>),
+    /// A request for the reason why cuts of the history wait.
+    RetentionHold(oneshot::Sender<Option<RetentionHold>>),
     /// This client's connection ended.
     Disconnected(ClientId),
     /// The snapshot writer failed. The node must stop.

@@ -40,6 +40,7 @@ use super::membership::leadership_transfer::LeadershipTransfers;
 use super::membership::reconfiguration::Reconfigurations;
 use super::output::clock_log::ClockLog;
 use super::output::recovery_log::RecoveryLog;
+use super::output::retention_log::RetentionLog;
 use super::output::status_log::{self, StatusLog};
 use super::stats::recorder::StatsRecorder;
 use crate::node::{self, Event, Node, Output};
@@ -127,6 +128,7 @@ pub(super) struct EventLoop<W: Wal, M> {
     is_settled: bool,
     status_log: StatusLog,
     clock_log: ClockLog,
+    retention_log: RetentionLog,
     empty_slots: EmptySlots,
     leadership_transfers: LeadershipTransfers,
     reconfigurations: Reconfigurations,
@@ -151,6 +153,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         peers.reading_runtime.set(inbox.runtime()).expect("a node has one event loop");
         EventLoop {
             empty_slots: EmptySlots::new(node.replica()),
+            retention_log: RetentionLog::new(node.executor().archive().first()),
             node,
             phase: Phase::Peers,
             inbox,
@@ -313,6 +316,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                 | Job::Snapshot(_)
                 | Job::Members(_)
                 | Job::Retention(..)
+                | Job::RetentionHold(_)
                 | Job::Disconnected(_)) => self.deferred.push(job),
             }
         }
@@ -442,6 +446,9 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             }
             Job::Retention(order, is_preview, report) => {
                 let _ = report.send(self.node.retain(order, is_preview));
+            }
+            Job::RetentionHold(hold) => {
+                let _ = hold.send(self.node.retention_hold());
             }
             Job::Snapshot(snapshot) => {
                 let _ = snapshot.send(self.node.freeze());
@@ -590,9 +597,13 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
         let is_beat = self.last_beat.elapsed() >= LIVENESS_INTERVAL;
         if is_beat {
             self.last_beat = Instant::now();
-            self.publisher.set_first_slot(self.node.executor().archive().first());
+            let first = self.node.executor().archive().first();
+            self.publisher.set_first_slot(first);
+            self.retention_log.log_cuts(first, self.node.take_cut_causes());
+            self.retention_log.log_hold(self.node.retention_hold());
             self.node.clock_status().inspect(|status| self.clock_log.log(status));
             self.book.set_versions(self.node.service_versions());
+            self.book.set_aging(self.node.executor().retention().is_aging());
             self.node.evict_sessions(|| self.connections.all());
             self.refusals.log(&self.node);
             self.recorder.publish(&self.node, &self.network);

@@ -103,6 +103,7 @@ pub(super) mod tests {
             snapshot: Slot(0),
             snapshot_pending: None,
             clocks: None,
+            retention_hold: None,
             archive_bytes: 0,
             sessions: 0,
             tables: Vec::new(),

@@ -18,6 +18,7 @@ use super::exposition::{self, MetricsPage};
 use crate::net::tls::Tls;
 use crate::server::{Callers, Stats};
 use crate::wire::client::Role;
+use crate::wire::retention::RetentionHold;
 
 /// The time limit for reading the free disk space. After a timeout, the scrape omits that metric.
 const STATVFS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -250,7 +251,19 @@ fn clocks(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
         "indelible_log_time_ahead_seconds",
         "How far log time is ahead of the clocks of a majority.",
         clocks.map_or(0, |it| it.log_ahead_ms) as f64 / 1000.0,
-    )
+    )?;
+    let (is_suspended, step_ms) = match stats.retention_hold {
+        Some(RetentionHold::Suspended) => (true, 0),
+        Some(RetentionHold::Step { step_ms, .. }) => (false, step_ms),
+        None => (false, 0),
+    };
+    page.gauge(
+        "indelible_retention_waiting_step_seconds",
+        "Size of the steps of log time that do not age the history yet.",
+        step_ms as f64 / 1000.0,
+    )?;
+    let help = "Whether the retention policy is suspended since a restore.";
+    page.gauge("indelible_retention_suspended", help, u64::from(is_suspended))
 }
 
 fn callers(page: &mut MetricsPage<'_>, callers: &Callers, stats: Option<&Stats>) -> fmt::Result {

@@ -21,6 +21,7 @@ use crate::rsm::TableUsage;
 use crate::server::transport::outgoing::Traffic;
 use crate::wire::client::{ClockStatus, NodeStatus};
 use crate::wire::introduction::ServiceVersions;
+use crate::wire::retention::RetentionHold;
 
 /// The place where a server publishes its statistics. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -51,6 +52,9 @@ pub struct Stats {
     pub(crate) snapshot_pending: Option<Instant>,
     /// The members' clocks and log time; `None` while too few members report their clocks.
     pub clocks: Option<ClockStatus>,
+    /// The reason why cuts of the history wait, if they do.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
+    pub(crate) retention_hold: Option<RetentionHold>,
     /// The size of the archive in bytes.
     pub archive_bytes: u64,
     /// The number of sessions of clients.

@@ -134,6 +134,7 @@ impl StatsRecorder {
             snapshot: node.snapshot_slot(),
             snapshot_pending: counters.snapshots.values().min().copied(),
             clocks: node.clock_status(),
+            retention_hold: node.retention_hold(),
             archive_bytes: node.executor().archive().extent().bytes,
             sessions: node.executor().sessions().len(),
             tables: node.tables(),

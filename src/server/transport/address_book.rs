@@ -32,7 +32,7 @@ use crate::paxos::{self, Digest, Incarnation, NodeId};
 use crate::wire::introduction::{
     Configuration, Connections, Introduction, Members, Place, ServiceVersions, Stores,
 };
-use crate::wire::protocol::{NEWEST, VERSIONS};
+use crate::wire::protocol::{NEWEST, TIME_CHECKS, VERSIONS};
 
 #[doc(hidden)]
 pub use crate::compat::address_book::*;
@@ -53,6 +53,8 @@ pub struct AddressBook {
     silence: Option<Duration>,
     service: &'static str,
     versions: watch::Sender<ServiceVersions>,
+    /// Whether the state holds time checks, which programs before release 0.5.0 cannot follow.
+    is_aging: watch::Sender<bool>,
     /// The state with which the cluster began, if it was restored from a backup.
     restored: Option<Digest>,
     /// The certificate of this node, if it has one.
@@ -116,6 +118,7 @@ impl AddressBook {
             silence: None,
             service: "",
             versions: watch::Sender::new(ServiceVersions::FIRST),
+            is_aging: watch::Sender::new(false),
             restored: None,
             tls: None,
             links: Tally::default(),
@@ -336,6 +339,23 @@ impl AddressBook {
         self.versions.send_if_modified(|known| std::mem::replace(known, versions) != versions);
     }
 
+    /// Records whether the state holds time checks.
+    pub(crate) fn set_aging(&self, is_aging: bool) {
+        self.is_aging.send_if_modified(|known| std::mem::replace(known, is_aging) != is_aging);
+    }
+
+    /// Refuses a member with this protocol if its release cannot follow the log. It would else
+    /// miss commands, and fall behind without knowing why.
+    pub(crate) fn check_member_release(&self, protocol: u16) -> Result<(), String> {
+        self.check_release(protocol)?;
+        if protocol >= TIME_CHECKS || !*self.is_aging.borrow() {
+            return Ok(());
+        }
+        Err("the cluster uses time checks, which programs before release 0.5.0 do not know: \
+             upgrade the program that calls"
+            .to_owned())
+    }
+
     /// Refuses a program with this protocol if its release cannot run the active service version.
     pub(crate) fn check_release(&self, protocol: u16) -> Result<(), String> {
         let active = self.versions.borrow().active;
@@ -348,11 +368,17 @@ impl AddressBook {
         ))
     }
 
-    /// Waits until [`check_release`](AddressBook::check_release) refuses this protocol.
+    /// Waits until [`check_member_release`](Self::check_member_release) refuses this protocol.
     pub(crate) async fn outdates(&self, protocol: u16) {
         let mut versions = self.versions.subscribe();
-        // The sender lives as long as the book.
-        while self.check_release(protocol).is_ok() && versions.changed().await.is_ok() {}
+        let mut is_aging = self.is_aging.subscribe();
+        while self.check_member_release(protocol).is_ok() {
+            // The senders live as long as the book.
+            tokio::select! {
+                _ = versions.changed() => (),
+                _ = is_aging.changed() => (),
+            }
+        }
     }
 
     /// Returns the protocol for the next connection to a member.

@@ -341,7 +341,7 @@ fn validate(hello: &Hello, me: &Identity, book: &AddressBook) -> Result<(), Stri
         Caller::Peer { address, .. } if !is_address(address) => {
             Err(format!("{address:?} is not HOST:PORT"))
         }
-        Caller::Peer { .. } => book.check_release(hello.protocol),
+        Caller::Peer { .. } => book.check_member_release(hello.protocol),
     }
 }
 

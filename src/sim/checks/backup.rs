@@ -3,17 +3,36 @@
 //!
 //! A backup that reports no missing writes must hold every slot that any node has applied, and so
 //! every acknowledged write. A majority's stores must give such a complete backup, unless the
-//! members have changed or a store was lost or damaged.
+//! members have changed or a store was lost or damaged. A restore must give back all of it.
 
 use fastrand::Rng;
 
-use crate::paxos::{AcceptorState, Incarnation, NodeId};
+use crate::paxos::{AcceptorState, Command, Incarnation, NodeId, TimeCheck};
 use crate::rsm::Executor;
 use crate::sim::world::World;
 use crate::sim::world::archive::without_logging;
 use crate::sim::world::state_machine::SimStateMachine;
 use crate::storage::wal::Identity;
 use crate::tools::backup::{Log, Stores, StoresError};
+
+/// Restores a backup, and lets the new cluster begin ten years later.
+///
+/// # Panics
+///
+/// Panics if that cuts an entry, or expires a key or a producer.
+fn check_restore(mut executor: Executor<SimStateMachine>) {
+    const LATER_MS: u64 = 3650 * 86_400_000;
+    let kept = |it: &Executor<SimStateMachine>| (it.archive().first(), it.machine().all_rows());
+    let before = kept(&executor);
+    let mut snapshot = executor.snapshot();
+    snapshot.clear_aging();
+    snapshot.mark_restored(false);
+    executor.restore(&snapshot);
+    let time_ms = snapshot.time_ms + LATER_MS;
+    let check = TimeCheck { time_ms, previous: None, elapsed_ms: 0, order: None };
+    executor.apply(executor.applied(), &Command::TimeCheck(check));
+    assert_eq!(kept(&executor), before, "aging: a restore does not give back all of the backup");
+}
 
 impl World {
     /// Sometimes checks a backup while faults happen. The probability falls with each crash.
@@ -65,6 +84,7 @@ impl World {
                 if recovered.incomplete.is_none() {
                     self.compare_backup(nodes, &backup);
                 }
+                check_restore(backup);
                 recovered.incomplete
             }
             Err(gap @ StoresError::Gap { .. }) => Some(gap.to_string()),

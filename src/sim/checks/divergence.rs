@@ -16,6 +16,7 @@ use crate::paxos::invariants;
 use crate::paxos::{
     Ballot, Config, Difference, Digest, Echo, Incarnation, Members, Message, NodeId, Slot,
 };
+use crate::rsm::retention::Causes;
 use crate::rsm::{Executor, Flip, Flipped, Rolling, StateMachine};
 use crate::sim::faults::scenario::Scenario;
 use crate::sim::lock::checks::AppliedSlot;
@@ -36,6 +37,8 @@ pub(crate) struct Divergence {
     reference: Executor<SimStateMachine>,
     /// The slots applied since the last `take_applied`, or `None` if no check needs them.
     unchecked: Option<Vec<AppliedSlot>>,
+    /// The first slot after each cut by age alone, by the slot of the cut, until it is checked.
+    cuts_by_age: BTreeMap<Slot, Slot>,
     /// The hashes of the correct state after each slot (`states`), and at the slots where nodes
     /// compare their states (`checkpoints`).
     states: BTreeMap<Slot, u64>,
@@ -89,6 +92,7 @@ impl Divergence {
             states: [(Slot(0), hash(&reference))].into(),
             reference,
             unchecked: (scenario.tenancy.holders + scenario.polling.voters > 0).then(Vec::new),
+            cuts_by_age: BTreeMap::new(),
             checkpoints: BTreeMap::new(),
             checked: BTreeMap::new(),
             wrong: BTreeSet::new(),
@@ -195,6 +199,9 @@ impl Divergence {
                 return;
             }
             let applied = self.reference.apply(slot, command);
+            if self.reference.take_cut_causes() == (Causes { age: true, ..Causes::default() }) {
+                self.cuts_by_age.insert(slot, self.reference.archive().first());
+            }
             if let Some(unchecked) = &mut self.unchecked {
                 unchecked.push(AppliedSlot { slot, command: command.clone(), applied });
             }
@@ -208,6 +215,10 @@ impl Divergence {
     pub(crate) fn take_applied(&mut self, checks: &Checks) -> Vec<AppliedSlot> {
         self.learn(checks);
         self.unchecked.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    pub(crate) fn take_cuts_by_age(&mut self) -> BTreeMap<Slot, Slot> {
+        std::mem::take(&mut self.cuts_by_age)
     }
 
     pub(crate) fn reference(&self) -> &Executor<SimStateMachine> {

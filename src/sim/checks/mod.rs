@@ -11,6 +11,7 @@
 //! during faults. The clients' [`history`] is checked twice: in slot order ([`slot_order`]), and by
 //! a search that ignores slots ([`linearizability`]).
 
+pub(super) mod aging;
 pub(super) mod audit;
 pub(super) mod backup;
 pub(super) mod claims;

@@ -1,7 +1,8 @@
 //! Checks the room of the service `all` against a model that reads only the decided log.
 //!
 //! - *Names*: a name has one owner at a time, and only the owner writes under it.
-//! - *Keys*: an idempotency key gives one line, however often it is repeated before it expires.
+//! - *Keys*: an idempotency key gives one line, however often it is repeated within ten minutes of
+//!   true time, whatever log time does.
 //! - *Deadlines*: a poll takes no vote from its deadline on, and closes once, and not early.
 //! - *Hiding*: every node shows a line without its text if, and only if, the line is hidden.
 
@@ -21,12 +22,19 @@ struct RoomModel {
     time_ms: u64,
     /// The owner's secret for each claimed name, by lower-case name. Token names are separate.
     owners: BTreeMap<Vec<u8>, Proof>,
-    /// The time at which each key of a name expires.
+    /// The true time from which each key of a name may be forgotten.
     keys: BTreeMap<(Vec<u8>, IdempotencyKey), u64>,
     /// The deadline of each open poll.
     open: BTreeMap<PollId, u64>,
     /// The hidden lines, each with the slot in which it was hidden.
     hidden: BTreeMap<Slot, Slot>,
+}
+
+/// What the world knows of a slot.
+#[derive(Clone, Copy)]
+struct Applied {
+    true_ms: u64,
+    has_entry: bool,
 }
 
 fn name(by: &Actor) -> Vec<u8> {
@@ -35,20 +43,16 @@ fn name(by: &Actor) -> Vec<u8> {
 
 impl RoomModel {
     /// Applies a decided command, and returns the line that it must add.
-    fn apply(&mut self, command: &paxos::Command) -> Option<Message> {
-        if let paxos::Command::Wake(at_ms) = command {
-            self.time_ms = self.time_ms.max(*at_ms);
-        }
+    fn apply(&mut self, command: &paxos::Command, applied: Applied) -> Option<Message> {
+        self.time_ms = self.time_ms.max(command.time_ms().unwrap_or(0));
         if let paxos::Command::SetTime(to_ms) = command {
             let by_ms = self.time_ms.saturating_sub(*to_ms);
             self.time_ms -= by_ms;
-            let deadlines = self.keys.values_mut().chain(self.open.values_mut());
-            deadlines.for_each(|at_ms| *at_ms = at_ms.saturating_sub(by_ms));
+            self.open.values_mut().for_each(|at_ms| *at_ms = at_ms.saturating_sub(by_ms));
         }
         let request = command.request()?;
-        self.time_ms = self.time_ms.max(request.time_ms);
         match Command::decode(&request.body)? {
-            Command::Say { by, key, text } => return self.say(by, key, text),
+            Command::Say { by, key, text } => return self.say(by, key, text, applied),
             Command::Claim { by } => _ = self.owners.entry(name(&by)).or_insert(by.proof),
             Command::Free { by, .. } if self.owners.get(&name(&by)) == Some(&by.proof) => {
                 self.owners.remove(&name(&by));
@@ -58,17 +62,25 @@ impl RoomModel {
         None
     }
 
-    fn say(&mut self, by: Actor, key: Option<IdempotencyKey>, text: Bytes) -> Option<Message> {
+    fn say(
+        &mut self,
+        by: Actor,
+        key: Option<IdempotencyKey>,
+        text: Bytes,
+        applied: Applied,
+    ) -> Option<Message> {
         let owner = self.owners.get(&name(&by)).copied().unwrap_or(Proof::None);
         if by.proof != owner && by.proof != Proof::Token {
             return None;
         }
         if let Some(key) = key {
-            let expires_ms = self.keys.entry((name(&by), key)).or_default();
-            if self.time_ms < *expires_ms {
+            let key = (name(&by), key);
+            // A key may outlive its time, so only the archive can tell that it has gone.
+            let is_known = |until_ms: &u64| applied.true_ms < *until_ms || !applied.has_entry;
+            if self.keys.get(&key).is_some_and(is_known) {
                 return None;
             }
-            *expires_ms = self.time_ms + KEY_TTL_MS;
+            self.keys.insert(key, applied.true_ms + KEY_TTL_MS);
         }
         Some(Message { sender: by.name.shown, text })
     }
@@ -103,13 +115,15 @@ impl World {
     /// # Panics
     ///
     /// Panics if the archive differs from the model, or if a node shows a line wrongly.
-    pub(super) fn check_room(&self) -> BTreeSet<Slot> {
+    pub(crate) fn check_room(&self) -> BTreeSet<Slot> {
         let reference = self.divergence.reference();
         let entries = BTreeMap::from_iter(reference.archive().stored_page(Slot(0), usize::MAX));
         let (mut model, mut lines) = (RoomModel::default(), BTreeSet::new());
         for (slot, command) in self.checks.log().take_while(|(slot, _)| *slot < reference.applied())
         {
-            let expected = model.apply(command);
+            let true_ms = self.aging.applied_at.get(&slot).copied().unwrap_or(self.fastest_clock());
+            let applied = Applied { true_ms, has_entry: entries.contains_key(&slot) };
+            let expected = model.apply(command, applied);
             let event = entries.get(&slot).and_then(|entry| Event::decode(entry));
             event.iter().for_each(|event| model.check_event(slot, event));
             let line = event.and_then(|event| event.into_line()?.message());

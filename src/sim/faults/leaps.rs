@@ -1,21 +1,23 @@
-//! Wall clocks that leap by years, in half of the seeds whose clocks jump.
+//! Wall clocks that leap by years, in half of the seeds whose clocks jump or whose history is cut.
 //!
 //! In these runs the nodes exchange the reports of their clocks. One machine's clock is years ahead
 //! or behind from time to time, and log time must not follow it. In half of the runs, a bad time
 //! server also puts all clocks ahead once. An admin then sets log time back, and the checks of
-//! polls and of the room demand that each deadline keeps its remaining time.
+//! polls and of the room demand that each deadline keeps its remaining time. In a third of the
+//! runs, all machines are off for weeks once. None of this may age anything (`checks::aging`).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use fastrand::Rng;
 
+use super::retention::Retainer;
 use super::scenario::Scenario;
 use crate::paxos::{Envelope, NodeId};
 use crate::sim::world::World;
-use crate::sim::world::clocks::Clocks;
 
-const YEAR_TICKS: i64 = 365 * 86_400_000;
+const DAY_TICKS: u64 = 86_400_000;
+const YEAR_TICKS: i64 = 365 * DAY_TICKS as i64;
 
 /// A bound on the error of the majority time without any leap. A node with a wrong monotonic clock
 /// extrapolates reports wrongly until they expire.
@@ -35,6 +37,10 @@ struct Leap {
 pub(crate) struct Leaps {
     rng: Rng,
     leaps: Vec<Leap>,
+    /// Whether the nodes exchange reports.
+    is_on: bool,
+    /// The time at which all machines go off, and the true time until they return.
+    outage: Option<(u64, u64)>,
     /// The reports that each node gets after its next tick.
     inboxes: BTreeMap<NodeId, Vec<Envelope>>,
     /// The time of the admin's next check of log time.
@@ -47,7 +53,9 @@ impl Leaps {
     pub(crate) fn new(seed: u64, scenario: &Scenario) -> Leaps {
         let mut rng = Rng::with_seed(seed ^ 0x1EA9_5EED);
         let mut leaps = Vec::new();
-        if scenario.polling.steps > 0.0 && scenario.process.released.is_empty() && rng.bool() {
+        let mut outage = None;
+        let has_use = scenario.polling.steps > 0.0 || Retainer::new(seed, scenario).mean_ticks > 0;
+        if has_use && scenario.process.released.is_empty() && rng.bool() {
             let wrong = Some(NodeId(rng.u16(0..scenario.members)));
             for node in [wrong, wrong, wrong, wrong.filter(|_| rng.bool())] {
                 let start = rng.u64(0..scenario.storm_ticks);
@@ -55,12 +63,26 @@ impl Leaps {
                 let sign = if node.is_some() && rng.bool() { -1 } else { 1 };
                 leaps.push(Leap { during, node, offset: sign * rng.i64(1..=10) * YEAR_TICKS });
             }
+            if scenario.process.crash_ticks > 0 && rng.u8(0..3) == 0 {
+                outage = Some((rng.u64(0..scenario.storm_ticks), rng.u64(1..200) * DAY_TICKS));
+            }
         }
-        Leaps { rng, leaps, inboxes: BTreeMap::new(), admin_due: 0, is_admin_blocked: false }
+        let is_on = !leaps.is_empty();
+        let inboxes = BTreeMap::new();
+        Leaps { rng, leaps, is_on, outage, inboxes, admin_due: 0, is_admin_blocked: false }
+    }
+
+    /// Makes exactly these leaps: each of a machine or of all, during a time, and by an offset.
+    #[cfg(test)]
+    pub(crate) fn scripted(
+        leaps: impl Iterator<Item = (Option<NodeId>, Range<u64>, i64)>,
+    ) -> Leaps {
+        let leaps = leaps.map(|(node, during, offset)| Leap { during, node, offset }).collect();
+        Leaps { leaps, is_on: true, ..Leaps::new(0, &Scenario::calm(3, 64)) }
     }
 
     pub(crate) fn are_on(&self) -> bool {
-        !self.leaps.is_empty()
+        self.is_on
     }
 
     /// Returns the offset that a leap adds to a machine's clock now.
@@ -103,6 +125,19 @@ impl World {
             }
         }
         self.run_admin(id);
+        let is_due = |(at, _): &mut (u64, u64)| self.faults && *at <= self.now;
+        if let Some((_, lasts_ms)) = self.leaps.outage.take_if(is_due) {
+            self.outage(lasts_ms);
+        }
+    }
+
+    /// Turns all machines off for this long in true time.
+    pub(crate) fn outage(&mut self, lasts_ms: u64) {
+        for node in self.members() {
+            self.crash_for(node, "loses power with all others", self.scenario.election_ticks);
+        }
+        self.leaps.inboxes.clear();
+        self.clocks.outages_ms += lasts_ms;
     }
 
     /// Sets log time back if this node leads, and warns that log time is ahead.
@@ -132,7 +167,8 @@ impl World {
         if !self.leaps.are_on() || self.leaps.have_all_leapt(self.now) {
             return;
         }
-        let ahead = self.divergence.reference().time_ms().saturating_sub(Clocks::right(self.now));
+        let ahead =
+            self.divergence.reference().time_ms().saturating_sub(self.clocks.right(self.now));
         assert!(
             ahead <= self.clocks.was_ahead(self.now) + ERROR_TICKS
                 || self.checks.had_one_member_since(0),
@@ -150,7 +186,9 @@ mod tests {
     fn run_seeds(has_time_server: bool) {
         let fits = |seed: &u64| {
             let leaps = Leaps::new(*seed, &Scenario::draw(*seed, Some(3)));
-            leaps.are_on() && leaps.have_all_leapt(u64::MAX) == has_time_server
+            Scenario::draw(*seed, Some(3)).polling.steps > 0.0
+                && leaps.are_on()
+                && leaps.have_all_leapt(u64::MAX) == has_time_server
         };
         let findings = run_many((0..).filter(fits).take(count(12, 60)), Some(3), |_| true);
         assert_eq!(findings.failed, None);

@@ -13,6 +13,9 @@ use crate::sim::world::World;
 /// The mean number of orders in a run.
 const ORDERS: u64 = 12;
 
+/// An age that no entry reaches in a run, but that a leap or an outage exceeds.
+const LONG_AGE_MS: u64 = 30 * 86_400_000;
+
 /// The admin who gives the orders.
 #[derive(Debug)]
 pub(crate) struct Retainer {
@@ -40,7 +43,11 @@ impl World {
         let order = if rng.bool() {
             Retain::Before(Slot(decided.saturating_sub(rng.u64(0..30))))
         } else {
-            let age = rng.bool().then(|| rng.u64(1..=storm));
+            let age = match rng.u8(0..4) {
+                0 => None,
+                1 => Some(LONG_AGE_MS),
+                _ => Some(rng.u64(1..=storm / 4)),
+            };
             let bytes = rng.bool().then(|| rng.u64(0..4000));
             Retain::Policy(RetentionPolicy::new(age, bytes), Vec::new())
         };

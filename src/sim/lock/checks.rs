@@ -67,13 +67,14 @@ impl LockChecker {
             ) if state_machine::holder(request.client).is_some() => {
                 self.on_request(*slot, request, outcome);
             }
-            (Command::SetTime(_), _) => self.topics.on_set_time(),
             (Command::End(session), _) => self.on_end(*session),
             (
                 Command::Request(_)
                 | Command::RequestAfter(..)
                 | Command::Noop
                 | Command::Wake(_)
+                | Command::SetTime(_)
+                | Command::TimeCheck(_)
                 | Command::Members(_)
                 | Command::Activate(_)
                 | Command::Retain(_),

@@ -97,6 +97,7 @@ impl PollChecker {
                 let deadline = policy.max_age_ms.map(|age_ms| oldest + age_ms);
                 self.earliest = self.earliest.into_iter().chain(deadline).min();
             }
+            (Command::TimeCheck(check), _) => self.time_ms = self.time_ms.max(check.time_ms),
             (
                 Command::Noop | Command::Members(_) | Command::Activate(_) | Command::Retain(_),
                 _,

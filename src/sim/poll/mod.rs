@@ -14,7 +14,6 @@ pub(super) mod workload;
 
 use super::lock::LATE_ELECTIONS;
 use super::world::World;
-use super::world::clocks::Clocks;
 use super::world::connection::{Party, Sent};
 use super::world::queue::SimEvent;
 use crate::node::Output;
@@ -179,7 +178,7 @@ impl World {
         }
         let late = self.living_voters().filter(|voter| !self.is_up_to_date(voter));
         let mut lines: Vec<String> = late.map(|voter| format!("results: {voter:?}")).collect();
-        let hour = Clocks::right(self.now);
+        let hour = self.clocks.right(self.now);
         lines.push(format!("deadlines: it is {hour}, and there are {:?}", self.poll_checker));
         lines
     }

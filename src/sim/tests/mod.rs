@@ -1,5 +1,6 @@
 //! Simulations of chosen scenarios that random seeds would rarely reach.
 
+mod aging;
 pub(super) mod departing_clients;
 mod founding;
 mod retention;

@@ -23,7 +23,7 @@ use crate::rsm::StateMachine;
 use crate::services::all::Reply;
 use crate::services::all::deadline::TimedReply;
 use crate::services::all::topics::{
-    Answer, Append, Command, Once, PRODUCER_TTL_MS, ProducerId, Query, Refusal, Selection,
+    Answer, Append, Command, Once, ProducerId, Query, Refusal, Selection,
 };
 use crate::wire::{codec, service_tag};
 
@@ -34,8 +34,8 @@ pub(crate) struct TopicChecker {
     events: BTreeMap<String, Vec<Slot>>,
     /// The token of the last event under each lock.
     tokens: BTreeMap<Bytes, Slot>,
-    /// The slots of each producer's events, and the time from which it may be forgotten.
-    producers: BTreeMap<ProducerId, (Vec<Slot>, u64)>,
+    /// The slots of each producer's events. No run lasts an hour, so none may be forgotten.
+    producers: BTreeMap<ProducerId, Vec<Slot>>,
     /// A slot from which retention has cut nothing yet. A topic that ends before it may be gone.
     pub(crate) first: Slot,
     /// The kinds of results that appends have had.
@@ -83,15 +83,7 @@ impl TopicChecker {
             return;
         };
         let Some(Once::Sequence { producer, seq }) = append.once else { panic!("no producer") };
-        let (produced, expires_ms) = self.producers.entry(producer).or_default();
-        let begins_again = match appended {
-            Ok((_, true)) | Err(Refusal::SequenceReused) => false,
-            Err(Refusal::OutOfSequence { last }) => last == 0,
-            _ => seq == 1,
-        };
-        if begins_again && time_ms >= *expires_ms {
-            produced.clear();
-        }
+        let produced = self.producers.entry(producer).or_default();
         let events = self.events.entry(append.topic).or_default();
         let (last, count) = (events.last().copied(), produced.len() as u64);
         let is_last = |it: Option<Slot>| it == last || it.is_none() && last < Some(self.first);
@@ -109,7 +101,6 @@ impl TopicChecker {
                 }
                 produced.push(slot);
                 events.push(slot);
-                *expires_ms = time_ms + PRODUCER_TTL_MS;
                 ("event", true)
             }
             Err(Refusal::NotLast { last }) => {
@@ -119,7 +110,7 @@ impl TopicChecker {
             Err(Refusal::NotHeld { last }) => {
                 ("not held", seq > count && !is_held && is_last(last))
             }
-            // The remaining refusals are those of late copies, and of forgotten producers.
+            // The remaining refusals are those of late copies.
             Err(Refusal::OutOfSequence { last }) => {
                 ("other", last == count && !(last..=last + 1).contains(&seq))
             }
@@ -127,11 +118,6 @@ impl TopicChecker {
         };
         self.outcomes.insert(outcome);
         assert!(is_true, "refusals: slot {slot} answers {appended:?} to {seq} after {count}");
-    }
-
-    /// Records that log time is set back. It may have been far enough ahead to end any producer.
-    pub(crate) fn on_set_time(&mut self) {
-        self.producers.values_mut().for_each(|(_, expires_ms)| *expires_ms = 0);
     }
 }
 

@@ -25,15 +25,20 @@ impl World {
         self.clients.len() + self.holders.len() + self.voters.len()
     }
 
+    /// Reads a monotonic clock that no node's clock outruns.
+    pub(crate) fn fastest_clock(&self) -> u64 {
+        let drift = if self.scenario.process.drift { DRIFT_MAX } else { 1 };
+        self.now * drift.max(self.scenario.tenancy.fastest) + self.clock_jumps
+    }
+
     /// Returns the time and the node views for a party's turn.
     ///
     /// A lease is safe only if no node's clock runs faster than the client's. The parties' clock
     /// therefore runs at the maximum rate of a node's clock, and jumps with every node's clock.
     pub(crate) fn context(&self) -> TurnContext {
-        let drift = if self.scenario.process.drift { DRIFT_MAX } else { 1 };
         TurnContext {
             now: self.now,
-            clock: self.now * drift.max(self.scenario.tenancy.fastest) + self.clock_jumps,
+            clock: self.fastest_clock(),
             nodes: self.members().map(|node| self.view(node)).collect(),
             faults: self.faults,
             is_muted: self.is_muted(),

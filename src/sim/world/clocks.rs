@@ -19,6 +19,8 @@ pub(crate) struct Clocks {
     are_right: bool,
     /// The latest time that any clock has ever shown, apart from leaps.
     latest: u64,
+    /// The true time that has passed in outages of all machines, which take no ticks.
+    pub(crate) outages_ms: u64,
 }
 
 /// The errors of a node's clock: its offset and its speed.
@@ -45,23 +47,25 @@ impl Clocks {
             rate: rng.u64(slow..=fast),
         };
         let errors = (0..members).map(error).collect();
-        Clocks { rng, polling, errors, are_right: false, latest: 0 }
+        Clocks { rng, polling, errors, are_right: false, latest: 0, outages_ms: 0 }
     }
 
-    pub(crate) fn right(now: u64) -> u64 {
-        BEGIN + now
+    /// The true time.
+    pub(crate) fn right(&self, now: u64) -> u64 {
+        BEGIN + self.outages_ms + now
     }
 
     fn show(&mut self, node: NodeId, now: u64) -> u64 {
         if self.are_right {
-            return Clocks::right(now);
+            return self.right(now);
         }
         let PollWorkload { skew_ticks, steps, .. } = self.polling;
         let error = &mut self.errors[usize::from(node.0)];
         if steps > 0.0 && self.rng.f64() < steps {
             error.ahead = self.rng.u64(0..=skew_ticks * 2);
         }
-        let shown = BEGIN + now * error.rate / TRUE_RATE + error.ahead - skew_ticks;
+        let shown =
+            BEGIN + self.outages_ms + now * error.rate / TRUE_RATE + error.ahead - skew_ticks;
         self.latest = self.latest.max(shown);
         shown
     }
@@ -72,7 +76,7 @@ impl Clocks {
 
     /// Returns how far the latest time that any clock has shown is ahead of the true time.
     pub(crate) fn was_ahead(&self, now: u64) -> u64 {
-        self.latest.saturating_sub(Clocks::right(now))
+        self.latest.saturating_sub(self.right(now))
     }
 }
 
@@ -90,7 +94,7 @@ impl World {
         let tick = machine.tick(now);
         let is_asked = machine.node.as_ref().is_some_and(|node| node.deadline().is_some());
         let mut events = vec![tick];
-        if is_asked || self.leaps.are_on() {
+        if is_asked || self.leaps.are_on() || self.retainer.mean_ticks > 0 {
             events.push(Event::Clock(self.wall_clock(node)));
         }
         events

@@ -26,6 +26,7 @@ mod subscriber;
 use fastrand::Rng;
 
 use super::checks::Checks;
+use super::checks::aging::AgingChecker;
 use super::checks::divergence::Divergence;
 use super::checks::history::History;
 use super::checks::snapshot_schedule::SnapshotSchedule;
@@ -84,6 +85,7 @@ pub(super) struct World {
     pub(super) poll_checker: PollChecker,
     pub(super) clocks: Clocks,
     pub(super) leaps: Leaps,
+    pub(super) aging: AgingChecker,
     pub(super) net: Net,
     pub(super) late_duplicates: LateDuplicates,
     pub(super) late_commits: LateCommits,
@@ -163,6 +165,7 @@ impl World {
             poll_checker: PollChecker::default(),
             clocks: Clocks::new(seed, machines_max, scenario.polling),
             leaps: Leaps::new(seed, &scenario),
+            aging: AgingChecker::default(),
             net: Net::new(machines_max, scenario.election_ticks, scenario.network.clone())
                 .with_bandwidth(seed),
             late_duplicates: LateDuplicates::new(scenario.network.kept),
@@ -405,6 +408,7 @@ impl World {
                 self.check_activations();
                 self.check_decisions();
                 self.check_log_time();
+                self.check_aging();
                 let outputs = outputs.into_iter().filter_map(|it| self.check_refusal(node, it));
                 self.reply(node, busy, outputs.collect());
                 None

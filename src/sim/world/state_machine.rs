@@ -232,7 +232,7 @@ impl ChatSummary {
 impl Default for SimStateMachine {
     fn default() -> SimStateMachine {
         let mut all = All::default();
-        all.activate(all.newest_version());
+        (2..=all.newest_version()).for_each(|version| all.activate(version));
         let (seen, freezing) = Default::default();
         SimStateMachine { all, seen, freezing, is_old: false, new_commands: None }
     }
@@ -242,6 +242,11 @@ impl SimStateMachine {
     /// Returns this machine as that of a program with this newest version.
     pub(crate) fn knowing(self, newest: u32) -> SimStateMachine {
         SimStateMachine { is_old: newest < NEWEST_VERSION, ..self }
+    }
+
+    /// The number of keys and producers.
+    pub(crate) fn all_rows(&self) -> Option<usize> {
+        self.all.expiring_rows()
     }
 
     pub(crate) fn new(freezing: Freezing) -> SimStateMachine {
@@ -311,6 +316,15 @@ impl StateMachine for SimStateMachine {
 
     fn set_time_back(&mut self, from_ms: u64, to_ms: u64) {
         self.all.set_time_back(from_ms, to_ms);
+    }
+
+    /// Like `all`, this service asks for time checks only in a version that no old program runs.
+    fn expiring_rows(&self) -> Option<usize> {
+        self.new_commands.and(self.all.expiring_rows())
+    }
+
+    fn elapse(&mut self, measured_ms: u64) {
+        self.all.elapse(measured_ms);
     }
 
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {

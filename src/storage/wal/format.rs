@@ -31,7 +31,7 @@ use super::service;
 use super::sled_log::SledLog;
 use super::store::{Options, Store, take_lock};
 use super::tail;
-use crate::paxos::{self, AcceptorState, Digest, Incarnation, NodeId, Record, Slot};
+use crate::paxos::{self, AcceptorState, Digest, Incarnation, NodeId, Record, Slot, StoreMark};
 use crate::storage::disk::ballast::{self, Ballast};
 use crate::storage::disk::lock::Lock;
 use crate::storage::disk::{space, sync};
@@ -141,9 +141,14 @@ impl Store {
         (format == IdentityFormat::Founding).then_some(identity)
     }
 
-    /// Marks a store that is not open, like [`Wal::mark_versioned`](crate::paxos::Wal).
-    pub(crate) fn mark_versioned_at(path: &Path, identity: &Identity) -> Result<(), Error> {
-        identity.write(&path.join("identity"), IdentityFormat::Versioned)
+    /// Marks a store that is not open, so that earlier releases refuse it.
+    pub(crate) fn mark_at(path: &Path, identity: &Identity, mark: StoreMark) -> Result<(), Error> {
+        let format = match mark {
+            StoreMark::None => return Ok(()),
+            StoreMark::Versioned => IdentityFormat::Versioned,
+            StoreMark::Aging => IdentityFormat::Aging,
+        };
+        identity.write(&path.join("identity"), format)
     }
 
     /// Whether this folder has a finished store that was made to replace a lost one.

@@ -4,7 +4,8 @@
 //! releases refuse version 2. That is intended, since they would let the store vote too early.
 //!
 //! Version 3 flags a store that has seen the activation of a service version. Older releases would
-//! take its log or its snapshots for damaged, and refuse that version as well.
+//! take its log or its snapshots for damaged, and refuse that version as well. Version 4 does the
+//! same for time checks, which release 0.4.0 does not know.
 
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -37,6 +38,7 @@ pub(super) enum IdentityFormat {
     Plain = 1,
     Founding = 2,
     Versioned = 3,
+    Aging = 4,
 }
 
 impl IdentityFormat {
@@ -119,7 +121,8 @@ impl Identity {
         }
         let format = match FILE.read(path) {
             Err(Error::Newer { found: 2, .. }) => IdentityFormat::Founding,
-            Err(Error::Newer { .. }) => IdentityFormat::Versioned,
+            Err(Error::Newer { found: 3, .. }) => IdentityFormat::Versioned,
+            Err(Error::Newer { .. }) => IdentityFormat::Aging,
             read => return Ok((read?.ok_or_else(missing)?, IdentityFormat::Plain)),
         };
         Ok((format.file().read(path)?.ok_or_else(missing)?, format))
@@ -135,7 +138,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::paxos::{Command, Record, Slot, Wal};
+    use crate::paxos::{Command, Record, Slot, TimeCheck, Wal};
     use crate::storage::wal::{Options, Store};
 
     /// Fails if the founding flag changes its encoding, or is readable in the released format. Also
@@ -155,8 +158,8 @@ mod tests {
         assert_eq!(FILE.read(&file).expect("the format of the releases"), Some(identity));
     }
 
-    /// Fails if an activation reaches the log of a store that releases open, if any other command
-    /// ends downgrades, or if the format changes its encoding.
+    /// Fails if an activation or a time check reaches the log of a store that releases open, if any
+    /// other command ends downgrades, or if the format changes its encoding.
     #[test]
     fn an_activation_marks_the_store() {
         let folder = tempfile::tempdir().expect("a folder");
@@ -171,6 +174,14 @@ mod tests {
         });
         assert_eq!(formats.collect::<Vec<_>>(), [1, 3, 3]);
         let fixture = include_bytes!("../../../tests/fixtures/identity.v3");
+        assert_eq!(fs::read(&file).expect("written"), fixture);
+
+        let check = TimeCheck { time_ms: 1, previous: None, elapsed_ms: 0, order: None };
+        for (slot, command) in (3..).zip([Command::TimeCheck(check), Command::Activate(3)]) {
+            let learned = Record::Learned { first: Slot(slot), commands: vec![command] };
+            Store::open(path).expect("opens").commit(&[learned]).expect("written");
+        }
+        let fixture = include_bytes!("../../../tests/fixtures/identity.v4");
         assert_eq!(fs::read(&file).expect("written"), fixture);
     }
 }

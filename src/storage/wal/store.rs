@@ -49,7 +49,7 @@ use crate::storage::disk::failure::FirstFailure;
 use crate::storage::disk::lock::{Lock, Refusal};
 use crate::storage::disk::presence::Presence;
 use crate::storage::disk::{hook, sync};
-use crate::wire::protocol::{Since, VERSIONS};
+use crate::wire::protocol::{Since, TIME_CHECKS, VERSIONS};
 
 const LOG_TARGET: &str = "indelible::wal::store";
 
@@ -329,7 +329,11 @@ impl Wal for Store {
 
     fn commit(&mut self, records: &[Record]) -> Result<(), Error> {
         if records.iter().any(|record| record.has_command(is_versioned)) {
-            self.mark_versioned()?;
+            let checks_time = |record: &Record| record.has_command(|it| it.since() >= TIME_CHECKS);
+            match records.iter().any(checks_time) {
+                true => self.mark_aging()?,
+                false => self.mark_versioned()?,
+            }
         }
         self.write(|store| store.append(records))
     }
@@ -394,6 +398,11 @@ impl Wal for Store {
     /// A founding store keeps its flag. Such a store neither votes nor learns.
     fn mark_versioned(&mut self) -> Result<(), Error> {
         self.change_format(IdentityFormat::Plain, IdentityFormat::Versioned)
+    }
+
+    fn mark_aging(&mut self) -> Result<(), Error> {
+        self.change_format(IdentityFormat::Plain, IdentityFormat::Aging)?;
+        self.change_format(IdentityFormat::Versioned, IdentityFormat::Aging)
     }
 
     fn settle(&mut self) -> Result<(), Error> {

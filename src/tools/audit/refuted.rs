@@ -154,7 +154,7 @@ pub(super) fn value(slot: Slot, command: &Command) -> String {
         Command::SetTime(time_ms) => format!("the setting of log time to {time_ms} ms"),
         Command::Members(members) => format!("the members {members}"),
         Command::Activate(version) => format!("the activation of version {version}"),
-        Command::Retain(order) => format!("the command `{order}`"),
+        Command::Retain(_) | Command::TimeCheck(_) => format!("the command `{command}`"),
         Command::Request(request) | Command::RequestAfter(_, request) => {
             let (number, client) = (request.number, request.client);
             format!("request {number} of {client}, {}", body(slot, &request.body))

@@ -44,6 +44,8 @@ pub use file::{Header, Reader};
 #[cfg(feature = "sim")]
 pub(crate) use logs::Log;
 pub use restore::restore;
+#[cfg(feature = "cli")]
+pub(crate) use restore::restore_store;
 pub use stores::{Recovered, Stores, StoresError};
 
 /// The reason why a backup or a restore has failed.

@@ -9,10 +9,8 @@ use super::state::read_state;
 use super::{Error, custom_service, log_time};
 use crate::cluster::Cluster;
 use crate::node::snapshot_codec::encode_head;
-use crate::paxos::{Digest, NodeId, Slot};
+use crate::paxos::{Digest, NodeId, RetentionPolicy, Slot};
 use crate::rsm::{ArchiveStore, Rolling, Snapshot, SnapshotStore, StateMachine, versions};
-use crate::services::chat::Chat;
-use crate::services::hosted::BoxedMachine;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::DiskArchive;
 use crate::storage::wal::{self, Identity, Store};
@@ -32,7 +30,9 @@ const PAGES_PER_SYNC: u64 = 256;
 /// `first` makes the log begin at a later slot, and must be the same for all members. A lock
 /// cluster requires `first`, so that it never repeats a fencing token of the old cluster.
 ///
-/// If log time was ahead of the backup's own time, it is set back for the built-in services.
+/// The retention policy of the backup is suspended until an admin orders
+/// [`Retain::Resume`](crate::paxos::Retain::Resume) or a new policy. If log time was ahead of the
+/// backup's own time, and is ahead of the clocks of the new members too, they set it back.
 ///
 /// The backup of a custom service is copied unchanged, and the store records the service's name. A
 /// chat backup can also be restored as `service = "all"`; its lines stay in their slots.
@@ -49,6 +49,27 @@ pub fn restore(
     options: wal::Options,
     first: Option<Slot>,
 ) -> Result<Slot, Error> {
+    restore_store(backup, cluster, node, store, options, first).map(|restored| restored.begin)
+}
+
+/// What a restored store begins with.
+pub(crate) struct Restored {
+    /// The first slot of the new log.
+    pub(crate) begin: Slot,
+    /// The policy of the backup, which cuts nothing until an admin resumes it.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
+    pub(crate) suspended: RetentionPolicy,
+}
+
+/// Like [`restore`], with all that an operator must be told.
+pub(crate) fn restore_store(
+    backup: &Path,
+    cluster: &Cluster,
+    node: NodeId,
+    store: &Path,
+    options: wal::Options,
+    first: Option<Slot>,
+) -> Result<Restored, Error> {
     if Store::exists(store) {
         return Err(wal::Error::Exists(store.to_owned()).into());
     }
@@ -63,25 +84,19 @@ pub fn restore(
     }
     let begin = first_slot(&header, spec.has_fencing_tokens && conversion.is_none(), first)?;
     while next_page(&mut reader, conversion.as_mut())?.is_some() {}
-    let (mut snapshot, mut more) = (header.snapshot.clone(), reader.state_bytes());
+    let more = reader.state_bytes();
     // The backup of a custom service may be labelled with the name of the default service.
     if conversion.is_none() && spec != table::DEFAULT {
         reader = reader.rewind()?;
-        let machine = check_state(&header, &mut reader, spec)?;
-        if log_time::is_ahead(&header) {
-            (snapshot, more) = (log_time::set_back(&header, machine), 0);
-        }
-    } else if log_time::is_ahead(&header) && more == 0 && snapshot.machine.is_empty() {
-        // A service without a state, such as the chat, has no deadlines.
-        snapshot = log_time::set_back(&header, Chat);
+        check_state(&header, &mut reader, spec)?;
     }
-    log_time::warn_if_ahead(&snapshot);
 
-    let snapshot = Snapshot { applied: begin, ..snapshot };
-    let (snapshot, service) = match conversion {
+    let snapshot = Snapshot { applied: begin, ..header.snapshot.clone() };
+    let (mut snapshot, service) = match conversion {
         Some(conversion) => (conversion.snapshot(snapshot, more)?, spec.name),
         None => (snapshot, header.service.as_str()),
     };
+    snapshot.mark_restored(log_time::is_ahead(&header));
     let head = encode_head(&snapshot, more);
     let mut hash = Rolling::default();
     hash.mix(&head);
@@ -118,10 +133,9 @@ pub fn restore(
         });
         Ok::<(), Error>(stored??)
     })?;
-    if snapshot.sessions.is_extended() {
-        Store::mark_versioned_at(store, &identity)?;
-    }
-    Ok(begin)
+    Store::mark_at(store, &identity, snapshot.sessions.store_mark())?;
+    log_time::warn_if_ahead(&header);
+    Ok(Restored { begin, suspended: snapshot.policy() })
 }
 
 /// Reads the next page of the archive, and converts it if needed.
@@ -166,19 +180,15 @@ fn check_name(header: &Header, cluster: &Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the state in the backup, and refuses a snapshot that the service cannot read.
-fn check_state(
-    header: &Header,
-    reader: &mut Reader,
-    spec: &ServiceSpec,
-) -> Result<BoxedMachine, Error> {
+/// Refuses a snapshot that the service cannot read.
+fn check_state(header: &Header, reader: &mut Reader, spec: &ServiceSpec) -> Result<(), Error> {
     let (mut machine, snapshot) = ((spec.machine)(), &header.snapshot);
     let restored = read_state(reader, |state| {
         let version = snapshot.sessions.activations.active();
         versions::advance(&mut machine, versions::FIRST_VERSION, version)?;
         machine.restore_from(&mut snapshot.machine[..].chain(state))
     });
-    restored?.map(|()| machine).map_err(|why| {
+    restored?.map_err(|why| {
         Error::Misfit(format!(
             "the {} service cannot read the state in the backup ({why}): use the program that \
              wrote it, or a later one",

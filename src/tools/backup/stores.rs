@@ -266,7 +266,9 @@ impl Stores {
             made_ms: snapshot.time_ms.min(now_ms()),
             snapshot,
         };
-        write_snapshot(executor.freeze(), SnapshotSink::new(&mut file, &header))?;
+        let mut snapshot = executor.freeze();
+        snapshot.head.clear_aging();
+        write_snapshot(snapshot, SnapshotSink::new(&mut file, &header))?;
         copy(&mut executor, |page| file.add_page(page)).map_err(|failed| match failed {
             Failed::Archive(error) => {
                 Error::io(Path::new("archive"), io::Error::other(error)).into()

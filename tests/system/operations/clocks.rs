@@ -21,6 +21,8 @@ pub(super) fn tests() -> Vec<Trial> {
     vec![
         test_if("operations::clocks::one_wrong_clock_is_named_and_ignored", gcc, one_wrong),
         test_if("operations::clocks::an_admin_or_a_restore_sets_log_time_back", gcc, set_back),
+        test_if("operations::clocks::a_bad_time_server_deletes_nothing", gcc, bad_time_server),
+        test_if("operations::clocks::cuts_wait_after_an_outage_and_a_restore", gcc, outage),
     ]
 }
 
@@ -51,7 +53,11 @@ impl LeapingCluster {
     }
 
     fn set_ahead(&self, is_ahead: bool) -> Result<(), Failed> {
-        let path = self.faults.path().join("0-year-ahead");
+        self.set_ahead_of(FIRST, is_ahead)
+    }
+
+    fn set_ahead_of(&self, node: NodeId, is_ahead: bool) -> Result<(), Failed> {
+        let path = self.faults.path().join(format!("{}-year-ahead", node.0));
         Ok(if is_ahead { fs::write(path, "") } else { fs::remove_file(path) }?)
     }
 
@@ -117,7 +123,7 @@ async fn set_back() -> Result<(), Failed> {
     };
     restore("")?.fails(exit::USAGE, "Add --first-slot ")?;
     let restored = restore("--first-slot=5000")?;
-    assert!(restored.err.contains("365 days ahead of the time of the backup, and is set back"));
+    assert!(restored.err.contains("365 days ahead of this machine's clock. The new cluster sets"));
     new.up().await?;
     wait_until_closed(&new).await?;
 
@@ -130,4 +136,70 @@ async fn set_back() -> Result<(), Failed> {
     assert!(!output(cluster, "clock")?.contains("ahead"));
     cluster.kill(FIRST);
     output(cluster, "audit node-0").map(drop)
+}
+
+const WAITS: &str = "log time has advanced by 365 days that the members' monotonic clocks did not";
+
+/// Fails if a leap of all clocks cuts the history, if the log, `status`, `retention` or the metric
+/// is silent about the wait, or if an order by age is carried out while log time is ahead.
+async fn bad_time_server() -> Result<(), Failed> {
+    let leaping = LeapingCluster::running(3).await?;
+    let cluster = &leaping.cluster;
+    until("version 3", async || Ok(output(cluster, "status")?.contains("version 3 is active")))
+        .await?;
+    output(cluster, "retention --max-age=90d")?;
+    let lines = cluster.send("minutes\n")?;
+    (0..3).try_for_each(|node| leaping.set_ahead_of(NodeId(node), true))?;
+    leaping.reports(WAITS, "retention_waiting_step").await?;
+    cluster.command("retention").run()?.prints(0, "the cut of the history before slot")?;
+
+    (0..3).try_for_each(|node| leaping.set_ahead_of(NodeId(node), false))?;
+    until("the clocks are back", async || Ok(output(cluster, "clock")?.contains("--set-back")))
+        .await?;
+    for order in ["--resume", "--max-age=80d"] {
+        cluster.command(&format!("retention {order}")).run()?.fails(exit::CONFIG, "--set-back")?;
+    }
+    until("log time is set back", async || {
+        Ok(cluster.command("clock --set-back").run()?.out.contains("is set back"))
+    })
+    .await?;
+    cluster.command("retention --resume").run()?.prints(0, "No cut waits")?;
+    assert_eq!(cluster.send("")?, lines);
+    Ok(())
+}
+
+/// Fails if an outage or a restore cuts at once, if `restore` does not say how to resume, if
+/// `--resume` does not cut, or if the cut is not logged.
+async fn outage() -> Result<(), Failed> {
+    let mut leaping = LeapingCluster::running(1).await?;
+    let lines = leaping.cluster.send("minutes\n")?;
+    output(&leaping.cluster, "retention --max-age=30d")?;
+    output(&leaping.cluster, "backup --to=old.backup")?;
+    leaping.cluster.kill(FIRST);
+    leaping.set_ahead(true)?;
+    leaping.cluster.up().await?;
+    leaping.reports(WAITS, "retention_waiting_step").await?;
+
+    let mut restored = LeapingCluster::running(1).await?;
+    restored.cluster.kill(FIRST);
+    restored.cluster.wipe(FIRST)?;
+    let mut restore =
+        restored.cluster.on_store(FIRST, "restore --id=0 --ballast=0 --first-slot=99");
+    let said = restore.arg(leaping.cluster.path("old.backup")).run()?.err;
+    assert!(said.contains("(--max-age 30d) is suspended") && said.contains(" --resume`"), "{said}");
+    restored.set_ahead(true)?;
+    restored.cluster.up().await?;
+    restored.cluster.wait_for_log(FIRST, "suspended since the restore").await?;
+
+    for cluster in [&leaping.cluster, &restored.cluster] {
+        let new = cluster.send("new\n")?;
+        assert!(new.starts_with(&lines), "{new}");
+        let resumed = output(cluster, "retention --resume")?;
+        assert!(resumed.contains("goes now: 1 of 2 entries") && !resumed.contains("--resume"));
+        assert_eq!(cluster.send("")?, new[lines.len()..]);
+        let first = lines.split(' ').next().ok_or("a slot")?.parse::<u64>()? + 1;
+        let cut = format!("history from slot 0 to below slot {first}, because of --max-age");
+        cluster.wait_for_log(FIRST, &cut).await?;
+    }
+    Ok(())
 }

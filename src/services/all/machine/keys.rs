@@ -1,7 +1,7 @@
 //! The table of idempotency keys.
 //!
-//! All keys have the same lifetime and move back with log time, so they expire in insertion order.
-//! No key is evicted before it expires.
+//! All keys have the same lifetime on the [expiry clock](super::expiry_clock), so they expire in
+//! insertion order. No key is evicted before it expires.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -83,6 +83,11 @@ impl Keys {
         self.records.len()
     }
 
+    /// The time at which the newest key was added; 0 without keys.
+    pub(super) fn newest_ms(&self) -> u64 {
+        self.records.back().map_or(0, |record| record.expires_ms.saturating_sub(KEY_TTL_MS))
+    }
+
     /// Whether a name has used this key, and the key is not removed yet.
     pub(super) fn contains(&self, key: IdempotencyKey, name: &Name) -> bool {
         self.positions.contains_key(&(key, hash_bytes(&name.folded)))
@@ -123,7 +128,7 @@ impl Keys {
     }
 
     /// Removes the oldest key if it has expired. Returns whether a key was removed.
-    fn expire_one(&mut self, now_ms: u64) -> bool {
+    pub(super) fn expire_one(&mut self, now_ms: u64) -> bool {
         let Some(record) = self.records.pop_front_if(|record| record.expires_ms <= now_ms) else {
             return false;
         };

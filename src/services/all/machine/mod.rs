@@ -4,6 +4,7 @@
 //! entries must therefore pass through [`All::archive`].
 
 mod admission;
+mod expiry_clock;
 mod hashed;
 mod history;
 mod keys;
@@ -14,6 +15,7 @@ mod names;
 mod polls;
 mod room;
 mod topics;
+mod version;
 mod visitors;
 mod wrapped;
 
@@ -22,10 +24,12 @@ mod tests;
 
 use bytes::Bytes;
 
+use self::expiry_clock::ExpiryClock;
 use self::hashed::hash_of;
 use self::moderation::RoomTables;
 use self::room::Room;
 use self::topics::Topics;
+use self::version::Version;
 use self::wrapped::{Stored, Wrapped};
 use super::deadline::{self, TimedReply};
 use super::{Answer, Command, Query, Refusal, Reply};
@@ -35,19 +39,7 @@ use crate::services::chat::{self, HistoryAsk};
 use crate::services::lock::Locks;
 use crate::services::poll::Polls;
 use crate::wire::codec;
-use crate::wire::service_tag::{self, CHAT, DEADLINE, LOCK, POLL, TOPIC};
-
-/// A version of the service. Its number is the first byte of a snapshot.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Version {
-    #[default]
-    V1 = 1,
-    V2 = 2,
-}
-
-/// The number of variants that [`Command`] has in version 1. A command's encoding begins with the
-/// number of its variant.
-const V1_COMMANDS: u8 = 9;
+use crate::wire::service_tag::{self, CHAT, LOCK, POLL, TOPIC};
 
 /// The part of a snapshot that all versions have: room, locks, polls, and `postponed`.
 type Common = (Room, Stored, Stored, u64);
@@ -74,17 +66,28 @@ impl StateMachine for All {
     }
 
     fn newest_version(&self) -> u32 {
-        Version::V2 as u32
+        Version::NEWEST as u32
     }
 
     fn required_version(&self, command: &[u8]) -> u32 {
         Version::required_by(command) as u32
     }
 
-    fn activate(&mut self, _version: u32) {
-        self.version = Version::V2;
-        self.room.activate();
-        self.topics.index.begin(self.room.history.end());
+    fn activate(&mut self, version: u32) {
+        assert_eq!(version, self.version as u32 + 1, "versions are activated one at a time");
+        self.version = Version::numbered(version).expect("only known versions are activated");
+        match self.version {
+            Version::V1 => (),
+            Version::V2 => {
+                self.room.activate();
+                self.topics.index.begin(self.room.history.end());
+            }
+            Version::V3 => {
+                // The state does not record log time, but it has reached that of the newest row.
+                let log_ms = self.room.keys.newest_ms().max(self.topics.producers.newest_ms());
+                self.room.expiry_clock = ExpiryClock::measuring_from(log_ms);
+            }
+        }
     }
 
     fn refusal(&self, _command: &[u8], why: &str) -> Vec<u8> {
@@ -127,11 +130,12 @@ impl StateMachine for All {
     }
 
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
-        self.room.keys.expire(context.time_ms);
-        if self.version == Version::V1 && Version::required_by(command) > Version::V1 {
+        let now_ms = self.room.expiry_clock.now_ms(context.time_ms);
+        self.room.keys.expire(now_ms);
+        if Version::required_by(command) > self.version {
             return Reply::Refused(Refusal::Unreadable).encode();
         }
-        self.topics.producers.expire(context.time_ms);
+        self.topics.producers.expire(now_ms);
         match service_tag::split_deadline(command) {
             (None, command) => self.apply_in_time(context, command),
             (Some(deadline_ms), command) => {
@@ -169,15 +173,30 @@ impl StateMachine for All {
     }
 
     fn set_time_back(&mut self, from_ms: u64, to_ms: u64) {
-        self.room.keys.move_back(from_ms - to_ms);
+        // From version 3 on, keys and producers do not expire by log time.
+        if self.version < Version::V3 {
+            self.room.keys.move_back(from_ms - to_ms);
+            self.topics.producers.set_back(from_ms - to_ms);
+        }
         self.room.polls.set_time_back(from_ms, to_ms);
         if let Some(visitors) = &mut self.room.names.visitors {
             visitors.set_time_back(to_ms);
         }
         self.polls.set_time_back(from_ms, to_ms);
         if self.version > Version::V1 {
-            self.topics.set_back(self.room.history.end(), from_ms, to_ms);
+            self.topics.set_back(self.room.history.end(), to_ms);
         }
+    }
+
+    fn expiring_rows(&self) -> Option<usize> {
+        (self.version >= Version::V3).then(|| self.room.keys.len() + self.topics.producers.count())
+    }
+
+    fn elapse(&mut self, measured_ms: u64) {
+        let Some(now_ms) = self.room.expiry_clock.advance(measured_ms) else { return };
+        // All expired rows go: an idle cluster would else keep some, and check time for ever.
+        while self.room.keys.expire_one(now_ms) {}
+        while self.topics.producers.expire_one(now_ms) {}
     }
 
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
@@ -230,15 +249,21 @@ impl StateMachine for All {
             Version::V2 => {
                 codec::encode(&(Version::V2 as u8, common, &self.topics, self.room.tables()))
             }
+            Version::V3 => {
+                let of_v2 = (common, &self.topics, self.room.tables());
+                codec::encode(&(Version::V3 as u8, of_v2, self.room.expiry_clock))
+            }
         }
     }
 
     fn state_hash(&self) -> Option<u64> {
         let common =
             hash_of(&[self.room.hash(), self.locks.hash(), self.polls.hash(), self.postponed]);
+        let of_v2 = || hash_of(&[common, self.topics.hash(), self.room.tables_hash()]);
         Some(match self.version {
             Version::V1 => common,
-            Version::V2 => hash_of(&[common, self.topics.hash(), self.room.tables_hash()]),
+            Version::V2 => of_v2(),
+            Version::V3 => hash_of(&(of_v2(), self.room.expiry_clock)),
         })
     }
 
@@ -251,28 +276,21 @@ impl StateMachine for All {
         let Some(state) = snapshot.strip_prefix(&[version as u8]) else {
             return Err(format!("it is not version {} of the state of `all`", version as u8));
         };
+        let by_log_time = ExpiryClock::default();
         let decoded = match version {
             Version::V1 => codec::decode(state)
-                .map(|common| (common, Topics::default(), RoomTables::default())),
-            Version::V2 => codec::decode(state),
+                .map(|common| ((common, Topics::default(), RoomTables::default()), by_log_time)),
+            Version::V2 => codec::decode(state).map(|of_v2| (of_v2, by_log_time)),
+            Version::V3 => codec::decode(state),
         };
-        let ((mut room, locks, polls, postponed), topics, tables): (Common, Topics, RoomTables) =
+        let ((common, topics, tables), expiry_clock) =
             decoded.map_err(|error| error.to_string())?;
+        let (mut room, locks, polls, postponed): Common = common;
         room.restore_tables(tables);
+        room.expiry_clock = expiry_clock;
         let (locks, polls) = (Wrapped::restored(locks)?, Wrapped::restored(polls)?);
         *self = All { version, room, locks, polls, postponed, topics };
         Ok(())
-    }
-}
-
-impl Version {
-    /// Returns the version that introduced a command.
-    fn required_by(command: &[u8]) -> Version {
-        match command {
-            [service_tag::ROOM, variant, ..] if *variant >= V1_COMMANDS => Version::V2,
-            [TOPIC | DEADLINE, ..] => Version::V2,
-            _ => Version::V1,
-        }
     }
 }
 
@@ -289,7 +307,7 @@ impl All {
                 let command = Command::decode(command).ok_or(Refusal::Unreadable);
                 let applied = command.and_then(|command| match self.version {
                     Version::V1 => self.room.apply(context, command),
-                    Version::V2 => self.room.apply_moderated(context, command),
+                    Version::V2 | Version::V3 => self.room.apply_moderated(context, command),
                 });
                 match applied {
                     Ok((reply, event)) => (reply.encode(), event.map(|event| event.encode())),

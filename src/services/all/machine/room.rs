@@ -9,6 +9,7 @@ use super::super::messages::{HIDDEN_MAX, IdempotencyKey, NewPoll, PAGE_ITEMS_MAX
 use super::super::{
     Actor, Answer, ClaimId, Command, Event, Line, Member, Name, Poll, Query, Refusal, Reply,
 };
+use super::expiry_clock::ExpiryClock;
 use super::hashed::hash_of;
 use super::history::History;
 use super::keys::{KeyUse, Keys};
@@ -27,6 +28,8 @@ pub(super) struct Room {
     pub(super) keys: Keys,
     #[serde(skip)]
     pub(super) moderation: Moderation,
+    #[serde(skip)]
+    pub(super) expiry_clock: ExpiryClock,
 }
 
 /// The reply to a command, and its archive entry.
@@ -140,7 +143,7 @@ impl Room {
         }
         let claim = self.names.check(&by, at)?;
         self.names.record(&by, claim, at);
-        key.into_iter().for_each(|key| self.keys.insert(key, at.0, now_ms));
+        self.record_key(key, at.0, now_ms);
         let line = Line { time_ms: Some(now_ms), claim, sender: by.name.shown, text: Some(text) };
         Ok((Reply::Said { slot: at, is_repeat: false }, Some(Event::Line(line))))
     }
@@ -159,12 +162,23 @@ impl Room {
         let claim = self.names.check(by, context.at)?;
         let poll = self.polls.open(context, (by, claim), new)?;
         self.names.record(by, claim, context.at);
-        key.into_iter().for_each(|key| self.keys.insert(key, poll.id.0, context.time_ms));
+        self.record_key(key, poll.id.0, context.time_ms);
         Ok((Reply::Opened { poll: poll.id, is_repeat: false }, Some(Event::Opened(poll))))
     }
 
-    fn first_result(&mut self, key: Option<KeyUse>, now_ms: u64) -> Result<Option<u64>, Refusal> {
-        key.map_or(Ok(None), |key| self.keys.check(key, now_ms))
+    /// Returns the original result of a command whose key is known.
+    pub(super) fn first_result(
+        &mut self,
+        key: Option<KeyUse>,
+        log_ms: u64,
+    ) -> Result<Option<u64>, Refusal> {
+        key.map_or(Ok(None), |key| self.keys.check(key, self.expiry_clock.now_ms(log_ms)))
+    }
+
+    pub(super) fn record_key(&mut self, key: Option<KeyUse>, result: u64, log_ms: u64) {
+        if let Some(key) = key {
+            self.keys.insert(key, result, self.expiry_clock.start_ms(log_ms));
+        }
     }
 
     fn member(&mut self, at: Slot, by: &Actor, claim: ClaimId) -> Applied {

@@ -62,6 +62,13 @@ impl AllHarness {
     fn new() -> Self {
         let mut node = Self::of_first_version();
         node.all.activate(2);
+        node.all.activate(3);
+        node
+    }
+
+    fn of_second_version() -> Self {
+        let mut node = Self::of_first_version();
+        node.all.activate(2);
         node
     }
 

@@ -36,7 +36,7 @@ pub(crate) fn tests() -> Vec<Trial> {
 }
 
 /// All metrics, in the order of `/metrics`. Alerts and dashboards depend on these names.
-const METRICS: [&str; 48] = [
+const METRICS: [&str; 50] = [
     "indelible_info gauge",
     "indelible_event_loop_lag_seconds gauge",
     "indelible_votes gauge",
@@ -76,6 +76,8 @@ const METRICS: [&str; 48] = [
     "indelible_state_differs_total counter",
     "indelible_clock_offset_seconds gauge",
     "indelible_log_time_ahead_seconds gauge",
+    "indelible_retention_waiting_step_seconds gauge",
+    "indelible_retention_suspended gauge",
     "indelible_refuses_history gauge",
     "indelible_table_fill_ratio gauge",
     "indelible_store_free_bytes gauge",

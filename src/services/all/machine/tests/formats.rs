@@ -102,9 +102,20 @@ fn stored_bytes_of_version_2_never_change() {
         deadline::wrap(999, &append("b", None, None, None)),
         topics::Command::Delete { topic: "b".to_owned() }.encode(),
     ];
-    let mut node = AllHarness::new();
+    let mut node = AllHarness::of_second_version();
     let found = transcript(&mut node, room.iter().map(Command::encode).chain(events));
     assert!(found == include_str!("formats_2.txt"), "the bytes are now:\n{found}");
+    node.restart();
+}
+
+/// The same for the expiry clock of version 3.
+#[test]
+fn stored_bytes_of_version_3_never_change() {
+    let mut node = AllHarness::new();
+    node.all.elapse(7);
+    let commands = [say(&token("c"), Some(7), "hi"), say(&token("c"), Some(8), "hi")];
+    let found = transcript(&mut node, commands.iter().map(Command::encode));
+    assert!(found == include_str!("formats_3.txt"), "the bytes are now:\n{found}");
     node.restart();
 }
 

@@ -12,7 +12,7 @@ use crate::wire::codec;
 /// key, or if a key expires early or never.
 #[test]
 fn a_key_adds_its_line_once() {
-    let (mut node, ci) = (AllHarness::new(), token("ci"));
+    let (mut node, ci) = (AllHarness::of_second_version(), token("ci"));
     let said = |slot, is_repeat| Ok(Reply::Said { slot: Slot(slot), is_repeat });
     assert_eq!(node.send(&say(&ci, Some(7), "built")), said(0, false));
     node.restart();
@@ -66,7 +66,7 @@ fn a_full_table_of_keys_refuses_and_never_evicts() {
 /// misses the change.
 #[test]
 fn keys_and_polls_keep_their_remaining_time() {
-    let (mut node, ci, ahead_ms) = (AllHarness::new(), token("ci"), 1 << 35);
+    let (mut node, ci, ahead_ms) = (AllHarness::of_second_version(), token("ci"), 1 << 35);
     node.time_ms = ahead_ms;
     node.send(&say(&ci, Some(7), "built")).expect("said");
     let poll = node.open(&ci, new_poll(&[], Some(500))).expect("opened");

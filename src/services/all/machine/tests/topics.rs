@@ -142,7 +142,7 @@ fn conditions_refuse_appends_but_not_retries() {
 /// limit, or never gets room again.
 #[test]
 fn producers_append_once_in_bounded_memory() {
-    let mut node = AllHarness::new();
+    let mut node = AllHarness::of_second_version();
     assert_eq!(node.append(numbered(0, 2, "x")), Err(Refused::OutOfSequence { last: 0 }));
     node.append(numbered(0, 1, "x")).expect("the first number");
     let size = node.all.snapshot().len();
@@ -163,6 +163,33 @@ fn producers_append_once_in_bounded_memory() {
     node.append(numbered(PRODUCERS_MAX, 1, "x")).expect("the idle ones are forgotten");
     assert_eq!(node.append(numbered(1, 2, "x")), Err(Refused::OutOfSequence { last: 0 }));
     node.append(numbered(0, 102, "x")).expect("a busy producer stays");
+}
+
+/// Fails if a step of log time in either direction takes time from a key or a producer, be it from
+/// version 2 or 3. Also fails if one long measurement does, or if an idle cluster keeps its rows.
+#[test]
+fn keys_and_producers_expire_by_measured_time() {
+    let mut node = AllHarness::of_second_version();
+    node.time_ms = 1 << 40;
+    let add_rows = |node: &mut AllHarness, id: usize| {
+        node.send(&say(&token("ci"), Some(id as u128), "built")).expect("said");
+        node.append(numbered(id, 1, "x")).expect("appended");
+    };
+    add_rows(&mut node, 0);
+    assert_eq!(node.all.expiring_rows(), None);
+    node.all.activate(3);
+    node.time_ms = 1 << 41;
+    add_rows(&mut node, 1);
+    node.all.set_time_back(1 << 41, 1000);
+    node.all.elapse(1 << 41);
+    node.restart();
+    // The measured seconds since the rows of version 3 were added, when each row goes.
+    let mut lifetimes = Vec::new();
+    for seconds in 1..=2 * PRODUCER_TTL_MS / 1000 {
+        node.all.elapse(1000);
+        lifetimes.resize(4 - node.all.expiring_rows().expect("version 3"), seconds);
+    }
+    assert_eq!(lifetimes, [585, 600, 3585, 3600]);
 }
 
 /// Fails if the number of topics has no limit, or if a deleted topic keeps its place or its events.
@@ -243,7 +270,7 @@ fn the_search_for_a_time_survives_a_wrong_clock() {
     let (mut node, mut written) = (AllHarness::new(), Vec::new());
     for time_ms in [10, 20, 20, 9000, 9010, 40, 50, 50, 60] {
         if time_ms == 40 {
-            node.all.topics.set_back(node.next, 9010, 35);
+            node.all.topics.set_back(node.next, 35);
         }
         node.time_ms = time_ms;
         let slot = if time_ms % 20 == 0 {

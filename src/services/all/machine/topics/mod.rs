@@ -72,8 +72,7 @@ impl Topics {
     }
 
     /// Follows log time when it is set back. The archive ends at `end`.
-    pub(super) fn set_back(&mut self, end: Slot, old_ms: u64, new_ms: u64) {
-        self.producers.set_back(old_ms.saturating_sub(new_ms));
+    pub(super) fn set_back(&mut self, end: Slot, new_ms: u64) {
         self.times.mark(end, new_ms);
     }
 
@@ -98,7 +97,7 @@ impl Topics {
             None => (None, None),
         };
         let first = match (key, sequence) {
-            (Some(key), _) => room.keys.check(key, now_ms)?.map(Slot),
+            (Some(_), _) => room.first_result(key, now_ms)?.map(Slot),
             (_, Some((producer, seq, content))) => self.producers.check(producer, seq, content)?,
             (None, None) => None,
         };
@@ -117,9 +116,9 @@ impl Topics {
             return Err(Refusal::TooManyTopics);
         }
         room.names.record(&by, claim, at);
-        key.into_iter().for_each(|key| room.keys.insert(key, at.0, now_ms));
+        room.record_key(key, at.0, now_ms);
         if let Some((producer, seq, content)) = sequence {
-            self.producers.insert(producer, seq, content, context);
+            self.producers.insert(producer, seq, content, at, room.expiry_clock.start_ms(now_ms));
         }
         let event = Event { time_ms: now_ms, topic, sender: by.name.shown, data };
         Ok((Reply::Said { slot: at, is_repeat: false }, Some(event.encode())))

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use super::super::hashed::HashedMap;
 use crate::paxos::Slot;
-use crate::rsm::Context;
 use crate::services::all::topics::{PRODUCER_TTL_MS, PRODUCERS_MAX, ProducerId, Refusal};
 
 /// The maximum number of idle producers removed per command, which bounds a command's work.
@@ -57,28 +56,43 @@ impl Producers {
         producer: ProducerId,
         seq: u64,
         content: u64,
-        at: &Context<'_>,
+        at: Slot,
+        now_ms: u64,
     ) {
         if let Some(slot) = self.slots.get(&producer) {
             self.records.remove(slot);
         }
-        let expires_ms = at.time_ms.saturating_add(PRODUCER_TTL_MS);
-        self.records.insert(at.at, Record { producer, seq, content, expires_ms });
-        self.slots.insert(producer, at.at);
+        let expires_ms = now_ms.saturating_add(PRODUCER_TTL_MS);
+        self.records.insert(at, Record { producer, seq, content, expires_ms });
+        self.slots.insert(producer, at);
     }
 
     /// Removes some of the idle producers.
     pub(in super::super) fn expire(&mut self, now_ms: u64) {
         for _ in 0..EXPIRIES_MAX {
-            let oldest = self.records.first_key_value().filter(|(_, it)| it.expires_ms <= now_ms);
-            let Some((&slot, &Record { producer, .. })) = oldest else { return };
-            self.records.remove(&slot);
-            self.slots.remove(&producer);
+            if !self.expire_one(now_ms) {
+                return;
+            }
         }
     }
 
+    /// Removes the producer that is idle for longest, if it has expired. Returns whether it has.
+    pub(in super::super) fn expire_one(&mut self, now_ms: u64) -> bool {
+        let oldest = self.records.first_key_value().filter(|(_, it)| it.expires_ms <= now_ms);
+        let Some((&slot, &Record { producer, .. })) = oldest else { return false };
+        self.records.remove(&slot);
+        self.slots.remove(&producer);
+        true
+    }
+
+    /// The time of the newest event of any producer; 0 without producers.
+    pub(in super::super) fn newest_ms(&self) -> u64 {
+        let newest = self.records.last_key_value();
+        newest.map_or(0, |(_, record)| record.expires_ms.saturating_sub(PRODUCER_TTL_MS))
+    }
+
     /// Leaves each producer the time that it had left before log time was set back.
-    pub(super) fn set_back(&mut self, by_ms: u64) {
+    pub(in super::super) fn set_back(&mut self, by_ms: u64) {
         for (slot, record) in std::mem::take(&mut self.records).iter() {
             let expires_ms = record.expires_ms.saturating_sub(by_ms);
             self.records.insert(*slot, Record { expires_ms, ..*record });

@@ -1,0 +1,88 @@
+//! Time checks: the leader records in the log how much time its monotonic clock has measured.
+//!
+//! Only that time ages the history and the rows of the service (`rsm::aging`). Checks take slots,
+//! so there are none while nothing ages. Every replica measures, so a failover loses no time.
+
+use super::Node;
+use crate::paxos::{Ballot, Command, Input, Retain, Slot, TimeCheck, Wal};
+use crate::rsm::StateMachine;
+use crate::rsm::machine::ELAPSE_INTERVAL_MS;
+use crate::wire::protocol::TIME_CHECKS;
+
+/// A node's monotonic time since the last check, and its last proposal.
+#[derive(Clone, Debug, Default)]
+pub(super) struct TimeChecks {
+    /// The slot of the check from which `elapsed_ms` counts.
+    since: Option<Slot>,
+    elapsed_ms: u64,
+    /// The ballot of the last proposed check, and the slot of the check before it.
+    proposed: Option<(Ballot, Option<Slot>)>,
+}
+
+impl<W: Wal, M: StateMachine> Node<W, M> {
+    /// Measures the time since the last check.
+    pub(super) fn tick_time_checks(&mut self, elapsed: u64) {
+        let last = self.last_check_slot();
+        if last == self.time_checks.since && self.next_check_ms().is_some() {
+            self.time_checks.elapsed_ms += elapsed;
+        } else {
+            // This tick does not count: it may have begun before the check was decided.
+            self.time_checks.since = last;
+            self.time_checks.elapsed_ms = 0;
+        }
+    }
+
+    /// The earliest log time of the next check; `None` while nothing ages.
+    pub(super) fn next_check_ms(&self) -> Option<u64> {
+        let for_history = self.executor.next_history_check_ms();
+        for_history.into_iter().chain(self.next_rows_check_ms()).min()
+    }
+
+    fn next_rows_check_ms(&self) -> Option<u64> {
+        let last_ms = self.executor.retention().last_check().map_or(0, |last| last.time_ms);
+        let has_rows = self.executor.expiring_rows().is_some_and(|rows| rows > 0);
+        has_rows.then(|| last_ms.saturating_add(ELAPSE_INTERVAL_MS))
+    }
+
+    /// Proposes a check if one is due, at most one per ballot and previous check.
+    pub(super) fn propose_time_check(&mut self) -> Option<Input> {
+        let time_ms = self.time_ms();
+        // The time is 0 while too few members report their clocks.
+        let is_reached = |at_ms: u64| time_ms > at_ms;
+        // The history goes by the wall clocks, so that a step is recorded and reported at once.
+        let is_due = self.executor.next_history_check_ms().is_some_and(is_reached)
+            || self.time_checks.elapsed_ms >= ELAPSE_INTERVAL_MS
+                && self.next_rows_check_ms().is_some_and(is_reached);
+        if !is_due || !self.replica.is_ready() || self.replica.is_changing() {
+            return None;
+        }
+        let proposed = Some((self.replica.tenure()?.ballot, self.last_check_slot()));
+        if self.time_checks.proposed == proposed || !self.can_check_time() {
+            return None;
+        }
+        self.time_checks.proposed = proposed;
+        Some(Input::Own(Command::TimeCheck(self.time_check(None))))
+    }
+
+    /// Makes a check for this moment.
+    pub(super) fn time_check(&self, order: Option<Retain>) -> TimeCheck {
+        TimeCheck {
+            time_ms: self.time_ms(),
+            previous: self.time_checks.since,
+            elapsed_ms: self.time_checks.elapsed_ms,
+            order,
+        }
+    }
+
+    /// Whether every member and learner can apply a check.
+    pub(super) fn can_check_time(&self) -> bool {
+        // Only programs that know checks can hold such a state, also on a member that is down.
+        self.executor.retention().is_aging()
+            || self.executor.expiring_rows().is_some()
+            || self.peer_versions.present_without(self.replica.config(), TIME_CHECKS).is_empty()
+    }
+
+    fn last_check_slot(&self) -> Option<Slot> {
+        self.executor.retention().last_check().map(|last| last.slot)
+    }
+}

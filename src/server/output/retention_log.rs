@@ -1,0 +1,99 @@
+//! Logs the cuts of the history, and the cuts that wait.
+
+use std::time::{Duration, Instant};
+
+use crate::paxos::Slot;
+use crate::rsm::retention::Causes;
+use crate::wire::retention::RetentionHold;
+
+const LOG_TARGET: &str = "indelible::server::retention";
+
+/// The least time between two lines about cuts. A line covers all cuts since the one before.
+const CUT_LINE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What the log has said about the history.
+#[derive(Debug)]
+pub(crate) struct RetentionLog {
+    /// The first slot at the last line about cuts, or at the start.
+    first: Slot,
+    logged_at: Option<Instant>,
+    /// The causes of the cuts since that line.
+    causes: Causes,
+    /// The hold at the last line about one, while it lasts.
+    hold: Option<RetentionHold>,
+}
+
+impl RetentionLog {
+    pub(crate) fn new(first: Slot) -> RetentionLog {
+        RetentionLog { first, logged_at: None, causes: Causes::default(), hold: None }
+    }
+
+    /// Logs the cuts up to `first`, unless the last such line is recent.
+    pub(crate) fn log_cuts(&mut self, first: Slot, causes: Causes) {
+        if let Some(line) = self.cut_line(first, causes, Instant::now()) {
+            tracing::warn!(target: LOG_TARGET, first = first.0, "{line}");
+        }
+    }
+
+    fn cut_line(&mut self, first: Slot, causes: Causes, now: Instant) -> Option<String> {
+        self.causes.add(causes);
+        let is_recent = self.logged_at.is_some_and(|at| now - at < CUT_LINE_INTERVAL);
+        if first <= self.first || is_recent {
+            return None;
+        }
+        self.logged_at = Some(now);
+        let from = std::mem::replace(&mut self.first, first);
+        let Causes { order, age, size } = std::mem::take(&mut self.causes);
+        let names = [(order, "an admin's --before"), (age, "--max-age"), (size, "--max-bytes")];
+        let names: Vec<&str> = names.iter().filter(|(is, _)| *is).map(|(_, name)| *name).collect();
+        let cause = match names.is_empty() {
+            true => "as a snapshot from another member shows".to_owned(),
+            false => format!("because of {}", names.join(" and ")),
+        };
+        Some(format!(
+            "retention has cut the history from slot {from} to below slot {first}, {cause}"
+        ))
+    }
+
+    /// Logs when cuts begin to wait, when a further step has doubled the wait's cause, and the end.
+    pub(crate) fn log_hold(&mut self, hold: Option<RetentionHold>) {
+        let is_new = match (self.hold, hold) {
+            (
+                Some(RetentionHold::Step { step_ms: logged_ms, .. }),
+                Some(RetentionHold::Step { step_ms, .. }),
+            ) => step_ms / 2 >= logged_ms,
+            (logged, hold) => logged != hold,
+        };
+        if !is_new {
+            return;
+        }
+        self.hold = hold;
+        match hold {
+            Some(hold) => tracing::warn!(target: LOG_TARGET, "{}", hold.warning()),
+            None => tracing::info!(target: LOG_TARGET, "no cut waits any more"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if each cut gets a line, or if a cut that got none is left out of the next one.
+    #[test]
+    fn cuts_in_quick_succession_share_a_line() {
+        let (mut log, start) = (RetentionLog::new(Slot(3)), Instant::now());
+        let none = Causes::default();
+        let mut line = |first, causes, seconds| {
+            let line = log.cut_line(Slot(first), causes, start + Duration::from_secs(seconds))?;
+            Some(line.replace("retention has cut the history from ", ""))
+        };
+        assert_eq!(line(3, none, 0), None);
+        let by_age = line(5, Causes { age: true, ..none }, 0);
+        assert_eq!(by_age.as_deref(), Some("slot 3 to below slot 5, because of --max-age"));
+        assert_eq!(line(7, Causes { size: true, ..none }, 1), None);
+        assert_eq!(line(9, Causes { order: true, ..none }, 9), None);
+        let both = "slot 5 to below slot 9, because of an admin's --before and --max-bytes";
+        assert_eq!(line(9, none, 10).as_deref(), Some(both));
+    }
+}
