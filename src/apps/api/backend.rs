@@ -74,10 +74,10 @@ impl RoomBackend {
     ) -> Result<Reply, Error> {
         let Some(hashes) = key else { return self.command(command(by, None)).await };
         // The choice may take seconds, which must not extend the deadline.
-        let deadline_ms = deadline::of_new_call(&self.0)?;
+        let arrival = deadline::arrival(&self.0);
         let key = hashes.choose(&self.0, &by).await?;
         let command = command(by, Some(key)).encode();
-        let (slot, reply) = deadline::submit_by(&self.0, deadline_ms, command).await?;
+        let (slot, reply) = deadline::submit_since(&self.0, arrival, command).await?;
         room_reply(slot, &reply)
     }
 }

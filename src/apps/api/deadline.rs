@@ -6,7 +6,8 @@
 //! A paused gateway cannot see how long a call has waited in a socket. So the deadline counts from
 //! one second of the gateway's own *running* time ago, which after a pause is before the pause.
 //!
-//! Each reply has the log time, so a gateway whose clock is wrong corrects its later deadlines.
+//! Each reply has the log time, so a gateway whose clock is wrong corrects its deadlines. A call
+//! that was late only because of that clock, or of a step of log time, is sent once more.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -36,9 +37,13 @@ pub(super) struct LogClock(Arc<Mutex<Estimate>>);
 struct Estimate {
     /// The log time minus the gateway's time, at the last reply.
     offset_ms: i64,
-    /// The last estimates, oldest first.
+    /// The last readings of the gateway's clock, oldest first.
     samples: VecDeque<u64>,
 }
+
+/// The earliest time at which a call may have arrived, by the gateway's clock.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival(u64);
 
 impl LogClock {
     /// Starts a task that samples the estimate for as long as the clock exists.
@@ -58,22 +63,22 @@ impl LogClock {
 }
 
 impl Estimate {
-    fn at(&self, wall_ms: u64) -> u64 {
-        wall_ms.saturating_add_signed(self.offset_ms)
-    }
-
     fn sample(&mut self, wall_ms: u64) {
         if self.samples.len() == SAMPLES {
             self.samples.pop_front();
         }
-        self.samples.push_back(self.at(wall_ms));
+        self.samples.push_back(wall_ms);
     }
 
-    /// Returns the deadline of a call that is read now; `None` if it has passed.
-    fn deadline(&self, wall_ms: u64) -> Option<u64> {
-        let now_ms = self.at(wall_ms);
-        let arrival_ms = self.samples.iter().copied().fold(now_ms, u64::min);
-        Some(arrival_ms.saturating_add(LIFETIME_MS)).filter(|deadline_ms| *deadline_ms >= now_ms)
+    /// Returns the arrival of a call that is read now.
+    fn arrival(&self, wall_ms: u64) -> Arrival {
+        Arrival(self.samples.iter().copied().fold(wall_ms, u64::min))
+    }
+
+    /// Returns the deadline of a call in log time; `None` if it has passed.
+    fn deadline(&self, Arrival(arrival_ms): Arrival, wall_ms: u64) -> Option<u64> {
+        let until_ms = arrival_ms.saturating_add(LIFETIME_MS);
+        (wall_ms <= until_ms).then(|| until_ms.saturating_add_signed(self.offset_ms))
     }
 
     /// Learns the log time from a reply, unless a pause may have made the reply stale.
@@ -89,41 +94,49 @@ pub(super) async fn submit(
     service: &ServiceClient,
     command: Bytes,
 ) -> Result<(Slot, Bytes), Error> {
-    submit_by(service, of_new_call(service)?, command).await
+    submit_since(service, arrival(service), command).await
 }
 
-/// Returns the deadline of a call that has just been read, in log time.
-pub(super) fn of_new_call(service: &ServiceClient) -> Result<u64, Error> {
-    lock(&service.clock.0).deadline(wall_ms()).ok_or_else(late)
+/// Returns the arrival of a call that has just been read.
+pub(super) fn arrival(service: &ServiceClient) -> Arrival {
+    lock(&service.clock.0).arrival(wall_ms())
 }
 
-/// Like [`submit`], with a deadline from [`of_new_call`].
-pub(super) async fn submit_by(
+/// Like [`submit`], for a call that was read earlier.
+pub(super) async fn submit_since(
     service: &ServiceClient,
-    deadline_ms: u64,
+    arrival: Arrival,
     command: Bytes,
 ) -> Result<(Slot, Bytes), Error> {
     let estimate = &service.clock.0;
-    let sent_ms = wall_ms();
-    let (slot, reply) = service.submit(deadline::wrap(deadline_ms, &command)).await?;
-    if let Some(TimedReply { time_ms, reply }) = TimedReply::decode(&reply) {
-        lock(estimate).on_reply(time_ms, sent_ms, wall_ms());
-        return Ok((slot, reply.ok_or_else(late)?));
-    }
-    match Reply::decode(slot, &reply) {
-        // Version 1 of the service knows no deadlines, so only the gateway can check this one.
-        Some(Reply::Inactive(_) | Reply::Refused(Refusal::Unreadable)) => {
-            let is_late = lock(estimate).at(wall_ms()) > deadline_ms;
-            if is_late { Err(late()) } else { service.submit(command).await }
+    // A late command has had no effect, and its reply has corrected the estimate for a second one.
+    for _ in 0..2 {
+        let sent_ms = wall_ms();
+        let deadline_ms = lock(estimate).deadline(arrival, sent_ms).ok_or_else(late)?;
+        let (slot, reply) = service.submit(deadline::wrap(deadline_ms, &command)).await?;
+        if let Some(TimedReply { time_ms, reply }) = TimedReply::decode(&reply) {
+            lock(estimate).on_reply(time_ms, sent_ms, wall_ms());
+            match reply {
+                Some(reply) => return Ok((slot, reply)),
+                None => continue,
+            }
         }
-        _ => Ok((slot, reply)),
+        return match Reply::decode(slot, &reply) {
+            // Version 1 of the service knows no deadlines, so only the gateway can check this one.
+            Some(Reply::Inactive(_) | Reply::Refused(Refusal::Unreadable)) => {
+                lock(estimate).deadline(arrival, wall_ms()).ok_or_else(late)?;
+                service.submit(command).await
+            }
+            _ => Ok((slot, reply)),
+        };
     }
+    Err(late())
 }
 
 fn late() -> Error {
     Code::Unavailable.with(
         "this call may have waited for over a minute, so it was not applied: the gateway was \
-         paused, or its clock differs from the cluster's. Repeat the call with the same key",
+         paused, or a clock has jumped. Repeat the call with the same key",
     )
 }
 
@@ -137,17 +150,21 @@ mod tests {
 
     const HOUR_MS: u64 = 3_600_000;
 
+    fn deadline(estimate: &Estimate, wall_ms: u64) -> Option<u64> {
+        estimate.deadline(estimate.arrival(wall_ms), wall_ms)
+    }
+
     /// Fails if a call that is read just after a pause counts as new, or if later calls do not.
     #[test]
     fn calls_after_a_pause_count_from_before_it() {
         let mut estimate = Estimate::default();
         (0..SAMPLES).for_each(|_| estimate.sample(1000));
-        assert_eq!(estimate.deadline(30_000), Some(1000 + LIFETIME_MS));
+        assert_eq!(deadline(&estimate, 30_000), Some(1000 + LIFETIME_MS));
         for _ in 0..SAMPLES {
-            assert_eq!(estimate.deadline(HOUR_MS), None);
+            assert_eq!(deadline(&estimate, HOUR_MS), None);
             estimate.sample(HOUR_MS);
         }
-        assert_eq!(estimate.deadline(HOUR_MS), Some(HOUR_MS + LIFETIME_MS));
+        assert_eq!(deadline(&estimate, HOUR_MS), Some(HOUR_MS + LIFETIME_MS));
     }
 
     /// Fails if a gateway with a wrong clock refuses keys for ever, or believes a stale reply.
@@ -158,7 +175,7 @@ mod tests {
             estimate.on_reply(time_ms, wall_ms, wall_ms);
             estimate.on_reply(0, wall_ms - HOUR_MS, wall_ms);
             (0..SAMPLES).for_each(|_| estimate.sample(wall_ms));
-            assert_eq!(estimate.deadline(wall_ms), Some(time_ms + LIFETIME_MS));
+            assert_eq!(deadline(&estimate, wall_ms), Some(time_ms + LIFETIME_MS));
         }
     }
 }

@@ -18,7 +18,7 @@ const CALLS: [(&str, &str); 3] = [
 ];
 
 /// Fails if a keyed call has no deadline, if its time in the socket of a paused gateway does not
-/// count, or if a gateway with a wrong clock refuses keys for ever.
+/// count, or if a gateway with a wrong clock refuses a call.
 pub(super) async fn run() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
     let (library, clock) =
@@ -33,9 +33,7 @@ pub(super) async fn run() -> Result<(), Failed> {
     let mut gateway = ApiGateway::start_with(&cluster, "", &variables).await?;
     let http = gateway.http.clone();
     for (request, body) in CALLS {
-        let keyed = http.key(request);
-        keyed.try_send(request, body.as_bytes()).await?.fails("503 unavailable");
-        keyed.send(request, body).await?.ok();
+        http.key(request).try_send(request, body.as_bytes()).await?.ok();
     }
 
     gateway.process.signal(Signal::STOP)?;
