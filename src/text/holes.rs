@@ -55,8 +55,10 @@ pub(crate) fn lost_start(
     let probed = head.len().min(SECTOR_BYTES);
     file.read_exact_at(&mut head[..probed], 0)?;
     let first = head[..probed].split(|byte| *byte == b'\n').next().unwrap_or_default();
+    // The probes of `has_hole` may split a character, which then looks binary.
+    let is_text = binary_bytes(first) == 0 && is_line(first);
     // Garbage may have a line end among its first bytes.
-    if !has_hole(first) && (is_line(first) || !is_hole(&head[..probed])) {
+    if is_text || !has_hole(first) && (is_line(first) || !is_hole(&head[..probed])) {
         return Ok(None);
     }
     file.read_exact_at(&mut head, 0)?;

@@ -14,7 +14,7 @@ use crate::storage::disk::sync;
 pub(super) const COPIES_MAX: u32 = 9;
 
 /// The maximum size of a copy in bytes.
-const COPY_BYTES_MAX: u64 = 64 << 20;
+pub(super) const COPY_BYTES_MAX: u64 = 64 << 20;
 
 /// Copies `file` from byte `from` on into a new file beside `path`. Returns the copy's path and
 /// size once the copy is durable.

@@ -33,6 +33,7 @@ use crate::paxos::Slot;
 use crate::text::escape::{is_harmful, print};
 use crate::text::holes::{self, LostStart};
 use crate::wire::client::Entry;
+use retention::Gap;
 
 const LOG_TARGET: &str = "indelible::server::log_writer";
 
@@ -90,6 +91,8 @@ pub(crate) struct LogFile {
     unwritten: Vec<u8>,
     /// The part of the first unwritten line that a failed write left in the file.
     begun: Option<PartialLine>,
+    /// The cut lines that the file lacks, until a new file has begun.
+    gap: Option<Gap>,
 }
 
 /// The whole lines of the file that are not compared yet, from byte `at` to byte `end`.
@@ -146,6 +149,7 @@ impl LogFile {
             next,
             unwritten: Vec::new(),
             begun: None,
+            gap: None,
         })
     }
 
@@ -191,6 +195,7 @@ impl LogFile {
     ///
     /// If a part could not be written.
     pub(crate) fn write(&mut self) -> io::Result<()> {
+        self.end_at_gap()?;
         if self.unwritten.is_empty() {
             return Ok(());
         }

@@ -4,6 +4,8 @@ use bytes::Bytes;
 
 use super::*;
 
+mod cuts;
+
 fn line_of(entry: &Entry) -> Option<String> {
     let text = String::from_utf8_lossy(&entry.body);
     (!text.is_empty()).then(|| format!("{} {text}", entry.slot))
