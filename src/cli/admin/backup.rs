@@ -17,7 +17,7 @@ use crate::paxos::Slot;
 use crate::services::table::ServiceSpec;
 use crate::storage::wal;
 use crate::text::{self, terminal::harmless};
-use crate::tools::backup::{self, Fetched, Reader, Stores, StoresError, stream};
+use crate::tools::backup::{self, Erased, Fetched, Reader, Stores, StoresError, stream};
 
 /// Back up a cluster to a file.
 ///
@@ -60,8 +60,8 @@ pub(crate) struct BackupArgs {
     #[arg(long, env = "INDELIBLE_FROM_STORE", value_name = "DIR", num_args = 1..)]
     #[arg(conflicts_with = "check")]
     from_store: Vec<PathBuf>,
-    /// Leave out the text of hidden lines and polls, so that a cluster that is restored from the
-    /// backup has that text nowhere. See docs/erasing.md
+    /// Leave out the text of hidden lines and polls, and the events of deleted topics, so that a
+    /// cluster that is restored from the backup has them nowhere. See docs/erasing.md
     #[arg(long, env = "INDELIBLE_ERASE_HIDDEN", conflicts_with = "check")]
     erase_hidden: bool,
     /// Verify a backup instead, and report its content or where it is damaged; `-` is standard
@@ -125,7 +125,8 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
     }
     let cluster = args.cluster.cluster()?;
     let start = Instant::now();
-    let fetched = crate::cli::runtime()?.block_on(fetch(&cluster, target, args.erase_hidden))?;
+    let (fetched, erased) =
+        crate::cli::runtime()?.block_on(fetch(&cluster, target, args.erase_hidden))?;
     report(
         target,
         &format!(
@@ -138,6 +139,19 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
             fetched.from.0,
             start.elapsed().as_secs_f64()
         ),
+    )?;
+    report_erased(args, target, erased)
+}
+
+/// Says what the backup lacks. The flag may come from the environment, unnoticed.
+fn report_erased(args: &BackupArgs, target: &Path, erased: Erased) -> Result<(), Failure> {
+    if !args.erase_hidden {
+        return Ok(());
+    }
+    let Erased { lines, polls, events } = erased;
+    report(
+        target,
+        &format!("erased: {lines} hidden lines, {polls} hidden polls, {events} deleted events"),
     )
 }
 
@@ -151,7 +165,11 @@ fn report(target: &Path, line: &str) -> Result<(), Failure> {
 }
 
 /// Writes a backup. On SIGINT or SIGTERM, the unfinished file is removed before the command exits.
-async fn fetch(cluster: &Cluster, target: &Path, erases: bool) -> Result<Fetched, Failure> {
+async fn fetch(
+    cluster: &Cluster,
+    target: &Path,
+    erases: bool,
+) -> Result<(Fetched, Erased), Failure> {
     // A write to a full pipe blocks this thread, so a signal handler would never run.
     if stream::is_stream(target) {
         return Ok(backup::fetch_erasing(cluster, target, erases).await?);
@@ -176,7 +194,7 @@ fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
         stores = stores.of_cluster(&cluster)?;
     }
     check_service(&stores, service, flags.service())?;
-    let recovered = stores.back_up_erasing(service.machine, target, args.erase_hidden)?;
+    let (recovered, erased) = stores.back_up_erasing(service.machine, target, args.erase_hidden)?;
     report(
         target,
         &format!(
@@ -189,9 +207,16 @@ fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
             size(recovered.bytes)
         ),
     )?;
+    report_erased(args, target, erased)?;
     if let Some(why) = recovered.incomplete {
         let why = harmless(why.as_bytes());
         logging::print(&format!("indelible: warning: acknowledged writes may be missing: {why}"));
+        if args.erase_hidden {
+            logging::print(
+                "indelible: warning: if those writes hid a line or deleted a topic, its text is \
+                 still in this backup. Give the stores of a majority",
+            );
+        }
     }
     Ok(())
 }

@@ -1,4 +1,7 @@
-//! Leaves the text of hidden lines and polls out of a backup.
+//! Leaves the text of hidden lines and polls, and the events of deleted topics, out of a backup.
+//!
+//! A cut of the history also forgets what was hidden or deleted there. So all that a backup would
+//! keep of the cut history is erased as well: the newest entry, and the hashes of the others.
 //!
 //! The header of a backup holds the hash of the archive, which is known only after the last entry.
 //! The pages therefore wait in an anonymous file. All hashes that covered the text are replaced,
@@ -18,9 +21,24 @@ use super::file::{ArchivePage, Header, Writer};
 use super::state::SnapshotSink;
 use crate::paxos::Slot;
 use crate::rsm::{Extent, Snapshot, StateMachine, versions};
+use crate::services::all::topics::{self, Data};
 use crate::services::all::{self, All, Event};
 use crate::services::table;
 use crate::wire::codec;
+
+/// The topic of an entry that stands for an erased one. No real topic can have this name.
+const ERASED_TOPIC: &str = "(erased)";
+
+/// What a backup leaves out.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Erased {
+    /// The number of hidden lines.
+    pub(crate) lines: u64,
+    /// The number of hidden polls.
+    pub(crate) polls: u64,
+    /// The number of events of deleted topics.
+    pub(crate) events: u64,
+}
 
 /// A backup whose parts are held back until all its entries are erased.
 #[derive(Debug)]
@@ -34,7 +52,7 @@ pub(super) struct Erasure {
     folder: PathBuf,
     /// The erased pages, each after its length.
     pages: BufWriter<File>,
-    /// The extent of the archive up to the last erased page.
+    /// The extent of the erased pages. It begins anew, without the hash of the cut history.
     extent: Extent,
 }
 
@@ -60,7 +78,7 @@ impl Erasure {
             eraser: None,
             folder: folder.to_owned(),
             pages: BufWriter::new(pages),
-            extent: header.snapshot.base(),
+            extent: Extent::default(),
         }))
     }
 
@@ -80,8 +98,11 @@ impl Erasure {
     }
 
     /// Writes the erased backup to a writer that does not erase.
-    pub(super) fn finish(mut self, file: &mut Writer) -> Result<(), Error> {
-        let machine = self.take_eraser()?.state().into();
+    pub(super) fn finish(mut self, file: &mut Writer) -> Result<Erased, Error> {
+        let eraser = self.take_eraser()?;
+        let counts = eraser.counts;
+        let machine = eraser.state().into();
+        self.header.snapshot.clear_base();
         let Erasure { header, folder, pages, extent, .. } = self;
         let (hash, checkpoint, old) = (extent.hash, None, header.snapshot.clone());
         let erased = codec::encode(&Snapshot { hash, checkpoint, archive: extent, machine, ..old });
@@ -94,7 +115,7 @@ impl Erasure {
         while let Some(page) = read_page(&mut pages).map_err(io)? {
             file.add_page(&page)?;
         }
-        Ok(())
+        Ok(counts)
     }
 
     fn take_eraser(&mut self) -> Result<Eraser, Error> {
@@ -113,12 +134,15 @@ impl Erasure {
     }
 }
 
-/// The state of a backup, and the lines and polls that were erased from its archive so far.
+/// The state of a backup, and the entries that were erased from its archive so far.
 #[derive(Debug)]
 struct Eraser {
     all: All,
-    /// The slots of the lines, and the ids of the polls: the results of their idempotency keys.
+    /// The first slot that is not cut.
+    first: Slot,
+    /// The slots of the lines and events, and the ids of the polls: the results of their keys.
     erased: BTreeSet<u64>,
+    counts: Erased,
 }
 
 impl Eraser {
@@ -127,25 +151,53 @@ impl Eraser {
         let (mut all, version) = (All::default(), snapshot.sessions.activations.active());
         versions::advance(&mut all, versions::FIRST_VERSION, version)?;
         all.try_restore(&snapshot.machine)?;
-        Ok(Eraser { all, erased: BTreeSet::new() })
+        let first = snapshot.first();
+        Ok(Eraser { all, first, erased: BTreeSet::new(), counts: Erased::default() })
     }
 
-    /// Returns an entry of the archive as readers get it.
+    /// Returns an entry of the archive without what no reader gets.
     fn entry(&mut self, slot: Slot, entry: Bytes) -> Bytes {
+        if slot < self.first {
+            return self.stand_in(&entry);
+        }
+        if self.all.is_deleted_event(slot, &entry) {
+            let stand_in = self.stand_in(&entry);
+            self.erased.insert(slot.0);
+            self.counts.events += u64::from(stand_in != entry);
+            return stand_in;
+        }
         let shown = self.all.shown(slot, entry.clone());
         if shown != entry {
-            self.erased.insert(match Event::decode(&entry) {
-                Some(Event::Opened(poll)) => poll.id.0,
-                _ => slot.0,
-            });
+            match Event::decode(&entry) {
+                Some(Event::Opened(poll)) => {
+                    self.erased.insert(poll.id.0);
+                    self.counts.polls += 1;
+                }
+                Some(Event::Line(_)) => {
+                    self.erased.insert(slot.0);
+                    self.counts.lines += 1;
+                }
+                // The result of a hidden poll repeats its text.
+                _ => (),
+            }
         }
         shown
     }
 
-    /// Returns the state, after all entries. The key of an erased line holds a hash of the text,
-    /// which would confirm a guessed password, so that hash is erased too.
+    /// Returns an empty event of no topic. It keeps the entry's time, by which history ages.
+    fn stand_in(&self, entry: &[u8]) -> Bytes {
+        let time_ms = self.all.entry_time_ms(entry).unwrap_or_default();
+        let data = Data { is_json: false, bytes: Bytes::new() };
+        topics::Event { time_ms, topic: ERASED_TOPIC.to_owned(), sender: Bytes::new(), data }
+            .encode()
+    }
+
+    /// Returns the state, after all entries. Keys and producers hold a hash of their text, which
+    /// would confirm a guessed password, so those hashes are erased too.
     fn state(mut self) -> Vec<u8> {
-        self.all.erase_key_contents(&self.erased);
+        let is_erased = |result| result < self.first.0 || self.erased.contains(&result);
+        self.all.erase_key_contents(is_erased);
+        self.all.erase_producer_contents(|slot| is_erased(slot.0));
         self.all.snapshot()
     }
 }
@@ -162,67 +214,4 @@ fn read_page(pages: &mut BufReader<File>) -> io::Result<Option<ArchivePage>> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::Reader;
-    use super::*;
-    use crate::paxos::{self, ClientId, Request, RequestNumber};
-    use crate::rsm::Executor;
-    use crate::services::all::messages::{IdempotencyKey, NewPoll, PollId};
-    use crate::services::all::moderation::{Measure, Who};
-    use crate::services::all::{Actor, Command, Proof};
-
-    /// Returns the erased backup of a room in which this text is hidden in three ways: as a line,
-    /// as a poll, and with all lines of its author.
-    fn backup_with(secret: &'static str) -> Vec<u8> {
-        let mut executor = Executor::new(All::default()).with_checkpoints(2);
-        executor.apply(Slot(0), &paxos::Command::Activate(2));
-        let by = Actor { is_moderator: true, ..Actor::new("ann", Proof::Token) };
-        let (key, bob) = (|key| Some(IdempotencyKey(key)), Actor::new("bob", Proof::None));
-        let say =
-            |by: &Actor, key, text| Command::Say { by: by.clone(), key, text: Bytes::from(text) };
-        let moderate = |measure| Command::Moderate { by: by.clone(), measure };
-        let choices = vec![secret.to_owned(), "other".to_owned()];
-        let poll = NewPoll { question: secret.to_owned(), choices, for_ms: None };
-        let who = Who::Author { name: bob.name.clone(), claim: None };
-        let commands = [
-            say(&by, None, "oops"),
-            say(&by, key(1), secret),
-            Command::Hide { by: by.clone(), line: Slot(2), claim: None },
-            Command::Open { by: by.clone(), key: key(2), poll },
-            moderate(Measure::HidePoll(PollId(1))),
-            say(&bob, key(3), secret),
-            moderate(Measure::People { who, hides: true, change: None }),
-        ];
-        for (slot, command) in (1..).zip(commands) {
-            let (client, number, body) = (ClientId(1), RequestNumber(slot), command.encode());
-            let request =
-                Request { client, number, low_water: number, ttl_ms: 0, time_ms: 9, body };
-            executor.apply(Slot(slot), &paxos::Command::Request(request));
-        }
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("backup");
-        let mut file = Writer::create(&path).expect("created").erasing(true);
-        let (cluster, service) = ("room".to_owned(), all::NAME.to_owned());
-        // The state follows the header, as a large one does.
-        let mut snapshot = executor.snapshot();
-        let state = std::mem::take(&mut snapshot.machine);
-        let header = Header { cluster, service, made_ms: 9, snapshot };
-        file.begin(&header, state.len() as u64).expect("begun");
-        file.add_state(&state).expect("added");
-        file.add_page(&executor.archive().page(Slot(0), usize::MAX)).expect("added");
-        file.finish().expect("finished");
-        let mut reader = Reader::open(&path).expect("a backup");
-        assert_eq!(reader.page().expect("intact").map(|page| page.len()), Some(7));
-        assert_eq!(reader.page().expect("complete"), None);
-        std::fs::read(path).expect("read")
-    }
-
-    /// Fails if any byte depends on the secret: the text, or a hash of a key, a checkpoint, the
-    /// commands or the archive. Also fails if a visible line is erased.
-    #[test]
-    fn no_byte_of_the_backup_depends_on_the_hidden_text() {
-        let backup = backup_with("hunter2");
-        assert_eq!(backup, backup_with("letmein"));
-        assert!(backup.windows(4).any(|bytes| bytes == b"oops"));
-    }
-}
+mod tests;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
+use super::erasure::Erased;
 use super::file::{ArchivePage, Header, Writer};
 use super::log_time::now_ms;
 use super::state::{Head, SnapshotSink};
@@ -57,15 +58,15 @@ pub struct Fetched {
 ///
 /// If the file cannot be written, or if the members do not answer. No file is left behind.
 pub async fn fetch(cluster: &Cluster, target: &Path) -> Result<Fetched, Error> {
-    fetch_erasing(cluster, target, false).await
+    fetch_erasing(cluster, target, false).await.map(|(fetched, _)| fetched)
 }
 
-/// Like [`fetch`]. With `erases`, the backup lacks the text of hidden lines.
+/// Like [`fetch`]. With `erases`, the backup lacks hidden text and deleted topics.
 pub(crate) async fn fetch_erasing(
     cluster: &Cluster,
     target: &Path,
     erases: bool,
-) -> Result<Fetched, Error> {
+) -> Result<(Fetched, Erased), Error> {
     let mut file = Writer::create(target)?.erasing(erases);
     let mut cluster = admin::discover(cluster).await?.cluster;
     let frontier = frontier(&cluster).await?;
@@ -102,7 +103,9 @@ pub(crate) async fn fetch_erasing(
         // Time spent writing to a slow pipe does not count towards the timeout.
         moved = Instant::now();
     }
-    Ok(Fetched { from, below, entries: archive.entries - base.entries, bytes: file.finish()? })
+    let erased = file.end_erasure()?;
+    let entries = archive.entries - base.entries;
+    Ok((Fetched { from, below, entries, bytes: file.finish()? }, erased))
 }
 
 /// Asks the leader for a slot above all writes that were acknowledged so far.

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
-use super::erasure::Erasure;
+use super::erasure::{Erased, Erasure};
 use super::stream::{self, Input};
 use super::{Error, unfinished};
 use crate::paxos::Slot;
@@ -91,7 +91,7 @@ impl Writer {
         Ok(Writer { target, temporary, file, erases: false, erasure: None, checksum: 0, bytes: 0 })
     }
 
-    /// Chooses whether the text of hidden lines is left out.
+    /// Chooses whether hidden text and the events of deleted topics are left out.
     pub(super) fn erasing(self, erases: bool) -> Writer {
         Writer { erases, ..self }
     }
@@ -163,12 +163,16 @@ impl Writer {
         self.file.write_all(bytes).map_err(|error| Error::io(&self.target, error))
     }
 
+    /// Writes the parts that an erasing writer has held back. Returns what they lack.
+    pub(super) fn end_erasure(&mut self) -> Result<Erased, Error> {
+        let Some(erasure) = self.erasure.take() else { return Ok(Erased::default()) };
+        self.erases = false;
+        erasure.finish(self)
+    }
+
     /// Flushes and syncs the backup, and renames a temporary file. Returns the size in bytes.
     pub(super) fn finish(mut self) -> Result<u64, Error> {
-        if let Some(erasure) = self.erasure.take() {
-            self.erases = false;
-            erasure.finish(&mut self)?;
-        }
+        self.end_erasure()?;
         let Writer { target, temporary, mut file, bytes, .. } = self;
         let finished = file.flush().and_then(|()| match temporary {
             Some(temporary) => sync::name(temporary, &target),

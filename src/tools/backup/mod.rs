@@ -37,8 +37,6 @@ use crate::services::table::{self, ServiceSpec};
 use crate::storage::disk::verdict::Verdict;
 use crate::storage::wal;
 
-#[cfg(feature = "cli")]
-pub(crate) use fetch::fetch_erasing;
 pub use fetch::{Fetched, fetch};
 pub use file::{Header, Reader};
 #[cfg(feature = "sim")]
@@ -47,6 +45,8 @@ pub use restore::restore;
 #[cfg(feature = "cli")]
 pub(crate) use restore::restore_store;
 pub use stores::{Recovered, Stores, StoresError};
+#[cfg(feature = "cli")]
+pub(crate) use {erasure::Erased, fetch::fetch_erasing};
 
 /// The reason why a backup or a restore has failed.
 #[derive(Debug, thiserror::Error)]

@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::erasure::Erased;
 use super::file::{ArchivePage, Header, Writer};
 use super::log_time::now_ms;
 use super::logs::{Log, Logs};
@@ -244,16 +245,16 @@ impl Stores {
         machine: impl Fn() -> M,
         target: &Path,
     ) -> Result<Recovered, StoresError> {
-        self.back_up_erasing(machine, target, false)
+        self.back_up_erasing(machine, target, false).map(|(recovered, _)| recovered)
     }
 
-    /// Like [`back_up`](Stores::back_up). With `erases`, the backup lacks the text of hidden lines.
+    /// Like [`back_up`](Stores::back_up). With `erases`, hidden text and deleted topics go.
     pub(crate) fn back_up_erasing<M: StateMachine>(
         mut self,
         machine: impl Fn() -> M,
         target: &Path,
         erases: bool,
-    ) -> Result<Recovered, StoresError> {
+    ) -> Result<(Recovered, Erased), StoresError> {
         let mut file = Writer::create(target)?.erasing(erases);
         let service = self.service_of_backup(machine().service())?.to_owned();
         let (mut executor, recovered) = self.recover(machine)?;
@@ -275,7 +276,8 @@ impl Stores {
             }
             Failed::Final(error) => error,
         })?;
-        Ok(Recovered { bytes: file.finish()?, ..recovered })
+        let erased = file.end_erasure()?;
+        Ok((Recovered { bytes: file.finish()?, ..recovered }, erased))
     }
 
     /// Returns the state and the archive for the backup, from the newest snapshot that is usable.

@@ -3,7 +3,7 @@
 //! All keys have the same lifetime on the [expiry clock](super::expiry_clock), so they expire in
 //! insertion order. No key is evicted before it expires.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -147,9 +147,9 @@ impl Keys {
 impl All {
     /// Erases the hash of the content from the keys of these lines and polls, given by their slots
     /// and ids. A later use of such a key is refused, and adds nothing.
-    pub(crate) fn erase_key_contents(&mut self, results: &BTreeSet<u64>) {
+    pub(crate) fn erase_key_contents(&mut self, is_erased: impl Fn(u64) -> bool) {
         self.room.keys.update(|record| {
-            if results.contains(&record.result) {
+            if is_erased(record.result) {
                 record.key_use.content = 0;
             }
         });

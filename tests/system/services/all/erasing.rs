@@ -20,9 +20,9 @@ fn has_secret(path: &Path) -> Result<bool, Failed> {
     Ok(fs::read(path)?.windows(SECRET.len()).any(|bytes| bytes == SECRET.as_bytes()))
 }
 
-/// Fails if a backup of a running cluster, to a pipe or from stores keeps hidden or cut text, if
-/// the new cluster has it in any file, or if that cluster lacks a line or fails `verify` or
-/// `audit`.
+/// Fails if a backup of a running cluster, to a pipe or from stores keeps hidden or cut text, or
+/// does not say what it has erased; if the new cluster has the text in any file; or if that cluster
+/// lacks a line or fails `verify` or `audit`.
 pub(super) async fn leaves_no_byte() -> Result<(), Failed> {
     let mut old = running(1).await?;
     say(&old, &format!("{SECRET}, in history that is cut"))?;
@@ -33,7 +33,8 @@ pub(super) async fn leaves_no_byte() -> Result<(), Failed> {
     say(&old, "oops")?;
     let shown = output(&old, "chat")?;
     output(&old, "backup --to=whole.backup")?;
-    output(&old, "backup --to=live.backup --erase-hidden")?;
+    let summary = output(&old, "backup --to=live.backup --erase-hidden")?;
+    assert!(summary.contains("erased: 1 hidden lines, 0 hidden polls"), "{summary}");
     let piped =
         format!("'{PROGRAM}' backup {} --to - --erase-hidden | cat >piped.backup", old.flag);
     command("sh", "-c").arg(piped).current_dir(old.folder()).run()?.success()?;

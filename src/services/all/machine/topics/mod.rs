@@ -124,3 +124,16 @@ impl Topics {
         Ok((Reply::Said { slot: at, is_repeat: false }, Some(event.encode())))
     }
 }
+
+impl all::All {
+    /// Whether an archive entry is an event of a deleted topic, even if the name is in use again.
+    pub(crate) fn is_deleted_event(&self, slot: Slot, entry: &[u8]) -> bool {
+        Event::peek(entry).is_some_and(|(_, topic)| !self.topics.index.has(topic, slot))
+    }
+
+    /// Erases the hash of the content from the producers whose last events are in these slots. A
+    /// retry of such an event is refused, and adds nothing.
+    pub(crate) fn erase_producer_contents(&mut self, is_erased: impl Fn(Slot) -> bool) {
+        self.topics.producers.erase_contents(is_erased);
+    }
+}

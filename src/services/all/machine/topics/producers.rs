@@ -99,6 +99,14 @@ impl Producers {
         }
     }
 
+    /// Erases the hash of the content from the records of the events in these slots.
+    pub(super) fn erase_contents(&mut self, is_erased: impl Fn(Slot) -> bool) {
+        for (slot, record) in std::mem::take(&mut self.records).iter() {
+            let content = if is_erased(*slot) { 0 } else { record.content };
+            self.records.insert(*slot, Record { content, ..*record });
+        }
+    }
+
     pub(in super::super) fn count(&self) -> usize {
         self.slots.len()
     }
