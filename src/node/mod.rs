@@ -14,6 +14,7 @@
 //! | `storage`, `recovery` | opening a store, and recovery at the start |
 //! | `snapshots`, `log_limit`, `transfer` | log compaction and snapshot transfer |
 //! | `snapshot_job`, `snapshot_codec` | snapshots as streams, written on another thread |
+//! | `stale_state` | drops a history that the cluster has cut, before a transfer |
 //! | `spill` | the log of a large state, in files |
 //! | `leases`, `leasing`, `deadlines` | time: expiry of sessions, wake-ups of the state machine |
 //! | `limits` | refusal of requests for lack of disk space or of room in a table |
@@ -52,6 +53,7 @@ pub(crate) mod snapshot_codec;
 mod snapshot_job;
 mod snapshots;
 mod spill;
+mod stale_state;
 mod status;
 mod storage;
 mod time_checks;
@@ -81,7 +83,7 @@ use leasing::Leasing;
 use limits::Limits;
 use node_message::NodeMessage;
 use peer_versions::PeerVersions;
-use recovery::{check_missing, recover};
+use recovery::{check_missing, recover, recover_without_state};
 use reports::Reports;
 use snapshots::SnapshotSchedule;
 use spill::Spill;
@@ -91,11 +93,12 @@ use versions::Versions;
 use witness::recover_copy;
 
 pub(crate) use handover::grouped;
-pub(crate) use recovery::{StoredFiles, replay_stored};
+pub(crate) use recovery::{StoredFiles, has_dropped_state, replay_stored};
 pub(crate) use reports::is_report;
 pub(crate) use snapshot_job::SnapshotJob;
 pub(crate) use spill::{SpillJob, replay_spilled};
 pub(crate) use status::Page;
+pub(crate) use storage::open_log;
 #[cfg(feature = "sim")]
 pub(crate) use {node_message::decode_transfer, transfer::TransferMessage};
 
@@ -203,8 +206,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         let (pace, stored) = (files.pace, files.snapshots.clone());
         let older = files.snapshots.get(1).map(|(slot, _)| Input::Hold(*slot));
+        let lacks_state =
+            !config.is_witness() && has_dropped_state(&state, &*files.archive, &files.snapshots)?;
         let (mut executor, newest) = match config.is_witness() {
             true => recover_copy(&state, files, machine)?,
+            false if lacks_state => recover_without_state(files, machine)?,
             false => recover(&state, files, machine)?,
         };
         check_missing(&state, executor.applied(), &config)?;
@@ -216,6 +222,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let mut replica = Replica::recover(config, state);
         if wal.is_founding() {
             replica.begin_founding();
+        }
+        if lacks_state {
+            replica.on_snapshots_dropped();
         }
         replica.record_applied(executor.applied(), executor.take_checkpoints());
         let schedule = SnapshotSchedule::new(pace, newest);
@@ -380,6 +389,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         for notice in notices {
             match notice {
                 Notice::Decided(slot, command) => {
+                    assert!(!self.replica.lacks_state(), "nothing is applied to a dropped state");
                     self.observer.hear(Observed::Decided(slot));
                     self.apply_decided(slot, command, outputs)?;
                 }

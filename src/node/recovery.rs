@@ -3,6 +3,8 @@
 //! The log is trimmed only below the older of two snapshots, so one snapshot may be damaged. If no
 //! intact snapshot reaches the start of the log, directly or through the spilled log, the node does
 //! not start. Nor does it start if the service cannot read an intact snapshot.
+//!
+//! A node that has dropped its snapshots for a transfer (`stale_state`) starts without a state.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -219,6 +221,26 @@ pub(super) fn recover<M: StateMachine, E>(
 ) -> Result<Recovered<M>, Error<E>> {
     let (executor, newest) = rebuild(state, files, machine)?;
     Ok((executor, newest.map(Offered::new).transpose().map_err(Arc::new)?))
+}
+
+/// Whether a store has dropped its snapshots for a transfer that has not ended. A log that was
+/// never trimmed needs none.
+pub(crate) fn has_dropped_state<S>(
+    state: &AcceptorState,
+    archive: &dyn ArchiveStore,
+    snapshots: &[S],
+) -> Result<bool, Arc<ArchiveError>> {
+    Ok(snapshots.is_empty() && state.trimmed() > Slot(0) && archive.has_dropped_snapshots()?)
+}
+
+/// Returns the state before the first slot, for a node that waits for a peer's snapshot.
+pub(super) fn recover_without_state<M: StateMachine, E>(
+    files: StoredFiles,
+    machine: M,
+) -> Result<Recovered<M>, Error<E>> {
+    let mut archive = Archive::on(files.archive);
+    archive.cut(Extent::default())?;
+    Ok((Executor::on(machine, archive).with_checkpoints(files.pace.checkpoint_slots), None))
 }
 
 /// Like [`replay`], and also returns the snapshot that was restored.

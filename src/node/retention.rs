@@ -51,6 +51,11 @@ impl Reclaim {
         self.first_stored = self.first_stored.max(base.end);
     }
 
+    /// Records that the store has no snapshots any more.
+    pub(super) fn on_dropped(&mut self) {
+        self.bases.clear();
+    }
+
     pub(super) fn first_stored(&self) -> Slot {
         self.first_stored
     }
@@ -62,7 +67,7 @@ impl Reclaim {
     }
 
     /// The first slot of the archive that any stored snapshot needs.
-    fn first_needed(&self) -> Slot {
+    pub(super) fn first_needed(&self) -> Slot {
         self.bases.values().copied().min().unwrap_or_default()
     }
 }
@@ -86,6 +91,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     /// Answers a query, unless it asks for entries that are cut.
     pub(super) fn query(&self, query: &[u8]) -> Result<Bytes, Refusal> {
+        if self.replica.lacks_state() {
+            return Err(Refusal::Busy);
+        }
         self.executor.archive().unless_cut(|| self.executor.query(query)).map_err(Refusal::Gone)
     }
 

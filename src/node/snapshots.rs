@@ -16,6 +16,7 @@ use super::log_limit::{LOG_BYTES, LogLimit, weigh};
 use super::node_message::NodeMessage;
 use super::retention::Reclaim;
 use super::snapshot_job::{Content, SnapshotJob};
+use super::stale_state::StaleState;
 use super::transfer::receivers::Receivers;
 use super::transfer::{self, Load, Offered, ReceivedSnapshot, Transfer, TransferMessage};
 use super::witness::WitnessLog;
@@ -74,6 +75,7 @@ pub(super) struct SnapshotSchedule {
     /// The remaining steps of a long trim, the last one first, and the tick of the next step.
     trim_steps: (Vec<Slot>, u64),
     pub(super) transfer: Option<Transfer>,
+    pub(super) stale_state: StaleState,
     /// A received snapshot that is being persisted. Decided commands wait in `deferred` meanwhile.
     arrived: Option<ReceivedSnapshot>,
     pub(super) deferred: Vec<(Slot, Command)>,
@@ -137,11 +139,21 @@ impl SnapshotSchedule {
             trim_steps: (Vec::new(), 0),
             is_streaming: false,
             transfer: None,
+            stale_state: StaleState::default(),
             arrived: None,
             deferred: Vec::new(),
             applied_bytes: 0,
             now: 0,
         }
+    }
+
+    /// Stops offering the snapshots and trimming by them, because the store has dropped them.
+    pub(super) fn forget_snapshots(&mut self) {
+        self.offered = None;
+        self.receivers = Receivers::default();
+        self.reclaim.on_dropped();
+        self.trim_below = Slot(0);
+        self.trim_steps.0.clear();
     }
 }
 
@@ -227,8 +239,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(snapshot)
     }
 
-    fn check_has_state(&self) -> Result<(), Refusal> {
-        let is_changing = self.schedule.transfer.is_some() || self.is_installing();
+    pub(super) fn check_has_state(&self) -> Result<(), Refusal> {
+        let is_changing =
+            self.schedule.transfer.is_some() || self.is_installing() || self.replica.lacks_state();
         if is_changing || self.is_witness() { Err(Refusal::Busy) } else { Ok(()) }
     }
 
@@ -333,7 +346,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// For a catch-up request, records a snapshot receiver's position, and loads spilled commands.
+    /// For an answer, records where the peer's log begins.
     pub(super) fn on_message(&mut self, envelope: &Envelope) -> Result<(), ArchiveError> {
+        if let Message::CatchUp(chunk) = &envelope.message {
+            self.record_trim(envelope.from, chunk);
+        }
         let Message::CatchUpAsk(ask) = &envelope.message else { return Ok(()) };
         self.schedule.receivers.on_catch_up_ask(envelope.from, ask.from, self.schedule.now);
         self.load_spilled(envelope.from, ask.from)
@@ -377,11 +394,15 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             return Ok(Vec::new());
         }
         transfer.resume_snapshot(*now)?;
+        self.make_room()?;
         Ok(self.transfer_requests())
     }
 
     /// Returns the requests that an incoming transfer may send now.
     fn transfer_requests(&mut self) -> Vec<Input> {
+        if self.schedule.stale_state.is_waiting(self.schedule.now) {
+            return Vec::new();
+        }
         let SnapshotSchedule { now, transfer: Some(transfer), .. } = &mut self.schedule else {
             return Vec::new();
         };
@@ -396,7 +417,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// running transfer switches to `peer` if its current source has timed out.
     pub(super) fn on_stranded(&mut self, peer: NodeId) {
         let reached = self.reached().max(self.schedule.reclaim.newest_cut_snapshot());
-        let SnapshotSchedule { now, transfer, arrived, pace, .. } = &mut self.schedule;
+        let SnapshotSchedule { now, transfer, stale_state, arrived, pace, .. } = &mut self.schedule;
         let timing = self.replica.config().timing;
         match transfer {
             _ if arrived.is_some() => (),
@@ -404,6 +425,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 let own = self.executor.archive().extent();
                 let (chunk_bytes, heartbeat) = (pace.chunk_bytes, timing.heartbeat_ticks);
                 *transfer = Some(Transfer::new(peer, (reached, own), chunk_bytes, heartbeat, *now));
+                *stale_state = StaleState::default();
             }
             Some(transfer) => {
                 transfer.switch_if_silent(
@@ -447,7 +469,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         };
         let (message, members) = message.without_members();
         match ours.take(message, self.executor.archive_mut(), *now) {
-            Ok(None) => self.flush_archive()?,
+            Ok(None) => {
+                self.flush_archive()?;
+                self.make_room()?;
+            }
             Ok(Some(whole)) => {
                 let (snapshot, bytes) = (&whole.opened.head, whole.opened.bytes.clone());
                 let content = Content::Received(bytes, whole.hash);

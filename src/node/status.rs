@@ -57,6 +57,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.executor.applied()
     }
 
+    /// The slot below which readers can get the entries: none while the state is dropped.
+    pub(crate) fn readable(&self) -> Slot {
+        if self.replica.lacks_state() { Slot(0) } else { self.applied() }
+    }
+
     /// Returns a page of the archive that starts at a slot, and the slot where the next page
     /// starts. The page has at most `bytes_max` bytes, but at least one entry if there are any.
     /// If the archive cannot be read, the page is empty and the next one starts at the same slot.
@@ -75,6 +80,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     fn read_entries(&self, from: Slot, bytes_max: usize) -> (Slot, Vec<Entry>) {
+        // The archive no longer belongs to the applied slots. The reader waits for the transfer.
+        if self.replica.lacks_state() {
+            return (from, Vec::new());
+        }
         let archive = self.executor.archive();
         let end = self.applied();
         let mut page = archive.stored_page(from, bytes_max);
@@ -105,7 +114,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Returns the hashes of the recent checkpoints, and the current state for hashing. Returns
     /// `None` on a witness, and while a transfer replaces the state.
     pub(crate) fn state_hashes(&self) -> Option<(Vec<Digest>, FrozenCheckpoint)> {
-        let has_state = !self.is_witness() && self.transfer().is_none() && !self.is_installing();
+        let has_state = self.check_has_state().is_ok();
         has_state.then(|| (self.replica.checkpoints(), self.executor.hash_state()))
     }
 

@@ -11,6 +11,7 @@ use crate::cluster::{Cluster, describe_identity};
 use crate::paxos::NodeId;
 use crate::rsm::{ArchiveStore, SnapshotStore};
 use crate::storage::archive::{DiskArchive, ReadOnlyArchive};
+use crate::storage::disk::space::Space;
 use crate::storage::wal::{self, Contents, Identity, Store};
 
 /// The persistent data of a node.
@@ -66,7 +67,7 @@ impl Storage<Store, DiskArchive> {
     ///
     /// Fails if the store is missing or in use, or if acknowledged data is missing or damaged.
     pub fn open(path: &Path) -> Result<Self, Error<wal::Error>> {
-        Storage::beside(path, Store::open(path).map_err(Error::Log)?)
+        Storage::beside(path, open_log(path, None).map_err(Error::Log)?)
     }
 
     /// Opens a store that must belong to the given node.
@@ -75,7 +76,7 @@ impl Storage<Store, DiskArchive> {
     ///
     /// Fails like [`open`](Storage::open), and if the store belongs to another node or cluster.
     pub fn open_as(path: &Path, cluster: &str, node: NodeId) -> Result<Self, Error<wal::Error>> {
-        Storage::beside(path, Store::open_as(path, cluster, node).map_err(Error::Log)?)
+        Storage::beside(path, open_log(path, Some((cluster, node))).map_err(Error::Log)?)
     }
 
     /// Opens the archive and the snapshots of the store at `path`, whose log is already open.
@@ -89,6 +90,21 @@ impl Storage<Store, DiskArchive> {
         wal.fail_with(archive.failure());
         Ok(Storage { wal, shelf: archive })
     }
+}
+
+/// Opens the log of a store, and checks its owner if one is given. First frees the space that sled
+/// needs for that, as far as the archive can spare it: a transfer that has filled the disk would
+/// otherwise keep the node from ever starting again.
+pub(crate) fn open_log(path: &Path, owner: Option<(&str, NodeId)>) -> Result<Store, wal::Error> {
+    Store::open_prepared(path, owner, |identity| {
+        let free = Space::of(path).map_or(u64::MAX, |space| space.free);
+        let missing = wal::Options::BALLAST_LEAST.saturating_sub(free);
+        if missing > 0 {
+            // The node reports any error of the archive when it opens that, after the log.
+            let _ = DiskArchive::open(path, identity.fingerprint())
+                .and_then(|archive| archive.free_replaceable(missing));
+        }
+    })
 }
 
 impl Storage<Contents, ReadOnlyArchive> {

@@ -13,7 +13,8 @@
 //! and is resumed if the same snapshot is offered again.
 //!
 //! If the cluster has cut entries that the receiver lacks, its archive skips to the base that the
-//! snapshot names. The entries after such a gap do not survive a restart.
+//! snapshot names. The entries after such a gap do not survive a restart. Before it asks for
+//! entries, the node removes its own below that base, if it may (`stale_state`).
 //!
 //! The receiver requests byte ranges, first of the snapshot and then of the archive
 //! (`entry_stream`). Each answer releases the next request, within a `window` that follows the link
@@ -66,6 +67,8 @@ pub(super) struct Transfer {
     /// The slot of the newest snapshot to whose base the archive has skipped, and the number of all
     /// skipped entries.
     skipped: (Slot, u64),
+    /// The slot below which this transfer has made the archive remove its entries.
+    removed_below: Slot,
     decoder: Decoder,
     /// The flow control towards the source, once that source has made its offer.
     flow: Option<(Window, Pacer)>,
@@ -93,6 +96,14 @@ pub(super) struct ReceivedSnapshot {
     pub(super) opened: Opened,
     /// The hash of the snapshot's bytes.
     pub(super) hash: u64,
+}
+
+/// A cut of the history, as the verified bytes of an offered snapshot show it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OfferedCut {
+    pub(super) snapshot_slot: Slot,
+    /// The first slot of the archive that the snapshot needs.
+    pub(super) first: Slot,
 }
 
 /// The limits of a requested range, in bytes. A shorter range would be mostly overhead, and a full
@@ -123,6 +134,7 @@ impl Transfer {
             snapshot: Spool::default(),
             opened: None,
             skipped: Default::default(),
+            removed_below: Slot(0),
             decoder: Decoder::default(),
             flow: None,
             chunk_bytes: (chunk_bytes as u64).clamp(RANGE_BYTES_MIN, RANGE_BYTES_MAX),
@@ -144,6 +156,21 @@ impl Transfer {
     /// The extent of this node's own archive before the transfer.
     pub(super) fn own(&self) -> Extent {
         self.own
+    }
+
+    /// The cut in the arriving snapshot, unless the entries below it are removed already.
+    pub(super) fn offered_cut(&self) -> Option<OfferedCut> {
+        let head = &self.opened.as_ref()?.head;
+        let cut = OfferedCut { snapshot_slot: head.applied, first: head.base().end };
+        (cut.first > self.removed_below).then_some(cut)
+    }
+
+    /// Records that the archive has removed the entries below a cut.
+    pub(super) fn on_cut_removed(&mut self, cut: OfferedCut) {
+        self.removed_below = cut.first;
+        // An older snapshot may need those entries, and a failed transfer cannot return to them.
+        self.skipped = (cut.snapshot_slot, self.skipped.1 + self.own.entries);
+        self.own = Extent::default();
     }
 
     /// Records the archive entries recovered from before a restart, and restarts the timers.

@@ -8,7 +8,8 @@
 //! fetch the newest copy if the witness still has all slots after it.
 //!
 //! A lagging witness needs no copy if a quorum's snapshots cover its missing slots. The witness
-//! skips those slots, and restarts its log above them.
+//! skips those slots, and restarts its log above them. Its old copy then goes before the next one
+//! arrives, if the cluster has cut a part of that copy's history (`stale_state`).
 
 use std::sync::Arc;
 
@@ -95,6 +96,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Returns the applied slot or the newest durable snapshot's slot, whichever is higher. Only a
     /// snapshot above this slot is worth fetching.
     pub(super) fn reached(&self) -> Slot {
+        // The slots that were decided before the state was dropped are never reported again.
+        if self.replica.lacks_state() {
+            return self.replica.decided();
+        }
         self.executor.applied().max(self.durable_slot())
     }
 

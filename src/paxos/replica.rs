@@ -34,7 +34,7 @@ use super::state_check::StateCheck;
 use super::stores::voting::{self, VotingState};
 use acceptor::Acceptor;
 use learner::Learner;
-use trimming::SnapshotCoverage;
+use trimming::{Dropping, SnapshotCoverage};
 
 /// An input of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,6 +104,7 @@ pub struct Replica {
     pub(super) applied: Slot,
     pub(super) state_check: StateCheck,
     pub(super) snapshot_coverage: SnapshotCoverage,
+    dropping: Dropping,
     /// Whether the current configuration is known to have had a leader. If so, a majority of its
     /// members knows all earlier slots, and the removed nodes are no longer needed.
     pub(super) has_leader: bool,
@@ -134,6 +135,7 @@ impl Replica {
             now: 0,
             state_check: StateCheck::default(),
             snapshot_coverage: SnapshotCoverage::default(),
+            dropping: Dropping::default(),
             has_leader: false,
             removal_poll_due: config.timing.election_ticks,
             receiving: BTreeSet::new(),
@@ -199,11 +201,6 @@ impl Replica {
         }
     }
 
-    /// Discards this node's state hashes, because a peer's snapshot has replaced its state.
-    pub fn on_state_replaced(&mut self) {
-        self.state_check.restart();
-    }
-
     /// A fingerprint for the model checker: replicas with equal keys behave alike. The key omits
     /// clocks, timers and heartbeats. It is therefore valid only in runs without heartbeats,
     /// echoes, pre-votes and reads, and only if each tick is longer than all timers.
@@ -221,6 +218,7 @@ impl Replica {
             applied,
             state_check: _,       // rides on heartbeats
             snapshot_coverage: _, // of witnesses, whose logs are trimmed
+            dropping: _,          // after a cut of the history
             has_leader,
             removal_poll_due: _,
             receiving: _,
@@ -309,6 +307,10 @@ impl Replica {
         if ballot.node != from || !self.admit_owner(ballot, fx) {
             return;
         }
+        // A vote tells the others that this replica has a state, so that they may drop theirs.
+        if self.lacks_state() {
+            return;
+        }
         self.on_watermark(ballot, accept.watermark, fx);
         let decided = self.learner.decided();
         self.acceptor.on_accept(&self.config, from, accept.run, decided, fx);
@@ -316,6 +318,10 @@ impl Replica {
     }
 
     pub(super) fn on_watermark(&mut self, ballot: Ballot, watermark: Slot, fx: &mut Effects) {
+        // There is nothing to apply a decided command to.
+        if self.lacks_state() {
+            return;
+        }
         let closed = self.learner.on_watermark(&self.acceptor.state, ballot, watermark, fx);
         if let Some(members) = closed {
             self.on_members(self.learner.decided(), members, fx);
@@ -391,7 +397,12 @@ impl Replica {
         }
     }
 
-    fn on_catch_up(&mut self, from: NodeId, chunk: CatchUp, fx: &mut Effects) {
+    fn on_catch_up(&mut self, from: NodeId, mut chunk: CatchUp, fx: &mut Effects) {
+        // Without a state, a peer's log is of no use: it counts as trimmed, and its snapshot comes.
+        if self.lacks_state() {
+            chunk.commands.clear();
+            chunk.trimmed = chunk.decided;
+        }
         // A leader catches up from peers only below its first slot. Its own proposals must be
         // decided by votes, or its watermark would depend on another leader's ballot.
         let limit = match &self.leadership {
@@ -470,6 +481,7 @@ impl Replica {
             return;
         }
         self.tick_snapshot_report(fx);
+        self.tick_dropping(fx);
         self.tick_removal_poll(fx);
         self.election.check_progress(&self.config, self.learner.decided(), self.now);
         match &self.leadership {

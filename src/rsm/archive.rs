@@ -174,6 +174,16 @@ impl Archive {
         Ok(self.store.remove_before(slot)?)
     }
 
+    /// Lets the store remove all entries below a slot.
+    pub(crate) fn remove_all_before(&mut self, slot: Slot) -> Result<(), Arc<ArchiveError>> {
+        Ok(self.store.remove_all_before(slot)?)
+    }
+
+    /// Lets the store [drop its snapshots](ArchiveStore::drop_snapshots). Returns whether it has.
+    pub(crate) fn drop_snapshots(&mut self) -> Result<bool, Arc<ArchiveError>> {
+        Ok(self.store.drop_snapshots()?)
+    }
+
     /// Checks that the store reaches back to the end of `base`.
     pub(crate) fn check_base(&self, base: Extent) -> Result<(), Arc<ArchiveError>> {
         Ok(self.store.check_base(base)?)

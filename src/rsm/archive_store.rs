@@ -176,6 +176,37 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
         Ok(())
     }
 
+    /// Like [`remove_before`](ArchiveStore::remove_before), but removes all batches at once.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails; such an error is final.
+    #[doc(hidden)]
+    fn remove_all_before(&mut self, slot: Slot) -> Result<(), ArchiveError> {
+        self.remove_before(slot)
+    }
+
+    /// Durably removes all snapshots, and records that this was intended. Returns false if the
+    /// store cannot do that, as by default.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails; such an error is final.
+    #[doc(hidden)]
+    fn drop_snapshots(&mut self) -> Result<bool, ArchiveError> {
+        Ok(false)
+    }
+
+    /// Whether [`drop_snapshots`](ArchiveStore::drop_snapshots) has begun since the last snapshot.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails.
+    #[doc(hidden)]
+    fn has_dropped_snapshots(&self) -> Result<bool, ArchiveError> {
+        Ok(false)
+    }
+
     /// Sets the extent to the later extent `base`, whose entries the cluster has cut. A state
     /// transfer appends the entries after it. The stored entries must stay, for the old snapshots.
     ///

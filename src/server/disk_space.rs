@@ -7,6 +7,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use super::event_loop::jobs::{Job, JobQueue};
+use crate::storage::archive::DiskArchive;
 use crate::storage::disk::ballast::Ballast;
 use crate::storage::disk::space::Space;
 
@@ -99,7 +100,8 @@ impl SpaceWatch {
     fn restore_ballast(&mut self, free: u64, spare: u64) {
         let Some(ballast) = self.ballast.as_ref().filter(|it| it.is_missing()) else { return };
         let (path, needed) = (ballast.path.display(), ballast.bytes.saturating_add(spare));
-        if free < needed {
+        // The room that a dropped history has left is meant for the one that is arriving.
+        if free < needed || DiskArchive::awaits_snapshot(&self.store) {
             if !std::mem::replace(&mut self.is_missing_logged, true) {
                 tracing::warn!(
                     target: LOG_TARGET,

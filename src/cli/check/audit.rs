@@ -141,7 +141,9 @@ fn audit(
         let is_witness = member.map_or(is_witness, |member| member.is_witness);
         let service = service(opened);
         let is_whole = !args.no_replay && service.as_ref().is_ok_and(|it| it.archives_commands);
-        let digest = match is_witness || args.no_replay {
+        let lacks_state = node::has_dropped_state(log.state(), &storage.shelf, &snapshots)
+            .map_err(node::Error::<wal::Error>::Shelf)?;
+        let digest = match is_witness || lacks_state || args.no_replay {
             true => node::copied(log.state(), beside),
             false => node::replay(log.state(), beside, (service?.machine)())
                 .map(|executor| executor.digest()),

@@ -52,6 +52,8 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     let (machine, state) = (service.machine, storage.wal.state());
     // Replay the log up to its mark, below which every slot is decided.
     let beside = storage.found::<wal::Error>(Pace::NEVER)?;
+    let is_dropped = node::has_dropped_state(&state, &storage.shelf, &beside.snapshots)
+        .map_err(node::Error::<wal::Error>::Shelf)?;
     let (mut executor, has_state) = match node::replay::<_, wal::Error>(&state, beside, machine()) {
         Ok(executor) => (executor, true),
         // A witness has no snapshot. Any other node reports a missing snapshot when it starts.
@@ -67,7 +69,7 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     } else if args.json {
         print_json(&mut out, store, &state, &executor)
     } else {
-        print_text(&mut out, store, &state, (&executor, has_state))
+        print_text(&mut out, store, &state, (&executor, has_state), is_dropped)
     };
     printed.and_then(|()| out.flush()).map_err(|error| Failure::system(&error))?;
     // An unreadable archive page looks empty and cuts the output short, so report the error now.
@@ -176,6 +178,7 @@ fn print_text(
     store: &Contents,
     state: &AcceptorState,
     (executor, has_state): (&Executor<BoxedMachine>, bool),
+    is_dropped: bool,
 ) -> io::Result<()> {
     let (identity, recovery) = (store.identity(), store.recovery());
     let decided = decided(executor, state);
@@ -191,6 +194,8 @@ fn print_text(
     if has_state {
         writeln!(out, "lines      {}", executor.archive().extent().entries)?;
         writeln!(out, "state      {:016x}", executor.digest().hash)?;
+    } else if is_dropped {
+        writeln!(out, "state      none: dropped for a state transfer, which has not ended")?;
     } else {
         let begin = state.trimmed();
         writeln!(out, "state      none: the log begins at slot {begin}, as a witness' may")?;

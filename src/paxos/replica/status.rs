@@ -103,7 +103,7 @@ impl Replica {
     /// Whether any peer is known to have decided more.
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.learner.is_behind()
+        self.lacks_state() || self.learner.is_behind()
     }
 
     /// The number of slots that a peer is known to have decided and this node has not.

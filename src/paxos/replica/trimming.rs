@@ -8,6 +8,11 @@
 //! A replica is *stranded* if its peers have trimmed its next slot. Until a snapshot arrives, a
 //! stranded replica votes for nothing new and does not try to lead.
 //!
+//! A stranded replica may drop its snapshots to make room for the new one. It then *lacks a state*,
+//! and stays stranded: it keeps its promises and votes, and makes new promises, but neither learns
+//! nor accepts commands. It could not apply them, and others conclude from a replica's vote that it
+//! has a state.
+//!
 //! A witness takes no snapshots. A witness trims a slot only once durable snapshots and archives
 //! cover the slot on a *quorum* of members. Every surviving quorum then has a member that knows the
 //! decided values, and each acknowledged command stays on a majority of disks. A witness may
@@ -46,6 +51,16 @@ pub(crate) struct SnapshotCoverage {
     due: u64,
 }
 
+/// The state of a node that drops its snapshots, or has dropped them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Dropping {
+    lacks_state: bool,
+    /// Whether the `Node` wants a catch-up request to go to every peer.
+    is_asking: bool,
+    /// The time before which no further round of such requests is sent.
+    asks_at: u64,
+}
+
 impl SnapshotCoverage {
     /// The highest slot covered by a quorum's snapshots, or by this node's own copy.
     fn held(&self, config: &Config) -> Slot {
@@ -75,8 +90,40 @@ impl Replica {
     /// Whether this node needs a snapshot, because a peer has trimmed the slots that it lacks.
     #[must_use]
     pub fn is_stranded(&self) -> bool {
-        self.learner
-            .is_stranded(self.now, self.config.timing.election_ticks * STRANDED_TIMEOUT_ELECTIONS)
+        let timeout = self.config.timing.election_ticks * STRANDED_TIMEOUT_ELECTIONS;
+        self.lacks_state() || self.learner.is_stranded(self.now, timeout)
+    }
+
+    /// Whether this replica has dropped its state, and waits for a peer's snapshot.
+    pub(crate) fn lacks_state(&self) -> bool {
+        self.dropping.lacks_state
+    }
+
+    /// Records that the store has no snapshots any more. A witness goes on as one without a copy.
+    pub(crate) fn on_snapshots_dropped(&mut self) {
+        self.snapshot_coverage.own = Slot(0);
+        self.dropping.lacks_state = !self.config.is_witness();
+    }
+
+    /// Discards this node's state hashes, because a peer's snapshot has replaced its state.
+    pub fn on_state_replaced(&mut self) {
+        self.dropping.lacks_state = false;
+        self.state_check.restart();
+    }
+
+    /// Sends a catch-up request to every peer at the next tick, at most once per election timeout.
+    pub(crate) fn ask_all_peers(&mut self) {
+        self.dropping.is_asking = true;
+    }
+
+    /// Sends those requests. A replica without a state always does: it sends no pre-votes, whose
+    /// answers would show it the peers that are ahead.
+    pub(crate) fn tick_dropping(&mut self, fx: &mut Effects) {
+        let is_wanted = std::mem::take(&mut self.dropping.is_asking) || self.lacks_state();
+        if is_wanted && self.now >= self.dropping.asks_at {
+            self.dropping.asks_at = self.now + self.config.timing.election_ticks;
+            self.config.peers().for_each(|peer| self.send_catch_up_ask(peer, fx));
+        }
     }
 
     /// Drops the slots below `below` from the log. Stops at the durable decided mark.
@@ -172,7 +219,11 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::Timing;
+    use crate::paxos::testing::{ballot, command};
+    use crate::paxos::{
+        Accept, AcceptorState, CatchUp, Decide, Envelope, Input, Message, Prepare, Record, Run,
+        Timing,
+    };
 
     fn held(members: u16, own: u64, reports: &[(u16, u64)]) -> u64 {
         let timing = Timing::from_election(80);
@@ -182,6 +233,40 @@ mod tests {
             coverage.take(NodeId(*node), Incarnation(1), Slot(*below));
         }
         coverage.held(&config).0
+    }
+
+    /// Fails if a replica that has dropped its state votes, learns, tries to lead, forgets a vote,
+    /// or refuses a promise; or if it goes on like that when it has a state again.
+    #[test]
+    fn a_replica_without_a_state_only_promises() {
+        let mut config = Config::new(NodeId(1), Incarnation(1), 3, Timing::from_election(80));
+        config.recalls = false;
+        let run = |slot| Run {
+            ballot: ballot(1, 0),
+            after: Slot(slot),
+            first: Slot(slot),
+            commands: vec![command(slot + 1)],
+        };
+        let state = AcceptorState::replay([Record::Accepted(run(0))]);
+        let mut replica = Replica::recover(config, state);
+        let deliver = |replica: &mut Replica, message: Message| {
+            let _ =
+                replica.step(Input::Message(Envelope { from: NodeId(0), to: NodeId(1), message }));
+        };
+        let accept = Accept { run: run(1), watermark: Slot(1) };
+        let commands = vec![command(1), command(2)];
+        let chunk = CatchUp { first: Slot(0), commands, decided: Slot(2), trimmed: Slot(0) };
+        replica.on_snapshots_dropped();
+        deliver(&mut replica, accept.into());
+        deliver(&mut replica, Decide { ballot: ballot(1, 0), watermark: Slot(1) }.into());
+        deliver(&mut replica, chunk.clone().into());
+        deliver(&mut replica, Prepare { ballot: ballot(2, 0), pledges: 1 }.into());
+        assert_eq!((replica.decided(), replica.state().end()), (Slot(0), Slot(1)));
+        assert_eq!(replica.state().promised(), Some(ballot(2, 0)));
+        assert!(!replica.may_lead());
+        replica.on_state_replaced();
+        deliver(&mut replica, chunk.into());
+        assert!(replica.decided() == Slot(2) && replica.may_lead());
     }
 
     /// Fails if less than a quorum is enough, or if the lowest or highest slot of all counts.

@@ -245,7 +245,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             return self.ended.1.try_recv().ok();
         }
         // Publish the leader before blocking, so that clients are redirected after a handover.
-        self.publisher.publish(self.node.applied(), self.leader(), false);
+        self.publisher.publish(self.node.readable(), self.leader(), false);
         self.ended.1.recv().ok()
     }
 
@@ -608,7 +608,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             self.refusals.log(&self.node);
             self.recorder.publish(&self.node, &self.network);
         }
-        self.publisher.publish(self.node.applied(), self.leader(), is_beat);
+        self.publisher.publish(self.node.readable(), self.leader(), is_beat);
     }
 
     /// The node to which clients are redirected.

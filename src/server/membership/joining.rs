@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep};
 use super::replacement::above;
 use crate::client::{MemberAnswer, Present, Probe};
 use crate::cluster::Cluster;
+use crate::node::open_log;
 use crate::paxos::{Change, Incarnation, MemberEntry, Members, NodeId, Slot};
 use crate::server::Shared;
 use crate::server::event_loop::jobs::Job;
@@ -147,7 +148,7 @@ pub async fn join(
     options: wal::Options,
 ) -> Result<(Store, Slot), JoinError> {
     let (name, id) = (cluster.identity(), newcomer.node);
-    match Store::open_as(path, &name, id) {
+    match open_log(path, Some((&name, id))) {
         Ok(store) => {
             let known = store.newest_members();
             let (since, _) = known.ok_or_else(|| wal::Error::Exists(path.to_owned()))?;

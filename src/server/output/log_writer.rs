@@ -121,7 +121,8 @@ impl Writer {
     /// Writes all entries applied by now. Returns false if the node or the writer is stopping.
     async fn catch_up(&mut self) -> Result<bool, Error> {
         let applied = *self.applied.borrow_and_update();
-        while self.log.next() < applied {
+        // The published slot goes back if the node drops its state for a transfer.
+        while self.log.next() < applied.min(*self.applied.borrow()) {
             match self.jobs.page(self.log.next(), PageFilter::Raw).await {
                 Some(Ok((next, entries))) => self.log.take(next, &entries)?,
                 Some(Err(first)) => self.log.skip_to(first)?,

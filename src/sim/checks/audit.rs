@@ -70,7 +70,8 @@ impl World {
             snapshots: snapshots.clone(),
             pace: Pace::NEVER,
         };
-        let digest = match self.scenario.is_witness(node) {
+        let lacks_state = node::has_dropped_state(log.state(), archive, &snapshots);
+        let digest = match self.scenario.is_witness(node) || lacks_state.is_ok_and(|it| it) {
             true => node::copied(log.state(), files),
             false => node::replay(log.state(), files, SimStateMachine::default())
                 .map(|executor: Executor<SimStateMachine>| executor.digest()),

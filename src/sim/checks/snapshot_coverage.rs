@@ -43,6 +43,8 @@ impl SnapshotCoverage {
             _ => return,
         };
         let older = archive.kept().ok().and_then(|all| all.get(1).map(|(slot, _)| *slot));
+        // A claim may have waited for a commit while its sender dropped its snapshots.
+        let older = older.or_else(|| archive.drops().pop().flatten());
         let (from, below) = (envelope.from, holds.below);
         assert!(
             older >= Some(below),

@@ -6,6 +6,7 @@ mod founding;
 mod retention;
 mod scripted;
 mod spilled_log;
+mod stale_state;
 mod topologies;
 mod transfers;
 mod witness_trim;

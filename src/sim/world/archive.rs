@@ -37,6 +37,10 @@ struct ArchiveState {
     flips: f64,
     /// The slot of the last removal, which is checked against the snapshots.
     removed_below: Slot,
+    /// For each time that the node has dropped its snapshots, the slot of the older one.
+    drops: Vec<Option<Slot>>,
+    /// The number of file operations that succeed from the next drop on, if a test limits them.
+    operations_after_drop: Option<u32>,
 }
 
 /// A planned crash happens within this many file operations: about one snapshot or start.
@@ -66,6 +70,8 @@ impl SimArchive {
             snapshots: None,
             flips,
             removed_below: Slot(0),
+            drops: Vec::new(),
+            operations_after_drop: None,
         };
         SimArchive(Arc::new(Mutex::new(state)))
     }
@@ -156,6 +162,39 @@ impl SimArchive {
     pub(crate) fn is_rotten(&self) -> bool {
         self.state().files.is_rotten()
     }
+
+    /// For each time that the node has dropped its snapshots, the slot of the older one.
+    pub(crate) fn drops(&self) -> Vec<Option<Slot>> {
+        self.state().drops.clone()
+    }
+
+    /// Checks that no stored snapshot needs an entry below this slot.
+    fn check_removal(&self, slot: Slot) -> Result<(), ArchiveError> {
+        for (at, snapshot) in self.kept()? {
+            let needed = base_of(&snapshot).end;
+            let is_empty =
+                decode_head_prefix(&snapshot).is_some_and(|it| it.0.archive.entries == 0);
+            assert!(
+                slot <= needed || is_empty,
+                "retention: entries below {slot} go; snapshot {at} needs them from {needed}"
+            );
+        }
+        Ok(())
+    }
+
+    /// The first slots of the segments in the files, ascending.
+    #[cfg(test)]
+    pub(crate) fn segments(&self) -> Vec<Slot> {
+        let slot =
+            |path: &String| path.strip_prefix("archive/")?.strip_suffix(".seg")?.parse().ok();
+        self.state().files.paths(".seg").iter().filter_map(slot).map(Slot).collect()
+    }
+
+    /// Stops the node this many file operations after it next begins to drop its snapshots.
+    #[cfg(test)]
+    pub(crate) fn fail_after_drop(&self, operations: u32) {
+        self.state().operations_after_drop = Some(operations);
+    }
 }
 
 impl ArchiveStore for SimArchive {
@@ -222,15 +261,29 @@ impl ArchiveStore for SimArchive {
 
     fn remove_before(&mut self, slot: Slot) -> Result<(), ArchiveError> {
         if std::mem::replace(&mut self.state().removed_below, slot) != slot {
-            for (at, snapshot) in self.kept()? {
-                let needed = base_of(&snapshot).end;
-                assert!(
-                    slot <= needed,
-                    "retention: entries below {slot} go; snapshot {at} needs them from {needed}"
-                );
-            }
+            self.check_removal(slot)?;
         }
         self.state().store.remove_before(slot)
+    }
+
+    fn remove_all_before(&mut self, slot: Slot) -> Result<(), ArchiveError> {
+        self.check_removal(slot)?;
+        self.state().store.remove_all_before(slot)
+    }
+
+    fn drop_snapshots(&mut self) -> Result<bool, ArchiveError> {
+        let older = self.kept()?.get(1).map(|(slot, _)| *slot);
+        let mut state = self.state();
+        state.snapshots = None;
+        state.drops.push(older);
+        if let Some(operations) = state.operations_after_drop.take() {
+            state.files.fail_after(Some(operations));
+        }
+        without_logging(|| state.store.drop_snapshots())
+    }
+
+    fn has_dropped_snapshots(&self) -> Result<bool, ArchiveError> {
+        self.state().store.has_dropped_snapshots()
     }
 
     fn skip_to(&mut self, base: Extent) -> Result<(), ArchiveError> {

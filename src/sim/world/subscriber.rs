@@ -34,7 +34,7 @@ impl World {
         let mut delay = 0;
         for _ in 0..BURST_PAGES {
             let running = self.machines[usize::from(node.0)].node.as_ref();
-            let Some(running) = running.filter(|it| first < it.applied()) else { break };
+            let Some(running) = running.filter(|it| first < it.readable()) else { break };
             let bytes = if self.faults { self.rng.usize(0..PAGE_BYTES.0) } else { PAGE_BYTES.1 };
             let (next, entries) = running.entries(first, bytes);
             let kept = running.executor().archive().first();

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::file_system::{FileSystem, Os};
 use super::segments::Segments;
-use super::snapshots::{Folder, Snapshots};
+use super::snapshots::{DROPPED, Folder, Snapshots};
 use crate::paxos::{Command, Slot};
 use crate::rsm::archive_store::PrefixTest;
 use crate::rsm::{
@@ -49,6 +49,9 @@ pub(super) const SEGMENT_BYTES: u64 = 1 << 20;
 /// The number of full segments that are synced together ahead of a snapshot. Snapshots of a small
 /// state come sooner than that.
 const EARLY_SYNC_SEGMENTS: usize = 16;
+
+/// The number of segments that one batch removes, which blocks the node.
+const REMOVALS_MAX: usize = 8;
 
 const POISONED: &str = "nothing is written after a panic on the other thread";
 
@@ -89,6 +92,22 @@ impl DiskArchive {
             let extent = segments.extent();
             segments.unsynced(extent).sync()
         })
+    }
+
+    /// Frees about this many bytes by removing the last segments after the newest snapshot, whose
+    /// entries come again from the log or by a transfer. Call it before any other write.
+    pub(crate) fn free_replaceable(&self, bytes: u64) -> Result<(), ArchiveError> {
+        // After the loss of a snapshot, these entries may be all that is left of their slots.
+        if !self.snapshots().is_newest_usable()? {
+            return Ok(());
+        }
+        self.write(|| self.segments().remove_last_bytes(bytes))
+    }
+
+    /// Whether the store in this folder has dropped its snapshots for a transfer, and has none yet.
+    pub(crate) fn awaits_snapshot(store: &Path) -> bool {
+        let [_, snapshots] = folders(store);
+        snapshots.join(DROPPED).exists()
     }
 
     /// The first failed write or sync of any clone.
@@ -244,7 +263,14 @@ impl ArchiveStore for DiskArchive {
     }
 
     fn spool(&self, length: u64, hash: u64) -> Result<Spool, ArchiveError> {
-        self.write(|| self.shared.snapshot_folder.spool(length, hash, self.failure()))
+        self.write(|| {
+            // The entries of an earlier transfer may fill the disk, and the snapshot comes first.
+            if self.segments().has_unreachable()? {
+                self.prepare_append()?;
+                self.segments().remove_later_segments()?;
+            }
+            self.shared.snapshot_folder.spool(length, hash, self.failure())
+        })
     }
 
     fn can_spill(&self) -> bool {
@@ -269,7 +295,25 @@ impl ArchiveStore for DiskArchive {
     }
 
     fn remove_before(&mut self, slot: Slot) -> Result<(), ArchiveError> {
-        self.write(|| self.segments().remove_before(slot))
+        self.write(|| self.segments().remove_before(slot, REMOVALS_MAX))
+    }
+
+    fn remove_all_before(&mut self, slot: Slot) -> Result<(), ArchiveError> {
+        self.write(|| self.segments().remove_before(slot, usize::MAX))
+    }
+
+    fn drop_snapshots(&mut self) -> Result<bool, ArchiveError> {
+        self.write(|| self.snapshots().drop_all())?;
+        tracing::warn!(
+            target: LOG_TARGET,
+            "the cluster has cut history that this node still holds: it drops that history and its \
+             snapshots, before it fetches newer ones. Its log stays"
+        );
+        Ok(true)
+    }
+
+    fn has_dropped_snapshots(&self) -> Result<bool, ArchiveError> {
+        self.snapshots().are_dropped()
     }
 
     fn skip_to(&mut self, base: Extent) -> Result<(), ArchiveError> {

@@ -7,6 +7,7 @@
 //! | `archive/SLOT.seg` | the entries from this slot up to the start of the next segment |
 //! | `snapshots/SLOT.snap` | the state before this slot, and the extent of the archive then |
 //! | `snapshots/SLOT.log` | beside a large state: decided commands from this slot on |
+//! | `snapshots/dropped` | nothing: the snapshots were dropped to make room for a transfer |
 //!
 //! Segments are small, so their file names are a sufficient index. Opening reads one segment, and a
 //! page reads only the segments that hold its entries, however long the history is. All data has a

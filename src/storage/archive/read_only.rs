@@ -160,6 +160,10 @@ impl ArchiveStore for ReadOnlyArchive {
         self.layers().on_disk.as_ref().map_or(Ok(()), |on_disk| on_disk.check_base(base))
     }
 
+    fn has_dropped_snapshots(&self) -> Result<bool, ArchiveError> {
+        self.layers().on_disk.as_ref().map_or(Ok(false), ArchiveStore::has_dropped_snapshots)
+    }
+
     fn clone_box(&self) -> Box<dyn ArchiveStore> {
         Box::new(self.clone())
     }

@@ -123,8 +123,8 @@ impl Segments {
         sync_folder(&*self.files, &self.folder)
     }
 
-    /// Removes all data after the end of the archive, last file first, so a crash leaves no gap.
-    fn remove_cut_data(&mut self) -> Result<(), ArchiveError> {
+    /// Removes the segments after the archive's end, the last one first, so a crash leaves no gap.
+    pub(super) fn remove_later_segments(&mut self) -> Result<(), ArchiveError> {
         let mut above = self.list()?;
         above.drain(..above.partition_point(|start| *start < self.extent.end));
         for start in above.iter().rev() {
@@ -135,6 +135,12 @@ impl Segments {
         if !above.is_empty() {
             sync_folder(&*self.files, &self.folder)?;
         }
+        Ok(())
+    }
+
+    /// Removes all data after the end of the archive.
+    fn remove_cut_data(&mut self) -> Result<(), ArchiveError> {
+        self.remove_later_segments()?;
         if self.starts.is_empty() {
             return Ok(());
         }

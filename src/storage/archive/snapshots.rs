@@ -74,6 +74,9 @@ pub(super) struct Snapshots {
 /// The number of retained snapshots. If the newer snapshot is damaged, the older one is used.
 const SNAPSHOTS_MAX: usize = 2;
 
+/// The name of the empty file that says that the snapshots were dropped, and are not lost.
+pub(super) const DROPPED: &str = "dropped";
+
 impl Folder {
     pub(super) fn new(
         files: Arc<dyn FileSystem>,
@@ -193,8 +196,43 @@ impl Snapshots {
     fn remove_all_but(&mut self, retained: [Option<Slot>; SNAPSHOTS_MAX]) -> io::Result<()> {
         let mut others = SNAPSHOT.list(&*self.folder.files, &self.folder.path)?;
         others.retain(|slot| !retained.contains(&Some(*slot)));
-        self.folder.remove_where(|name| name.starts_with(spool::PREFIX))?;
+        self.folder.remove_where(|name| name.starts_with(spool::PREFIX) || name == DROPPED)?;
         self.remove(&others)
+    }
+
+    /// Removes all snapshots durably. After a crash at any point, the store has the snapshot that
+    /// the node runs on, or none and the file [`DROPPED`]. That file is empty, so it fits on a full
+    /// disk.
+    pub(super) fn drop_all(&mut self) -> Result<(), ArchiveError> {
+        let newest = self.valid()?.first().map(|snapshot| snapshot.slot);
+        self.remove_in_order(newest).map_err(|error| self.error(error))
+    }
+
+    fn remove_in_order(&mut self, newest: Option<Slot>) -> io::Result<()> {
+        let Folder { files, path, .. } = &self.folder;
+        files.open_or_create(&path.join(DROPPED))?;
+        files.sync_folder(path)?;
+        // The older snapshot must not be left alone: the log may begin above it.
+        let mut others = SNAPSHOT.list(&**files, path)?;
+        others.retain(|slot| Some(*slot) != newest);
+        self.remove(&others)?;
+        self.remove(newest.as_slice())
+    }
+
+    /// Whether the newest file is a valid snapshot, or there is no file because all were dropped.
+    pub(super) fn is_newest_usable(&mut self) -> Result<bool, ArchiveError> {
+        let listed = SNAPSHOT.list(&*self.folder.files, &self.folder.path);
+        match listed.map_err(|error| self.error(error))?.last() {
+            Some(newest) => Ok(self.valid()?.first().is_some_and(|it| it.slot == *newest)),
+            None => self.are_dropped(),
+        }
+    }
+
+    /// Whether [`drop_all`](Snapshots::drop_all) has begun since the last snapshot was stored.
+    pub(super) fn are_dropped(&self) -> Result<bool, ArchiveError> {
+        let names =
+            self.folder.files.names(&self.folder.path).map_err(|error| self.error(error))?;
+        Ok(names.iter().any(|name| name == DROPPED))
     }
 
     /// Removes these snapshots and syncs the folder, so that a snapshot of a discarded history

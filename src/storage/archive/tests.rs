@@ -16,6 +16,7 @@ use crate::rsm::archive_store::contract;
 use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 
 mod damage;
+mod dropping;
 mod large;
 mod leftovers;
 #[cfg(feature = "sim")]

@@ -212,6 +212,22 @@ impl Store {
         Store::open(path)
     }
 
+    /// Like [`open`](Store::open), and checks the owner if one is given. Runs `prepare` when it has
+    /// the lock of the store, before it opens the log.
+    pub(crate) fn open_prepared(
+        path: &Path,
+        owner: Option<(&str, NodeId)>,
+        prepare: impl FnOnce(&Identity),
+    ) -> Result<Store, Error> {
+        let (identity, _) = read_identity(path)?;
+        if let Some((cluster, node)) = owner {
+            identity.check_owner(path, cluster, node)?;
+        }
+        let lock = take_lock(path)?;
+        prepare(&identity);
+        Store::open_locked(path, path, lock, None)
+    }
+
     /// Writes the file `service-name` of a restored store, unless `cluster` implies the service.
     pub(crate) fn record_service(path: &Path, cluster: &str, name: &str) -> Result<(), Error> {
         service::write(path, cluster, name)

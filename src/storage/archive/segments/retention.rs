@@ -10,9 +10,6 @@ use crate::rsm::{ArchiveError, Extent};
 use crate::storage::archive::file::SEGMENT;
 use crate::storage::archive::segment::HEADER_BYTES;
 
-/// The number of segments that one call removes, which blocks the node.
-const REMOVALS_MAX: usize = 8;
-
 impl Segments {
     /// Returns the index of the segment from which to read the entries from a slot on.
     pub(in crate::storage::archive) fn index_of(&self, slot: Slot) -> Result<usize, ArchiveError> {
@@ -51,19 +48,50 @@ impl Segments {
         Ok(found)
     }
 
-    /// Removes a batch of the segments that end at or below a slot.
+    /// Removes up to `count_max` of the segments that end at or below a slot.
     pub(in crate::storage::archive) fn remove_before(
         &mut self,
         slot: Slot,
+        count_max: usize,
     ) -> Result<(), ArchiveError> {
         let count = self.starts.partition_point(|start| *start <= slot).saturating_sub(1);
-        for start in self.starts.drain(..count.min(REMOVALS_MAX)) {
+        for start in self.starts.drain(..count.min(count_max)) {
             let path = SEGMENT.path(&self.folder, start);
             self.files.remove(&path).map_err(|error| ArchiveError::io(&path, error))?;
         }
         let first = self.starts.first().copied().unwrap_or_default();
         self.gaps.retain(|gap| *gap > first);
+        // An open descriptor would keep the blocks of a removed file.
+        self.unsynced.retain(|written| written.start >= first);
         Ok(())
+    }
+
+    /// Removes segments after the end of the archive, the last one first, until they add up to
+    /// `bytes`. The earlier ones stay, for a transfer to resume from.
+    pub(in crate::storage::archive) fn remove_last_bytes(
+        &mut self,
+        mut bytes: u64,
+    ) -> Result<(), ArchiveError> {
+        let mut starts = self.list()?;
+        while bytes > 0
+            && let Some(start) = starts.pop_if(|start| *start >= self.extent.end)
+        {
+            let path = SEGMENT.path(&self.folder, start);
+            let failed = |error| ArchiveError::io(&path, error);
+            bytes = bytes.saturating_sub(self.files.length(&path).map_err(failed)?);
+            self.files.remove(&path).map_err(failed)?;
+        }
+        // Some file systems free the blocks only when the removal is durable.
+        super::sync_folder(&*self.files, &self.folder)
+    }
+
+    /// Whether there are segments beyond a gap after the end of the archive, as a transfer that has
+    /// skipped entries leaves them. They cannot be recovered.
+    pub(in crate::storage::archive) fn has_unreachable(&self) -> Result<bool, ArchiveError> {
+        if self.has_appended() || self.continuation()?.is_some() {
+            return Ok(false);
+        }
+        Ok(self.list()?.last().is_some_and(|start| *start > self.extent.end))
     }
 
     /// Continues at a later extent. The next entry begins a segment with that extent as its header.

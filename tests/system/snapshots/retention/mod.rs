@@ -1,6 +1,7 @@
 //! Tests `indelible retention`: cuts and policies, and all that reads a history after a cut.
 
 mod benchmark;
+mod returning;
 
 use std::fs;
 
@@ -13,7 +14,10 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{CONFIG, MISSING, USAGE};
 use crate::support::history::PACE;
-use crate::support::{Run, TIMEOUT, TestCluster, entries, final_checks, options, test, until};
+use crate::support::need::Need;
+use crate::support::{
+    Run, TIMEOUT, TestCluster, entries, final_checks, options, test, test_if, until,
+};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
@@ -21,6 +25,17 @@ pub(super) fn tests() -> Vec<Trial> {
         test("snapshots::retention::members_and_backups_begin_at_the_base", by_size),
         test("snapshots::retention::an_idle_history_ages", by_age),
         test("snapshots::retention::orders_that_cannot_be_followed_change_nothing", refusals),
+        test("snapshots::retention::a_store_without_a_state_starts", returning::without_a_state),
+        test_if(
+            "snapshots::retention::a_returning_member_needs_room_for_one_history",
+            &[Need::Root],
+            returning::small_disk,
+        ),
+        test_if(
+            "snapshots::retention::a_transfer_that_filled_the_disk_begins_again",
+            &[Need::Root],
+            returning::full_disk,
+        ),
         benchmark::benchmark(),
     ]
 }
