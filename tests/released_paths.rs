@@ -1,9 +1,9 @@
 //! Every public path of release 0.2.0, which has all paths of 0.1.0, too, and the paths that each
 //! later release has added.
 //!
-//! The test is that this file compiles. The first list comes from the rustdoc JSON of its commit,
-//! and the second from the `pub` items in the public modules of its sources. Both include hidden
-//! items. Never remove a name: give a moved or renamed item an alias in `src/compat.rs`.
+//! The test is that this file compiles. The lists come from the rustdoc JSON of their releases, and
+//! that of 0.3.0 from the `pub` items in its public modules. All include hidden items. Never remove
+//! a name: give a moved or renamed item an alias in `src/compat.rs`.
 
 #[test]
 #[rustfmt::skip]
@@ -331,6 +331,71 @@ fn every_path_that_0_3_has_added_can_be_imported() {
     { use indelible::tools::local::tied::{die_with, end_with_stdin}; }
     { use indelible::wire::service_message; }
     { use indelible::wire::service_message::ServiceMessage; }
+}
+
+/// Fails to compile if an item of release 0.4.0 is renamed, moved or made private without an alias.
+#[test]
+#[rustfmt::skip]
+#[allow(unused_imports)]
+fn every_path_that_0_4_has_added_can_be_imported() {
+    { use indelible::apps::demo::storm; }
+    { use indelible::apps::demo::storm::{Acknowledgement, Storm}; }
+    { use indelible::apps::replay::{film, own}; }
+    { use indelible::apps::replay::film::{Film, STEPS, STEP_MS}; }
+    { use indelible::apps::replay::own::lines; }
+    { use indelible::audit::StoreLog; }
+    { use indelible::backup::{Recovered, Stores, StoresError}; }
+    { use indelible::client::ClientStatus; }
+    { use indelible::local::{LocalCluster, local_cluster}; }
+    { use indelible::local::idle::check_idle; }
+    { use indelible::local::local_cluster::{Error, LocalCluster, Options}; }
+    { use indelible::lock_client::{LockNotices, TIMEOUT_DEFAULT}; }
+    { use indelible::locker::{LockNotices, TIMEOUT_DEFAULT}; }
+    { use indelible::node::{NoSuccessor, PendingSnapshot}; }
+    { use indelible::node::trace::LineEncoder; }
+    { use indelible::paxos::{CommitmentReport, LinkProbe, MemberEntry, PreVote, PreVoteAnswer,
+        RecoveryResponse, Retain, RetentionPolicy, RollbackReport}; }
+    { use indelible::paxos::members::MemberEntry; }
+    { use indelible::paxos::message::{CommitmentReport, LinkProbe, PreVote, PreVoteAnswer,
+        RecoveryResponse, RollbackReport}; }
+    { use indelible::poll_client::StoredResult; }
+    { use indelible::poll_supervisor::{clear_stop_marker, write_stop_marker}; }
+    { use indelible::poller::StoredResult; }
+    { use indelible::rsm::{FrozenState, Shortage, SnapshotBytes, Spool, TableUsage, WriteSnapshot,
+        check_upgrade}; }
+    { use indelible::scenes::{from_script, from_sim}; }
+    { use indelible::scenes::from_script::lines; }
+    { use indelible::scenes::from_sim::{STEPS, STEP_MS, SimRecorder}; }
+    { use indelible::server::transport::{HELLO_TIMEOUT, book}; }
+    { use indelible::server::transport::address_book::Book; }
+    { use indelible::server::transport::book::{AddressBook, Book}; }
+    { use indelible::server::transport::incoming::{Ear, read_peer}; }
+    { use indelible::services::lock::NOTIFIED_MAX; }
+    { use indelible::services::lock::client::{LockNotices, Locker, TIMEOUT_DEFAULT}; }
+    { use indelible::services::lock::words::ServiceMessage; }
+    { use indelible::services::poll::client::{Poller, StoredResult}; }
+    { use indelible::services::poll::supervisor::{clear_stop_marker, write_stop_marker}; }
+    { use indelible::services::poll::words::ServiceMessage; }
+    { use indelible::sim::{Observation, ObservationSink, run_observed, run_traced}; }
+    { use indelible::sim::checks::history::AppendLog; }
+    { use indelible::sim::explore::run_with_progress; }
+    { use indelible::sim::history::AppendLog; }
+    { use indelible::sim::weather::{LockWorkload, PollWorkload, Scenario}; }
+    { use indelible::steward::{clear_stop_marker, write_stop_marker}; }
+    { use indelible::tools::audit::StoreLog; }
+    { use indelible::tools::audit::trace::{Line, Sent, Started, Teller, Written}; }
+    { use indelible::tools::local::{LocalCluster, local_cluster}; }
+    { use indelible::tools::local::idle::check_idle; }
+    { use indelible::tools::local::local_cluster::{Error, LocalCluster, Options}; }
+    { use indelible::transport::{HELLO_TIMEOUT, address_book}; }
+    { use indelible::transport::address_book::{AddressBook, Book}; }
+    { use indelible::transport::incoming::read_peer; }
+    { use indelible::wal::CommitMode; }
+    { use indelible::wal::store::CommitMode; }
+    { use indelible::wire::retention; }
+    { use indelible::wire::client::ClockStatus; }
+    { use indelible::wire::introduction::ServiceVersions; }
+    { use indelible::wire::retention::{History, RetentionReport}; }
 }
 
 /// Fails to compile if a new private field takes away an auto trait that the release had.
