@@ -80,8 +80,6 @@ pub(crate) fn tests() -> Vec<Trial> {
             &[Program("curl"), Program("openssl"), Program("python3")],
             clients::manual,
         ),
-        test_if("api::the_released_team_goes_on", &[Program("xz")], released::stores),
-        test_if("api::the_released_team_is_restored", &[Program("xz")], released::backup),
         test_if("api::slack_sdk_posts", &[Program(clients::PYTHON)], clients::slack),
         test_if(
             "api::python_clients_work_behind_nginx",
@@ -94,6 +92,7 @@ pub(crate) fn tests() -> Vec<Trial> {
             clients::event_source,
         ),
     ];
+    tests.extend(released::tests());
     tests.extend(comparison::tests());
     tests.extend(retries::tests());
     tests

@@ -1,32 +1,44 @@
-//! Tests with an `all` cluster that release 0.3.0 wrote: its stores, its backup, and its API
-//! answers in `team.json`.
+//! Tests with the `all` cluster that each release from 0.3.0 on wrote: its stores, its backup, and
+//! its API answers in `team.json`.
 //!
-//! The tests fail if lines, hidden lines, names or polls have a new layout under the same version,
-//! or if the API has lost a route or a field.
+//! The tests fail if lines, hidden lines, names, polls, topics or a cut have a new layout under the
+//! same version, or if the API has lost a route or a field.
 
 use std::fs;
 
 use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
-use libtest_mimic::Failed;
+use libtest_mimic::{Failed, Trial};
 use serde_json::{Value, json};
 
-use super::http_client::ApiGateway;
-use crate::support::released::unpack;
-use crate::support::{Run, TestCluster, options};
+use super::http_client::{ApiGateway, Http};
+use crate::support::need::Need;
+use crate::support::released::{self, unpack};
+use crate::support::{Run, TestCluster, options, test_if};
 
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
-pub(super) async fn stores() -> Result<(), Failed> {
-    let cluster = without_stores("team")?;
+pub(super) fn tests() -> Vec<Trial> {
+    let xz = &[Need::Program("xz")];
+    let mut tests = Vec::new();
+    for release in released::since("0.3.0") {
+        let name = |test| format!("api::released::the_team_of_{}_{test}", release.label());
+        tests.push(test_if(&name("goes_on"), xz, move || stores(release.version)));
+        tests.push(test_if(&name("is_restored"), xz, move || backup(release.version)));
+    }
+    tests
+}
+
+async fn stores(version: &str) -> Result<(), Failed> {
+    let cluster = without_stores(version, "team")?;
     for node in NODES {
         fs::rename(cluster.path(&format!("team-{}", node.0)), cluster.store(node))?;
     }
     goes_on(cluster).await
 }
 
-pub(super) async fn backup() -> Result<(), Failed> {
-    let cluster = without_stores("restored")?;
+async fn backup(version: &str) -> Result<(), Failed> {
+    let cluster = without_stores(version, "restored")?;
     for node in NODES {
         let restore =
             format!("restore team.backup --id={} --ballast=0 --first-slot=1000000", node.0);
@@ -36,12 +48,26 @@ pub(super) async fn backup() -> Result<(), Failed> {
 }
 
 /// Returns a cluster of this name, with the released files in its folder.
-fn without_stores(name: &str) -> Result<TestCluster, Failed> {
+fn without_stores(version: &str, name: &str) -> Result<TestCluster, Failed> {
     let named = |it: Cluster| Cluster { name: name.to_owned(), ..it }.with_all_services();
     let mut cluster = TestCluster::new(options(3), named)?;
-    unpack("0.3.0", "team", cluster.folder())?;
+    unpack(version, "team", cluster.folder())?;
     NODES.into_iter().try_for_each(|node| cluster.wipe(node))?;
     Ok(cluster)
+}
+
+/// Reads all pages of a route, from the first slot that is kept.
+async fn read_all(http: &Http, path: &str, field: &str) -> Result<Value, Failed> {
+    let mut items = Vec::new();
+    let mut from = String::new();
+    loop {
+        let page = http.call(&format!("GET {path}?limit=50{from}")).await?.ok();
+        items.extend_from_slice(page[field].as_array().ok_or("a page lacks its items")?);
+        if page["more"] == false {
+            return Ok(json!(items));
+        }
+        from = format!("&from={}", page["next"]);
+    }
 }
 
 async fn goes_on(mut cluster: TestCluster) -> Result<(), Failed> {
@@ -49,7 +75,14 @@ async fn goes_on(mut cluster: TestCluster) -> Result<(), Failed> {
     cluster.up().await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
-    assert!(json!(http.lines(50).await?) == recorded["lines"], "the lines differ");
+    assert!(read_all(http, "/v1/lines", "lines").await? == recorded["lines"], "the lines differ");
+    // Releases have topics and retention from 0.4.0 on.
+    if !recorded["topics"].is_null() {
+        assert_eq!(http.call("GET /v1/topics").await?.ok()["topics"], recorded["topics"]);
+        assert_eq!(read_all(http, "/v1/topics/*/events", "events").await?, recorded["events"]);
+        http.call("GET /v1/lines?from=0").await?.fails("410 gone");
+        cluster.command("retention").run()?.prints(0, "--max-bytes 10GB")?;
+    }
     assert_eq!(http.call("GET /v1/polls/1").await?.ok(), recorded["closed poll"][1]);
     assert_eq!(http.call("GET /v1/polls/2").await?.ok(), recorded["open poll"][1]);
     let door = http.call("GET /v1/locks/door").await?.ok();

@@ -2,6 +2,7 @@
 //! and rolling upgrades.
 
 mod cut_history;
+mod formats;
 pub(crate) mod programs;
 mod stores;
 mod upgrade;
@@ -9,6 +10,12 @@ mod upgrade;
 use libtest_mimic::Trial;
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let parts = [cut_history::tests(), programs::tests(), stores::tests(), upgrade::tests()];
+    let parts = [
+        cut_history::tests(),
+        formats::tests(),
+        programs::tests(),
+        stores::tests(),
+        upgrade::tests(),
+    ];
     parts.into_iter().flatten().collect()
 }

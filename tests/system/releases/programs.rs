@@ -78,7 +78,7 @@ pub(crate) mod kv_0_3;
 #[rustfmt::skip]
 #[path = "../../released/0.4.0/api/kv_example.rs"]
 #[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
-mod kv_0_4;
+pub(super) mod kv_0_4;
 
 /// Runs the service and the client functions of the example. Its `main` has fixed ports, and is
 /// only compiled. Fails if a restart no longer reaches `restore` of a service of that time.

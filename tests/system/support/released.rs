@@ -86,6 +86,16 @@ fn fixtures(version: &str) -> PathBuf {
 /// Unpacks those archived files of a version whose names begin with `prefix`.
 pub(crate) fn unpack(version: &str, prefix: &str, folder: &Path) -> Result<(), Failed> {
     let name = if prefix.starts_with("team") { "team" } else { "stores" };
+    unpack_archive(version, name, prefix, folder)
+}
+
+/// Like [`unpack`], from the archive with this name.
+pub(crate) fn unpack_archive(
+    version: &str,
+    name: &str,
+    prefix: &str,
+    folder: &Path,
+) -> Result<(), Failed> {
     let mut tar = command("tar", "--no-same-owner --wildcards -xJf");
     tar.arg(fixtures(version).join(format!("{name}.tar.xz"))).arg(format!("{prefix}*"));
     tar.current_dir(folder).run()?.success().map(drop)
