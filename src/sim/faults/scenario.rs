@@ -136,7 +136,7 @@ pub struct Process {
     pub roll_back_ticks: u64,
     /// The mean time between lost stores that are formatted as if the node were new.
     pub reformat_ticks: u64,
-    /// The nodes that behave like release 0.1.0 (`ceb705f`). That release treats a newer store as
+    /// The nodes that behave like release 0.1.0. That release treats a newer store as
     /// admitted as soon as the store sends a Recall.
     pub released: Vec<u16>,
     /// The probability that a bit flips in the state machine soon after a start. Only a minority of

@@ -294,7 +294,7 @@ impl World {
         }
     }
 
-    /// Delivers a message. Release 0.1.0 (`ceb705f`) records a newer store on `Recall`, while the
+    /// Delivers a message. Release 0.1.0 records a newer store on `Recall`, while the
     /// current code records it on `Pledged`. An extra `Pledged` therefore emulates that release.
     fn deliver(&mut self, envelope: Envelope) {
         let (from, to) = (envelope.from, envelope.to);

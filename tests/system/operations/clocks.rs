@@ -1,6 +1,7 @@
 //! Tests of wrong clocks on real nodes. `faults.c` puts the clock of a node a year ahead.
 
 use std::fs;
+use std::path::Path;
 
 use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
@@ -23,6 +24,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test_if("operations::clocks::an_admin_or_a_restore_sets_log_time_back", gcc, set_back),
         test_if("operations::clocks::a_bad_time_server_deletes_nothing", gcc, bad_time_server),
         test_if("operations::clocks::cuts_wait_after_an_outage_and_a_restore", gcc, outage),
+        test_if("operations::clocks::a_restore_keeps_the_times_of_the_members", gcc, times),
     ]
 }
 
@@ -50,6 +52,17 @@ impl LeapingCluster {
         cluster.set_flags_of(FIRST, &[&format!("--http=127.0.0.1:{}", ports.port(0))]);
         cluster.up_led_by_first().await?;
         Ok(LeapingCluster { cluster, ports, faults })
+    }
+
+    /// Restores a stopped cluster of one node, far above the slots of the backup. Also returns the
+    /// messages of `restore`.
+    async fn restored(backup: &Path) -> Result<(LeapingCluster, String), Failed> {
+        let mut restored = LeapingCluster::running(1).await?;
+        restored.cluster.kill(FIRST);
+        restored.cluster.wipe(FIRST)?;
+        let line = "restore --id=0 --ballast=0 --first-slot=900000000000";
+        let said = restored.cluster.on_store(FIRST, line).arg(backup).run()?.err;
+        Ok((restored, said))
     }
 
     fn set_ahead(&self, is_ahead: bool) -> Result<(), Failed> {
@@ -180,12 +193,8 @@ async fn outage() -> Result<(), Failed> {
     leaping.cluster.up().await?;
     leaping.reports(WAITS, "retention_waiting_step").await?;
 
-    let mut restored = LeapingCluster::running(1).await?;
-    restored.cluster.kill(FIRST);
-    restored.cluster.wipe(FIRST)?;
-    let mut restore =
-        restored.cluster.on_store(FIRST, "restore --id=0 --ballast=0 --first-slot=99");
-    let said = restore.arg(leaping.cluster.path("old.backup")).run()?.err;
+    let (mut restored, said) =
+        LeapingCluster::restored(&leaping.cluster.path("old.backup")).await?;
     assert!(said.contains("(--max-age 30d) is suspended") && said.contains(" --resume`"), "{said}");
     restored.set_ahead(true)?;
     restored.cluster.up().await?;
@@ -201,5 +210,29 @@ async fn outage() -> Result<(), Failed> {
         let cut = format!("history from slot 0 to below slot {first}, because of --max-age");
         cluster.wait_for_log(FIRST, &cut).await?;
     }
+    Ok(())
+}
+
+/// Here the members are right, and the machine that makes the backup is a year behind. Fails if its
+/// clock sets log time back, so that the poll closes, or if the gap in the slots hides the age of
+/// any line from a first policy.
+async fn times() -> Result<(), Failed> {
+    let leaping = LeapingCluster::running(1).await?;
+    leaping.cluster.send("old\nold\nold\n")?;
+    leaping.set_ahead(true)?;
+    leaping.cluster.send("new\n")?;
+    let _voter = silent_voter(&leaping.cluster).await?;
+    output(&leaping.cluster, "poll open Lunch? --for 1h")?;
+    output(&leaping.cluster, "backup --to=backup")?;
+
+    let (mut restored, _) = LeapingCluster::restored(&leaping.cluster.path("backup")).await?;
+    restored.set_ahead(true)?;
+    restored.cluster.up().await?;
+    let cluster = &restored.cluster;
+    cluster.send("new\n")?;
+    output(cluster, "retention --max-age=30d")?;
+    let kept = cluster.send("")?;
+    assert_eq!((kept.matches("old").count(), kept.matches("new").count()), (0, 2), "{kept}");
+    assert!(!output(cluster, "poll ls")?.contains("abstained"));
     Ok(())
 }

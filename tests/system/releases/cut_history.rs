@@ -1,11 +1,14 @@
-//! The commands of releases without retention, on a cluster that uses it.
+//! Released programs in a cluster that uses retention.
 
+use std::path::Path;
+
+use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::FORBIDDEN;
 use crate::support::need::Need;
 use crate::support::released::{self, Release};
-use crate::support::{Run, TestCluster, command, test_if};
+use crate::support::{PROGRAM, Run, TestCluster, command, final_checks, test_if, until};
 
 pub(super) fn tests() -> Vec<Trial> {
     let trial = |version| {
@@ -14,7 +17,11 @@ pub(super) fn tests() -> Vec<Trial> {
             format!("releases::backup_of_{}_asks_for_an_upgrade_after_a_cut", release.label());
         test_if(&name, &[Need::Released(release)], move || backup(release))
     };
-    ["0.2.0", "0.3.0"].map(trial).into()
+    let mut tests = Vec::from(["0.2.0", "0.3.0"].map(trial));
+    let release = released::release("0.4.0");
+    let name = "releases::time_checks_wait_for_the_last_member_of_0_4";
+    tests.push(test_if(name, &[Need::Released(release)], move || time_checks(release)));
+    tests
 }
 
 /// Fails if the released `backup` blames a lost majority for a cut or for a mere policy, or if it
@@ -35,4 +42,47 @@ async fn backup(release: &Release) -> Result<(), Failed> {
         cluster.command("backup --to=new").run()?.success()?;
     }
     Ok(())
+}
+
+/// Fails if the members of both releases cut differently, if a time check comes before the last
+/// upgrade or never, if the release then runs a member, or if it cannot make and read a backup.
+async fn time_checks(release: &Release) -> Result<(), Failed> {
+    const LAST: NodeId = NodeId(2);
+    let mut cluster = TestCluster::formatted(3)?;
+    cluster.set_program_of(LAST, Path::new(release.program));
+    cluster.up_led_by_first().await?;
+    let retention = |cluster: &TestCluster| cluster.command("retention").run()?.success();
+    let lines_age = async |cluster: &TestCluster| {
+        cluster.send("one\ntwo\n")?;
+        until("they are cut", async || Ok(retention(cluster)?.contains(" in 0 entries"))).await?;
+        final_checks::verify(&cluster.cluster_file())
+    };
+    until("the policy is set", async || {
+        Ok(cluster.command("retention --max-age=1s").run()?.out.contains("--max-age 1s\n"))
+    })
+    .await?;
+    lines_age(&cluster).await?;
+    // The release opens its store again, so that holds no time check.
+    cluster.shut_down(LAST).await?;
+    cluster.up().await?;
+
+    cluster.shut_down(LAST).await?;
+    cluster.set_program_of(LAST, Path::new(PROGRAM));
+    cluster.up().await?;
+    lines_age(&cluster).await?;
+    let file = cluster.path("backup");
+    let mut backup = command(release.program, "backup --to");
+    backup.arg(&file).arg(&cluster.flag).run_async().await?.success()?;
+    command(release.program, "backup --check").arg(&file).run()?.success()?;
+
+    cluster.shut_down(LAST).await?;
+    cluster.set_program_of(LAST, Path::new(release.program));
+    cluster.start(LAST)?;
+    let (_, log) = cluster.wait_for_exit(LAST).await?;
+    assert!(log.contains("the store has format 4"), "{log}");
+    cluster.wipe(LAST)?;
+    let mut replace = command(release.program, "replace 2 --ballast=0 --store");
+    replace.arg(cluster.store(LAST)).arg(&cluster.flag);
+    let _replacement = cluster.spawn(LAST, &mut replace)?;
+    cluster.wait_for_log(NodeId(0), "the cluster uses time checks").await
 }
