@@ -40,8 +40,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     fn next_rows_check_ms(&self) -> Option<u64> {
         let last_ms = self.executor.retention().last_check().map_or(0, |last| last.time_ms);
-        let has_rows = self.executor.expiring_rows().is_some_and(|rows| rows > 0);
-        has_rows.then(|| last_ms.saturating_add(ELAPSE_INTERVAL_MS))
+        self.executor.has_expiring_rows().then(|| last_ms.saturating_add(ELAPSE_INTERVAL_MS))
     }
 
     /// Proposes a check if one is due, at most one per ballot and previous check.
@@ -76,9 +75,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     /// Whether every member and learner can apply a check.
     pub(super) fn can_check_time(&self) -> bool {
-        // Only programs that know checks can hold such a state, also on a member that is down.
-        self.executor.retention().is_aging()
-            || self.executor.expiring_rows().is_some()
+        // Once the state needs checks, an older program is refused, so a silent member has no say.
+        self.executor.needs_time_checks()
             || self.peer_versions.present_without(self.replica.config(), TIME_CHECKS).is_empty()
     }
 

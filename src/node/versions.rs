@@ -55,7 +55,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let ballot = self.replica.tenure()?.ballot;
         let known =
             self.peer_reports().into_iter().map(|(_, known)| known.unwrap_or(FIRST_VERSION));
-        let version = known.fold(newest, u32::min);
+        let mut version = known.fold(newest, u32::min);
+        // A witness suits every version, but one of release 0.4.0 could not accept a time check.
+        if let Some(first) = self.executor.elapses_from()
+            && !self.can_check_time()
+        {
+            version = version.min(first - 1);
+        }
         if version <= active || self.versions.proposed >= Some((ballot, version)) {
             return None;
         }

@@ -346,9 +346,23 @@ impl<M: StateMachine> Executor<M> {
         own.into_iter().chain(self.retention().deadline()).min()
     }
 
-    /// The number of the service's rows that expire by measured time, if it has such tables.
-    pub(crate) fn expiring_rows(&self) -> Option<usize> {
-        self.call("expiring_rows").run(|| self.machine.expiring_rows())
+    /// The first version of the service that needs time checks, if there is one.
+    pub(crate) fn elapses_from(&self) -> Option<u32> {
+        self.call("elapses_from").run(|| self.machine.elapses_from())
+    }
+
+    fn is_elapsing(&self) -> bool {
+        self.elapses_from().is_some_and(|version| version <= self.version())
+    }
+
+    /// Whether the service has rows that expire by measured time.
+    pub(crate) fn has_expiring_rows(&self) -> bool {
+        self.is_elapsing() && self.call("expiring_rows").run(|| self.machine.expiring_rows()) > 0
+    }
+
+    /// Whether the state is one that only members with time checks can follow.
+    pub(crate) fn needs_time_checks(&self) -> bool {
+        self.retention().is_aging() || self.is_elapsing()
     }
 
     /// The service's own hash of its state, if it keeps one.

@@ -106,7 +106,11 @@ impl<M: StateMachine> StateMachine for Flipped<M> {
         self.machine.set_time_back(from_ms, to_ms);
     }
 
-    fn expiring_rows(&self) -> Option<usize> {
+    fn elapses_from(&self) -> Option<u32> {
+        self.machine.elapses_from()
+    }
+
+    fn expiring_rows(&self) -> usize {
         self.machine.expiring_rows()
     }
 

@@ -123,11 +123,17 @@ pub trait StateMachine {
     /// that wraps another must forward this method.
     fn set_time_back(&mut self, _from_ms: u64, _to_ms: u64) {}
 
-    /// Returns the number of rows that expire by [`elapse`](StateMachine::elapse), in a version of
-    /// a built-in service that only programs with time checks know; otherwise `None`.
+    /// Returns the first version in which rows of a built-in service expire by
+    /// [`elapse`](StateMachine::elapse). That version waits until every member knows time checks.
     #[doc(hidden)]
-    fn expiring_rows(&self) -> Option<usize> {
+    fn elapses_from(&self) -> Option<u32> {
         None
+    }
+
+    /// Returns the number of those rows. Called only from that version on.
+    #[doc(hidden)]
+    fn expiring_rows(&self) -> usize {
+        0
     }
 
     /// Called at each time check, with the time that has really passed since the previous one.

@@ -373,7 +373,7 @@ fn open_book<W: Wal, M: StateMachine>(
     let first = node.wal().first_members().map(Members);
     let book = AddressBook::new(&cluster.nodes).began_with(first).give_up_after(silence);
     book.set_versions(node.service_versions());
-    book.set_aging(node.executor().retention().is_aging());
+    book.set_needs_time_checks(node.executor().needs_time_checks());
     let state = node.replica().state();
     if let Some((_, members)) = state.members() {
         book.enter(members);

@@ -129,7 +129,11 @@ macro_rules! delegate {
                 $inner_mut(self).set_time_back(from_ms, to_ms);
             }
 
-            fn expiring_rows(&self) -> Option<usize> {
+            fn elapses_from(&self) -> Option<u32> {
+                $inner(self).elapses_from()
+            }
+
+            fn expiring_rows(&self) -> usize {
                 $inner(self).expiring_rows()
             }
 

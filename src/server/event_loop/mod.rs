@@ -603,7 +603,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             self.retention_log.log_hold(self.node.retention_hold());
             self.node.clock_status().inspect(|status| self.clock_log.log(status));
             self.book.set_versions(self.node.service_versions());
-            self.book.set_aging(self.node.executor().retention().is_aging());
+            self.book.set_needs_time_checks(self.node.executor().needs_time_checks());
             self.node.evict_sessions(|| self.connections.all());
             self.refusals.log(&self.node);
             self.recorder.publish(&self.node, &self.network);

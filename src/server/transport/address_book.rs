@@ -53,8 +53,8 @@ pub struct AddressBook {
     silence: Option<Duration>,
     service: &'static str,
     versions: watch::Sender<ServiceVersions>,
-    /// Whether the state holds time checks, which programs before release 0.5.0 cannot follow.
-    is_aging: watch::Sender<bool>,
+    /// Whether the state needs time checks, which programs before release 0.5.0 cannot follow.
+    needs_time_checks: watch::Sender<bool>,
     /// The state with which the cluster began, if it was restored from a backup.
     restored: Option<Digest>,
     /// The certificate of this node, if it has one.
@@ -118,7 +118,7 @@ impl AddressBook {
             silence: None,
             service: "",
             versions: watch::Sender::new(ServiceVersions::FIRST),
-            is_aging: watch::Sender::new(false),
+            needs_time_checks: watch::Sender::new(false),
             restored: None,
             tls: None,
             links: Tally::default(),
@@ -339,16 +339,16 @@ impl AddressBook {
         self.versions.send_if_modified(|known| std::mem::replace(known, versions) != versions);
     }
 
-    /// Records whether the state holds time checks.
-    pub(crate) fn set_aging(&self, is_aging: bool) {
-        self.is_aging.send_if_modified(|known| std::mem::replace(known, is_aging) != is_aging);
+    /// Records whether the state needs time checks.
+    pub(crate) fn set_needs_time_checks(&self, needs: bool) {
+        self.needs_time_checks.send_if_modified(|known| std::mem::replace(known, needs) != needs);
     }
 
     /// Refuses a member with this protocol if its release cannot follow the log. It would else
     /// miss commands, and fall behind without knowing why.
     pub(crate) fn check_member_release(&self, protocol: u16) -> Result<(), String> {
         self.check_release(protocol)?;
-        if protocol >= TIME_CHECKS || !*self.is_aging.borrow() {
+        if protocol >= TIME_CHECKS || !*self.needs_time_checks.borrow() {
             return Ok(());
         }
         Err("the cluster uses time checks, which programs before release 0.5.0 do not know: \
@@ -371,12 +371,12 @@ impl AddressBook {
     /// Waits until [`check_member_release`](Self::check_member_release) refuses this protocol.
     pub(crate) async fn outdates(&self, protocol: u16) {
         let mut versions = self.versions.subscribe();
-        let mut is_aging = self.is_aging.subscribe();
+        let mut needs_time_checks = self.needs_time_checks.subscribe();
         while self.check_member_release(protocol).is_ok() {
             // The senders live as long as the book.
             tokio::select! {
                 _ = versions.changed() => (),
-                _ = is_aging.changed() => (),
+                _ = needs_time_checks.changed() => (),
             }
         }
     }

@@ -8,7 +8,7 @@
 use fastrand::Rng;
 
 use crate::paxos::{AcceptorState, Command, Incarnation, NodeId, TimeCheck};
-use crate::rsm::Executor;
+use crate::rsm::{Executor, StateMachine};
 use crate::sim::world::World;
 use crate::sim::world::archive::without_logging;
 use crate::sim::world::state_machine::SimStateMachine;
@@ -22,7 +22,8 @@ use crate::tools::backup::{Log, Stores, StoresError};
 /// Panics if that cuts an entry, or expires a key or a producer.
 fn check_restore(mut executor: Executor<SimStateMachine>) {
     const LATER_MS: u64 = 3650 * 86_400_000;
-    let kept = |it: &Executor<SimStateMachine>| (it.archive().first(), it.machine().all_rows());
+    let kept =
+        |it: &Executor<SimStateMachine>| (it.archive().first(), it.machine().expiring_rows());
     let before = kept(&executor);
     let mut snapshot = executor.snapshot();
     snapshot.clear_aging();

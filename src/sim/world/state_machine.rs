@@ -244,11 +244,6 @@ impl SimStateMachine {
         SimStateMachine { is_old: newest < NEWEST_VERSION, ..self }
     }
 
-    /// The number of keys and producers.
-    pub(crate) fn all_rows(&self) -> Option<usize> {
-        self.all.expiring_rows()
-    }
-
     pub(crate) fn new(freezing: Freezing) -> SimStateMachine {
         SimStateMachine { freezing, ..SimStateMachine::default() }
     }
@@ -318,9 +313,12 @@ impl StateMachine for SimStateMachine {
         self.all.set_time_back(from_ms, to_ms);
     }
 
-    /// Like `all`, this service asks for time checks only in a version that no old program runs.
-    fn expiring_rows(&self) -> Option<usize> {
-        self.new_commands.and(self.all.expiring_rows())
+    fn elapses_from(&self) -> Option<u32> {
+        Some(NEWEST_VERSION)
+    }
+
+    fn expiring_rows(&self) -> usize {
+        self.all.expiring_rows()
     }
 
     fn elapse(&mut self, measured_ms: u64) {

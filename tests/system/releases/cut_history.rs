@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
+use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::FORBIDDEN;
 use crate::support::need::Need;
 use crate::support::released::{self, Release};
-use crate::support::{PROGRAM, Run, TestCluster, command, final_checks, test_if, until};
+use crate::support::{PROGRAM, Run, TestCluster, command, final_checks, options, test_if, until};
 
 pub(super) fn tests() -> Vec<Trial> {
     let trial = |version| {
@@ -21,6 +22,8 @@ pub(super) fn tests() -> Vec<Trial> {
     let release = released::release("0.4.0");
     let name = "releases::time_checks_wait_for_the_last_member_of_0_4";
     tests.push(test_if(name, &[Need::Released(release)], move || time_checks(release)));
+    let name = "releases::version_3_of_all_waits_for_a_witness_of_0_4";
+    tests.push(test_if(name, &[Need::Released(release)], move || witness(release)));
     tests
 }
 
@@ -85,4 +88,20 @@ async fn time_checks(release: &Release) -> Result<(), Failed> {
     replace.arg(cluster.store(LAST)).arg(&cluster.flag);
     let _replacement = cluster.spawn(LAST, &mut replace)?;
     cluster.wait_for_log(NodeId(0), "the cluster uses time checks").await
+}
+
+/// Fails if the version whose keys need time checks is activated beside a witness that cannot
+/// accept them, or if it is not activated after the upgrade of that witness.
+async fn witness(release: &Release) -> Result<(), Failed> {
+    const WITNESS: NodeId = NodeId(2);
+    let mut cluster = TestCluster::new(options(3), Cluster::with_all_services)?;
+    cluster.set_witness(WITNESS)?;
+    for (program, version) in [(release.program, 2), (PROGRAM, 3)] {
+        cluster.kill(WITNESS);
+        cluster.set_program_of(WITNESS, Path::new(program));
+        cluster.up().await?;
+        let active = format!("service version {version} is active");
+        until(&active, async || Ok(cluster.command("status").run()?.out.contains(&active))).await?;
+    }
+    Ok(())
 }

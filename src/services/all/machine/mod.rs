@@ -188,8 +188,12 @@ impl StateMachine for All {
         }
     }
 
-    fn expiring_rows(&self) -> Option<usize> {
-        (self.version >= Version::V3).then(|| self.room.keys.len() + self.topics.producers.count())
+    fn elapses_from(&self) -> Option<u32> {
+        Some(Version::V3 as u32)
+    }
+
+    fn expiring_rows(&self) -> usize {
+        self.room.keys.len() + self.topics.producers.count()
     }
 
     fn elapse(&mut self, measured_ms: u64) {

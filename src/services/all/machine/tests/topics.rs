@@ -176,7 +176,6 @@ fn keys_and_producers_expire_by_measured_time() {
         node.append(numbered(id, 1, "x")).expect("appended");
     };
     add_rows(&mut node, 0);
-    assert_eq!(node.all.expiring_rows(), None);
     node.all.activate(3);
     node.time_ms = 1 << 41;
     add_rows(&mut node, 1);
@@ -187,7 +186,7 @@ fn keys_and_producers_expire_by_measured_time() {
     let mut lifetimes = Vec::new();
     for seconds in 1..=2 * PRODUCER_TTL_MS / 1000 {
         node.all.elapse(1000);
-        lifetimes.resize(4 - node.all.expiring_rows().expect("version 3"), seconds);
+        lifetimes.resize(4 - node.all.expiring_rows(), seconds);
     }
     assert_eq!(lifetimes, [585, 600, 3585, 3600]);
 }
