@@ -231,7 +231,11 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
                     self.report();
                     if self.is_stopping { Phase::Stop } else { Phase::Peers }
                 }
-                Phase::Stop => return self.node.settle().map(|()| None).map_err(node::Error::Log),
+                Phase::Stop => {
+                    let first = self.node.executor().archive().first();
+                    self.retention_log.log_last_cuts(first, self.node.take_cut_causes());
+                    return self.node.settle().map(|()| None).map_err(node::Error::Log);
+                }
             };
         }
     }

@@ -35,6 +35,12 @@ impl RetentionLog {
         }
     }
 
+    /// Logs the cuts that have no line yet, because the node stops.
+    pub(crate) fn log_last_cuts(&mut self, first: Slot, causes: Causes) {
+        self.logged_at = None;
+        self.log_cuts(first, causes);
+    }
+
     fn cut_line(&mut self, first: Slot, causes: Causes, now: Instant) -> Option<String> {
         self.causes.add(causes);
         let is_recent = self.logged_at.is_some_and(|at| now - at < CUT_LINE_INTERVAL);
@@ -55,7 +61,7 @@ impl RetentionLog {
         ))
     }
 
-    /// Logs when cuts begin to wait, when a further step has doubled the wait's cause, and the end.
+    /// Logs when cuts begin to wait, when the steps of log time have doubled, and the end.
     pub(crate) fn log_hold(&mut self, hold: Option<RetentionHold>) {
         let is_new = match (self.hold, hold) {
             (

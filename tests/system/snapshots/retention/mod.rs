@@ -143,9 +143,10 @@ async fn by_size() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if history ages only when something is written, or if `--off` does not end the policy.
+/// Fails if history ages only when something is written, if `--off` does not end the policy, or if
+/// the last cut is missing from the log.
 async fn by_age() -> Result<(), Failed> {
-    let cluster = TestCluster::running(1, &[]).await?;
+    let mut cluster = TestCluster::running(1, &[]).await?;
     cluster.send("old\n")?;
     assert_eq!(retain(&cluster, "--max-age=1h")?, 0);
     retain(&cluster, "--max-age=1s")?;
@@ -153,7 +154,14 @@ async fn by_age() -> Result<(), Failed> {
     cluster.command("retention --off").run()?.prints(0, "policy      off")?;
     assert!(cluster.send("new\n")?.ends_with(" ann: new\n"));
     assert_eq!(cluster.send("")?.lines().count(), 1);
-    Ok(())
+
+    // This cut follows the first too soon for a line of its own, until the node stops.
+    let end = first_printed(&cluster.send("")?).ok_or("a line")? + 1;
+    retain(&cluster, &format!("--before={end}"))?;
+    cluster.shut_down(NODES[0]).await?;
+    cluster
+        .wait_for_log(NODES[0], &format!("below slot {end}, because of an admin's --before"))
+        .await
 }
 
 async fn refusals() -> Result<(), Failed> {
