@@ -6,6 +6,7 @@
 use super::Node;
 use crate::paxos::{Ballot, Command, Input, Retain, Slot, TimeCheck, Wal};
 use crate::rsm::StateMachine;
+use crate::rsm::aging::CHECK_INTERVAL_MS_MIN;
 use crate::rsm::machine::ELAPSE_INTERVAL_MS;
 use crate::wire::protocol::TIME_CHECKS;
 
@@ -45,14 +46,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     /// Proposes a check if one is due, at most one per ballot and previous check.
     pub(super) fn propose_time_check(&mut self) -> Option<Input> {
-        let time_ms = self.time_ms();
-        // The time is 0 while too few members report their clocks.
-        let is_reached = |at_ms: u64| time_ms > at_ms;
-        // The history goes by the wall clocks, so that a step is recorded and reported at once.
-        let is_due = self.executor.next_history_check_ms().is_some_and(is_reached)
-            || self.time_checks.elapsed_ms >= ELAPSE_INTERVAL_MS
-                && self.next_rows_check_ms().is_some_and(is_reached);
-        if !is_due || !self.replica.is_ready() || self.replica.is_changing() {
+        if !self.replica.is_ready() || self.replica.is_changing() || !self.is_check_due() {
             return None;
         }
         let proposed = Some((self.replica.tenure()?.ballot, self.last_check_slot()));
@@ -61,6 +55,21 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         self.time_checks.proposed = proposed;
         Some(Input::Own(Command::TimeCheck(self.time_check(None))))
+    }
+
+    fn is_check_due(&self) -> bool {
+        // The time is 0 while too few members report their clocks.
+        let time_ms = self.time_ms();
+        let is_reached = |at_ms: u64| time_ms > at_ms;
+        let elapsed_ms = self.time_checks.elapsed_ms;
+        if elapsed_ms >= ELAPSE_INTERVAL_MS && self.next_rows_check_ms().is_some_and(is_reached) {
+            return true;
+        }
+        // The time that a check takes to be decided is not measured. If that exceeds the interval,
+        // checks without a pause would measure nothing, and the history would never age.
+        let has_measured = elapsed_ms >= CHECK_INTERVAL_MS_MIN || self.last_check_slot().is_none();
+        // The history goes by the wall clocks, so that a step is recorded and reported at once.
+        has_measured && self.executor.next_history_check_ms().is_some_and(is_reached)
     }
 
     /// Makes a check for this moment.

@@ -24,7 +24,7 @@ const GRACE_PARTS: u64 = 64;
 
 /// The number of checks within the age limit, and the bounds of their interval.
 const CHECKS_PER_AGE: u64 = 256;
-const CHECK_INTERVAL_MS_MIN: u64 = 250;
+pub(crate) const CHECK_INTERVAL_MS_MIN: u64 = 250;
 const CHECK_INTERVAL_MS_MAX: u64 = 60_000;
 
 /// The measured time and the waiting steps of a cluster that checks time, or that was restored.

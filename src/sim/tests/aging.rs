@@ -115,3 +115,20 @@ fn history_goes_on_time_when_idle_and_restarted() {
         assert_eq!(world.checks.decided(), decided);
     }
 }
+
+/// Fails if checks follow each other without a pause, and so measure no time, when a decision takes
+/// longer than their interval.
+#[test]
+fn history_ages_on_slow_disks() {
+    let mut scenario = Scenario::calm(3, 4096);
+    scenario.disk.commit_ticks = 600;
+    let mut world = World::new(1, scenario, Sinks::default());
+    world.leaps = Leaps::scripted(std::iter::empty());
+    restart(&mut world, 0..3);
+    run(&mut world, 40_000);
+    world.order(Retain::Policy(RetentionPolicy::new(Some(1000), None), Vec::new()));
+    world.muted_until = u64::MAX;
+    run(&mut world, 40_000);
+    let end = world.divergence.reference().archive().extent().end;
+    assert!(end > Slot(0) && first(&world) == end, "{} of {end}", first(&world));
+}
