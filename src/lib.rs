@@ -129,6 +129,7 @@ pub mod services;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod sim;
+mod stand_in;
 pub mod storage;
 #[cfg(test)]
 mod test_counts;

@@ -140,7 +140,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         let awaited = self.peer_versions.present_without(config, REPORTS);
         // After an earlier command of this protocol, only programs that know it can run a member.
-        if !awaited.is_empty() && !self.executor.sessions().is_extended() {
+        if !awaited.is_empty() && !self.executor.is_extended() {
             let nodes = if awaited.len() > 1 { "nodes" } else { "node" };
             return Err(format!(
                 "every member must know this command: upgrade, start or remove {nodes} {}",

@@ -171,7 +171,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Whether all members know stand-ins. Under a later version of the service, no member can run
     /// an earlier release.
     fn all_know_limits(&self) -> bool {
-        self.all_speak(SHORTAGES) || self.executor.sessions().activations.has_any()
+        self.all_speak(SHORTAGES) || self.executor.has_activations()
     }
 }
 

@@ -253,7 +253,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         };
         node.count_log();
         node.find_bases(stored).map_err(Arc::new)?;
-        node.persister.mark_store(node.executor.sessions().store_mark());
+        node.persister.mark_store(node.executor.store_mark());
         // The cuts of the replay were logged when they were first made.
         node.executor.take_cut_causes();
         Ok(node)

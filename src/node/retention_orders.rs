@@ -71,7 +71,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Call::of("check_cut").run(|| self.executor.machine().check_cut())?;
         let older: Vec<_> = self.peer_versions.without(self.replica.config(), RETENTION).collect();
         // After an earlier command of this protocol, only programs that know it can run a member.
-        if older.is_empty() || self.executor.sessions().is_extended() {
+        if older.is_empty() || self.executor.is_extended() {
             return Ok(());
         }
         let has_connected = |node| self.peer_versions.has_connected(node);

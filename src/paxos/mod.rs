@@ -192,7 +192,6 @@ pub(crate) mod probe;
 #[doc(hidden)]
 pub mod replica;
 mod retain;
-pub(crate) mod stand_in;
 #[doc(hidden)]
 pub mod state_check;
 mod stores;

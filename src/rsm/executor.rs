@@ -24,7 +24,7 @@ use super::retention::{Causes, LogTime};
 use super::sessions::{Outcome, Sessions};
 use super::snapshot::Snapshot;
 use super::{retention, versions};
-use crate::paxos::{ClientId, Command, Digest, Request, RequestNumber, Slot};
+use crate::paxos::{ClientId, Command, Digest, Request, RequestNumber, Slot, StoreMark};
 
 /// A state machine with its sessions and its archive, and the number of slots applied.
 #[derive(Clone, Debug)]
@@ -412,6 +412,21 @@ impl<M: StateMachine> Executor<M> {
     #[must_use]
     pub fn sessions(&self) -> &Sessions {
         &self.sessions
+    }
+
+    /// Whether the cluster has used a command of the log that releases before 0.4.0 cannot follow.
+    pub(crate) fn is_extended(&self) -> bool {
+        self.sessions.is_extended()
+    }
+
+    /// The mark that a store needs for this state, so that no earlier release calls it damaged.
+    pub(crate) fn store_mark(&self) -> StoreMark {
+        self.sessions.store_mark()
+    }
+
+    /// Whether the log has activated any version of the service.
+    pub(crate) fn has_activations(&self) -> bool {
+        self.sessions.activations.has_any()
     }
 
     /// The archive of the service.

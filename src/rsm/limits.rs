@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use crate::paxos::stand_in::MARKER;
+use crate::stand_in;
 
 /// The usage of one table of a service's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,14 +76,11 @@ impl Shortage {
 
     /// Encodes the stand-in for a refused command, which is also the reply to it.
     pub(crate) fn stand_in(self) -> Bytes {
-        [&MARKER[..], &[self as u8]].concat().into()
+        stand_in::encode(self as u8)
     }
 
     /// Decodes a command or a reply that is a stand-in.
     pub(crate) fn of_stand_in(bytes: &[u8]) -> Option<Shortage> {
-        match bytes.strip_prefix(MARKER)? {
-            [number] => Shortage::of_number(usize::from(*number)),
-            _ => None,
-        }
+        Shortage::of_number(usize::from(stand_in::decode(bytes)?))
     }
 }

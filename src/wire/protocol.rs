@@ -25,6 +25,7 @@
 
 use super::client::{FromNode, Order, Refusal, ToNode};
 use crate::paxos::{Ballot, Command, Envelope, Message, PValue, Retain};
+use crate::stand_in;
 
 /// The oldest protocol that this release supports: that of release 0.1.0.
 pub const OLDEST: u16 = 3;
@@ -165,8 +166,11 @@ fn newest<'a>(commands: impl IntoIterator<Item = &'a Command>) -> u16 {
 
 impl Since for Command {
     fn since(&self) -> u16 {
+        // An earlier release would give a stand-in to its state machine, as if it were a command.
+        if self.request().is_some_and(|request| stand_in::matches(&request.body)) {
+            return SHORTAGES;
+        }
         match self {
-            _ if self.is_stand_in() => SHORTAGES,
             Command::Noop | Command::Request(_) | Command::End(_) | Command::Wake(_) => OLDEST,
             Command::RequestAfter(..) => LEAVING,
             Command::Members(_) => CHANGING,

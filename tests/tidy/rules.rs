@@ -39,8 +39,9 @@ pub(crate) const RULES: [Rule; 10] = [
 
 /// The layer of each top module, and of the modules within those that have layers of their own. A
 /// module may import its siblings only if they have a lower number.
-const LAYERS: [(&str, u8); 34] = [
+const LAYERS: [(&str, u8); 35] = [
     ("paxos", 0),
+    ("stand_in", 0),
     ("text", 0),
     ("cluster", 1),
     ("rsm", 1),

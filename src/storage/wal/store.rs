@@ -426,9 +426,9 @@ impl Wal for Store {
     }
 }
 
-/// Whether a command is one that earlier releases cannot apply, such as an activation.
+/// Whether a command is one that earlier releases cannot apply, such as an activation or a stand-in.
 fn is_versioned(command: &Command) -> bool {
-    command.since() >= VERSIONS || command.is_stand_in()
+    command.since() >= VERSIONS
 }
 
 fn refusal(path: &Path, fault: Fault) -> Error {
