@@ -21,6 +21,8 @@ pub mod executor;
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub mod flipped;
+#[doc(hidden)]
+pub mod forward;
 pub(crate) mod frozen;
 #[doc(hidden)]
 pub mod hash;
@@ -46,6 +48,8 @@ pub use executor::{Applied, SlotEffect};
 #[cfg(feature = "sim")]
 #[doc(hidden)]
 pub use flipped::{Flip, Flipped};
+#[doc(inline)]
+pub use forward::forward_state_machine;
 pub use frozen::FrozenState;
 #[doc(hidden)]
 pub use hash::Rolling;

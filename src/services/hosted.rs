@@ -1,15 +1,11 @@
 //! The state machine of the service that a cluster runs, chosen at run time.
 
-use bytes::Bytes;
-
 use super::chat::Chat;
 use super::lock::Locks;
 use super::poll::Polls;
 use super::table;
 use crate::cluster::Service;
-use crate::paxos::{ClientId, Slot};
-use crate::rsm::frozen::{FrozenState, Read};
-use crate::rsm::{Archive, Context, Guard, Shortage, StateMachine, TableUsage};
+use crate::rsm::{StateMachine, forward_state_machine};
 
 /// The state machine that a row of the table of services creates.
 pub(crate) type BoxedMachine = Box<dyn StateMachine + Send>;
@@ -59,143 +55,24 @@ impl Hosted {
     }
 }
 
-/// Implements [`StateMachine`] for a wrapper, given the functions that borrow the machine in it.
-macro_rules! delegate {
-    ($wrapper:ty, $inner:path, $inner_mut:path) => {
-        // A missing method would run the trait's default instead of the service's own method.
-        #[warn(clippy::missing_trait_methods)]
-        impl StateMachine for $wrapper {
-            fn service(&self) -> &'static str {
-                $inner(self).service()
-            }
-
-            fn newest_version(&self) -> u32 {
-                $inner(self).newest_version()
-            }
-
-            fn required_version(&self, command: &[u8]) -> u32 {
-                $inner(self).required_version(command)
-            }
-
-            fn activate(&mut self, version: u32) {
-                $inner_mut(self).activate(version);
-            }
-
-            fn refusal(&self, command: &[u8], why: &str) -> Vec<u8> {
-                $inner(self).refusal(command, why)
-            }
-
-            fn admit(&self, command: &Bytes) -> Bytes {
-                $inner(self).admit(command)
-            }
-
-            fn guard(&self) -> Guard {
-                $inner(self).guard()
-            }
-
-            fn adds_history(&self, command: &[u8]) -> bool {
-                $inner(self).adds_history(command)
-            }
-
-            fn tables(&self) -> Vec<TableUsage> {
-                $inner(self).tables()
-            }
-
-            fn shortage(&self, session: ClientId, command: &[u8]) -> Option<Shortage> {
-                $inner(self).shortage(session, command)
-            }
-
-            fn is_owner(&self, session: ClientId) -> bool {
-                $inner(self).is_owner(session)
-            }
-
-            fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
-                $inner_mut(self).apply(context, command)
-            }
-
-            fn end(&mut self, context: &mut Context<'_>) {
-                $inner_mut(self).end(context);
-            }
-
-            fn deadline(&self) -> Option<u64> {
-                $inner(self).deadline()
-            }
-
-            fn wake(&mut self, context: &mut Context<'_>) {
-                $inner_mut(self).wake(context);
-            }
-
-            fn set_time_back(&mut self, from_ms: u64, to_ms: u64) {
-                $inner_mut(self).set_time_back(from_ms, to_ms);
-            }
-
-            fn elapses_from(&self) -> Option<u32> {
-                $inner(self).elapses_from()
-            }
-
-            fn expiring_rows(&self) -> usize {
-                $inner(self).expiring_rows()
-            }
-
-            fn elapse(&mut self, measured_ms: u64) {
-                $inner_mut(self).elapse(measured_ms);
-            }
-
-            fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
-                $inner(self).query(query, archive)
-            }
-
-            fn shown(&self, slot: Slot, entry: Bytes) -> Bytes {
-                $inner(self).shown(slot, entry)
-            }
-
-            fn check_cut(&self) -> Result<(), String> {
-                $inner(self).check_cut()
-            }
-
-            fn cut(&mut self, first: Slot, archive: &Archive) {
-                $inner_mut(self).cut(first, archive);
-            }
-
-            fn entry_time_ms(&self, entry: &[u8]) -> Option<u64> {
-                $inner(self).entry_time_ms(entry)
-            }
-
-            fn snapshot(&self) -> Vec<u8> {
-                $inner(self).snapshot()
-            }
-
-            fn freeze(&self) -> Option<Box<dyn FrozenState>> {
-                $inner(self).freeze()
-            }
-
-            fn state_hash(&self) -> Option<u64> {
-                $inner(self).state_hash()
-            }
-
-            fn restore(&mut self, snapshot: &[u8]) {
-                $inner_mut(self).restore(snapshot);
-            }
-
-            fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
-                $inner_mut(self).try_restore(snapshot)
-            }
-
-            fn restore_from(&mut self, snapshot: &mut dyn Read) -> Result<(), String> {
-                $inner_mut(self).restore_from(snapshot)
-            }
-        }
-    };
+// The lint fails if the trait has a method that the macro does not forward.
+#[deny(clippy::missing_trait_methods)]
+impl StateMachine for Hosted {
+    forward_state_machine!(to inner() and inner_mut());
 }
 
-delegate!(Hosted, Hosted::inner, Hosted::inner_mut);
-delegate!(BoxedMachine, Box::as_ref, Box::as_mut);
+impl StateMachine for BoxedMachine {
+    forward_state_machine!(to as_ref() and as_mut());
+}
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
+    use bytes::Bytes;
+
     use super::*;
+    use crate::paxos::Slot;
     use crate::rsm::Caller;
     use crate::services::chat::Message;
     use crate::services::lock;

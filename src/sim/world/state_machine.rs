@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::node::Output;
 use crate::paxos::{ClientId, RequestNumber, Slot};
 use crate::rsm::frozen::{FrozenState, IoResult, Write};
-use crate::rsm::{Archive, Context, StateMachine};
+use crate::rsm::{Archive, Context, StateMachine, forward_state_machine};
 use crate::services::all::messages::{IdempotencyKey, NewPoll, PollId};
 use crate::services::all::{Actor, All, Command, Proof, SecretHash};
 use crate::services::chat::Message;
@@ -260,6 +260,13 @@ impl FrozenState for View {
 }
 
 impl StateMachine for SimStateMachine {
+    forward_state_machine!(to all, except [
+        // Defined below.
+        apply, query, snapshot, newest_version, required_version, activate, refusal, elapses_from,
+        // Left at the trait's defaults: the simulated service has no name, rights or limits.
+        service, guard, adds_history, tables, shortage, is_owner,
+    ]);
+
     fn newest_version(&self) -> u32 {
         if self.is_old { 1 } else { NEWEST_VERSION }
     }
@@ -274,10 +281,6 @@ impl StateMachine for SimStateMachine {
 
     fn refusal(&self, _command: &[u8], _why: &str) -> Vec<u8> {
         REFUSAL.to_vec()
-    }
-
-    fn admit(&self, command: &Bytes) -> Bytes {
-        self.all.admit(command)
     }
 
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
@@ -297,52 +300,12 @@ impl StateMachine for SimStateMachine {
         }
     }
 
-    fn end(&mut self, context: &mut Context<'_>) {
-        self.all.end(context);
-    }
-
-    fn deadline(&self) -> Option<u64> {
-        self.all.deadline()
-    }
-
-    fn wake(&mut self, context: &mut Context<'_>) {
-        self.all.wake(context);
-    }
-
-    fn set_time_back(&mut self, from_ms: u64, to_ms: u64) {
-        self.all.set_time_back(from_ms, to_ms);
-    }
-
     fn elapses_from(&self) -> Option<u32> {
         Some(NEWEST_VERSION)
     }
 
-    fn expiring_rows(&self) -> usize {
-        self.all.expiring_rows()
-    }
-
-    fn elapse(&mut self, measured_ms: u64) {
-        self.all.elapse(measured_ms);
-    }
-
     fn query(&self, query: &[u8], archive: &Archive) -> Vec<u8> {
         if query.is_empty() { codec::encode(&self.seen) } else { self.all.query(query, archive) }
-    }
-
-    fn shown(&self, slot: Slot, entry: Bytes) -> Bytes {
-        self.all.shown(slot, entry)
-    }
-
-    fn check_cut(&self) -> Result<(), String> {
-        self.all.check_cut()
-    }
-
-    fn cut(&mut self, first: Slot, archive: &Archive) {
-        self.all.cut(first, archive);
-    }
-
-    fn entry_time_ms(&self, entry: &[u8]) -> Option<u64> {
-        self.all.entry_time_ms(entry)
     }
 
     fn snapshot(&self) -> Vec<u8> {
