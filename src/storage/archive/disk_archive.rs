@@ -129,6 +129,8 @@ impl DiskArchive {
         segment_bytes: u64,
     ) -> Result<DiskArchive, ArchiveError> {
         let archive = DiskArchive::read_in(files, store, fingerprint, segment_bytes)?;
+        // A killed process may have left changes that are visible but not durable. This one builds
+        // on them, so a later power cut must not undo them.
         archive.segments().sync_inherited()?;
         archive.snapshots().sync_inherited()?;
         Ok(archive)
@@ -153,6 +155,7 @@ impl DiskArchive {
         let mut snapshots = Snapshots::new(snapshot_folder.clone());
         let mut segments = Segments::new(files, &archive, fingerprint, segment_bytes);
         seek_newest(&mut segments, &mut snapshots)?;
+        // After a fallback to the older snapshot, the newer one lacks entries and must not be used.
         snapshots.cut(segments.extent());
         let shared = Shared {
             path: store.to_owned(),
@@ -186,6 +189,8 @@ impl DiskArchive {
 
     /// Runs a write, or refuses it if an earlier write has failed.
     fn write<T>(&self, act: impl FnOnce() -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
+        // The kernel reports a failed write-back once, so a later sync could succeed without the
+        // data, and a snapshot would then name entries that the disk lacks.
         if self.shared.failure.get().is_some() {
             let before = io::Error::other("it failed before, and that is final");
             return Err(ArchiveError::io(&self.shared.path, before));
@@ -214,6 +219,7 @@ fn seek_newest(segments: &mut Segments, snapshots: &mut Snapshots) -> Result<(),
     for snapshot in snapshots.intact()? {
         match segments.seek_to(snapshot.archive) {
             Ok(()) => return Ok(()),
+            // A read error does not show damage, and a fallback would discard sound entries.
             Err(error @ ArchiveError::Io { .. }) => return Err(error),
             Err(damaged @ ArchiveError::Damaged { .. }) => {
                 tracing::warn!(
@@ -225,6 +231,8 @@ fn seek_newest(segments: &mut Segments, snapshots: &mut Snapshots) -> Result<(),
             }
         }
     }
+    // Without any snapshot, the archive begins empty. If all snapshots lack entries, synced data is
+    // lost, and the log may be trimmed above it.
     first.map_or(Ok(()), Err)
 }
 
@@ -339,6 +347,7 @@ impl SnapshotStore for DiskArchive {
 
     fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         let whole = |(slot, state): (_, SnapshotBytes)| match state.read(0, usize::MAX) {
+            // A damaged snapshot is left out, so that the other one can still be used.
             Err(ArchiveError::Damaged { .. }) => None,
             read => Some(read.map(|bytes| (slot, bytes))),
         };
@@ -354,9 +363,13 @@ impl SnapshotStore for DiskArchive {
     ) -> Result<(), ArchiveError> {
         self.write(|| {
             let _writer = self.shared.writer.lock().expect(POISONED);
+            // A large state takes long to write, so neither segments nor snapshots are locked yet.
             let prepared = self.shared.snapshot_folder.prepare(slot, archive, length, write)?;
             let mut snapshots = self.snapshots();
+            // This statement releases the lock of the segments, so appends go on during the sync.
             let unsynced = self.segments().unsynced(archive);
+            // The entries are durable before the snapshot gets its name. In the other order, a
+            // power cut could leave a snapshot without its entries, which counts as damage.
             unsynced.sync()?;
             snapshots.store(slot, archive, prepared)
         })

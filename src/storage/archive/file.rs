@@ -44,7 +44,10 @@ impl FileKind {
 
     fn slot(&self, name: &str) -> Option<Slot> {
         let digits = name.strip_suffix(self.suffix)?.strip_suffix('.')?;
-        (digits.len() == DIGITS).then(|| digits.parse().ok().map(Slot))?
+        if digits.len() != DIGITS {
+            return None;
+        }
+        digits.parse().ok().map(Slot)
     }
 
     pub(super) fn seal(&self, content: &[u8]) -> Vec<u8> {

@@ -210,6 +210,7 @@ impl Drop for LargeFile {
 /// Frees the blocks of a file without a name, step by step.
 fn shrink_if_removed(file: &File) -> io::Result<()> {
     let metadata = file.metadata()?;
+    // A file with any name, even a hard link outside the store, must keep its content.
     if metadata.nlink() > 0 {
         return Ok(());
     }

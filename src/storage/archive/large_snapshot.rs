@@ -65,16 +65,20 @@ struct Checksums {
 pub(super) fn write(
     files: &dyn FileSystem,
     path: &Path,
-    (header, length): (&[u8], u64),
+    header: &[u8],
+    length: u64,
     state: &mut WriteSnapshot<'_>,
 ) -> io::Result<(PathBuf, SnapshotBytes)> {
     let (temporary, file) = files.create_temporary(path)?;
+    // The seal holds the checksum of all that follows, so zeros keep its place until the end.
     file.write(&[&[0; SEAL_BYTES], header].concat(), 0)?;
-    let (mut sums, mut pacer) = (Checksums::after(header), SyncPacer::default());
+    let mut sums = Checksums::after(header);
+    let mut pacer = SyncPacer::default();
     let pieces = Pieces(|bytes: &[u8]| {
         for piece in bytes.chunks(PIECE_BYTES) {
             file.write(piece, STATE_OFFSET + sums.length)?;
             sums.add(piece);
+            // These syncs serve no crash. One long sync at the end would stall those of the log.
             if pacer.is_due(sums.length) {
                 let began = Instant::now();
                 file.sync()?;
@@ -90,6 +94,8 @@ pub(super) fn write(
     outcome?;
     check_length(sums.length, length)?;
     file.write(&SNAPSHOT.seal_of(sums.content.clone().finalize()), 0)?;
+    // The caller renames the file next. Without this sync, a power cut could tear a snapshot that
+    // has its name, after the log is trimmed.
     file.sync()?;
     Ok((temporary, sums.into_state(path, file)))
 }
@@ -145,7 +151,9 @@ impl Checksums {
         while !bytes.is_empty() {
             let used = (self.length % BLOCK_BYTES as u64) as usize;
             let (part, rest) = bytes.split_at(bytes.len().min(BLOCK_BYTES - used));
-            let mut block = Hasher::new_with_initial(self.blocks.pop_if(|_| used > 0).unwrap_or(0));
+            // The checksum of a partly filled block goes on from its value so far.
+            let so_far = if used > 0 { self.blocks.pop() } else { None };
+            let mut block = Hasher::new_with_initial(so_far.unwrap_or(0));
             block.update(part);
             self.blocks.push(block.finalize());
             self.length += part.len() as u64;
@@ -163,6 +171,7 @@ impl Checksums {
 impl ReadAt for StateFile {
     fn read_at(&self, offset: u64, length: usize) -> Result<Bytes, ArchiveError> {
         let block = BLOCK_BYTES as u64;
+        // Only whole blocks have checksums, so the read is widened to their bounds.
         let start = offset / block * block;
         let end = (offset + length as u64).next_multiple_of(block).min(self.length);
         let bytes = self.file.read(STATE_OFFSET + start, (end - start) as usize);

@@ -47,17 +47,19 @@ impl ReadOnlyArchive {
         store: &Path,
         fingerprint: u32,
     ) -> Result<ReadOnlyArchive, ArchiveError> {
-        let on_disk = match DiskArchive::exists(&*files, store)? {
-            true => Some(DiskArchive::read_in(files, store, fingerprint, SEGMENT_BYTES)?),
-            false => None,
+        // A node creates the folders at its first start, so a sound store may have neither.
+        let on_disk = if DiskArchive::exists(&*files, store)? {
+            Some(DiskArchive::read_in(files, store, fingerprint, SEGMENT_BYTES)?)
+        } else {
+            None
         };
         Ok(ReadOnlyArchive::over(store, on_disk))
     }
 
     pub(super) fn over(store: &Path, on_disk: Option<DiskArchive>) -> ReadOnlyArchive {
         let extent = on_disk.as_ref().map(ArchiveStore::extent).unwrap_or_default();
-        let (path, in_memory) = (store.to_owned(), Vec::new());
-        ReadOnlyArchive(Arc::new(Mutex::new(Layers { path, on_disk, in_memory, extent })))
+        let layers = Layers { path: store.to_owned(), on_disk, in_memory: Vec::new(), extent };
+        ReadOnlyArchive(Arc::new(Mutex::new(layers)))
     }
 
     fn layers(&self) -> MutexGuard<'_, Layers> {
@@ -93,6 +95,7 @@ impl ArchiveStore for ReadOnlyArchive {
             Some(on_disk) => on_disk.page(from, bytes_max)?,
             None => Vec::new(),
         };
+        // More entries follow on disk, so those in memory would leave a gap in the page.
         if page.last().is_some_and(|(last, _)| last.next() < layers.base().end) {
             return Ok(page);
         }
@@ -133,6 +136,7 @@ impl ArchiveStore for ReadOnlyArchive {
 
     fn regain(&mut self) -> Result<bool, ArchiveError> {
         let mut layers = self.layers();
+        // The entries in memory have taken the slots of those past the end on disk.
         if !layers.in_memory.is_empty() {
             return Ok(false);
         }
@@ -149,6 +153,7 @@ impl ArchiveStore for ReadOnlyArchive {
         let layers = self.layers();
         let on_disk = layers.on_disk.as_ref().filter(|it| from.entries < it.extent().entries);
         let found = on_disk.map_or(Ok(from), |on_disk| on_disk.prefix(from, test))?;
+        // An entry on disk has failed the test, so the prefix ends before those in memory.
         if found.entries < layers.base().entries {
             return Ok(found);
         }

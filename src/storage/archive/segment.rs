@@ -96,13 +96,15 @@ impl Segment {
 
     /// Reads up to an extent and checks its hash. Returns the file offset at the end of the extent.
     pub(super) fn offset_of(&self, to: Extent) -> Result<u64, ArchiveError> {
-        let (mut entries, mut extent) = (self.entries(), self.base);
+        let mut entries = self.entries();
+        let mut extent = self.base;
         while extent.entries < to.entries
             && let Some(entry) = entries.next()
         {
             let (slot, body) = entry?;
             extent = extent.then(slot, body);
         }
+        // The extent includes a hash, so intact entries of another history do not pass.
         if extent == to { Ok(entries.offset as u64) } else { Err(self.extent_mismatch(extent, to)) }
     }
 
@@ -111,6 +113,8 @@ impl Segment {
     pub(super) fn scan_after(&self, from: Extent) -> Result<(Extent, u64), ArchiveError> {
         let mut offset = self.offset_of(from)?;
         let rest = Entries { segment: self, offset: offset as usize, end: from.end };
+        // These entries may not have been synced, so the first invalid one is a torn end. The log
+        // or a transfer supplies the rest again.
         let extent = rest.map_while(Result::ok).fold(from, |extent, (slot, body)| {
             offset += entry_bytes(body) as u64;
             extent.then(slot, body)
@@ -169,13 +173,13 @@ impl<'a> Iterator for Entries<'a> {
     type Item = Result<(Slot, &'a [u8]), ArchiveError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (segment, offset) = (self.segment, self.offset);
+        let segment = self.segment;
+        let offset = self.offset;
         if offset == segment.bytes.len() {
             return None;
         }
         let entry = segment.entry(offset).and_then(|(slot, body)| {
-            let is_ascending = self.end <= slot;
-            is_ascending.then_some((slot, body)).ok_or("its slot is not above the last")
+            if self.end <= slot { Ok((slot, body)) } else { Err("its slot is not above the last") }
         });
         Some(match entry {
             Ok((slot, body)) => {
@@ -184,6 +188,7 @@ impl<'a> Iterator for Entries<'a> {
                 Ok((slot, body))
             }
             Err(what) => {
+                // The length of a damaged entry cannot be trusted, so no later entry can be found.
                 self.offset = segment.bytes.len();
                 let what = format!("the entry at byte {offset}: {what}");
                 Err(ArchiveError::damaged(&segment.path, what))

@@ -90,14 +90,17 @@ impl Segments {
         entries: &[(Slot, Bytes)],
         to: Extent,
     ) -> Result<(), ArchiveError> {
+        // Files may go on past the end of the archive, after a cut or a crash. That data must be
+        // gone before new entries take its slots, or a restart could recover a mix of both.
         if !self.has_appended() && !entries.is_empty() {
             self.remove_cut_data()?;
         }
         let bytes = entries.iter().map(|(_, body)| segment::entry_bytes(body)).sum::<usize>();
-        let (mut batch, mut first) =
-            (Vec::with_capacity(bytes.min(self.segment_bytes as usize)), 0);
+        let mut batch = Vec::with_capacity(bytes.min(self.segment_bytes as usize));
+        let mut first = 0;
         for (at, (slot, body)) in entries.iter().enumerate() {
             if !self.fits(batch.len(), segment::entry_bytes(body)) {
+                // The name and the header of the next segment state the extent up to this entry.
                 self.extent = self.extent.and_all(&entries[first..at]);
                 first = at;
                 self.write(&mut batch)?;
@@ -164,7 +167,8 @@ impl Segments {
     fn begin(&mut self) -> Result<(), ArchiveError> {
         self.starts.push(self.extent.end);
         self.open_last(true)?;
-        (self.offset, self.is_open) = (0, true);
+        self.offset = 0;
+        self.is_open = true;
         self.write(&mut segment::header(self.fingerprint, self.extent))
     }
 
@@ -185,7 +189,8 @@ impl Segments {
     }
 
     pub(super) fn page(&self, from: Slot, max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         if self.extent.end <= from {
             return Ok(page);
         }
@@ -198,11 +203,13 @@ impl Segments {
                     continue;
                 }
                 bytes += body.len();
+                // A page has at least one entry, so that a reader gets past a long one.
                 if bytes > max && !page.is_empty() {
                     return Ok(page);
                 }
                 page.push((slot, Bytes::copy_from_slice(body)));
             }
+            // Checksums do not reveal a missing segment, or one that ends early between entries.
             self.check_end(index, &segment, entries.end())?;
         }
         Ok(page)
@@ -216,6 +223,7 @@ impl Segments {
 
     fn segment(&self, index: usize) -> Result<Segment, ArchiveError> {
         let is_last = index + 1 == self.starts.len();
+        // The last file may go on with entries that are cut or torn.
         let limit = if is_last { self.offset } else { u64::MAX };
         self.read(self.starts[index], limit)
     }
@@ -240,11 +248,17 @@ impl Segments {
             Some(last) => self.read(*last, u64::MAX)?.offset_of(to)?,
             None if to == Extent::default() => 0,
             None => {
+                // A snapshot is stored only after its entries are synced, so no crash explains it.
                 let what = format!("there is nothing, but the snapshot names {to}");
                 return Err(ArchiveError::damaged(&self.folder, what));
             }
         };
-        (self.starts, self.extent, self.offset, self.writer) = (starts, to, offset, None);
+        self.starts = starts;
+        self.extent = to;
+        self.offset = offset;
+        // Without a writer, the next append first removes the data after the new end.
+        self.writer = None;
+        // The last segment may be synced, and a torn append would destroy its last block.
         self.is_open = false;
         self.gaps.retain(|gap| *gap < to.end);
         let last = self.starts.last();
@@ -273,6 +287,7 @@ impl Segments {
 
     /// Returns the first slot of the segment that may hold entries past the end of the archive.
     fn continuation(&self) -> Result<Option<Slot>, ArchiveError> {
+        // The first append has removed all data past the end.
         if self.writer.is_some() {
             return Ok(None);
         }
@@ -291,13 +306,15 @@ impl Segments {
     fn extend_into(&mut self, start: Slot) -> bool {
         let beyond = self.read(start, u64::MAX).and_then(|segment| segment.scan_after(self.extent));
         // These entries were never required to be durable, so damage is not an error here.
-        let Some((extent, offset)) = beyond.ok().filter(|(to, _)| *to != self.extent) else {
+        let Ok((extent, offset)) = beyond else { return false };
+        if extent == self.extent {
             return false;
-        };
+        }
         if self.starts.last() != Some(&start) {
             self.starts.push(start);
         }
-        (self.extent, self.offset) = (extent, offset);
+        self.extent = extent;
+        self.offset = offset;
         true
     }
 
@@ -314,6 +331,7 @@ impl Segments {
     pub(super) fn unsynced(&mut self, up_to: Extent) -> Unsynced {
         let is_held = up_to.entries <= self.extent.entries;
         assert!(is_held, "what a snapshot names is appended before");
+        // The next entry begins a new segment, so a power cut cannot tear a block of synced ones.
         self.is_open = false;
         let written = std::mem::take(&mut self.unsynced);
         Unsynced { files: Arc::clone(&self.files), folder: self.folder.clone(), written }
@@ -322,8 +340,10 @@ impl Segments {
     /// Takes the oldest `count` files that await a sync, if there are that many besides the last
     /// segment, which may still grow.
     pub(super) fn take_full(&mut self, count: usize) -> Option<Unsynced> {
-        let written =
-            (self.unsynced.len() > count).then(|| self.unsynced.drain(..count))?.collect();
+        if self.unsynced.len() <= count {
+            return None;
+        }
+        let written = self.unsynced.drain(..count).collect();
         Some(Unsynced { files: Arc::clone(&self.files), folder: self.folder.clone(), written })
     }
 
@@ -348,6 +368,8 @@ impl Segments {
 
 impl Unsynced {
     pub(super) fn sync(&self) -> Result<(), ArchiveError> {
+        // Once a snapshot lets the log be trimmed, these files hold the only copy of their slots. A
+        // power cut must take neither their content nor their names, so the folder is synced too.
         for UnsyncedSegment { start, file } in &self.written {
             let path = SEGMENT.path(&self.folder, *start);
             file.sync().map_err(|error| ArchiveError::io(&path, error))?;

@@ -95,10 +95,14 @@ impl SimFiles {
     pub(crate) fn after_power_cut(&self, rng: &mut Rng) -> SimFiles {
         let state = lock(&self.0);
         let mut names = state.synced_names.clone();
-        for change in state.changes.iter().filter(|_| rng.bool()) {
-            apply(change, &mut names);
+        // POSIX promises no order among the unsynced changes of a folder.
+        for change in &state.changes {
+            if rng.bool() {
+                apply(change, &mut names);
+            }
         }
         let copy = SimFiles::copy(&names, |inode| inode.after_power_cut(rng));
+        // Temporary files may have survived, and new ones must not get their names.
         lock(&copy.0).temporaries = state.temporaries;
         copy
     }
@@ -245,7 +249,11 @@ impl FileSystem for SimFiles {
     fn sync_folder(&self, folder: &Path) -> io::Result<()> {
         self.count_operation()?;
         let State { changes, synced_names, .. } = &mut *lock(&self.0);
-        for change in changes.extract_if(.., |change| change[0].0.starts_with(key(folder))) {
+        let is_in_folder = |change: &mut Change| {
+            let (path, _) = &change[0];
+            path.starts_with(key(folder))
+        };
+        for change in changes.extract_if(.., is_in_folder) {
             apply(&change, synced_names);
         }
         Ok(())

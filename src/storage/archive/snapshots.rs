@@ -95,7 +95,8 @@ impl Folder {
         length: u64,
         state: &mut WriteSnapshot<'_>,
     ) -> Result<Prepared, ArchiveError> {
-        // `tempfile` gives its names this prefix.
+        // A crash before a rename leaves a file with this prefix, which `tempfile` gives its names.
+        // The spool has it too, but a transfer may still be using that file.
         let is_leftover = |name: &str| name.starts_with(".tmp") && !name.starts_with(spool::PREFIX);
         self.remove_where(is_leftover).map_err(|error| ArchiveError::io(&self.path, error))?;
         let path = SNAPSHOT.path(&self.path, slot);
@@ -103,7 +104,7 @@ impl Folder {
         let mut content =
             codec::encode(&Header { fingerprint: self.fingerprint, slot, archive, length });
         if length > self.small_bytes {
-            let written = large_snapshot::write(&*self.files, &path, (&content, length), state);
+            let written = large_snapshot::write(&*self.files, &path, &content, length, state);
             return written
                 .map(|(temporary, state)| Prepared::Large(temporary, state))
                 .map_err(failed);
@@ -121,6 +122,7 @@ impl Folder {
         if header.length != state.length() {
             return Err(format!("its state has {} bytes, not {}", state.length(), header.length));
         }
+        // A copied or renamed file has a valid checksum, but is not this node's state at this slot.
         if header.fingerprint != self.fingerprint {
             return Err("it is another node's".to_owned());
         }
@@ -175,6 +177,7 @@ impl Snapshots {
         archive: Extent,
         prepared: Prepared,
     ) -> Result<(), ArchiveError> {
+        // The log is trimmed only below this snapshot, so a start can fall back to it.
         let older = self.valid()?.into_iter().map(|older| older.slot).find(|older| *older < slot);
         let (files, path) = (&self.folder.files, SNAPSHOT.path(&self.folder.path, slot));
         let failed = |error| ArchiveError::io(&path, error);
@@ -184,12 +187,15 @@ impl Snapshots {
                 self.large.remove(&slot);
             }
             Prepared::Large(temporary, state) => {
+                // The file is synced, so a power cut leaves it whole or without this name.
                 files.rename(&temporary, &path).map_err(failed)?;
+                // A removal and a trim of the log follow, so a power cut must not undo the rename.
                 files.sync_folder(&self.folder.path).map_err(failed)?;
                 self.large.insert(slot, Ok(Snapshot { slot, archive, state }));
             }
         }
         self.entries = archive.entries;
+        // The others go only now that the new one is durable, so no crash leaves fewer than before.
         self.remove_all_but([Some(slot), older]).map_err(|error| self.error(error))
     }
 
@@ -210,9 +216,11 @@ impl Snapshots {
 
     fn remove_in_order(&mut self, newest: Option<Slot>) -> io::Result<()> {
         let Folder { files, path, .. } = &self.folder;
+        // The marker is durable first. Without it, a start takes the missing snapshots for damage.
         files.open_or_create(&path.join(DROPPED))?;
         files.sync_folder(path)?;
-        // The older snapshot must not be left alone: the log may begin above it.
+        // The older snapshot must not be left alone: the log may begin above it. A power cut keeps
+        // unsynced removals in any order, so each of the two steps has its own sync.
         let mut others = SNAPSHOT.list(&**files, path)?;
         others.retain(|slot| Some(*slot) != newest);
         self.remove(&others)?;
@@ -267,6 +275,7 @@ impl Snapshots {
             let path = SNAPSHOT.path(&self.folder.path, slot);
             match self.read(slot, &path).map_err(|error| ArchiveError::io(&path, error))? {
                 Ok(snapshot) => whole.push(snapshot),
+                // A snapshot is never torn, so this is damage. The other snapshot may still serve.
                 Err(what) => tracing::warn!(
                     target: LOG_TARGET,
                     "{}: this node ignores the damaged snapshot: {what}",
@@ -279,6 +288,7 @@ impl Snapshots {
 
     /// Returns the content of a file, or a description of its damage.
     fn read(&mut self, slot: Slot, path: &Path) -> io::Result<Result<Snapshot, String>> {
+        // Each new snapshot lists the old ones, and must not read through a large file again.
         if let Some(verified) = self.large.get(&slot) {
             return Ok(verified.clone());
         }

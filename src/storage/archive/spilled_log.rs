@@ -33,6 +33,8 @@ impl Folder {
         let spill = || {
             let slots = SPILLED_LOG.list(&*self.files, &self.path)?;
             let (earlier, replaced) = slots.split_at(slots.partition_point(|slot| *slot < first));
+            // A crash may have torn these files, and they would hide the new ones from a reader.
+            // The write-ahead log still holds their slots.
             self.remove_spilled(replaced)?;
             let written = self.write_spilled(first, commands)?;
             // A file is read up to the slot at which the next one begins.
@@ -40,6 +42,8 @@ impl Folder {
             let obsolete = ends.take_while(|end| **end <= keep_from).count();
             let removed = obsolete.min(written + REMOVALS_MAX);
             self.remove_spilled(&earlier[..removed])?;
+            // The node trims these commands from its log next. A power cut must then neither take a
+            // new name nor bring back a replaced file.
             if replaced.len() + written + removed > 0 {
                 self.files.sync_folder(&self.path)?;
             }
@@ -83,8 +87,10 @@ impl Folder {
             let (part, rest) = commands.split_at(count);
             let file = self.files.open(&SPILLED_LOG.path(&self.path, first), true)?;
             file.write(&SPILLED_LOG.seal(&codec::encode(&(self.fingerprint, first, part))), 0)?;
+            // After the trim, this file is the node's only copy of the commands.
             file.sync()?;
-            (first, commands) = (first.plus(count as u64), rest);
+            first = first.plus(count as u64);
+            commands = rest;
             written += 1;
         }
         Ok(written)
@@ -95,9 +101,13 @@ impl Folder {
         let decoded = SPILLED_LOG.unseal(sealed).and_then(|content| {
             let (fingerprint, slot, commands): (u32, Slot, Vec<Command>) =
                 codec::decode(content).map_err(|error| error.to_string())?;
-            let is_ours = (fingerprint, slot) == (self.fingerprint, first);
-            is_ours.then_some(commands).ok_or_else(|| "it is of another node or slot".to_owned())
+            if fingerprint != self.fingerprint || slot != first {
+                return Err("it is of another node or slot".to_owned());
+            }
+            Ok(commands)
         });
+        // A crash during a spill leaves a torn file, whose slots the log still holds. Only the
+        // caller knows whether it needs these commands.
         decoded.unwrap_or_else(|what| {
             let path = path.display();
             tracing::warn!(target: LOG_TARGET, "{path}: this node ignores a damaged file: {what}");

@@ -40,6 +40,7 @@ impl Folder {
         let name = format!("{PREFIX}{hash:016x}");
         let path = self.path.join(&name);
         let open = || {
+            // The files of other snapshots cannot be resumed, and would take this one's room.
             self.remove_where(|other| other.starts_with(PREFIX) && other != name)?;
             let (file, found) = self.files.open_or_create(&path)?;
             // The last byte always comes from the source, because only an answer ends a transfer.

@@ -52,6 +52,7 @@ impl Ballast {
 
     /// Allocates the file again. Leaves no file after an error.
     pub(crate) fn restore(&self) -> io::Result<()> {
+        // A partial allocation would take the last free space of the disk.
         hold(&self.path, self.bytes).inspect_err(|_| drop(free(&self.path)))
     }
 }
@@ -80,6 +81,7 @@ pub fn hold(path: &Path, bytes: u64) -> io::Result<()> {
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => fill(&file, bytes)?,
         reserved => reserved?,
     }
+    // Without the sync, a power cut could undo the reservation.
     file.sync_all()
 }
 

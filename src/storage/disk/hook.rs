@@ -68,10 +68,13 @@ static IS_ENDING: AtomicBool = AtomicBool::new(false);
 pub fn register(path: &Path, file: File) -> io::Result<Registration> {
     let stat = rustix::fs::fstat(&file)?;
     let syncs = AtomicU64::new(0);
-    let (device, inode) = (stat.st_dev, stat.st_ino);
+    let device = stat.st_dev;
+    let inode = stat.st_ino;
     let path = path.to_owned();
     let watched = Arc::new(Watched { path, file, device, inode, syncs });
     let mut list = lock();
+    // A dropped registration stays while sled has its file open, or a late write would get the weak
+    // sync.
     list.retain(|earlier| Arc::strong_count(earlier) > 1 || earlier.is_open_in_sled());
     list.push(Arc::clone(&watched));
     Ok(Registration { watched })
@@ -136,6 +139,7 @@ extern "C" fn sync_file_range(fd: c_int, offset: i64, length: i64, flags: c_uint
         Err(error) => return set_errno(error),
     };
     if let Err(error) = rustix::fs::fdatasync(watched.file.as_fd()) {
+        // The error is not returned: sled might hang on it, or only log it and go on.
         fail(&verdict::line(&watched.path, &error.into()));
     }
     watched.syncs.fetch_add(1, Ordering::AcqRel);

@@ -44,6 +44,7 @@ impl Slots {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         let slots = [read(&file, 0)?, read(&file, SLOT_DISTANCE)?];
+        // A power cut tears only the slot being written. The other has the last completed write.
         let whole = slots.iter().filter_map(parse).max_by_key(|(age, _)| *age);
         let is_blank = slots.iter().all(|slot| slot.iter().all(|byte| *byte == 0));
         Ok(match whole {
@@ -71,6 +72,8 @@ impl Slots {
         slot[HEADER_BYTES..HEADER_BYTES + value.len()].copy_from_slice(value);
         let checksum = crc32fast::hash(&slot[4..]);
         slot[..4].copy_from_slice(&checksum.to_le_bytes());
+        // The slots lie in different blocks, so a torn block cannot take both. The sync makes this
+        // one durable before the next write overwrites the other.
         self.file.write_all_at(&slot, self.generation % 2 * SLOT_DISTANCE)?;
         self.file.sync_data()
     }

@@ -27,9 +27,11 @@ impl Space {
 /// allocation that fails would first fill the disk for all its users.
 pub(crate) fn check_for_store(folder: &Path, ballast_bytes: u64) -> io::Result<()> {
     let bytes = ballast_bytes.saturating_add(STORE_BYTES);
-    let Some(Space { free, total }) = Space::of(folder).filter(|it| it.free < bytes) else {
+    // A file system that reports no size may still have room.
+    let Some(Space { free, total }) = Space::of(folder) else { return Ok(()) };
+    if free >= bytes {
         return Ok(());
-    };
+    }
     let more = if total > bytes { "Free some space" } else { "Use a larger disk" };
     let less = if free > STORE_BYTES { ", or give a smaller --ballast, such as 0" } else { "" };
     Err(io::Error::other(format!(

@@ -72,6 +72,7 @@ impl Queue {
 
     fn push(&self, lines: &[u8]) {
         let mut waiting = self.waiting();
+        // Waiting for room would let a stalled reader of the log stop the node.
         if waiting.lines.len() + lines.len() > QUEUE_BYTES_MAX {
             waiting.dropped += count(lines);
             return;

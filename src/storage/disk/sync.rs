@@ -41,6 +41,7 @@ pub fn folder(path: &Path) -> io::Result<()> {
 /// If the file cannot be opened or synced.
 pub fn drop_cache(path: &Path) -> io::Result<()> {
     let file = File::open(path)?;
+    // The kernel drops only clean pages, so the writes of a killed process must be synced first.
     file.sync_all()?;
     Ok(rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)?)
 }
@@ -61,8 +62,10 @@ pub fn read_through(path: &Path) -> io::Result<()> {
 ///
 /// If `path` exists, or if the disk fails. The temporary file is then removed.
 pub fn name(file: NamedTempFile, path: &Path) -> io::Result<()> {
+    // Without this sync, a power cut could leave the name with a part of the content.
     file.as_file().sync_all()?;
     file.persist_noclobber(path).map_err(|error| error.error)?;
+    // Without this one, it could take the name.
     folder(parent(path))
 }
 
@@ -81,7 +84,9 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     parent(path).metadata()?;
     let mut beside = NamedTempFile::new_in(parent(path))?;
     beside.write_all(content)?;
+    // Without this sync, a power cut could keep the rename and lose both contents.
     beside.as_file().sync_all()?;
     beside.persist(path).map_err(|error| error.error)?;
+    // Without this one, it could bring the old content back after the caller has relied on the new.
     folder(parent(path))
 }

@@ -21,6 +21,7 @@ impl Checkpointer {
 
     /// Waits for the previous step, and starts `step` in the background.
     pub(super) fn begin(&mut self, step: Step) -> Result<(), Error> {
+        // Each step builds on the one before, so none may follow a step that has failed.
         self.wait()?;
         self.worker.begin(step);
         self.is_busy = true;
@@ -35,6 +36,7 @@ impl Checkpointer {
     /// Returns the error of the current step if the step has failed. Never blocks.
     pub(super) fn check(&mut self) -> Result<(), Error> {
         let Some(outcome) = self.worker.poll() else { return Ok(()) };
+        // The outcome arrives only once, so a later `wait` for it would block forever.
         self.is_busy = false;
         outcome
     }
@@ -42,6 +44,7 @@ impl Checkpointer {
 
 /// Runs a step on the checkpointer thread: applies its changes to sled, then preallocates.
 pub(super) fn run(sled: &dyn Sled, step: &Step) -> Result<(), Error> {
+    // Even without changes, `apply` would write padding and sync it.
     if step.changes().next().is_some() {
         sled.apply(step)?;
     }

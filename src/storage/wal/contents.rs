@@ -37,6 +37,7 @@ impl Contents {
     /// Fails like [`Store::open`], and if the temporary folder has no room for a copy of the log.
     pub fn read(path: &Path) -> Result<Contents, Error> {
         read_identity(path)?;
+        // The lock keeps a node from starting, which would change the files during the copy.
         let lock = Lock::share(&path.join("lock")).map_err(|refusal| refused(path, refusal))?;
         let service = super::service::read(path)?;
         let copy = copy_log(path)?;
@@ -107,7 +108,8 @@ fn copy_folder(from: &Path, to: &Path) -> Result<(), Error> {
     };
     for entry in entries {
         let entry = entry.map_err(|error| Error::io(from, error))?;
-        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        let from = entry.path();
+        let to = to.join(entry.file_name());
         if from.is_dir() { copy_folder(&from, &to)? } else { copy_file(&from, &to)? }
     }
     Ok(())
@@ -115,6 +117,7 @@ fn copy_folder(from: &Path, to: &Path) -> Result<(), Error> {
 
 fn copy_file(from: &Path, to: &Path) -> Result<(), Error> {
     let mut source = match File::open(from) {
+        // Opening the copy decides whether the missing file is damage.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         source => source.map_err(|error| Error::io(from, error))?,
     };

@@ -52,9 +52,9 @@ fn accepted(round: u64, first: u64, count: usize, bytes: usize) -> Record {
         time_ms: 0,
         body,
     };
-    let (after, first) = (Slot(first), Slot(first));
+    let first = Slot(first);
     let commands = vec![Command::Request(request); count];
-    Record::Accepted(Run { ballot: ballot(round), after, first, commands })
+    Record::Accepted(Run { ballot: ballot(round), after: first, first, commands })
 }
 
 fn example() -> Vec<Record> {

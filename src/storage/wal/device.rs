@@ -111,12 +111,14 @@ impl OsDevice {
 
     fn create(&self, bytes: usize, piece_bytes: usize) -> io::Result<()> {
         let parent = sync::parent(&self.tail);
+        // The file gets its name only after its last sync, so a crash leaves no partial tail.
         let new = tempfile::NamedTempFile::new_in(parent)?;
         for at in (0..bytes).step_by(piece_bytes) {
             write_zeros(new.as_file(), at..at + piece_bytes)?;
             sync::data(new.as_file())?;
         }
         new.persist(&self.tail).map_err(|error| error.error)?;
+        // Without this sync, a power cut could take the name, and all commits written to the file.
         sync::folder(parent)
     }
 }
@@ -146,6 +148,8 @@ impl Device for OsDevice {
     }
 
     fn read_tail(&self) -> io::Result<Vec<u8>> {
+        // A killed process may have left a record that is not synced, and a failed sync one that
+        // only the page cache has. The node relies on each record read here, so it must be durable.
         sync::drop_cache(&self.tail)?;
         let mut file = File::open(&self.tail)?;
         // Without read-ahead, Linux caches the file page by page.
@@ -219,6 +223,8 @@ impl Worker for WorkerThread {
 
 impl Drop for WorkerThread {
     fn drop(&mut self) {
+        // Closing the channel ends the thread after its current step. The join keeps sled from
+        // writing that step after the lock of the store is released.
         self.steps = None;
         if let Some(handle) = self.handle.take() {
             // A panic of the thread was already reported by `poll` or `wait`.

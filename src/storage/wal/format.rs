@@ -79,6 +79,7 @@ pub struct ClusterFacts {
 impl ClusterFacts {
     /// The first records of a store that does not vote yet.
     fn records(&self, own: NodeId) -> Vec<Record> {
+        // The member may have voted from a lost store, so this one must recover from its peers.
         let mut records = vec![Record::Standing { pledges: 0, votes: false }];
         let Some((at, members)) = &self.present else { return records };
         let voters = members.seats.iter().filter(|member| member.votes);
@@ -163,13 +164,15 @@ impl Store {
         options: Options,
         kind: StoreKind,
     ) -> Result<(), Error> {
+        // A first store is empty. In place of a replacement it would forget the member's votes, and
+        // in place of a restored store it would lack the state with which the others begin.
         if path.join(StoreKind::Replacement.marker()).exists() {
             return Err(Error::UnfinishedReplacement(path.to_owned()));
         }
         if path.join(UNFINISHED_RESTORE).exists() {
             return Err(Error::Unfinished(path.to_owned()));
         }
-        make(path, identity, options, (kind, Vec::new()), || Ok(())).map(drop)
+        make(path, identity, options, kind, Vec::new(), || Ok(())).map(drop)
     }
 
     /// Creates a store that replaces a lost one and does not vote yet. The new incarnation must be
@@ -225,9 +228,10 @@ impl Store {
         options: Options,
         mark: impl FnOnce() -> Result<(), Error>,
     ) -> Result<Store, Error> {
-        let kind = (StoreKind::Replacement, cluster.records(identity.node));
+        let records = cluster.records(identity.node);
         let fill = || cluster.write(path).and_then(|()| mark());
-        let (log, lock) = make(path, identity, options, kind, fill)?;
+        let (log, lock) = make(path, identity, options, StoreKind::Replacement, records, fill)?;
+        // A crash before the tail exists is harmless: the log is in sled, and opening creates one.
         tail::create_in_pieces(path)?;
         Store::open_locked(path, path, lock, Some(log))
     }
@@ -246,15 +250,17 @@ impl Store {
         (members, state): (&Members, Digest),
         fill: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
+        // This member may have voted in a running cluster, and a restored store votes at once.
         if path.join(StoreKind::Replacement.marker()).exists() {
             return Err(Error::UnfinishedReplacement(path.to_owned()).into());
         }
         let is_there = |part: &&str| path.join(part).exists();
+        // Without the marker, these files are not from an interrupted restore, and must stay.
         if !is_there(&UNFINISHED_RESTORE) && RESTORED_FILES.iter().any(is_there) {
             return Err(Error::Exists(path.to_owned()).into());
         }
-        let kind = (StoreKind::Restored, AcceptorState::default().trim(state.slot));
-        make(path, identity, options, kind, || {
+        let records = AcceptorState::default().trim(state.slot);
+        make(path, identity, options, StoreKind::Restored, records, || {
             members::write(path, members)?;
             restored::write(path, state)?;
             fill().inspect_err(|_| {
@@ -287,7 +293,8 @@ fn make<E: From<Error>>(
     path: &Path,
     identity: &Identity,
     options: Options,
-    (kind, records): (StoreKind, Vec<Record>),
+    kind: StoreKind,
+    records: Vec<Record>,
     fill: impl FnOnce() -> Result<(), E>,
 ) -> Result<(SledLog, Lock), E> {
     let io = |error| Error::io(path, error);
@@ -297,36 +304,46 @@ fn make<E: From<Error>>(
         remove(path, &RESTORED_FILES).map_err(io)?;
     }
     if is_unfinished(path) {
+        // No node has voted from these files. The marker stays, in case this attempt crashes too.
         remove(path, &STORE_FILES)
             .and_then(|()| remove(path, &["tail", REPLACEMENT]))
             .map_err(io)?;
     } else if STORE_FILES.iter().any(|part| path.join(part).exists()) {
+        // Even a part of a finished store may hold votes.
         return Err(Error::Exists(path.to_owned()).into());
     }
     space::check_for_store(path, options.ballast_bytes).map_err(io)?;
     let unfinished = path.join(kind.marker());
+    // The marker is durable before any other file. A power cut could otherwise leave an incomplete
+    // store without it, which nothing may overwrite.
     File::create(&unfinished).map_err(io)?;
     sync::folder(path).map_err(io)?;
     Ballast::create(path, options.ballast_bytes).map_err(io)?;
     let high_water_path = path.join("high-water");
     HighWater::create(&high_water_path)?;
     let log = SledLog::open(&path.join("log"))?;
+    // These records precede the removal of the marker, so no crash leaves an empty log that votes.
     if !records.is_empty() {
         let mut encoder = LogEncoder::fresh(identity.fingerprint());
         let commit = encoder.write(&records);
         log.append(commit.first, &commit.values)?;
+        // With the mark raised, a loss of this commit counts as damage, and not as a new log.
         HighWater::open(&high_water_path)?.raise(encoder.mark(), &high_water_path)?;
     }
     fill()?;
     let is_founding = kind == StoreKind::Founding;
     let format = if is_founding { IdentityFormat::Founding } else { IdentityFormat::Plain };
+    // This also syncs the folder, so all other names are durable before the marker goes.
     identity.write(&path.join("identity"), format)?;
-    // Removing the marker completes the store, so it comes last. Opening syncs the folder again.
+    // An interrupted `format` may have left its own marker, which would keep the store unfinished.
     if kind.marker() != StoreKind::First.marker() {
         remove_if_there(&path.join(StoreKind::First.marker())).map_err(io)?;
     }
+    // Removing the marker completes the store, so it comes last. If a power cut brought it back
+    // after a vote, the store could be created again. Opening repeats the sync, in case of a kill.
     fs::remove_file(&unfinished).map_err(io)?;
     sync::folder(path).map_err(io)?;
+    // The store's own folder may be new, and a power cut would take it with all its files.
     if let Some(parent) = path.parent() {
         let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
         sync::folder(parent).map_err(io)?;

@@ -61,6 +61,15 @@ pub(super) struct Part<'a> {
     pub(super) body: &'a [u8],
 }
 
+/// The fields of a value's header, without the checksum.
+struct Header {
+    version: u8,
+    fingerprint: u32,
+    number: u64,
+    index: u32,
+    count: u32,
+}
+
 /// Encodes a commit as values. The first value gets the number `first`.
 pub(super) fn encode(
     before: Summary,
@@ -73,9 +82,10 @@ pub(super) fn encode(
     codec::encode_into(&mut values, &content);
     let ValueWriter { mut values, .. } = values;
     let count = values.len() as u32;
+    // A commit gets the oldest version that can hold it, so that a downgrade stays possible.
     let version = if records.iter().all(is_old) { OLDEST_VERSION } else { EXTENDED_VERSION };
     for (value, (index, number)) in values.iter_mut().zip((0..).zip(first..)) {
-        seal(version, fingerprint, number, (index, count), value);
+        seal(Header { version, fingerprint, number, index, count }, value);
     }
     values
 }
@@ -109,11 +119,12 @@ impl io::Write for ValueWriter {
 /// Encodes a signpost: the value in sled that marks where the log continues in the tail file. Its
 /// group size is 0. Release 0.1.0 refuses a store with a signpost as a newer format.
 pub(super) fn signpost(number: u64, fingerprint: u32, fill: Fill) -> Vec<u8> {
+    // A restart needs `long_from` to read all areas of the enlarged ring.
     let (version, mut value) = match fill.long_from {
         None => (EXTENDED_VERSION, codec::encode_behind(HEADER_BYTES, &(fill.run, fill.count))),
         Some(from) => (VERSION, codec::encode_behind(HEADER_BYTES, &(fill.run, fill.count, from))),
     };
-    seal(version, fingerprint, number, (0, 0), &mut value);
+    seal(Header { version, fingerprint, number, index: 0, count: 0 }, &mut value);
     value
 }
 
@@ -127,11 +138,13 @@ pub(super) fn fill_of_signpost(value: &[u8], number: u64, fingerprint: u32) -> O
         return Some(Fill { run, count, long_from: None });
     }
     let (run, count, from) = codec::decode(part.body).ok()?;
+    // `Fill::area` subtracts `from` from the count.
     (from <= count).then_some(Fill { run, count, long_from: Some(from) })
 }
 
 /// Writes the header of a value.
-fn seal(version: u8, fingerprint: u32, number: u64, (index, count): (u32, u32), value: &mut [u8]) {
+fn seal(fields: Header, value: &mut [u8]) {
+    let Header { version, fingerprint, number, index, count } = fields;
     let mut header = &mut value[5..HEADER_BYTES];
     header.put_u32_le(fingerprint);
     header.put_u64_le(number);
@@ -161,6 +174,8 @@ fn is_old(record: &Record) -> bool {
 /// Verifies the header and checksum of the value with key `number`, and returns its content.
 pub(super) fn verify(value: &[u8], number: u64, fingerprint: u32) -> Result<Part<'_>, ValueError> {
     let (header, body) = value.split_at_checked(HEADER_BYTES).ok_or(ValueError::Checksum)?;
+    // The version comes first: a newer format may compute its checksum in another way, and must not
+    // be reported as damage.
     if !(OLDEST_VERSION..=VERSION).contains(&header[0]) {
         return Err(ValueError::Version(header[0]));
     }
@@ -171,10 +186,12 @@ pub(super) fn verify(value: &[u8], number: u64, fingerprint: u32) -> Result<Part
         let bytes = [header[at], header[at + 1], header[at + 2], header[at + 3]];
         u32::from_le_bytes(bytes)
     };
+    // A file that was copied from another store has valid checksums, but another node's votes.
     if word(5) != fingerprint {
         return Err(ValueError::Foreign);
     }
     let own = u64::from(word(9)) | u64::from(word(13)) << 32;
+    // A misdirected write has a valid checksum too, and would be replayed in the wrong place.
     if own != number {
         return Err(ValueError::Misplaced(own));
     }

@@ -36,6 +36,8 @@ impl HighWater {
     pub(super) fn open(path: &Path) -> Result<HighWater, Error> {
         let (slots, found) = Slots::open(path).map_err(|error| Error::io(path, error))?;
         let written = match found {
+            // A finished store has a mark, and a power cut tears at most one slot. So both cases
+            // are damage, and a default mark would hide any loss in the log.
             Found::Nothing => return Err(Error::damaged(path, "nothing is written in it")),
             Found::Value(value) => {
                 codec::decode(&value).map_err(|error| Error::damaged(path, error.to_string()))?
@@ -51,6 +53,7 @@ impl HighWater {
 
     /// Whether `mark` must be written to the file before the latest commit is acknowledged.
     pub(super) fn is_due(&self, mark: Mark) -> bool {
+        // Commits without a new promise share one write per interval, to save each a second sync.
         mark.is_due_after(self.written) || self.at.elapsed() >= WRITE_INTERVAL
     }
 

@@ -72,8 +72,8 @@ impl Identity {
             return Ok(());
         }
         let mut expected = Identity::new(cluster, node, self.incarnation).describe();
-        let ((name, own), (given, other)) =
-            (split_identity(&self.cluster), split_identity(cluster));
+        let (name, own) = split_identity(&self.cluster);
+        let (given, other) = split_identity(cluster);
         if name == given && own != other {
             expected += &format!(
                 ". A store keeps its service: to start it, set service = \"{own}\" in the cluster \
@@ -122,6 +122,7 @@ impl Identity {
         let format = match FILE.read(path) {
             Err(Error::Newer { found: 2, .. }) => IdentityFormat::Founding,
             Err(Error::Newer { found: 3, .. }) => IdentityFormat::Versioned,
+            // For a format above this one, the second read fails, and names the newest known one.
             Err(Error::Newer { .. }) => IdentityFormat::Aging,
             read => return Ok((read?.ok_or_else(missing)?, IdentityFormat::Plain)),
         };

@@ -26,7 +26,7 @@ use super::error::Error;
 use super::group;
 use super::log_codec::EncodedCommit;
 use super::sled_log::SEGMENT_BYTES;
-use super::tail::{self, Fill, Preallocation, Tail, ValueLocation};
+use super::tail::{self, Fill, Position, Preallocation, Tail, ValueLocation};
 
 const LOG_TARGET: &str = "indelible::wal::journal";
 
@@ -49,6 +49,13 @@ impl Step {
     }
 }
 
+/// A fill, and the number of its first value. A signpost stores this for the oldest fill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FillStart {
+    first: u64,
+    fill: Fill,
+}
+
 /// The content of a log as read at startup, before any write.
 pub(super) struct LoadedLog<V> {
     /// All values with their numbers, in ascending order.
@@ -57,9 +64,9 @@ pub(super) struct LoadedLog<V> {
     fingerprint: u32,
     /// The positions of the values in the tail, by sequence number.
     in_tail: BTreeMap<u64, ValueLocation>,
-    fills: VecDeque<(u64, Fill)>,
-    /// The last fill, and the number of bytes used in its area.
-    last: Option<(Fill, usize)>,
+    fills: VecDeque<FillStart>,
+    /// The end of the tail; `None` if sled has no signpost.
+    last: Option<Position>,
     /// The keys after the signpost in sled, left by an interrupted step.
     ignored: Vec<u64>,
 }
@@ -75,10 +82,10 @@ pub(super) struct Journal {
     commits_to_sled: bool,
     /// The positions of the untrimmed values in the tail, by sequence number.
     in_tail: BTreeMap<u64, ValueLocation>,
-    /// The fills in the tail, each with its first value's number. Empty if sled has the whole log.
-    fills: VecDeque<(u64, Fill)>,
-    /// The current signpost in sled: the number of the tail's first value, and its fill.
-    signpost: Option<(u64, Fill)>,
+    /// The fills in the tail, oldest first. Empty if sled has the whole log.
+    fills: VecDeque<FillStart>,
+    /// The signpost that sled has once the current step is on disk.
+    signpost: Option<FillStart>,
     /// The keys that are trimmed from the log, but not yet deleted from sled.
     trimmed: Range<u64>,
 }
@@ -98,20 +105,27 @@ pub(super) fn read<V: AsRef<[u8]> + From<Vec<u8>>>(
         last: None,
         ignored: Vec::new(),
     };
+    // A crash within a step may leave two signposts. The lower one is valid until the step ends.
     let signpost = found.values.iter().enumerate().find_map(|(at, (number, value))| {
-        group::fill_of_signpost(value.as_ref(), *number, fingerprint)
-            .map(|fill| (at, *number, fill))
+        let fill = group::fill_of_signpost(value.as_ref(), *number, fingerprint)?;
+        Some((at, FillStart { first: *number, fill }))
     });
-    let Some((at, first, fill)) = signpost else { return Ok(found) };
+    let Some((at, signpost)) = signpost else {
+        // sled holds the whole log, so any records in the tail file are obsolete.
+        return Ok(found);
+    };
+    // The keys above it are a part of that step, with gaps. The tail still has their values.
     found.ignored = found.values.drain(at..).skip(1).map(|(number, _)| number).collect();
-    found.fills.push_back((first, fill));
-    found.last = Some((fill, 0));
+    // The signpost is written before the first record, so its fill may be empty after a crash.
+    found.fills.push_back(signpost);
+    found.last = Some(Position { fill: signpost.fill, used: 0 });
     let mut newest = BTreeMap::new();
-    for record in tail::read(found.device.as_ref(), fill)? {
-        if found.fills.back().is_none_or(|(_, fill)| *fill != record.fill) {
-            found.fills.push_back((record.first, record.fill));
+    for record in tail::read(found.device.as_ref(), signpost.fill)? {
+        if found.fills.back().is_none_or(|start| start.fill != record.fill) {
+            found.fills.push_back(FillStart { first: record.first, fill: record.fill });
         }
-        found.last = Some((record.fill, record.end));
+        // Writing continues after the last complete record, and overwrites a torn one.
+        found.last = Some(Position { fill: record.fill, used: record.end });
         newest.extend((record.first..).zip(record.values));
     }
     for (number, (place, value)) in newest {
@@ -132,14 +146,19 @@ impl<V> LoadedLog<V> {
     ) -> Result<Journal, Error> {
         let LoadedLog { device, fingerprint, mut in_tail, fills, last, ignored, .. } = self;
         let path = device.tail_path();
+        // Only a crash with `--commit sled` tears a commit, and then there is no signpost. A record
+        // of the tail holds a whole commit under one checksum.
         if !torn.is_empty() && last.is_some() {
             return Err(Error::damaged(path, "a complete record holds an incomplete commit"));
         }
         let mut sled =
             Checkpointer::new(device.start_worker(sled).map_err(|error| Error::io(path, error))?);
         let signpost = fills.front().copied();
+        // The ignored keys would become valid when the signpost moves. The highest key goes first:
+        // another crash then leaves a shorter torn commit, and no gap, which counts as damage.
         let removed = torn.chain(ignored).rev().map(|number| (number, None));
-        let trimmed = left.start..signpost.map_or(left.end, |(number, _)| number.min(left.end));
+        // The signpost stays even if its number is trimmed: without it the whole tail is lost.
+        let trimmed = left.start..signpost.map_or(left.end, |it| it.first.min(left.end));
         sled.begin(Step { values: removed.collect(), trimmed, preallocation: None })?;
         sled.wait()?;
         let mut journal = Journal {
@@ -167,6 +186,7 @@ impl Journal {
         } else {
             self.append_to_tail(commit)?;
         }
+        // Nothing is acknowledged after a failed write or sync, even one of the other thread.
         self.check()
     }
 
@@ -178,11 +198,13 @@ impl Journal {
     /// Sets whether the following commits bypass the tail. An error is fatal.
     pub(super) fn commit_to_sled(&mut self, is_on: bool) -> Result<(), Error> {
         self.commits_to_sled = is_on;
+        // The signpost must go first, because a restart ignores all keys above it.
         if is_on { self.drain_tail(Vec::new()) } else { Ok(()) }
     }
 
     fn append_to_sled(&mut self, commit: EncodedCommit) -> Result<(), Error> {
         self.trimmed.end = commit.trimmed.end;
+        // The values ascend, so that a crash leaves an incomplete last commit, and never a gap.
         let values = (commit.first..).zip(commit.values.into_iter().map(Some)).collect();
         let step = Step { values, ..self.next_step(None, Vec::new())? };
         self.sled.begin(step)?;
@@ -193,7 +215,7 @@ impl Journal {
         let EncodedCommit { first, values, trimmed } = commit;
         if self.fills.is_empty() {
             self.next_fill(first)?;
-            // The signpost must be on disk before the tail holds anything.
+            // A restart reads the tail only if sled has a signpost, so that must be on disk first.
             self.sled.wait()?;
         }
         let mut places = self.tail.append(first, &values)?;
@@ -201,6 +223,8 @@ impl Journal {
             self.next_fill(first)?;
             places = self.tail.append(first, &values)?;
         }
+        // The trim counts only from here on. A step of `next_fill` would otherwise delete values
+        // before the trim's record is on disk, and after a crash they would be missing.
         self.trimmed.end = trimmed.end;
         if !trimmed.is_empty() {
             self.in_tail = self.in_tail.split_off(&trimmed.end);
@@ -225,10 +249,11 @@ impl Journal {
 
     /// Advances the tail to its next area, whose first value will have the number `first`.
     fn next_fill(&mut self, first: u64) -> Result<(), Error> {
-        // The pending step frees the next area, so it must finish first.
+        // The pending step frees the next area. Until it is on disk, that area may hold the only
+        // copy of acknowledged values.
         self.sled.wait()?;
         let fill = self.tail.next_fill();
-        self.fills.push_back((first, fill));
+        self.fills.push_back(FillStart { first, fill });
         self.free_next_area()
     }
 
@@ -236,14 +261,21 @@ impl Journal {
     fn free_next_area(&mut self) -> Result<(), Error> {
         if self.is_ring_too_short() {
             let from = self.tail.grow();
-            self.fills.iter_mut().for_each(|(_, fill)| fill.long_from = Some(from));
+            // This changes the signpost, so the step below records the growth. A restart would
+            // otherwise not read the new areas.
+            for start in &mut self.fills {
+                start.fill.long_from = Some(from);
+            }
         }
-        let Some((_, newest)) = self.fills.back().copied() else { return Ok(()) };
+        let Some(newest) = self.fills.back().map(|start| start.fill) else { return Ok(()) };
         // A restart need not read the fills whose values are all trimmed.
-        while self.fills.get(1).is_some_and(|(next, _)| *next <= self.trimmed.end) {
+        while self.fills.get(1).is_some_and(|next| next.first <= self.trimmed.end) {
             self.fills.pop_front();
         }
-        while self.fills.pop_front_if(|(_, older)| newest.next_overwrites(*older)).is_some() {}
+        // The signpost passes the fill that is overwritten next, which moves its values to sled.
+        while self.fills.front().is_some_and(|oldest| newest.next_overwrites(oldest.fill)) {
+            self.fills.pop_front();
+        }
         let preallocation = self.tail.next_preallocation();
         let step = self.next_step(self.fills.front().copied(), Vec::new())?;
         self.sled.begin(Step { preallocation, ..step })
@@ -251,13 +283,13 @@ impl Journal {
 
     /// Whether to enlarge the tail's ring, instead of moving many untrimmed values to sled.
     fn is_ring_too_short(&self) -> bool {
-        let (Some(growth), Some((_, oldest)), Some((end, _)), Some((_, newest))) =
-            (self.tail.growth(), self.fills.front(), self.fills.get(1), self.fills.back())
-        else {
-            return false;
-        };
-        let moved: usize = self.in_tail.range(..end).map(|(_, place)| place.len()).sum();
-        newest.next_overwrites(*oldest)
+        let Some(growth) = self.tail.growth() else { return false };
+        let Some(second) = self.fills.get(1) else { return false };
+        let oldest = self.fills[0].fill;
+        let newest = self.fills[self.fills.len() - 1].fill;
+        let moved: usize = self.in_tail.range(..second.first).map(|(_, place)| place.len()).sum();
+        // Growth only saves writes, so it must not take the last free space of the disk.
+        newest.next_overwrites(oldest)
             && moved > self.device.area_bytes() / 3
             && self.device.free_bytes() > 4 * growth as u64
     }
@@ -274,35 +306,44 @@ impl Journal {
     /// Builds the step that writes all tail values before `signpost`, and `newest`, to sled.
     fn next_step(
         &mut self,
-        signpost: Option<(u64, Fill)>,
+        signpost: Option<FillStart>,
         newest: Vec<(u64, Vec<u8>)>,
     ) -> Result<Step, Error> {
-        let (first, before) = (self.trimmed.end, mem::replace(&mut self.signpost, signpost));
-        let trimmed = self.trimmed.start..before.map_or(first, |(number, _)| number.min(first));
+        let first = self.trimmed.end;
+        let before = mem::replace(&mut self.signpost, signpost);
+        // sled has no values from the old signpost on, and a trim must not delete a signpost.
+        let trimmed = self.trimmed.start..before.map_or(first, |it| it.first.min(first));
         self.trimmed = first..first;
         let mut values = BTreeMap::new();
         if before != signpost {
-            let rest = signpost.map(|(number, _)| self.in_tail.split_off(&number));
+            let rest = signpost.map(|it| self.in_tail.split_off(&it.first));
             let moved = mem::replace(&mut self.in_tail, rest.unwrap_or_default());
-            values.extend(before.map(|(number, _)| (number, None)));
+            if let Some(before) = before {
+                // The old signpost must go even if the value that would overwrite it is trimmed.
+                values.insert(before.first, None);
+            }
             for (number, place) in moved {
                 values.insert(number, Some(self.tail.value(&place)?));
             }
             values.extend(newest.into_iter().map(|(number, value)| (number, Some(value))));
-            values.extend(signpost.map(|(number, fill)| {
-                (number, Some(group::signpost(number, self.fingerprint, fill)))
-            }));
+            if let Some(FillStart { first, fill }) = signpost {
+                values.insert(first, Some(group::signpost(first, self.fingerprint, fill)));
+            }
         }
+        // In descending order, the old signpost is replaced last. After a crash before that write,
+        // a restart ignores the whole step and reads the same values from the tail.
         Ok(Step { values: values.into_iter().rev().collect(), trimmed, preallocation: None })
     }
 }
 
 impl Drop for Journal {
     fn drop(&mut self) {
+        // Either sled has the whole log, or the journal has failed and must write nothing more.
         if self.fills.is_empty() {
             return;
         }
         let path = self.device.tail_path().display();
+        // Durability does not need the move: if it is skipped or fails, the tail keeps the values.
         if !self.has_room() {
             tracing::info!(
                 target: LOG_TARGET,
@@ -481,7 +522,7 @@ mod tests {
     /// moves a fill to another area, or if values are overwritten before they are in sled.
     #[test]
     fn the_ring_grows_for_long_values() {
-        let is_long = |case: &TestJournal| case.journal.fills[0].1.long_from.is_some();
+        let is_long = |case: &TestJournal| case.journal.fills[0].fill.long_from.is_some();
         let mut case = TestJournal::new();
         (0..600).for_each(|_| case.commit(&[100], 0));
         assert!(!is_long(&case));

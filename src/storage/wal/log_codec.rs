@@ -46,9 +46,17 @@ pub(crate) struct LogEncoder {
     mark: Mark,
     /// The summary of all earlier commits, which the next commit will contain.
     before: Summary,
-    /// For each commit in the log: the number of its first value, and the slot after its highest
-    /// slot.
-    commits: VecDeque<(u64, Slot)>,
+    /// The commits in the log, oldest first.
+    commits: VecDeque<HeldCommit>,
+}
+
+/// The facts about a commit that decide whether a trim drops it.
+#[derive(Clone, Copy, Debug)]
+struct HeldCommit {
+    /// The number of its first value.
+    number: u64,
+    /// The slot after its highest slot.
+    end: Slot,
 }
 
 /// An encoded commit: the values to append to the log, and the values to delete.
@@ -106,8 +114,13 @@ pub(crate) enum Fault {
 
 impl LogEncoder {
     pub(crate) fn fresh(fingerprint: u32) -> LogEncoder {
-        let (mark, before, commits) = (Mark::default(), Summary::default(), VecDeque::new());
-        LogEncoder { fingerprint, first: 0, mark, before, commits }
+        LogEncoder {
+            fingerprint,
+            first: 0,
+            mark: Mark::default(),
+            before: Summary::default(),
+            commits: VecDeque::new(),
+        }
     }
 
     /// The mark of the log once all values returned by [`write`](LogEncoder::write) are on disk.
@@ -116,8 +129,10 @@ impl LogEncoder {
     }
 
     pub(crate) fn write(&mut self, records: &[Record]) -> EncodedCommit {
-        let (first, held) = (self.mark.next, self.first);
-        self.commits.push_back((first, Summary::default().then(records).end()));
+        let first = self.mark.next;
+        let held = self.first;
+        let end = Summary::default().then(records).end();
+        self.commits.push_back(HeldCommit { number: first, end });
         let records = self.trim(records);
         let values = group::encode(self.before, &records, first, self.fingerprint);
         self.before = self.before.then(&records);
@@ -134,13 +149,16 @@ impl LogEncoder {
         let Some(trimmed) = records.iter().filter_map(Record::trimmed_below).max() else {
             return Cow::Borrowed(records);
         };
-        while self.commits.len() > 1
-            && self.commits.pop_front_if(|(_, end)| *end <= trimmed).is_some()
-        {}
-        self.first = self.commits.front().map_or(self.mark.next, |(number, _)| *number);
+        // Only a prefix goes, because a gap in the numbers counts as damage. The newest commit
+        // stays, because the trim's record in it restates the promise of the dropped ones.
+        while self.commits.len() > 1 && self.commits[0].end <= trimmed {
+            self.commits.pop_front();
+        }
+        self.first = self.commits.front().map_or(self.mark.next, |commit| commit.number);
         let mut records = records.to_vec();
         for record in &mut records {
             if let Record::Trimmed { first_record, .. } = record {
+                // By this number, a restart tells trimmed values from lost ones.
                 *first_record = self.first;
             }
         }
@@ -160,31 +178,43 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     written: Mark,
 ) -> Result<DecodedLog, Fault> {
     let lowest = values.first().map_or(0, |(number, _)| *number);
+    // A crash may have stopped the deletions of a trim in the middle of a commit.
     let rest = group::skip_partial_group(values, fingerprint);
     let whole_from = rest.first().map_or(lowest, |(number, _)| *number);
     let Scan { mut groups, mut gaps, next } = scan(rest, whole_from, fingerprint)?;
+    // The mark is written after the commit that it covers, so no crash leaves the log below it. An
+    // end that looks torn is then the loss of acknowledged commits.
     if next < written.next {
         let what = format!("it ends at value {next}, but {} were acknowledged", written.next);
         return Err(Fault::Damaged(what));
     }
+    // The values after the last complete commit are from a crash before its sync had ended.
     let torn = next..rest.last().map_or(next, |(number, _)| number + 1);
     let first = groups.iter().flat_map(|group| &group.records).map(first_after).max();
     let first = first.unwrap_or(0);
+    // A trim deletes values only after its record is on disk. No crash explains any other missing
+    // values at the start.
     if whole_from > first {
         return Err(Fault::Damaged(format!("values {first}..{whole_from} are missing")));
     }
+    // A crash after a trim's commit leaves values that the trim has dropped. They are not replayed,
+    // and damage in them does not matter.
     let gone = groups.partition_point(|group| group.number < first);
     groups.drain(..gone);
     gaps.retain(|gap| gap.values.end > first);
-    gaps.iter_mut().for_each(|gap| gap.at = gap.at.saturating_sub(gone));
+    for gap in &mut gaps {
+        gap.at = gap.at.saturating_sub(gone);
+    }
     let before = groups.last().map_or_else(Summary::default, Group::after);
     repair::fill_gaps(&mut groups, &gaps, written)?;
-    let commits = groups.iter().map(|group| (group.number, group.end())).collect();
+    let held = |group: &Group| HeldCommit { number: group.number, end: group.end() };
+    let commits = groups.iter().map(held).collect();
     let numbered = |Group { number, records, .. }: Group| {
         records.into_iter().map(move |record| (number, record))
     };
     let records: Vec<(u64, Record)> = groups.into_iter().flat_map(numbered).collect();
     let promised = replay(&records).promised();
+    // A candidate may rely on that promise. Without it, this node could vote in a lower ballot.
     if promised < written.promised {
         return Err(Fault::Damaged("it has lost a promise that left this node".to_owned()));
     }
@@ -210,13 +240,16 @@ fn scan<V: AsRef<[u8]>>(mut rest: &[(u64, V)], from: u64, fingerprint: u32) -> R
                 rest = &rest[length as usize..];
             }
             Ok(None) => return Ok(scan),
+            // A newer format is not damage, and a repair would discard intact commits.
             Err(fault @ Fault::Newer(_)) => return Err(fault),
             Err(fault) => {
                 let Some(skipped) = next_whole(rest, scan.next, fingerprint) else {
+                    // Only the summary in a later commit can show that the loss is safe.
                     return Err(fault);
                 };
                 rest = &rest[skipped..];
-                let (next, at) = (rest[0].0, scan.groups.len());
+                let (next, _) = rest[0];
+                let at = scan.groups.len();
                 scan.gaps.push(Gap { values: scan.next..next, fault, at });
                 scan.next = next;
             }
@@ -250,8 +283,10 @@ fn read_group<V: AsRef<[u8]>>(
     let mut count = 1;
     let mut index = 0;
     while index < count {
+        // A crash during a commit to sled leaves its first values. None of its records counts.
         let Some((number, value)) = rest.get(index as usize) else { return Ok(None) };
         let expected = next + u64::from(index);
+        // A crash leaves a prefix of the values, so a gap before a later value is damage.
         if *number != expected {
             let what = format!("value {expected} is missing, {number} follows");
             return Err(Fault::Damaged(what));
@@ -265,8 +300,8 @@ fn read_group<V: AsRef<[u8]>>(
                 let what = format!("value {expected} is part {} of its commit", part.index);
                 return Err(Fault::Damaged(what));
             }
-            // A torn write at the very end counts as never acknowledged. If the write was
-            // acknowledged, the high-water mark shows the loss.
+            // A power cut can tear only the last value, which then was never acknowledged. If it
+            // was, the high-water mark shows the loss. A bad checksum elsewhere is damage.
             Err(ValueError::Checksum) if index as usize + 1 == rest.len() => return Ok(None),
             Err(invalid) => return Err(to_fault(expected, &invalid)),
         }
@@ -276,6 +311,7 @@ fn read_group<V: AsRef<[u8]>>(
         Ok((before, records)) => {
             Ok(Some((Group { number: next, before, records }, u64::from(count))))
         }
+        // All checksums match, so this is not a torn write, even at the end of the log.
         Err(error) => Err(Fault::Damaged(format!("value {next}: {error}"))),
     }
 }

@@ -26,6 +26,7 @@ pub(super) fn read(store: &Path) -> Result<Option<Members>, Error> {
 
 /// Compares the configured members with the list in the store. Writes the list at the first start.
 pub(super) fn admit(store: &Path, config: &Config, state: &AcceptorState) -> Result<(), Error> {
+    // After a reconfiguration the log names the members, and the cluster file may be outdated.
     if state.members().is_some() {
         return Ok(());
     }
@@ -35,6 +36,7 @@ pub(super) fn admit(store: &Path, config: &Config, state: &AcceptorState) -> Res
         Some(saved) if saved == listed => Ok(()),
         Some(saved) => Err(refusal(store, &listed, format!("belongs to a cluster of {saved}"))),
         None => {
+            // A store without the file may have been used, so the log must agree with the list.
             if let Some(evidence) = contradiction(config, state) {
                 return Err(refusal(store, &listed, evidence));
             }
@@ -55,6 +57,7 @@ fn contradiction(config: &Config, state: &AcceptorState) -> Option<String> {
     if let Some(missing) = met.iter().find(|node| node.0 >= config.members) {
         return Some(format!("has heard from a member {}", missing.0));
     }
+    // Slots that one node has decided alone are on no majority of a larger cluster.
     let is_alone = met.is_empty() && state.mark() > Slot(0);
     (is_alone && config.members > 1)
         .then(|| format!("decided {} slots alone, as the only member", state.mark()))

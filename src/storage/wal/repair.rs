@@ -103,27 +103,38 @@ impl Summary {
 /// Fails if the lost values may include an irreplaceable record or an undecided vote.
 pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) -> Result<(), Fault> {
     let mut end = Slot(0);
+    // The last gap comes first, so that an insertion does not shift the index of another gap.
     for gap in gaps.iter().rev() {
         let after = groups.get(gap.at).expect("whole groups lie behind a gap").before;
         let before = match gap.at.checked_sub(1) {
             Some(at) => groups[at].after(),
             None if gap.values.start == 0 => Summary::default(),
+            // The commits before the gap are trimmed, so there is no summary to compare with.
             None => return Err(gap.fatal("nothing before it tells what it was")),
         };
+        // No peer can supply such a record again.
         if before.irreplaceable != after.irreplaceable {
             return Err(gap.fatal("it held what only this node knew"));
         }
+        // The ballot of a lost vote must survive, or a candidate would prefer the values of a lower
+        // ballot. If the gap held no promise and no vote, the chain before it is still whole.
+        let may_have_voted = before.commitments != after.commitments;
+        let accepted_in = if may_have_voted { after.accepted_in } else { None };
         let lost = Record::Lost {
             below: after.end,
             promised: None,
-            accepted_in: after.accepted_in.filter(|_| before.commitments != after.commitments),
+            accepted_in,
+            // With a lower count, peers would take this store for one that was rolled back.
             pledges: after.commitments,
         };
         end = end.max(after.end);
         groups.insert(gap.at, Group { number: gap.values.start, before, records: vec![lost] });
     }
-    let (Some(first), Some(last)) = (gaps.first(), groups.last()) else { return Ok(()) };
-    let (number, before) = (last.number, last.after());
+    let Some(first) = gaps.first() else { return Ok(()) };
+    let Some(last) = groups.last() else { return Ok(()) };
+    let number = last.number;
+    let before = last.after();
+    // A gap may have held the newest promise. The high-water file has each promise that was sent.
     let promised = Record::Lost {
         below: Slot(0),
         promised: written.promised,
@@ -133,6 +144,8 @@ pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) ->
     groups.push(Group { number, before, records: vec![promised] });
     let state = AcceptorState::replay(groups.iter().flat_map(|group| group.records.clone()));
     let mark = state.mark();
+    // Peers can supply decided slots. A vote above the decided mark may be part of a majority that
+    // nobody knows of yet, and without it another value could be decided.
     if end > mark {
         return Err(first.fatal(&format!("it may have voted on slots {mark}..{end}")));
     }

@@ -41,11 +41,12 @@ impl SealedFile {
         let rest = content.strip_prefix(self.magic);
         let rest = rest.ok_or_else(|| damaged(format!("not the {} file of a store", self.name)))?;
         let (format, rest) = rest.split_first().ok_or_else(too_short)?;
+        // The format is checked before the checksum, so that a newer file never counts as damaged.
         if *format != self.format {
-            let (path, found, known) = (path.to_owned(), *format, self.format);
-            return Err(Error::Newer { path, found, known });
+            return Err(Error::Newer { path: path.to_owned(), found: *format, known: self.format });
         }
         let (checksum, body) = rest.split_at_checked(4).ok_or_else(too_short)?;
+        // The file gets its name only after its sync, so this is damage, and never a torn write.
         if checksum != crc32fast::hash(body).to_le_bytes() {
             return Err(damaged(format!("the checksum of the {} does not match", self.name)));
         }

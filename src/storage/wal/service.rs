@@ -54,6 +54,7 @@ pub(super) fn admit(
                  only has a new name, remove the file `{FILE_NAME}` from the store"
             ),
         }),
+        // In a used store, the state machine that starts now may be the wrong one.
         None if is_unused(state) => write(store, cluster, service),
         Some(_) | None => Ok(()),
     }

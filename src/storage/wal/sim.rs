@@ -153,6 +153,7 @@ impl World {
             Ok(()) | Err(End::Failed(_)) => (),
         }
         if self.rng.u8(..4) == 0 {
+            // A power cut after the end of the process takes whatever that has left unsynced.
             state.cut_power();
         }
         Ok(())
@@ -179,7 +180,8 @@ impl World {
         }
         for _ in 0..self.rng.usize(..self.commits_max) {
             let commit = encoder.write(&self.records());
-            let (first, count) = (commit.first, commit.values.len());
+            let first = commit.first;
+            let count = commit.values.len();
             self.model.open = Some((commit.clone(), encoder.mark()));
             journal.append(commit)?;
             self.check_failure("a commit is acknowledged")?;
@@ -215,7 +217,9 @@ impl World {
         };
         let mut body = vec![0; bytes];
         self.rng.fill(&mut body);
-        let (client, number, slot) = (ClientId(1), RequestNumber(1), Slot(self.model.slots));
+        let client = ClientId(1);
+        let number = RequestNumber(1);
+        let slot = Slot(self.model.slots);
         let body = body.into();
         let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body };
         let commands = vec![Command::Request(request)];
@@ -237,12 +241,14 @@ impl Model {
         };
         self.values.extend((first..).zip(values));
         self.values = self.values.split_off(&trimmed.end);
-        (self.mark, self.slots) = (mark, self.slots + 1);
+        self.mark = mark;
+        self.slots += 1;
     }
 
     /// Checks the values recovered at a start. A node relies on all recovered values, so a commit
     /// that was recovered once must never disappear.
     fn compare(&mut self, found: &[(u64, Vec<u8>)], mark: Mark) -> Result<(), Violation> {
+        // A commit that a fault has interrupted may be absent. If it is there, it counts from now.
         self.open.take_if(|(_, after)| after.next != mark.next);
         self.acknowledge();
         if mark.next != self.mark.next {

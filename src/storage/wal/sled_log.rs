@@ -98,19 +98,25 @@ impl SledLog {
     pub(super) fn open(folder: &Path) -> Result<SledLog, Error> {
         let io = |error| Error::io(folder, error);
         fs::create_dir_all(folder).map_err(io)?;
+        // A kill during an earlier start may have left a file on which sled would fail.
         remove_generating(folder)?;
         refuse_blobs(folder)?;
         let path = folder.join("db");
         let mut options = OpenOptions::new();
         let options = options.read(true).write(true).create(true).truncate(false);
         let file = options.open(&path).map_err(|error| Error::io(&path, error))?;
+        // After a failed sync, the page cache may show values that the disk does not have.
         drop_caches(folder)?;
+        // sled would take an unreadable segment for a torn one, and overwrite it.
         sync::read_through(&path).map_err(|error| Error::io(&path, error))?;
+        // sled hangs if it cannot start a thread, so that error must show here.
         std::thread::Builder::new().spawn(|| ()).map_err(io)?;
+        // sled writes while it opens, so the hook must know the file by then.
         let registration = hook::register(&path, file).map_err(io)?;
         let conf = folder.join("conf");
         let is_new = !conf.exists();
         let db = open_with_retry(folder)?;
+        // sled never syncs `conf`, so a power cut could leave it empty beside a log with commits.
         if is_new {
             sync::file(&conf).map_err(|error| Error::io(&conf, error))?;
         }
@@ -120,6 +126,7 @@ impl SledLog {
         catch_panic(|| log.check_hook()).unwrap_or_else(|message| {
             Err(open_error(folder, "sled panicked at the first write", &message))
         })?;
+        // A power cut must not take the names of the files that sled has just created.
         sync::folder(folder).map_err(io)?;
         Ok(log)
     }
@@ -136,6 +143,7 @@ impl SledLog {
         changes: impl Iterator<Item = (u64, Option<&'v [u8]>)>,
     ) -> Result<(), Error> {
         for (number, value) in changes {
+            // sled sorts keys by their bytes, so only big-endian keys ascend with the numbers.
             let key = number.to_be_bytes();
             let changed = match value {
                 Some(value) => self.db.insert(key, value),
@@ -151,6 +159,7 @@ impl SledLog {
         let read = || {
             let pairs = self.db.iter().filter_map(|pair| match pair {
                 Ok((key, value)) => {
+                    // This skips the padding, whose key has another length.
                     let number = <[u8; 8]>::try_from(&key[..]).ok()?;
                     Some(Ok((u64::from_be_bytes(number), value)))
                 }
@@ -165,7 +174,8 @@ impl SledLog {
 
     /// Writes the padding, and flushes it together with all earlier changes.
     fn pad_and_flush(&self) -> Result<(), Error> {
-        // The value must differ each time, because sled skips writes that change nothing.
+        // The next flush rewrites the last block of this one. If a power cut tears that block, only
+        // padding is lost. The value must differ each time: sled skips writes that change nothing.
         let mut padding = vec![0; BLOCK_BYTES];
         fastrand::fill(&mut padding[..8]);
         self.db.insert(PADDING, padding).map_err(|error| self.error(error))?;
@@ -222,6 +232,7 @@ fn from_sled(folder: &Path, error: sled::Error) -> Error {
 
 /// The error for an unreadable log. Reports damage, unless sled's message shows another cause.
 fn open_error(folder: &Path, what: &str, message: &str) -> Error {
+    // A report of damage makes the operator replace the store, which may be sound.
     match external_cause(message) {
         Some(error) => Error::io(folder, error),
         None => Error::damaged(folder, what),
@@ -311,9 +322,15 @@ fn drop_caches(folder: &Path) -> Result<(), Error> {
         }
     }
     let blobs = folder.join("blobs");
-    let folders =
-        [Some(blobs.as_path()).filter(|blobs| blobs.exists()), Some(folder), folder.parent()];
-    for folder in folders.into_iter().flatten() {
+    // A killed process may have left names that are visible but not durable. The parent is the
+    // store, so this also covers a removed marker and a rewritten identity.
+    let mut folders = Vec::new();
+    if blobs.exists() {
+        folders.push(blobs.as_path());
+    }
+    folders.push(folder);
+    folders.extend(folder.parent());
+    for folder in folders {
         sync::folder(folder).map_err(|error| Error::io(folder, error))?;
     }
     Ok(())

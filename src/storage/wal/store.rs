@@ -148,11 +148,14 @@ impl Store {
         let (identity, format) = read_identity(path)?;
         let high_water_path = path.join("high-water");
         let files = [high_water_path.clone(), path.join("log").join("db")];
+        // A finished store has both files, so no crash explains their absence. The check comes
+        // first, because sled would silently create an empty log.
         for file in &files {
             if !file.try_exists().map_err(|error| Error::io(file, error))? {
                 return Err(Error::damaged(path, "`high-water` or `log/db` is gone"));
             }
         }
+        // After a failed sync, the page cache may show a mark that the disk does not have.
         sync::drop_cache(&high_water_path).map_err(|error| Error::io(&high_water_path, error))?;
         let high_water = HighWater::open(&high_water_path)?;
         let restored = restored::read(path)?;
@@ -170,7 +173,9 @@ impl Store {
             took: Duration::ZERO,
         };
         log_losses(name, &lost, recovery.cut);
+        // The log's values change only now, so a store that is refused keeps them as they were.
         let log = found.open(Box::new(sled), torn, left)?;
+        // The tail of a new store exists only after the log is opened.
         let files = files.into_iter().chain([path.join("tail")]);
         let presence = Presence::of(files).map_err(|error| Error::io(path, error))?;
         recovery.took = began.elapsed();
@@ -297,6 +302,8 @@ impl Store {
     /// Runs a write, and then checks the other threads for errors. Any error disables the store.
     fn write(&mut self, act: impl FnOnce(&mut Store) -> Result<(), Error>) -> Result<(), Error> {
         assert!(!self.failed, "an error of the disk is final");
+        // The flag is set first, so that a panic in `act` disables the store too. A write is never
+        // retried: the kernel may have dropped the data, and would report success the second time.
         self.failed = true;
         act(self).and_then(|()| self.check_threads()).inspect_err(|_| self.log.abandon())?;
         self.failed = false;
@@ -305,6 +312,7 @@ impl Store {
 
     /// Returns the error of any other thread that writes to the store.
     fn check_threads(&mut self) -> Result<(), Error> {
+        // A thread whose sync has failed needs a moment to exit. Nothing is acknowledged meanwhile.
         hook::halt_if_failed();
         self.log.check()?;
         self.archive_failure.get().map_or(Ok(()), |(path, error)| Err(Error::io(path, error)))
@@ -312,6 +320,8 @@ impl Store {
 
     fn append(&mut self, records: &[Record]) -> Result<(), Error> {
         self.log.append(self.encoder.write(records))?;
+        // The mark follows the commit. In the other order, a crash between the two would leave a
+        // log below its mark, which counts as damage.
         if self.high_water.is_due(self.encoder.mark()) {
             self.raise()?;
         }
@@ -344,11 +354,14 @@ impl Wal for Store {
     type Error = Error;
 
     fn commit(&mut self, records: &[Record]) -> Result<(), Error> {
+        // The identity changes before the log does. After a crash between the two, an earlier
+        // release would otherwise open the store, and take the new command for damage.
         if records.iter().any(|record| record.has_command(is_versioned)) {
             let checks_time = |record: &Record| record.has_command(|it| it.since() >= TIME_CHECKS);
-            match records.iter().any(checks_time) {
-                true => self.mark_aging()?,
-                false => self.mark_versioned()?,
+            if records.iter().any(checks_time) {
+                self.mark_aging()?;
+            } else {
+                self.mark_versioned()?;
             }
         }
         self.write(|store| store.append(records))
@@ -361,7 +374,9 @@ impl Wal for Store {
                 io::Error::other("it failed before, and that is final"),
             ));
         }
+        // An empty write collects the errors of the other threads.
         self.write(|_| Ok(()))?;
+        // Writes and syncs of a deleted file succeed, but a restart would not find the data.
         let Some(file) = self.presence.missing() else { return Ok(()) };
         let why = "it was deleted, moved or replaced while the node ran, which stops before it \
                    acknowledges anything more. Put the store back as it was, or bring the node \
@@ -426,7 +441,7 @@ impl Wal for Store {
     }
 }
 
-/// Whether a command is one that earlier releases cannot apply, such as an activation or a stand-in.
+/// Whether a command is unknown to earlier releases, such as an activation or a stand-in.
 fn is_versioned(command: &Command) -> bool {
     command.since() >= VERSIONS
 }
@@ -461,7 +476,8 @@ fn log_losses(store: &Path, lost: &[Range<u64>], cut: u64) {
 }
 
 fn check_owner(path: &Path, cluster: &str, node: NodeId) -> Result<(), Error> {
-    read_identity(path)?.0.check_owner(path, cluster, node)
+    let (identity, _) = read_identity(path)?;
+    identity.check_owner(path, cluster, node)
 }
 
 pub(super) fn take_lock(path: &Path) -> Result<Lock, Error> {

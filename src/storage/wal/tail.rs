@@ -59,6 +59,14 @@ pub(super) struct Fill {
     pub(super) long_from: Option<u32>,
 }
 
+/// The place at which the next record is written.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Position {
+    pub(super) fill: Fill,
+    /// The number of bytes used in the area of the fill.
+    pub(super) used: usize,
+}
+
 /// The byte range of a value in the tail file, and the checksum of the value.
 #[derive(Clone, Debug)]
 pub(super) struct ValueLocation {
@@ -132,22 +140,31 @@ impl Fill {
 }
 
 impl Tail {
-    /// Opens or creates the tail file. `last` is the newest fill with its number of used bytes, and
-    /// writing continues there. Without `last` the content of the file is obsolete.
-    pub(super) fn open(device: &dyn Device, last: Option<(Fill, usize)>) -> Result<Tail, Error> {
-        let (path, area_bytes) = (device.tail_path(), device.area_bytes());
+    /// Opens or creates the tail file. Writing continues at `last`. Without `last` the content of
+    /// the file is obsolete.
+    pub(super) fn open(device: &dyn Device, last: Option<Position>) -> Result<Tail, Error> {
+        let path = device.tail_path();
+        let area_bytes = device.area_bytes();
         let io = |error| Error::io(path, error);
         let length = device.tail_bytes().map_err(io)?;
+        // With `last`, the file holds acknowledged commits, and is never replaced.
         if last.is_none() && length < FIRST_AREAS * area_bytes {
             device.create_tail(FIRST_AREAS * area_bytes).map_err(io)?;
         }
         let file = device.open_tail().map_err(io)?;
+        // The file is opened twice, so that each thread learns of a failed write-back.
         let checkpointer_file = device.open_tail().map_err(io)?;
+        // An area whose zeroing a crash has cut short does not count, and is zeroed again.
         let areas = (length / area_bytes).max(FIRST_AREAS);
-        let (fill, used) = last.unwrap_or_else(|| (Fill::before_first(device.random()), 0));
-        // The last record may end within a block, which must not be written again.
+        let Position { fill, used } = match last {
+            Some(last) => last,
+            // The old records stay in the file. With a new run, none of them passes for a new one.
+            None => Position { fill: Fill::before_first(device.random()), used: 0 },
+        };
+        // The last record may end within a block. Another write there could tear that record.
         let used = used.next_multiple_of(BLOCK_BYTES);
-        let (path, record) = (path.to_owned(), Vec::new());
+        let path = path.to_owned();
+        let record = Vec::new();
         Ok(Tail { path, file, checkpointer_file, area_bytes, fill, used, areas, record })
     }
 
@@ -177,6 +194,7 @@ impl Tail {
         let mut value = vec![0; place.len()];
         let read = self.file.read(&mut value, place.bytes.start);
         read.map_err(|error| Error::io(&self.path, error))?;
+        // The value was synced, so this is damage. The caller must not copy it to sled.
         if crc32fast::hash(&value) != place.checksum {
             return Err(Error::damaged(&self.path, "it has changed since it was written"));
         }
@@ -186,15 +204,14 @@ impl Tail {
     /// Returns the next fill's area if it was never used, and so must be zeroed first.
     pub(super) fn next_preallocation(&mut self) -> Option<Preallocation> {
         let area = Fill { count: self.fill.count + 1, ..self.fill }.area();
-        (area == self.areas).then(|| {
-            self.areas += 1;
-            let bytes = area * self.area_bytes..self.areas * self.area_bytes;
-            Preallocation {
-                path: self.path.clone(),
-                file: Arc::clone(&self.checkpointer_file),
-                bytes,
-            }
-        })
+        if area != self.areas {
+            // A used area needs no zeros: its old records have the ids of other fills.
+            return None;
+        }
+        self.areas += 1;
+        let bytes = area * self.area_bytes..self.areas * self.area_bytes;
+        let file = Arc::clone(&self.checkpointer_file);
+        Some(Preallocation { path: self.path.clone(), file, bytes })
     }
 
     /// Writes a commit and waits until it is on disk. Returns the positions of its values, or
@@ -205,6 +222,7 @@ impl Tail {
         values: &[Vec<u8>],
     ) -> Result<Option<Vec<ValueLocation>>, Error> {
         let length = values.iter().map(|value| 4 + value.len()).sum::<usize>();
+        // Records share no block, so a power cut during this write cannot tear an earlier commit.
         let bytes = (HEADER_BYTES + length).next_multiple_of(BLOCK_BYTES);
         if self.used + bytes > self.area_bytes {
             return Ok(None);
@@ -227,6 +245,7 @@ impl Tail {
         // A write of a partial block would make Linux read the block first, unless it is cached.
         self.record.resize(bytes, 0);
         let written = self.file.write(&self.record, at);
+        // Each record is synced before the next is written, so a power cut can tear only the last.
         written.and_then(|()| self.file.sync()).map_err(|error| Error::io(&self.path, error))?;
         self.used += bytes;
         Ok(Some(places))
@@ -253,6 +272,7 @@ pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<TailRecord>, E
     let path = device.tail_path();
     let content = match device.read_tail() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            // The file is durable before any signpost is written, so no crash explains this.
             return Err(Error::damaged(path, "it is gone, and the newest commits with it"));
         }
         content => content.map_err(|error| Error::io(path, error))?,
@@ -262,11 +282,14 @@ pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<TailRecord>, E
         let mut at = 0;
         while at < area.len() {
             let record = parse(&area[at..], index * device.area_bytes() + at, from);
+            // The search goes on after invalid bytes. Damage before the last record then shows as a
+            // gap in the numbers, and is not taken for the torn end of the log.
             let length = record.as_ref().map_or(1, |record| record.end);
             at = (at + length).next_multiple_of(OLD_ALIGNMENT);
             records.extend(record.map(|record| TailRecord { end: at, ..record }));
         }
     }
+    // The ring wraps, so the order in the file is not the order of the commits.
     records.sort_unstable_by_key(|record| record.first);
     Ok(records)
 }
@@ -276,18 +299,21 @@ pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<TailRecord>, E
 fn parse(bytes: &[u8], at: usize, from: Fill) -> Option<TailRecord> {
     let (header, rest) = bytes.split_at_checked(HEADER_BYTES)?;
     let fill = Fill { count: word(&header[16..])?, ..from };
+    // An area is not erased before its reuse, so it may hold intact records of earlier fills.
     if header[8..16] != from.run.to_le_bytes() || fill.count < from.count {
         return None;
     }
     let length = word(&header[4..])? as usize;
     let mut body = rest.get(..length)?;
+    // Such a record is torn or damaged. `log_codec` decides which, by the records that follow and
+    // by the high-water mark.
     if word(header)? != crc32fast::hash(&bytes[4..HEADER_BYTES + length]) {
         return None;
     }
-    let (mut values, rest_bytes) = (Vec::new(), length);
-    while let Some(length) = word(body) {
-        let (value, next) = body[4..].split_at_checked(length as usize)?;
-        let end = at + HEADER_BYTES + rest_bytes - next.len();
+    let mut values = Vec::new();
+    while let Some(value_bytes) = word(body) {
+        let (value, next) = body[4..].split_at_checked(value_bytes as usize)?;
+        let end = at + HEADER_BYTES + length - next.len();
         values.push((ValueLocation::of(value, end - value.len()), value.to_vec()));
         body = next;
     }
@@ -360,7 +386,8 @@ mod tests {
         fs::write(&path, &packed).expect("written");
 
         let last = read(&device, fill).expect("read").pop().expect("a record");
-        let mut tail = Tail::open(&device, Some((last.fill, last.end))).expect("opens");
+        let end = Position { fill: last.fill, used: last.end };
+        let mut tail = Tail::open(&device, Some(end)).expect("opens");
         assert!(tail.append(3, &[vec![2; 99]]).expect("written").is_some());
         assert!(fs::read(&path).expect("read")[..BLOCK_BYTES] == packed[..BLOCK_BYTES]);
         let found = read(&device, fill).expect("read");

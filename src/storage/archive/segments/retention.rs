@@ -15,6 +15,7 @@ impl Segments {
     pub(in crate::storage::archive) fn index_of(&self, slot: Slot) -> Result<usize, ArchiveError> {
         match self.starts.partition_point(|start| *start <= slot).checked_sub(1) {
             Some(index) => Ok(index),
+            // No entries precede a skip, so the first segment may then begin above the slot.
             None if self.starts.is_empty() || self.gaps.contains(&self.starts[0]) => Ok(0),
             None => Err(ArchiveError::damaged(&self.folder, "its first segment is gone")),
         }
@@ -27,11 +28,18 @@ impl Segments {
         from: Extent,
         test: PrefixTest<'_>,
     ) -> Result<Extent, ArchiveError> {
-        let (mut low, mut high, mut found) = (self.index_of(from.end)?, self.starts.len(), from);
+        let mut low = self.index_of(from.end)?;
+        let mut high = self.starts.len();
+        let mut found = from;
         while low + 1 < high {
             let middle = low.midpoint(high);
             let base = self.read(self.starts[middle], HEADER_BYTES as u64)?.base();
-            if test(base, base.end) { (low, found) = (middle, base) } else { high = middle }
+            if test(base, base.end) {
+                low = middle;
+                found = base;
+            } else {
+                high = middle;
+            }
         }
         for index in low..self.starts.len() {
             let segment = self.segment(index)?;
@@ -54,6 +62,7 @@ impl Segments {
         slot: Slot,
         count_max: usize,
     ) -> Result<(), ArchiveError> {
+        // The last segment that begins at or below the slot stays: it may hold later entries.
         let count = self.starts.partition_point(|start| *start <= slot).saturating_sub(1);
         for start in self.starts.drain(..count.min(count_max)) {
             let path = SEGMENT.path(&self.folder, start);
@@ -100,10 +109,13 @@ impl Segments {
         base: Extent,
     ) -> Result<(), ArchiveError> {
         assert!(self.extent.end < base.end, "the archive grows in slot order");
+        // As before an append: a restart must not recover old data past the end.
         if !self.has_appended() {
             self.remove_cut_data()?;
         }
-        (self.extent, self.is_open) = (base, false);
+        self.extent = base;
+        self.is_open = false;
+        // Reads would otherwise report the skipped entries as damage.
         self.gaps.push(base.end);
         Ok(())
     }

@@ -147,11 +147,14 @@ impl Machine {
         if state.is_down {
             return Err(io::Error::other("the process has crashed"));
         }
-        let (draw, crash) = (state.rng.f64(), state.faults.crash);
-        let progress = match draw {
-            _ if draw < crash => Progress::Crashes,
-            _ if draw < crash + error => Progress::Fails,
-            _ => Progress::Completes,
+        let draw = state.rng.f64();
+        let crash = state.faults.crash;
+        let progress = if draw < crash {
+            Progress::Crashes
+        } else if draw < crash + error {
+            Progress::Fails
+        } else {
+            Progress::Completes
         };
         state.trace_event(format_args!("{what}: {progress:?}"));
         effect(&mut state, progress);
@@ -176,8 +179,11 @@ impl State {
     /// Restarts the simulated process with new fault probabilities.
     pub(super) fn restart(&mut self, faults: Faults) {
         self.trace_event(format_args!("starts with {faults:?}"));
-        (self.faults, self.thread) = (faults, Phase::Idle);
-        (self.is_down, self.has_failed, self.is_failure_reported) = (false, false, false);
+        self.faults = faults;
+        self.thread = Phase::Idle;
+        self.is_down = false;
+        self.has_failed = false;
+        self.is_failure_reported = false;
     }
 
     /// Ends the process, by a kill or by a power cut.
@@ -195,6 +201,7 @@ impl State {
         self.trace_event(format_args!("loses power"));
         self.counts.power_cuts += 1;
         self.interrupt_write_back();
+        // The length of the file is durable only up to the last sync.
         self.synced_bytes = self.rng.usize(self.synced_bytes..=self.disk.len());
         self.disk.truncate(self.synced_bytes);
         self.cache.clone_from(&self.disk);
@@ -266,8 +273,11 @@ impl State {
                 }
                 2 => {
                     let sectors = stored.chunks_mut(SECTOR_BYTES).zip(cached.chunks(SECTOR_BYTES));
-                    let written = sectors.filter(|_| self.rng.bool());
-                    written.for_each(|(stored, cached)| stored.copy_from_slice(cached));
+                    for (stored, cached) in sectors {
+                        if self.rng.bool() {
+                            stored.copy_from_slice(cached);
+                        }
+                    }
                     "written in some sectors"
                 }
                 _ => {
@@ -302,7 +312,8 @@ impl Device for Machine {
     fn create_tail(&self, bytes: usize) -> io::Result<()> {
         self.operate(format_args!("creates the tail"), |state, progress| {
             if state.parts_done(1, progress) == 1 {
-                (state.cache, state.disk) = (vec![0; bytes], vec![0; bytes]);
+                state.cache = vec![0; bytes];
+                state.disk = vec![0; bytes];
                 state.synced_bytes = bytes;
             }
         })
@@ -363,6 +374,7 @@ impl TailFile for OpenFile {
         };
         let synced = self.machine.operate_at(error, format_args!("syncs"), State::sync);
         let mut state = self.machine.state();
+        // As in Linux, each descriptor reports a failed write-back once, whichever sync caused it.
         if self.reported.swap(state.errors, Ordering::Relaxed) < state.errors {
             return Err(state.fail());
         }
