@@ -19,6 +19,8 @@ export class Entry {
     this.you = { name: browser.get("name"), moderator: false };
     /** The name and the moderator secret that wait for their answers. */
     this.claim = this.secret = null;
+    /** Whether the claim is for a new log, in which the name owns nothing until the answer. */
+    this.isReclaiming = false;
     addEventListener("hashchange", () => takeLink() && on.reconnect());
     for (const key of ["name", "secret", "code", "moderator"]) browser.watch(key, on.reconnect);
     $("me").onclick = () => this.open();
@@ -102,6 +104,7 @@ export class Entry {
   /** Claims the name again, because the new log does not know its owner. */
   onAnew() {
     this.claim ??= browser.get("name");
+    this.isReclaiming = Boolean(this.claim) && !this.room.login;
   }
 
   /** Handles a report, which answers `hello`, `moderate` and `name` in this order, or is news. */
@@ -132,6 +135,7 @@ export class Entry {
   onClaim(isClaimed) {
     const { claim } = this;
     this.claim = null;
+    this.isReclaiming = false;
     if (!isClaimed) {
       this.open(this.you.sorry, claim);
       return;

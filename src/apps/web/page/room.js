@@ -122,6 +122,7 @@ const on = {
   you(you) {
     adoptLog();
     entry.onYou(you);
+    sendDue();
     reading.askIfEmpty();
   },
   lines([first, next, lines]) {
@@ -266,7 +267,8 @@ function act(action) {
 }
 
 function sendDue() {
-  if (isAdmitted) session.due().forEach(send);
+  // The gateway handles lines and claims concurrently, so a line could overtake the claim of its name.
+  if (isAdmitted && !entry.isReclaiming) session.due().forEach(send);
   drawWaiting();
 }
 

@@ -10,6 +10,22 @@ use super::{Gateway, log, running_all};
 use crate::support::Run;
 use crate::support::browser::Browser;
 
+/// Presses "Send" as soon as the page has started afresh, before it has connected again, and delays
+/// its claim of the name. A line that does not wait for the claim is refused.
+const SEND_AHEAD_OF_THE_CLAIM: &str = r##"
+    const send = WebSocket.prototype.send;
+    WebSocket.prototype.send = function (text) {
+        if (text.startsWith('{"name"')) setTimeout(() => send.call(this, text), 500);
+        else send.call(this, text);
+    };
+    const notices = document.querySelector("#notices");
+    new MutationObserver((_, observer) => {
+        if (!notices.textContent.includes("started afresh")) return;
+        observer.disconnect();
+        document.querySelector("#form .box button").click();
+    }).observe(notices, { childList: true, subtree: true });
+"##;
+
 /// Fails if a vote or a question without a connection is dropped or doubled, also over a reload; if
 /// a page that was opened by name finds no other gateway; if it keeps a line that was hidden while
 /// it was away; or if it mixes two logs, or drops an unsent line with the first one.
@@ -64,11 +80,11 @@ pub(super) async fn offline() -> Result<(), Failed> {
     browser.click(".poll.open .vote button")?;
     let cluster = running_all(1).await?;
     cluster.command("chat --name=bob").run_with("the exam is on Friday\n".repeat(60))?.success()?;
+    browser.run(SEND_AHEAD_OF_THE_CLAIM)?;
     let _gateway = Gateway::with_flags(&cluster, one, &flags(two))?;
     browser.sees("#notices", "Your unconfirmed lines are back in the box.")?;
     browser.sees("#notices", "Your vote was meant for the former room.")?;
     browser.sees_no(".poll")?;
-    browser.click("#form .box button")?;
     browser.slot_of("which room?")?;
     let log = log(&cluster)?;
     assert_eq!((browser.lines()?, log.len()), (json!(log), 61));
