@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use super::deadlines::Deadlines;
+use bytes::Bytes;
+
 use super::{Node, Output};
 use crate::paxos::{Command, Observed, Observer, Slot, Wal};
+use crate::rsm::call::Call;
 use crate::rsm::{ArchiveError, Outcome, SlotEffect, StateMachine};
 use crate::wire::client;
 
@@ -18,23 +20,25 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         outputs: &mut Vec<Output>,
     ) -> Result<(), Arc<ArchiveError>> {
         if self.is_witness() {
-            return self.witness_decided(&command);
-        }
-        if self.is_installing() {
-            self.schedule.deferred.push((slot, command));
+            self.compaction.count_at_witness(&command);
+            // A witness that learns slots again needs a copy only to shorten its log.
+            if !self.is_pressed() {
+                self.transfers.abort(self.executor.archive_mut())?;
+            }
             return Ok(());
         }
+        let Some(command) = self.transfers.defer(slot, command) else { return Ok(()) };
+        // A program that is older than the log must stop, not apply commands by old rules.
         self.executor.check_version(&command)?;
-        self.drop_transfer()?;
+        // Some peer still had this slot, so no snapshot is needed. The command may append an entry,
+        // and the archive must first be rid of those that the transfer has brought.
+        self.transfers.abort(self.executor.archive_mut())?;
         self.apply_slot(slot, &command, outputs);
         // A cut reads the archive, and leaves a wrong state if that fails.
         self.executor.archive_mut().check()?;
-        self.schedule.applied_bytes += command.weight() as u64;
-        if self.schedule.log_limit.count(slot, &command) {
-            self.force_snapshot_after_cut(&command);
-            self.estimate_snapshot();
-            self.spill_if_large();
-            self.take_snapshot(outputs)?;
+        self.transfers.on_applied(&command);
+        if self.compaction.count(slot, &command) {
+            self.on_snapshot_due(&command, outputs)?;
         }
         Ok(())
     }
@@ -42,25 +46,31 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     fn apply_slot(&mut self, slot: Slot, command: &Command, outputs: &mut Vec<Output>) {
         self.observer.hear(Observed::Applied(slot));
         let applied = self.executor.apply(slot, command);
-        // A later deadline may equal one that had its wake-up before log time went back.
         if matches!(command, Command::SetTime(_)) {
-            self.deadlines = Deadlines::default();
+            self.deadlines.on_time_set_back();
         }
         match applied.fate {
             SlotEffect::Nothing => (),
             SlotEffect::Request { client, number, outcome } => {
+                // The client counts its lease anew from each request that gets a reply.
                 if let Some(ttl_ms) = self.executor.sessions().ttl_ms(client) {
                     self.leasing.on_request(client, ttl_ms);
                 }
-                let (slot, outcome) = match outcome {
+                outputs.push(match outcome {
+                    // For a duplicate, the client gets the slot of the first copy.
                     Outcome::Applied(slot, reply) => {
                         let body = command.request().map_or(&[][..], |request| &request.body);
-                        (slot, client::Outcome::Applied(self.reply_to(body, slot, reply)))
+                        let outcome = client::Outcome::Applied(self.reply_to(body, slot, reply));
+                        Output::Reply { client, number, slot, outcome }
                     }
-                    Outcome::Forgotten => (slot, client::Outcome::Forgotten),
-                    Outcome::Unknown => (slot, client::Outcome::UnknownSession),
-                };
-                outputs.push(Output::Reply { client, number, slot, outcome });
+                    Outcome::Forgotten => {
+                        Output::Reply { client, number, slot, outcome: client::Outcome::Forgotten }
+                    }
+                    Outcome::Unknown => {
+                        let outcome = client::Outcome::UnknownSession;
+                        Output::Reply { client, number, slot, outcome }
+                    }
+                });
             }
             SlotEffect::Ended(client) => {
                 self.leasing.on_ended(client);
@@ -70,5 +80,15 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         for notice in applied.notices {
             outputs.push(Output::Notice { client: notice.session, slot, body: notice.body });
         }
+    }
+
+    /// Returns the reply that a client gets for a command that was applied in `slot`: the stored
+    /// `reply`, or a refusal if the command came before its version.
+    pub(super) fn reply_to(&self, command: &[u8], slot: Slot, reply: Bytes) -> Bytes {
+        let Some(version) = self.executor.missing_version(slot, command) else { return reply };
+        let active = self.executor.version();
+        let why =
+            self.versions.explain_refusal(version, active, &self.replica, &self.peers.contact);
+        Call::of("refusal").at(slot).run(|| self.executor.machine().refusal(command, &why)).into()
     }
 }

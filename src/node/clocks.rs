@@ -8,10 +8,11 @@
 //! majority time, or is 0 while that time is unknown. A minority of wrong clocks thus neither moves
 //! log time ahead nor stops it, provided that a majority of right ones reports.
 
-use super::Node;
+use super::Peers;
 use super::membership::list;
-use crate::paxos::{Ballot, Command, Input, NodeId, Request, Wal};
-use crate::rsm::StateMachine;
+use super::reports::Reports;
+use crate::paxos::{Ballot, Command, Config, Input, NodeId, Replica, Request};
+use crate::rsm::{Executor, StateMachine};
 use crate::wire::clocks::{ClockStatus, WRONG_MS};
 use crate::wire::protocol::REPORTS;
 
@@ -25,6 +26,8 @@ const JUMP_MS: u64 = 250;
 /// The time by this node's clock, and by those of a majority, in milliseconds since 1970.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Clocks {
+    /// Whether the node exchanges reports. Without them, it has no way to judge a timestamp.
+    is_started: bool,
     own_ms: u64,
     /// The monotonic time since the last reading of the wall clock.
     elapsed_ms: u64,
@@ -34,42 +37,36 @@ pub(super) struct Clocks {
 }
 
 impl Clocks {
+    /// Corrects timestamps from now on.
+    pub(super) fn start(&mut self) {
+        self.is_started = true;
+    }
+
     pub(super) fn tick(&mut self, elapsed: u64) {
         self.elapsed_ms += elapsed;
+    }
+
+    /// Records a reading of this node's wall clock. Returns whether the clock has jumped.
+    pub(super) fn set(&mut self, clock_ms: u64) -> bool {
+        let expected_ms = self.own_ms.saturating_add(self.elapsed_ms);
+        self.own_ms = clock_ms;
+        self.elapsed_ms = 0;
+        clock_ms.abs_diff(expected_ms) >= JUMP_MS
     }
 
     /// The last reading of this node's clock.
     pub(super) fn own_ms(&self) -> u64 {
         self.own_ms
     }
-}
 
-/// Returns the latest time that `count` of these clocks have reached.
-fn reached_by(count: usize, clocks: impl Iterator<Item = u64>) -> Option<u64> {
-    let mut clocks: Vec<u64> = clocks.collect();
-    clocks.sort_unstable();
-    clocks.get(clocks.len().checked_sub(count)?).copied()
-}
-
-impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Records a reading of this node's wall clock.
-    pub(super) fn set_clock(&mut self, clock_ms: u64) {
-        let Clocks { own_ms, elapsed_ms, .. } = &mut self.clocks;
-        if clock_ms.abs_diff(own_ms.saturating_add(*elapsed_ms)) >= JUMP_MS {
-            self.reports.expire_timer();
-        }
-        (*own_ms, *elapsed_ms) = (clock_ms, 0);
-        self.update_majority_time();
-    }
-
-    /// The majority time; `None` while too few members report.
-    pub(super) fn majority_time(&self) -> Option<u64> {
-        self.clocks.majority_ms
+    /// Whether enough members report for a majority time.
+    pub(super) fn has_majority_time(&self) -> bool {
+        self.majority_ms.is_some()
     }
 
     /// The time for a command that this node proposes now; 0 while too few members report.
     pub(super) fn time_ms(&self) -> u64 {
-        self.corrected(self.clocks.own_ms)
+        self.corrected(self.own_ms)
     }
 
     /// Corrects the timestamp of a request, which may come from the clock of any node.
@@ -78,97 +75,135 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     fn corrected(&self, time_ms: u64) -> u64 {
-        match self.majority_time() {
-            _ if !self.reports.is_started() => time_ms,
+        if !self.is_started {
+            return time_ms;
+        }
+        match self.majority_ms {
             Some(majority_ms) if time_ms.abs_diff(majority_ms) <= TOLERANCE_MS => time_ms,
-            majority_ms => majority_ms.unwrap_or(0),
+            Some(majority_ms) => majority_ms,
+            // Log time is the highest timestamp so far, so 0 leaves it where it is.
+            None => 0,
         }
     }
 
-    /// Members of earlier releases report nothing. If a majority needs them, the earliest known
-    /// clock decides, because log time would otherwise stop during an upgrade.
-    pub(super) fn update_majority_time(&mut self) {
-        let (config, versions) = (self.replica.config(), &self.peer_versions);
-        let clocks = || config.nodes().filter_map(|node| self.clock_of(node));
+    /// Computes the majority time from the last readings and reports.
+    pub(super) fn update(&mut self, config: &Config, peers: &Peers) {
+        let known = config.nodes().filter_map(|node| self.clock_of(node, config, &peers.reports));
+        let mut clocks: Vec<u64> = known.collect();
+        self.majority_ms = reached_by(config.quorum(), &mut clocks);
+        if self.majority_ms.is_some() {
+            return;
+        }
+        // Members of earlier releases report nothing. If a majority needs them, the earliest known
+        // clock decides, because log time would otherwise stop during an upgrade.
+        let versions = &peers.versions;
         let is_released =
             |node: &NodeId| versions.has_connected(*node) && !versions.supports(*node, REPORTS);
-        self.clocks.majority_ms = reached_by(config.quorum(), clocks()).or_else(|| {
-            let released = config.peers().filter(is_released).count();
-            clocks().min().filter(|_| clocks().count() + released >= config.quorum())
-        });
+        if clocks.len() + config.peers().filter(is_released).count() >= config.quorum() {
+            self.majority_ms = clocks.into_iter().min();
+        }
     }
 
     /// A time that the clock of a node has reached.
-    fn clock_of(&self, node: NodeId) -> Option<u64> {
-        if node == self.replica.config().node {
-            return Some(self.clocks.own_ms);
+    fn clock_of(&self, node: NodeId, config: &Config, reports: &Reports) -> Option<u64> {
+        if node == config.node {
+            return Some(self.own_ms);
         }
-        self.reports.of(node).map(|last| last.report.clock_ms.saturating_add(last.age_ms))
+        reports.of(node).map(|last| last.report.clock_ms.saturating_add(last.age_ms))
     }
 
     /// Compares the clocks and log time with the majority time. Returns `None` without prompt
-    /// reports of a majority: a late report looks like a slow clock.
-    pub(crate) fn clock_status(&self) -> Option<ClockStatus> {
-        let config = self.replica.config();
+    /// reports of a majority.
+    pub(super) fn status(
+        &self,
+        config: &Config,
+        reports: &Reports,
+        log_ms: u64,
+    ) -> Option<ClockStatus> {
+        // A late report looks like a slow clock, and an operator would be told to set a right one.
         let is_prompt = |node: &NodeId| {
-            *node == config.node || self.reports.of(*node).is_some_and(|last| last.is_prompt)
+            *node == config.node || reports.of(*node).is_some_and(|last| last.is_prompt)
         };
         let nodes = config.present().seats.into_iter().map(|member| member.id).filter(is_prompt);
         let clocks: Vec<(NodeId, u64)> =
-            nodes.filter_map(|node| Some((node, self.clock_of(node)?))).collect();
-        let voters = || clocks.iter().filter(|(node, _)| config.is_member(*node)).map(|it| it.1);
-        let majority_ms = reached_by(config.quorum(), voters())?;
+            nodes.filter_map(|node| Some((node, self.clock_of(node, config, reports)?))).collect();
+        // A learner's clock is shown, but counts for no majority.
+        let voters = clocks.iter().filter(|(node, _)| config.is_member(*node));
+        let mut voters_ms: Vec<u64> = voters.map(|(_, clock_ms)| *clock_ms).collect();
+        let majority_ms = reached_by(config.quorum(), &mut voters_ms)?;
         let offset = |clock_ms: u64| clock_ms.wrapping_sub(majority_ms).cast_signed();
-        let agreeing = voters().filter(|clock_ms| !ClockStatus::is_wrong(offset(*clock_ms)));
+        let agreeing = voters_ms.iter().filter(|ms| !ClockStatus::is_wrong(offset(**ms)));
         Some(ClockStatus {
             majority_ms,
             is_agreed: agreeing.count() >= config.quorum(),
             offsets_ms: clocks.iter().map(|(node, clock_ms)| (*node, offset(*clock_ms))).collect(),
-            log_ahead_ms: self.executor.time_ms().saturating_sub(majority_ms),
+            log_ahead_ms: log_ms.saturating_sub(majority_ms),
         })
     }
 
-    /// Proposes to set log time back to the majority time, with the next batch of events.
+    /// Proposes to set log time back to the majority time, on an admin's order.
     ///
     /// # Errors
     ///
     /// Says why this node cannot propose the command now.
-    pub(crate) fn set_time_back(&mut self) -> Result<(), String> {
-        let config = self.replica.config();
-        if !self.replica.is_ready() {
+    pub(super) fn set_back<M: StateMachine>(
+        &self,
+        replica: &Replica,
+        executor: &Executor<M>,
+        peers: &Peers,
+    ) -> Result<Input, String> {
+        let config = replica.config();
+        // The core would drop the command silently.
+        if !replica.is_ready() {
             return Err(format!("node {} does not lead: try again", config.node.0));
         }
-        let awaited = self.peer_versions.present_without(config, REPORTS);
+        let awaited = peers.versions.present_without(config, REPORTS);
         // After an earlier command of this protocol, only programs that know it can run a member.
-        if !awaited.is_empty() && !self.executor.is_extended() {
+        if !awaited.is_empty() && !executor.is_extended() {
             let nodes = if awaited.len() > 1 { "nodes" } else { "node" };
             return Err(format!(
                 "every member must know this command: upgrade, start or remove {nodes} {}",
                 list(&awaited)
             ));
         }
-        if !self.clock_status().is_some_and(|status| status.is_agreed) {
+        // Among clocks that all differ, the majority time is only one more wrong time.
+        let status = self.status(config, &peers.reports, executor.time_ms());
+        if !status.is_some_and(|status| status.is_agreed) {
             return Err("the clocks of no majority agree: set them right first".to_owned());
         }
-        self.first.push(Input::Own(Command::SetTime(self.time_ms())));
-        Ok(())
+        Ok(Input::Own(Command::SetTime(self.time_ms())))
     }
 
     /// Sets the log time of a backup back, if the members' clocks agree that it is ahead. The clock
     /// of the machine that made the backup has only raised the question.
-    pub(super) fn propose_set_back_after_restore(&mut self) -> Option<Input> {
-        if !self.executor.retention().may_be_ahead() || !self.replica.is_ready() {
+    pub(super) fn set_back_after_restore<M: StateMachine>(
+        &mut self,
+        replica: &Replica,
+        executor: &Executor<M>,
+        reports: &Reports,
+    ) -> Option<Input> {
+        // In any other case, log time goes back only on an admin's order.
+        if !executor.retention().may_be_ahead() || !replica.is_ready() {
             return None;
         }
-        let ballot = Some(self.replica.tenure()?.ballot);
-        let status = self.clock_status()?;
-        if !status.is_agreed || status.log_ahead_ms <= WRONG_MS || self.clocks.set_back_in == ballot
-        {
+        let ballot = replica.tenure()?.ballot;
+        let status = self.status(replica.config(), reports, executor.time_ms())?;
+        if !status.is_agreed || status.log_ahead_ms <= WRONG_MS {
             return None;
         }
-        self.clocks.set_back_in = ballot;
+        // Log time stays ahead until the command is applied. Only a new ballot may have lost it.
+        if self.set_back_in == Some(ballot) {
+            return None;
+        }
+        self.set_back_in = Some(ballot);
         Some(Input::Own(Command::SetTime(self.time_ms())))
     }
+}
+
+/// Returns the latest time that `count` of these clocks have reached.
+fn reached_by(count: usize, clocks: &mut [u64]) -> Option<u64> {
+    clocks.sort_unstable();
+    clocks.get(clocks.len().checked_sub(count)?).copied()
 }
 
 #[cfg(test)]

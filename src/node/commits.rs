@@ -13,11 +13,20 @@
 
 use std::collections::BTreeSet;
 
-use super::{Error, Event, Node, Output};
+use super::node_message::Action;
+use super::{Error, Event, Node, Output, handover};
 use crate::paxos::{Commit, Committed, Effects, Input, Network, Observer, Released, Wal};
 use crate::rsm::StateMachine;
 
 type Outputs<W> = Result<Vec<Output>, Error<<W as Wal>::Error>>;
+
+/// An [`Output::Draft`] that waits for the log.
+#[derive(Clone, Debug)]
+pub(super) struct HeldSnapshot {
+    output: Output,
+    /// The commit count at which all its slots are in the log.
+    after: u64,
+}
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Processes these events with one commit. Messages to the node itself may need another commit.
@@ -45,12 +54,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         network: &mut impl Network,
     ) -> Outputs<W> {
         assert!(!self.persister.holds_notices(), "an event sees all decided commands applied");
-        let (mut inputs, mut outputs) = (Vec::new(), Vec::new());
+        let mut actions = Vec::new();
+        let mut outputs = Vec::new();
         for event in events {
-            self.admit(event, &mut inputs, &mut outputs)?;
+            self.admit(event, &mut actions, &mut outputs)?;
         }
-        inputs.splice(0..0, self.first.drain(..));
-        self.stage(inputs, network)?;
+        actions.splice(0..0, self.pending_inputs.drain(..).map(Action::from));
+        self.stage(actions, network)?;
+        // The caller starts a due commit first, so that the disk works while the node proceeds.
         if !self.persister.is_due() {
             self.advance(network, &mut outputs)?;
         }
@@ -104,6 +115,40 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.persister.stage_settle();
     }
 
+    /// Times the commit in flight. Returns a leadership transfer if this node leads with a slow disk.
+    pub(super) fn watch_disk(&mut self, elapsed: u64) -> Option<Input> {
+        self.disk_watch.tick_decisions(elapsed, &self.replica);
+        if self.is_committing() {
+            let vote = self.persister.first_pending_vote();
+            let is_outrun = vote.is_some_and(|slot| slot < self.replica.decided());
+            self.disk_watch.tick_commit(elapsed, self.replica.is_leading() && is_outrun);
+        }
+        if self.replica.is_handing_over() {
+            return None;
+        }
+        if self.disk_watch.take_slow() {
+            self.check_successor();
+        }
+        // The transfer begins only when the probes show that the successor reaches its quorum.
+        let successor = self.replica.take_checked_successor()?;
+        self.disk_watch.on_handover();
+        Some(Input::Handover(successor))
+    }
+
+    /// Picks a successor from the quorum that decides without this node, and probes its links.
+    /// Earlier releases do not forward such probes, so with them no transfer happens.
+    fn check_successor(&mut self) {
+        let voters = self.replica.fastest_voters();
+        // If the quorum needs this node's vote, any other leader would wait for this disk too.
+        if voters.len() < self.replica.config().quorum() {
+            return;
+        }
+        let versions = &self.peers.versions;
+        if let Ok(successor) = handover::next_in_ring(voters.clone(), &self.replica, versions) {
+            self.replica.check_links(successor, &voters);
+        }
+    }
+
     /// Sends and applies the effects that the persister releases, until the rest needs a commit.
     fn advance(
         &mut self,
@@ -116,16 +161,20 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             let notices = released.take_notices();
             network.send(released);
             let is_founded = self.replica.awaited_founders().is_some_and(BTreeSet::is_empty);
+            // The flag is cleared on the disk before the first vote. During a commit, the log is
+            // with another thread.
             if is_founded && !self.is_committing() {
                 self.persister.end_founding().map_err(Error::Log)?;
                 self.replica.end_founding();
             }
-            let mut inputs = self.on_notices(notices, outputs)?;
-            inputs.extend(own.into_iter().map(Input::Message));
-            if inputs.is_empty() {
+            let mut actions = self.on_notices(notices, outputs)?;
+            // A node's messages to itself, such as its own vote, wait for the sync like any other.
+            actions.extend(own.into_iter().map(|envelope| Input::Message(envelope).into()));
+            if actions.is_empty() {
                 return Ok(self.flush_archive()?);
             }
-            self.stage(inputs, network)?;
+            self.stage(actions, network)?;
+            // The caller starts the commit, and calls again.
             if self.persister.is_due() {
                 break;
             }
@@ -133,13 +182,17 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(())
     }
 
-    /// Passes the inputs to the Paxos core, and sends the messages that need not wait for a sync.
+    /// Carries the actions out, and sends the messages that need not wait for a sync.
     fn stage(
         &mut self,
-        inputs: Vec<Input>,
+        actions: Vec<Action>,
         network: &mut impl Network,
     ) -> Result<(), Error<W::Error>> {
-        let steps = inputs.into_iter().chain([Input::Flush]).map(|input| self.replica.step(input));
+        // The flush ends the batch, so that all its requests share one proposal.
+        let steps = actions.into_iter().chain([Input::Flush.into()]).map(|action| match action {
+            Action::Step(input) => self.replica.step(input),
+            Action::Send(to, message) => self.replica.step(Input::Transfer(to, message.encode())),
+        });
         let mut effects = steps.reduce(Effects::then).expect("a flush at least");
         let mut early = self.persister.release_early(&mut effects);
         self.report(&mut early, network);
@@ -156,11 +209,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     /// Delays new snapshots until all staged commits complete, and outputs those that are ready.
     fn with_due_snapshots(&mut self, mut outputs: Vec<Output>) -> Vec<Output> {
-        let (staged, committed) = (self.persister.staged(), self.persister.committed());
+        let staged = self.persister.staged();
+        let committed = self.persister.committed();
+        // Commands are applied before this node's own vote is durable. A snapshot that reached the
+        // disk first could outlive the promises and configurations of its slots.
         let snapshots = outputs.extract_if(.., |output| matches!(output, Output::Draft(_)));
-        self.held_snapshots.extend(snapshots.map(|output| (staged, output)));
-        let due = self.held_snapshots.extract_if(.., |(after, _)| *after <= committed);
-        outputs.extend(due.map(|(_, output)| output));
+        self.held_snapshots.extend(snapshots.map(|output| HeldSnapshot { output, after: staged }));
+        let due = self.held_snapshots.extract_if(.., |held| held.after <= committed);
+        outputs.extend(due.map(|held| held.output));
         outputs
     }
 }

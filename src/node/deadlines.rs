@@ -7,37 +7,44 @@
 //!
 //! Duplicate wake-ups from two leaders are harmless: the second finds the deadline already handled.
 
-use super::Node;
-use crate::paxos::{Ballot, Command, Input, Wal};
-use crate::rsm::StateMachine;
+use crate::paxos::{Ballot, Command, Input};
 
 /// The last wake-up of a node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deadlines {
-    /// The ballot and the deadline of the last proposed wake-up.
-    proposed: Option<(Ballot, u64)>,
+    proposed: Option<Wakeup>,
 }
 
-impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// The next deadline of the state machine or of a time check, in milliseconds since 1970. While
-    /// a deadline is set, the node needs [`Event::Clock`](super::Event::Clock).
-    #[must_use]
-    pub fn deadline(&self) -> Option<u64> {
-        self.executor.deadline().into_iter().chain(self.next_check_ms()).min()
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Wakeup {
+    ballot: Ballot,
+    deadline_ms: u64,
+}
+
+impl Deadlines {
+    /// Proposes a wake-up if the deadline has passed. `ballot` is that of this confirmed leader.
+    pub(super) fn propose(
+        &mut self,
+        deadline_ms: u64,
+        clock_ms: u64,
+        ballot: Ballot,
+    ) -> Option<Input> {
+        if clock_ms < deadline_ms {
+            return None;
+        }
+        // The deadline stays until the wake-up is applied, or longer if the state machine ignores
+        // it. A new ballot proposes again, because the earlier proposal may be lost.
+        let wakeup = Wakeup { ballot, deadline_ms };
+        if self.proposed == Some(wakeup) {
+            return None;
+        }
+        self.proposed = Some(wakeup);
+        Some(Input::Own(Command::Wake(clock_ms)))
     }
 
-    /// Proposes a wake-up if the deadline has passed, at most once per deadline and ballot.
-    pub(super) fn propose_due_wakeup(&mut self) -> Option<Input> {
-        let (deadline, clock_ms) = (self.executor.deadline()?, self.time_ms());
-        if clock_ms < deadline {
-            return None;
-        }
-        let proposed = Some((self.confirmed_ballot()?, deadline));
-        if self.deadlines.proposed == proposed {
-            return None;
-        }
-        self.deadlines.proposed = proposed;
-        Some(Input::Own(Command::Wake(clock_ms)))
+    /// Forgets the last wake-up, because log time went back: a later deadline may equal its own.
+    pub(super) fn on_time_set_back(&mut self) {
+        self.proposed = None;
     }
 }
 
@@ -45,11 +52,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 mod tests {
     use bytes::Bytes;
 
-    use super::super::{Event, RecoveredFiles};
-    use super::*;
+    use crate::node::{Event, Node, RecoveredFiles};
     use crate::paxos::doubles::SharedWal;
     use crate::paxos::{ClientId, Config, Incarnation, NodeId, Request, RequestNumber, Timing};
-    use crate::rsm::{Archive, Context};
+    use crate::rsm::{Archive, Context, StateMachine};
 
     /// A state machine with one deadline, which its last command sets. A wake-up clears the
     /// deadline unless the machine is stubborn.

@@ -8,9 +8,7 @@
 //! A node whose commit hangs stops sending, so that peers, clients and monitoring notice. The limit
 //! grows if commits are always slow: otherwise such a node could never lead long enough to decide.
 
-use super::Node;
-use crate::paxos::{Input, Slot, Wal};
-use crate::rsm::StateMachine;
+use crate::paxos::{Replica, Slot};
 
 /// A commit is late if it ends over an election timeout / `LATE_FRACTION` after its decision.
 const LATE_FRACTION: u64 = 16;
@@ -51,21 +49,32 @@ pub(super) struct DiskWatch {
 struct DecisionTimer {
     /// The slot after the last proposal, as of the last tick.
     proposed: Slot,
-    /// The end slot and the age of the proposal that is being timed.
-    sample: Option<(Slot, u64)>,
+    sample: Option<Sample>,
     /// The most recently measured decision latency.
     ticks: u64,
 }
 
+/// The proposal that is being timed.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    /// The slot after the proposal's last one.
+    end: Slot,
+    age: u64,
+}
+
 impl DecisionTimer {
     fn tick(&mut self, elapsed: u64, proposed: Slot, decided: Slot) {
-        if std::mem::replace(&mut self.proposed, proposed) < proposed {
-            self.sample.get_or_insert((proposed, 0));
+        // Only a new proposal is timed: an older one has waited for an unknown time.
+        if self.proposed < proposed && self.sample.is_none() {
+            self.sample = Some(Sample { end: proposed, age: 0 });
         }
-        match &mut self.sample {
-            Some((end, age)) if decided < *end => *age += elapsed,
-            Some((_, age)) => (self.ticks, self.sample) = (*age, None),
-            None => (),
+        self.proposed = proposed;
+        let Some(sample) = &mut self.sample else { return };
+        if decided < sample.end {
+            sample.age += elapsed;
+        } else {
+            self.ticks = sample.age;
+            self.sample = None;
         }
     }
 }
@@ -76,8 +85,18 @@ impl DiskWatch {
         DiskWatch { election, age: 0, previous: 0, outrun: 0, late: 0, handovers: 0, decisions }
     }
 
+    /// Advances the measurement of a leader's decisions.
+    pub(super) fn tick_decisions(&mut self, elapsed: u64, replica: &Replica) {
+        if replica.is_leading() {
+            self.decisions.tick(elapsed, replica.end(), replica.decided());
+        } else {
+            // The proposals of an ended leadership may never be decided.
+            self.decisions = DecisionTimer::default();
+        }
+    }
+
     /// Adds time to the commit in flight. `is_outrun` means that the others decided without it.
-    fn tick(&mut self, elapsed: u64, is_outrun: bool) {
+    pub(super) fn tick_commit(&mut self, elapsed: u64, is_outrun: bool) {
         self.age += elapsed;
         if is_outrun {
             let before = self.lateness();
@@ -88,68 +107,52 @@ impl DiskWatch {
 
     /// The time by which the commit in flight is late.
     fn lateness(&self) -> u64 {
+        // If the followers need long too, their disks are no better.
         let tolerance = (self.election / LATE_FRACTION).max(self.decisions.ticks * MARGIN);
         self.outrun.saturating_sub(tolerance)
     }
 
     pub(super) fn on_commit(&mut self, had_votes: bool) {
-        if had_votes && self.lateness() == 0 {
-            self.late = 0;
-        }
+        // A commit without votes cannot be outrun, so it says nothing in favour of the disk.
         if had_votes {
             self.previous = self.age;
+            // One commit in time ends the run: a stall now and then is no reason for a transfer.
+            if self.lateness() == 0 {
+                self.late = 0;
+            }
         }
-        (self.age, self.outrun) = (0, 0);
+        self.age = 0;
+        self.outrun = 0;
+    }
+
+    /// Returns whether the disk is slow. If so, the next verdict needs new evidence.
+    pub(super) fn take_slow(&mut self) -> bool {
+        let is_slow = self.is_slow();
+        if is_slow {
+            self.late = 0;
+        }
+        is_slow
+    }
+
+    /// Counts a leadership transfer that the slow disk has caused.
+    pub(super) fn on_handover(&mut self) {
+        self.handovers += 1;
+    }
+
+    pub(super) fn handovers(&self) -> u64 {
+        self.handovers
     }
 
     fn is_slow(&self) -> bool {
+        // If this node is elected again and again, its transfers must not disrupt the cluster at a
+        // constant rate.
         self.late >= (self.election * SLOW_ELECTIONS) << self.handovers.min(BACKOFF_MAX)
     }
 
     pub(super) fn hangs(&self) -> bool {
-        let (least, most) = (self.election * HANG_ELECTIONS, self.election * HANG_ELECTIONS_MAX);
+        let least = self.election * HANG_ELECTIONS;
+        let most = self.election * HANG_ELECTIONS_MAX;
         self.age >= (self.previous * MARGIN).clamp(least, most)
-    }
-}
-
-impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Advances the timers. Returns a leadership transfer if this node leads with a slow disk.
-    pub(super) fn tick_disk(&mut self, elapsed: u64) -> Option<Input> {
-        let (is_leading, decided) = (self.replica.is_leading(), self.replica.decided());
-        match is_leading {
-            true => self.disk_watch.decisions.tick(elapsed, self.replica.end(), decided),
-            false => self.disk_watch.decisions = DecisionTimer::default(),
-        }
-        if self.is_committing() {
-            let vote = self.persister.first_pending_vote();
-            self.disk_watch.tick(elapsed, is_leading && vote.is_some_and(|slot| slot < decided));
-        }
-        if self.replica.is_handing_over() {
-            return None;
-        }
-        if self.disk_watch.is_slow() {
-            self.disk_watch.late = 0;
-            self.check_successor();
-        }
-        let successor = self.replica.take_checked_successor()?;
-        self.disk_watch.handovers += 1;
-        Some(Input::Handover(successor))
-    }
-
-    /// Picks a successor from the quorum that decides without this node, and probes its links.
-    /// Earlier releases do not forward such probes, so with them no transfer happens.
-    fn check_successor(&mut self) {
-        let voters = self.replica.fastest_voters();
-        if voters.len() >= self.replica.config().quorum()
-            && let Ok(successor) = self.next_in_ring(voters.clone())
-        {
-            self.replica.check_links(successor, &voters);
-        }
-    }
-
-    /// The number of leadership transfers that this node has started because its disk was slow.
-    pub(crate) fn slow_disk_handovers(&self) -> u64 {
-        self.disk_watch.handovers
     }
 }
 
@@ -162,8 +165,8 @@ mod tests {
     fn commits_until_slow(outrun: &[u64]) -> Option<usize> {
         let mut watch = DiskWatch::new(400);
         outrun.iter().cycle().take(1000).position(|outrun| {
-            watch.tick(100, false);
-            watch.tick(*outrun, true);
+            watch.tick_commit(100, false);
+            watch.tick_commit(*outrun, true);
             let is_slow = watch.is_slow();
             watch.on_commit(true);
             is_slow
@@ -193,9 +196,9 @@ mod tests {
     #[test]
     fn a_commit_hangs_after_five_election_timeouts() {
         let mut watch = DiskWatch::new(400);
-        watch.tick(1999, false);
+        watch.tick_commit(1999, false);
         assert!(!watch.hangs());
-        watch.tick(1, false);
+        watch.tick_commit(1, false);
         assert!(watch.hangs());
         watch.on_commit(false);
         assert!(!watch.hangs());
@@ -206,12 +209,12 @@ mod tests {
     #[test]
     fn the_limit_for_a_commit_follows_the_one_before() {
         let mut watch = DiskWatch::new(400);
-        watch.tick(2000, false);
+        watch.tick_commit(2000, false);
         watch.on_commit(true);
         for limit in [6000, 8000, 8000] {
-            watch.tick(limit - 1, false);
+            watch.tick_commit(limit - 1, false);
             assert!(!watch.hangs());
-            watch.tick(1, false);
+            watch.tick_commit(1, false);
             assert!(watch.hangs());
             watch.on_commit(true);
         }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::snapshots::PendingSnapshot;
+use super::compaction::PendingSnapshot;
 use crate::paxos::{ClientId, Difference, Envelope, Members, NodeId, Request, RequestNumber, Slot};
 use crate::rsm::SnapshotToken;
 use crate::wire::client::{self, Refusal};

@@ -5,9 +5,9 @@
 
 use std::fmt;
 
-use super::Node;
-use crate::paxos::{NodeId, Wal};
-use crate::rsm::StateMachine;
+use super::membership::is_long_catch_up;
+use super::peer_versions::PeerVersions;
+use crate::paxos::{NodeId, Replica};
 use crate::wire::protocol::HANDOVER;
 
 /// The reason why a leadership transfer is not possible.
@@ -39,52 +39,58 @@ pub enum Obstacle {
     Lags(u64),
 }
 
-impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Returns the target for a leadership transfer: `to` if given, or else the next eligible
-    /// member by id, wrapping around.
-    ///
-    /// # Errors
-    ///
-    /// Fails if this node is not the leader, or if the target is not eligible.
-    pub fn successor(&self, to: Option<NodeId>) -> Result<NodeId, NoSuccessor> {
-        let me = self.replica.config().node;
-        if !self.replica.is_leading() {
-            return Err(NoSuccessor::NotLeading(me));
-        }
-        if let Some(to) = to {
-            return self.obstacle(to).map_or(Ok(to), |why| Err(NoSuccessor::Unfit(to, why)));
-        }
-        self.next_in_ring(self.replica.config().peers().collect())
+/// Returns `to` if it is given and can lead, or else the next member that can.
+pub(super) fn successor(
+    to: Option<NodeId>,
+    replica: &Replica,
+    versions: &PeerVersions,
+) -> Result<NodeId, NoSuccessor> {
+    if !replica.is_leading() {
+        return Err(NoSuccessor::NotLeading(replica.config().node));
     }
+    let Some(to) = to else {
+        return next_in_ring(replica.config().peers().collect(), replica, versions);
+    };
+    match obstacle(to, replica, versions) {
+        Some(why) => Err(NoSuccessor::Unfit(to, why)),
+        None => Ok(to),
+    }
+}
 
-    /// Returns the first of `peers` that can lead, in id order after this node and wrapping around.
-    pub(super) fn next_in_ring(&self, mut peers: Vec<NodeId>) -> Result<NodeId, NoSuccessor> {
-        let (me, mut unfit) = (self.replica.config().node, Vec::new());
-        peers.sort_by_key(|node| (*node < me, *node));
-        for node in peers {
-            match self.obstacle(node) {
-                Some(why) => unfit.push((node, why)),
-                None => return Ok(node),
-            }
+/// Returns the first of `peers` that can lead, in id order after this node and wrapping around.
+pub(super) fn next_in_ring(
+    mut peers: Vec<NodeId>,
+    replica: &Replica,
+    versions: &PeerVersions,
+) -> Result<NodeId, NoSuccessor> {
+    let me = replica.config().node;
+    peers.sort_by_key(|node| (*node < me, *node));
+    let mut unfit = Vec::new();
+    for node in peers {
+        match obstacle(node, replica, versions) {
+            Some(why) => unfit.push((node, why)),
+            None => return Ok(node),
         }
-        Err(NoSuccessor::Nobody(unfit))
     }
+    Err(NoSuccessor::Nobody(unfit))
+}
 
-    fn obstacle(&self, node: NodeId) -> Option<Obstacle> {
-        let config = self.replica.config();
-        if node == config.node {
-            return Some(Obstacle::Leads);
-        }
-        if config.witnesses.contains(&node) {
-            return Some(Obstacle::Witness);
-        }
-        let Some(lag) = self.replica.lag_of(node) else { return Some(Obstacle::Silent) };
-        if !self.peer_versions.supports(node, HANDOVER) {
-            return Some(Obstacle::EarlierRelease);
-        }
-        let is_far = lag >= config.limits.window_slots || self.is_long_catch_up(lag);
-        is_far.then_some(Obstacle::Lags(lag))
+fn obstacle(node: NodeId, replica: &Replica, versions: &PeerVersions) -> Option<Obstacle> {
+    let config = replica.config();
+    if node == config.node {
+        return Some(Obstacle::Leads);
     }
+    if config.witnesses.contains(&node) {
+        return Some(Obstacle::Witness);
+    }
+    // The leader knows the lag only of members that echo its heartbeats.
+    let Some(lag) = replica.lag_of(node) else { return Some(Obstacle::Silent) };
+    if !versions.supports(node, HANDOVER) {
+        return Some(Obstacle::EarlierRelease);
+    }
+    // Clients wait while the successor catches up, so it must be able to do that at once.
+    let is_far = lag >= config.limits.window_slots || is_long_catch_up(replica, lag);
+    is_far.then_some(Obstacle::Lags(lag))
 }
 
 impl fmt::Display for Obstacle {
@@ -120,11 +126,11 @@ pub(crate) fn grouped(number: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Event, RecoveredFiles};
     use super::*;
+    use crate::node::{Event, Node, RecoveredFiles};
     use crate::paxos::{
         CatchUpAsk, Change, Command, Config, Echo, Envelope, Incarnation, MemberEntry, Message,
-        PreVoteAnswer, Promise, Record, Rejoin, Request, Seal, Slot, Timing,
+        PreVoteAnswer, Promise, Record, Rejoin, Request, Seal, Slot, Timing, Wal,
     };
     use crate::rsm::machine::Stateless;
     use crate::storage::wal::MemoryWal;
@@ -316,7 +322,8 @@ mod tests {
             assert_eq!(refusal(&node, Change::Vote(learner)), expected);
         }
         drop(node.replica.step(crate::paxos::Input::Trim(Slot(DECIDED.0 - 3))));
-        assert!(node.is_long_catch_up(4) && !node.is_long_catch_up(3), "only in a snapshot");
+        let is_long = |lag| is_long_catch_up(&node.replica, lag);
+        assert!(is_long(4) && !is_long(3), "only in a snapshot");
     }
 
     #[test]

@@ -8,36 +8,33 @@ use crate::paxos::NodeId;
 /// The times of the last message from each member, and of the last known leader.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LastContact {
-    /// The time since the node started, in milliseconds.
-    now: u64,
+    /// The node's time at its last tick. Messages are dated with it.
+    ticked_at: u64,
     received_at: BTreeMap<NodeId, u64>,
     leader_seen_at: u64,
 }
 
 impl LastContact {
-    pub(super) fn tick(&mut self, elapsed: u64) {
-        self.now += elapsed;
-    }
-
-    pub(super) fn on_message(&mut self, from: NodeId) {
-        self.received_at.insert(from, self.now);
-    }
-
-    pub(super) fn record_leader(&mut self, leader: Option<NodeId>) {
-        if leader.is_some() {
-            self.leader_seen_at = self.now;
+    /// Advances the time, and records whether the node has a leader at this time.
+    pub(super) fn tick(&mut self, now: u64, has_leader: bool) {
+        self.ticked_at = now;
+        if has_leader {
+            self.leader_seen_at = now;
         }
     }
 
-    /// The time since the last message of each peer, or since the start, in milliseconds.
-    pub(super) fn silences(&self, peers: impl Iterator<Item = NodeId>) -> Vec<(NodeId, u64)> {
-        let received_at = |peer| self.received_at.get(&peer).copied().unwrap_or(0);
-        peers.map(|peer| (peer, self.now - received_at(peer))).collect()
+    pub(super) fn on_message(&mut self, from: NodeId) {
+        self.received_at.insert(from, self.ticked_at);
+    }
+
+    /// The time since the last message of a peer, or since the start, in milliseconds.
+    pub(super) fn silence(&self, peer: NodeId) -> u64 {
+        self.ticked_at - self.received_at.get(&peer).copied().unwrap_or(0)
     }
 
     /// The time without a leader, in milliseconds.
     pub(super) fn leaderless(&self) -> u64 {
-        self.now - self.leader_seen_at
+        self.ticked_at - self.leader_seen_at
     }
 }
 
@@ -49,13 +46,10 @@ mod tests {
     #[test]
     fn silence_lasts_until_a_message_arrives() {
         let mut last_contact = LastContact::default();
-        let peers = || [NodeId(1), NodeId(2)].into_iter();
-        last_contact.tick(100);
+        last_contact.tick(100, true);
         last_contact.on_message(NodeId(1));
-        last_contact.record_leader(Some(NodeId(1)));
-        last_contact.tick(30);
-        last_contact.record_leader(None);
-        assert_eq!(last_contact.silences(peers()), [(NodeId(1), 30), (NodeId(2), 130)]);
+        last_contact.tick(130, false);
+        assert_eq!([1, 2].map(|peer| last_contact.silence(NodeId(peer))), [30, 130]);
         assert_eq!(last_contact.leaderless(), 30);
     }
 }

@@ -14,8 +14,8 @@ use crate::paxos::{Ballot, ClientId};
 /// The leases that a leader tracks during one ballot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leases {
-    /// The time since the start, in milliseconds.
-    now: u64,
+    /// The node's time at its last tick, in milliseconds.
+    ticked_at: u64,
     /// The ballot of the current leadership; `None` if this node does not lead.
     ballot: Option<Ballot>,
     leases: BTreeMap<ClientId, Lease>,
@@ -33,10 +33,11 @@ struct Lease {
 }
 
 impl Leases {
-    /// Advances the time, in milliseconds. A session that was renewed since the last call gets its
-    /// full time from now on, because part of the elapsed time lies before the renewal.
-    pub(super) fn tick(&mut self, elapsed: u64) {
-        self.now = self.now.saturating_add(elapsed);
+    /// Advances the time.
+    pub(super) fn tick(&mut self, now: u64) {
+        self.ticked_at = now;
+        // A part of the time since the last tick lies before a renewal. It must not shorten the
+        // lease, so a renewed session gets its full time from now on.
         for client in std::mem::take(&mut self.renewed) {
             if let Some(Lease { ttl_ms, due: Some(_) }) = self.leases.get(&client).copied() {
                 self.extend(client, ttl_ms);
@@ -70,7 +71,12 @@ impl Leases {
 
     /// Renews the lease of a session, unless the session's end is proposed.
     pub(super) fn renew(&mut self, client: ClientId, ttl_ms: u64) {
-        if ttl_ms == 0 || self.ballot.is_none() || self.is_ending(client) {
+        // The session has no lease, or another node tracks it.
+        if ttl_ms == 0 || self.ballot.is_none() {
+            return;
+        }
+        // A proposal cannot be withdrawn, so a renewal would promise time that the client lacks.
+        if self.is_ending(client) {
             return;
         }
         self.extend(client, ttl_ms);
@@ -79,11 +85,11 @@ impl Leases {
 
     /// Sets the expiry of a lease to its full time to live from now.
     fn extend(&mut self, client: ClientId, ttl_ms: u64) {
-        let due = self.now.saturating_add(ttl_ms);
-        if let Some(Lease { due: Some(due), .. }) =
-            self.leases.insert(client, Lease { ttl_ms, due: Some(due) })
-        {
-            self.order.remove(&(due, client));
+        let due = self.ticked_at.saturating_add(ttl_ms);
+        let replaced = self.leases.insert(client, Lease { ttl_ms, due: Some(due) });
+        // The earlier expiry would still end the session.
+        if let Some(earlier) = replaced.and_then(|lease| lease.due) {
+            self.order.remove(&(earlier, client));
         }
         self.order.insert((due, client));
     }
@@ -101,7 +107,7 @@ impl Leases {
 
     /// Returns an expired session whose end is not proposed yet, with its time to live.
     pub(super) fn overdue(&self) -> Option<(ClientId, u64)> {
-        let (_, client) = self.order.first().filter(|(due, _)| *due <= self.now)?;
+        let (_, client) = self.order.first().filter(|(due, _)| *due <= self.ticked_at)?;
         self.leases.get(client).map(|lease| (*client, lease.ttl_ms))
     }
 
@@ -112,7 +118,7 @@ impl Leases {
     /// The time until the lease of a session expires, in milliseconds.
     pub(super) fn left(&self, client: ClientId) -> Option<u64> {
         let lease = self.leases.get(&client)?;
-        Some(lease.due.map_or(0, |due| due.saturating_sub(self.now).min(lease.ttl_ms)))
+        Some(lease.due.map_or(0, |due| due.saturating_sub(self.ticked_at).min(lease.ttl_ms)))
     }
 }
 
@@ -121,10 +127,14 @@ mod tests {
     use super::*;
     use crate::paxos::{Incarnation, NodeId};
 
+    fn advance(leases: &mut Leases, elapsed: u64) {
+        leases.tick(leases.ticked_at + elapsed);
+    }
+
     fn leading(sessions: &[(u128, u64)]) -> Leases {
         let ballot = Ballot { round: 1, node: NodeId(0), incarnation: Incarnation(1) };
         let mut leases = Leases::default();
-        leases.tick(1000);
+        advance(&mut leases, 1000);
         leases.enter(ballot, sessions.iter().map(|(client, ttl)| (ClientId(*client), *ttl)));
         leases
     }
@@ -134,18 +144,18 @@ mod tests {
     #[test]
     fn a_lease_expires_without_renewal() {
         let mut leases = leading(&[(1, 50), (2, 80), (3, 0)]);
-        leases.tick(0);
-        leases.tick(49);
+        advance(&mut leases, 0);
+        advance(&mut leases, 49);
         assert_eq!((leases.overdue(), leases.left(ClientId(1))), (None, Some(1)));
         leases.renew(ClientId(1), 50);
-        leases.tick(0);
-        leases.tick(31);
+        advance(&mut leases, 0);
+        advance(&mut leases, 31);
         assert_eq!(leases.overdue(), Some((ClientId(2), 80)));
         assert!(leases.begin_end(ClientId(2)), "news");
         assert_eq!(leases.overdue(), None);
-        leases.tick(19);
+        advance(&mut leases, 19);
         assert_eq!(leases.overdue(), Some((ClientId(1), 50)));
-        leases.tick(1_000_000);
+        advance(&mut leases, 1_000_000);
         leases.remove(ClientId(1));
         assert_eq!((leases.overdue(), leases.left(ClientId(3))), (None, None));
     }
@@ -155,15 +165,15 @@ mod tests {
     fn what_passed_until_the_next_tick_counts_for_nothing() {
         let mut leases = leading(&[(1, 50), (2, 50)]);
         leases.begin_end(ClientId(2));
-        leases.tick(70);
+        advance(&mut leases, 70);
         assert_eq!((leases.overdue(), leases.left(ClientId(1))), (None, Some(50)));
         assert_eq!(leases.left(ClientId(2)), Some(0));
-        leases.tick(49);
+        advance(&mut leases, 49);
         leases.renew(ClientId(1), 50);
-        leases.tick(50);
-        leases.tick(49);
+        advance(&mut leases, 50);
+        advance(&mut leases, 49);
         assert_eq!(leases.overdue(), None);
-        leases.tick(1);
+        advance(&mut leases, 1);
         assert_eq!(leases.overdue(), Some((ClientId(1), 50)));
     }
 
@@ -175,7 +185,7 @@ mod tests {
         assert!(leases.begin_end(ClientId(1)));
         leases.renew(ClientId(1), 50);
         assert_eq!((leases.left(ClientId(1)), leases.is_ending(ClientId(1))), (Some(0), true));
-        leases.tick(100);
+        advance(&mut leases, 100);
         assert_eq!(leases.overdue(), None);
         assert!(!leases.begin_end(ClientId(1)));
         leases.leave();

@@ -17,13 +17,11 @@
 //! If B has decided a slot, C ignores A's proposal: votes of lower ballots do not count from the
 //! highest ballot's first slot on. The simulator tests both rules (etcd#15247 shows the failure).
 
+use super::Output;
 use super::leases::Leases;
-use super::node_message::NodeMessage;
-use super::{Node, Output, PendingRead};
-use crate::paxos::{Ballot, ClientId, Command, Input, RequestNumber, Wal};
-use crate::rsm::StateMachine;
+use crate::paxos::{Ballot, ClientId, Command, Input, Replica, RequestNumber};
+use crate::rsm::{Executor, Sessions, StateMachine};
 use crate::wire::client::Refusal;
-use crate::wire::protocol::LEAVING;
 
 /// A node's leases, and its progress in confirming its leadership.
 #[derive(Clone, Debug, Default)]
@@ -34,10 +32,11 @@ pub(super) struct Leasing {
 }
 
 impl Leasing {
-    pub(super) fn tick(&mut self, elapsed: u64) {
-        self.leases.tick(elapsed);
+    pub(super) fn tick(&mut self, now: u64) {
+        self.leases.tick(now);
     }
 
+    /// Renews the lease of a session whose request was applied.
     pub(super) fn on_request(&mut self, client: ClientId, ttl_ms: u64) {
         self.leases.renew(client, ttl_ms);
     }
@@ -45,117 +44,106 @@ impl Leasing {
     pub(super) fn on_ended(&mut self, client: ClientId) {
         self.leases.remove(client);
     }
-}
 
-impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Tracks leases if this node is a confirmed leader, and proposes the end of expired sessions.
-    ///
-    /// A session with a pending request is renewed instead. The reply to that request will extend
-    /// the client's lease, so the session must not end right after it.
-    pub(super) fn expire_leases(&mut self) -> Vec<Input> {
-        let Some(tenure) = self.replica.tenure() else {
-            self.leasing.leases.leave();
+    pub(super) fn expire<M: StateMachine>(
+        &mut self,
+        replica: &Replica,
+        executor: &Executor<M>,
+    ) -> Vec<Input> {
+        let Some(tenure) = replica.tenure() else {
+            self.leases.leave();
             return Vec::new();
         };
-        let Leasing { leases, noop_ballot } = &mut self.leasing;
-        if leases.ballot() != Some(tenure.ballot) {
-            leases.leave();
-            if self.executor.applied() < tenure.first.plus(tenure.adopted.max(1)) {
-                return self.confirm_leadership(tenure.ballot);
+        if self.leases.ballot() != Some(tenure.ballot) {
+            // Another leader may have renewed the leases since this node's earlier leadership.
+            self.leases.leave();
+            // The leader is confirmed by the first slot that it decides. The slots that it has
+            // adopted must be applied too, since they may open or end sessions.
+            if executor.applied() < tenure.first.plus(tenure.adopted.max(1)) {
+                return self.confirm_leadership(tenure.ballot, replica, executor);
             }
-            *noop_ballot = None;
-            leases.enter(tenure.ballot, self.executor.sessions().leased());
+            self.noop_ballot = None;
+            self.leases.enter(tenure.ballot, executor.sessions().leased());
         }
         let mut ends = Vec::new();
-        while let Some((client, ttl_ms)) = leases.overdue() {
-            if self.replica.has_request_of(client) {
-                leases.renew(client, ttl_ms);
+        while let Some((client, ttl_ms)) = self.leases.overdue() {
+            // The reply to a pending request will extend the client's lease, so the session must
+            // not end right after it.
+            if replica.has_request_of(client) {
+                self.leases.renew(client, ttl_ms);
                 continue;
             }
-            leases.begin_end(client);
+            self.leases.begin_end(client);
             ends.push(Input::Own(Command::End(client)));
         }
         ends
     }
 
-    /// Proposes a no-op to confirm the leadership of `ballot`, if a lease or deadline needs a
-    /// confirmed leader and no other command is pending.
-    fn confirm_leadership(&mut self, ballot: Ballot) -> Vec<Input> {
-        let has_leases = self.executor.sessions().leased().next().is_some();
-        let counts = has_leases || self.executor.deadline().is_some();
-        let is_idle = self.replica.is_ready() && self.replica.outstanding() == 0;
-        if !counts || !is_idle || self.leasing.noop_ballot == Some(ballot) {
+    /// Proposes a no-op to confirm the leadership of `ballot`, if nothing else will.
+    fn confirm_leadership<M: StateMachine>(
+        &mut self,
+        ballot: Ballot,
+        replica: &Replica,
+        executor: &Executor<M>,
+    ) -> Vec<Input> {
+        // Only leases and deadlines need a confirmed leader. Without them, no slot is spent.
+        let has_leases = executor.sessions().leased().next().is_some();
+        if !has_leases && executor.deadline().is_none() {
             return Vec::new();
         }
-        self.leasing.noop_ballot = Some(ballot);
+        // Any command that is on its way confirms the leader as well, such as an earlier no-op.
+        let is_idle = replica.is_ready() && replica.outstanding() == 0;
+        if !is_idle || self.noop_ballot == Some(ballot) {
+            return Vec::new();
+        }
+        self.noop_ballot = Some(ballot);
         vec![Input::Own(Command::Noop)]
     }
 
-    /// Ends a session at its client's request. The client gets an answer once the end is applied,
-    /// or at once if the session had ended before.
-    pub(super) fn admit_end(
-        &mut self,
-        client: ClientId,
-        outputs: &mut Vec<Output>,
-    ) -> Option<Input> {
-        let sessions = self.executor.sessions();
-        if sessions.has_ended(client) {
-            outputs.push(Output::Ended(client));
-            return None;
-        }
-        if let (Some(leader), Some(_)) = (self.forwards_to(), sessions.last(client)) {
-            return Some(Input::Transfer(leader, NodeMessage::End(client).encode()));
-        }
-        if sessions.last(client).is_none() || self.replica.tenure().is_none() {
-            return Some(self.route_read(PendingRead::Alive(client, 0)));
-        }
-        if !self.tracks_leases() {
-            outputs.push(Output::Rejected(client, RequestNumber(0), Refusal::Busy));
-            return None;
-        }
-        let is_new = self.leasing.leases.begin_end(client);
-        is_new.then_some(Input::Own(Command::End(client)))
-    }
-
-    /// Asks the core to remove a departing client's session along with the next proposed request.
-    /// On a non-leader the session remains, which only costs a little memory. A leased session ends
-    /// by [`Command::End`] instead, because the state machine must free its resources.
-    pub(super) fn admit_leave(&self, client: ClientId) -> Option<Input> {
-        let is_for_ever = self.executor.sessions().ttl_ms(client) == Some(0);
-        (is_for_ever && self.all_speak(LEAVING)).then_some(Input::Left(client))
+    /// Proposes the end of a leased session at its client's request, unless it is proposed already.
+    pub(super) fn end(&mut self, client: ClientId) -> Option<Input> {
+        self.leases.begin_end(client).then_some(Input::Own(Command::End(client)))
     }
 
     /// Answers a keep-alive, after a quorum has confirmed that this node led when it arrived.
-    pub(super) fn answer_keep_alive(&mut self, client: ClientId, id: u64) -> Option<Output> {
-        let Some(ttl_ms) = self.executor.sessions().ttl_ms(client) else {
-            return Some(Output::Ended(client));
-        };
-        if !self.tracks_leases() {
+    pub(super) fn keep_alive(
+        &mut self,
+        client: ClientId,
+        id: u64,
+        replica: &Replica,
+        sessions: &Sessions,
+    ) -> Option<Output> {
+        // The quorum has shown that this table is current, so a missing session has ended.
+        let Some(ttl_ms) = sessions.ttl_ms(client) else { return Some(Output::Ended(client)) };
+        // An end that a deposed leader has proposed could still be decided.
+        if self.confirmed_ballot(replica).is_none() {
             return Some(Output::Rejected(client, RequestNumber(0), Refusal::Busy));
         }
-        if self.leasing.leases.is_ending(client) {
+        // Neither answer would be true yet. The client is told when the end is applied.
+        if self.leases.is_ending(client) {
             return None;
         }
-        self.leasing.leases.renew(client, ttl_ms);
+        self.leases.renew(client, ttl_ms);
         Some(Output::Alive { client, id })
     }
 
-    /// Returns a lease's remaining milliseconds. Refuses unless this node is a confirmed leader.
-    pub(super) fn lease_left(&self, session: ClientId) -> Result<Option<u64>, Refusal> {
-        if self.tracks_leases() {
-            Ok(self.leasing.leases.left(session))
-        } else {
-            Err(Refusal::Busy)
+    /// Returns a lease's remaining milliseconds.
+    pub(super) fn left(
+        &self,
+        session: ClientId,
+        replica: &Replica,
+    ) -> Result<Option<u64>, Refusal> {
+        // Any other node tracks no leases, and would report that the session has none.
+        if self.confirmed_ballot(replica).is_none() {
+            return Err(Refusal::Busy);
         }
-    }
-
-    fn tracks_leases(&self) -> bool {
-        self.confirmed_ballot().is_some()
+        Ok(self.leases.left(session))
     }
 
     /// Returns this node's ballot if it is a confirmed leader: a slot was decided in that ballot.
-    pub(super) fn confirmed_ballot(&self) -> Option<Ballot> {
-        let ballot = self.replica.tenure()?.ballot;
-        (self.leasing.leases.ballot() == Some(ballot)).then_some(ballot)
+    pub(super) fn confirmed_ballot(&self, replica: &Replica) -> Option<Ballot> {
+        let ballot = replica.tenure()?.ballot;
+        (self.leases.ballot() == Some(ballot)).then_some(ballot)
     }
 }

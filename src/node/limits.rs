@@ -10,11 +10,12 @@
 
 use bytes::Bytes;
 
-use super::{Node, Output};
-use crate::paxos::{ClientId, Input, NodeId, Request, Wal};
+use super::Peers;
+use super::peer_versions::PeerVersions;
+use super::reports::Reports;
+use crate::paxos::{ClientId, Config, NodeId, Replica, Request};
 use crate::rsm::call::Call;
-use crate::rsm::{Shortage, StateMachine, TableUsage};
-use crate::wire::client::Outcome;
+use crate::rsm::{Executor, Sessions, Shortage, StateMachine};
 use crate::wire::protocol::SHORTAGES;
 
 /// The silence after which a member counts as down, in election timeouts.
@@ -34,7 +35,7 @@ const EVICTIONS_MAX: usize = 4096;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Limits {
     /// Whether this node's own disk is almost full.
-    pub(super) is_short_of_space: bool,
+    is_short_of_space: bool,
     /// Whether this node leads, and too few members have space.
     lacks_space: bool,
     /// Whether a request was refused since `lacks_space` is true.
@@ -45,134 +46,154 @@ pub(super) struct Limits {
     has_no_surplus: bool,
 }
 
-impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Records whether this node's disk is almost full, and reports that to the others at once.
-    pub(crate) fn set_short_of_space(&mut self, is_short: bool) {
-        self.limits.is_short_of_space = is_short;
-        self.reports.expire_timer();
-        self.update_space();
+/// Disk space.
+impl Limits {
+    pub(super) fn set_short_of_space(&mut self, is_short: bool) {
+        self.is_short_of_space = is_short;
+    }
+
+    /// Whether this node's own disk is almost full.
+    pub(super) fn is_short_of_space(&self) -> bool {
+        self.is_short_of_space
     }
 
     /// Whether this node refuses new history for lack of disk space.
-    pub(crate) fn refuses_history(&self) -> bool {
-        self.limits.is_refusing
+    pub(super) fn refuses_history(&self) -> bool {
+        self.is_refusing
     }
 
-    /// The members whose disks are known to be almost full.
-    pub(crate) fn members_short_of_space(&self) -> impl Iterator<Item = NodeId> {
-        self.replica.config().nodes().filter(|node| self.is_short_of_space(*node))
-    }
-
-    /// The usage of the tables of the service and of the sessions.
-    pub(crate) fn tables(&self) -> Vec<TableUsage> {
-        if self.is_witness() {
-            return Vec::new();
+    /// Whether the disk of a member is known to be almost full.
+    pub(super) fn is_member_short(&self, node: NodeId, config: &Config, reports: &Reports) -> bool {
+        if node == config.node {
+            return self.is_short_of_space;
         }
-        let mut tables = Call::of("tables").run(|| self.executor.machine().tables());
-        tables.extend(self.executor.sessions().tables());
-        tables
-    }
-
-    /// Evicts the surplus of idle sessions with the next requests, once the table has grown.
-    /// `connected` returns the clients that are connected to this node, in ascending order.
-    pub(crate) fn evict_sessions(&mut self, connected: impl FnOnce() -> Vec<ClientId>) {
-        let sessions = self.executor.sessions();
-        let mut is_due = false;
-        for (lowest, table) in self.limits.scanned.iter_mut().zip(sessions.tables()) {
-            // A large surplus needs several scans, each after the last evictions have begun.
-            is_due |= table.ratio() < *lowest && !self.limits.has_no_surplus;
-            *lowest = lowest.min(table.ratio());
-            is_due |= table.ratio() >= *lowest + SCAN_STEP;
-        }
-        if !is_due || !self.replica.is_ready() || !self.all_know_limits() {
-            return;
-        }
-        self.limits.scanned = sessions.tables().map(|table| table.ratio());
-        let (connected, machine) = (connected(), self.executor.machine());
-        let surplus = sessions.surplus(|client| {
-            connected.binary_search(&client).is_ok()
-                || Call::of("is_owner").by(client).run(|| machine.is_owner(client))
-        });
-        self.limits.has_no_surplus = surplus.is_empty();
-        self.first.extend(surplus.into_iter().take(EVICTIONS_MAX).map(Input::Left));
+        reports.of(node).is_some_and(|last| last.report.is_short_of_space)
     }
 
     /// Decides whether the cluster lacks disk space.
-    pub(super) fn update_space(&mut self) {
-        let lacks_space = self.replica.is_leading()
-            && self.members_short_of_space().next().is_some()
-            && self.count_members_with_space() < self.replica.config().quorum();
-        self.limits.lacks_space = lacks_space;
-        self.limits.is_refusing &= lacks_space;
+    pub(super) fn update_space(&mut self, replica: &Replica, peers: &Peers) {
+        let config = replica.config();
+        // Without any full disk, a missing majority is an outage, and no reason for a refusal.
+        self.lacks_space = replica.is_leading()
+            && config.nodes().any(|node| self.is_member_short(node, config, &peers.reports))
+            && self.count_members_with_space(config, peers) < config.quorum();
+        self.is_refusing &= self.lacks_space;
     }
 
-    /// Returns the request to propose: the given one, or its stand-in. Returns `None` if the
-    /// request is refused without a slot, because its session would not fit.
-    pub(super) fn limit_request(
+    fn count_members_with_space(&self, config: &Config, peers: &Peers) -> usize {
+        let silence_max = config.timing.election_ticks * SILENCE_ELECTIONS;
+        let has_reported =
+            |peer| peers.reports.of(peer).is_some_and(|it| it.age_ms < REPORT_AGE_MS);
+        // The space of a member that is down cannot take the writes of the last majority.
+        let runs =
+            |peer: &NodeId| peers.contact.silence(*peer) < silence_max || has_reported(*peer);
+        let running = config.peers().filter(runs).chain([config.node]);
+        running.filter(|node| !self.is_member_short(*node, config, &peers.reports)).count()
+    }
+}
+
+/// Requests and sessions.
+impl Limits {
+    /// Returns the idle sessions to evict, once the table has grown. `connected` returns the
+    /// clients that are connected to this node, in ascending order.
+    pub(super) fn evict<M: StateMachine>(
+        &mut self,
+        connected: impl FnOnce() -> Vec<ClientId>,
+        replica: &Replica,
+        executor: &Executor<M>,
+        versions: &PeerVersions,
+    ) -> Vec<ClientId> {
+        let sessions = executor.sessions();
+        let is_due = self.is_scan_due(sessions);
+        // Only a leader can propose an eviction, and only if no member runs an earlier release.
+        if !is_due || !replica.is_ready() || !are_known(replica.config(), executor, versions) {
+            return Vec::new();
+        }
+        self.scanned = sessions.tables().map(|table| table.ratio());
+        let connected = connected();
+        // A connected client will use its session again, and an owner would lose what it holds.
+        let mut surplus = sessions.surplus(|client| {
+            connected.binary_search(&client).is_ok()
+                || Call::of("is_owner").by(client).run(|| executor.machine().is_owner(client))
+        });
+        self.has_no_surplus = surplus.is_empty();
+        surplus.truncate(EVICTIONS_MAX);
+        surplus
+    }
+
+    /// Follows the size of the session tables. A scan visits every session, so it must be rare.
+    fn is_scan_due(&mut self, sessions: &Sessions) -> bool {
+        let mut is_due = false;
+        for (lowest, table) in self.scanned.iter_mut().zip(sessions.tables()) {
+            // A large surplus needs several scans, each after the last evictions have begun.
+            is_due |= table.ratio() < *lowest && !self.has_no_surplus;
+            *lowest = lowest.min(table.ratio());
+            is_due |= table.ratio() >= *lowest + SCAN_STEP;
+        }
+        is_due
+    }
+
+    /// Whether a request would open a leased session in a full table. Such a request gets no slot,
+    /// because even a stand-in would open the session.
+    pub(super) fn lacks_room_for_session(
+        &self,
+        request: &Request,
+        replica: &Replica,
+        sessions: &Sessions,
+    ) -> bool {
+        // Sessions without a lease are always admitted, since they can be evicted.
+        let opens_lease = request.number.0 == 1 && request.ttl_ms > 0;
+        // While some sessions can be evicted, room is on its way.
+        if !opens_lease || !self.has_no_surplus {
+            return false;
+        }
+        if sessions.tables().iter().all(|table| table.used < table.limit) {
+            return false;
+        }
+        // Only a ready leader knows that no copy of the request is in its log or in its queue.
+        replica.is_leading() && replica.is_ready() && !replica.has_request_of(request.client)
+    }
+
+    /// Returns the request to propose: the given one, or its stand-in.
+    pub(super) fn limit<M: StateMachine>(
         &mut self,
         request: Request,
-        outputs: &mut Vec<Output>,
-    ) -> Option<Request> {
-        if self.lacks_room_for_session(&request) {
-            let Request { client, number, .. } = request;
-            let outcome = Outcome::Applied(Shortage::Sessions.stand_in());
-            outputs.push(Output::Reply { client, number, slot: self.applied(), outcome });
-            return None;
+        config: &Config,
+        executor: &Executor<M>,
+        versions: &PeerVersions,
+    ) -> Request {
+        if let Some(shortage) = self.shortage(&request, executor.machine())
+            && are_known(config, executor, versions)
+        {
+            self.is_refusing |= shortage == Shortage::Disk;
+            return Request { body: shortage.stand_in(), ..request };
         }
-        let body = match self.shortage(&request) {
-            Some(shortage) if self.all_know_limits() => {
-                self.limits.is_refusing |= shortage == Shortage::Disk;
-                shortage.stand_in()
-            }
-            _ if Shortage::of_stand_in(&request.body).is_some() => Bytes::new(),
-            _ => request.body,
-        };
-        Some(Request { body, ..request })
+        // A client must not forge a stand-in: releases would differ in how they apply it.
+        if Shortage::of_stand_in(&request.body).is_some() {
+            return Request { body: Bytes::new(), ..request };
+        }
+        request
     }
 
-    fn shortage(&self, Request { client, body, .. }: &Request) -> Option<Shortage> {
-        let (machine, call) = (self.executor.machine(), |method| Call::of(method).by(*client));
-        if self.limits.lacks_space && call("adds_history").run(|| machine.adds_history(body)) {
+    fn shortage(&self, request: &Request, machine: &impl StateMachine) -> Option<Shortage> {
+        let Request { client, body, .. } = request;
+        let call = |method| Call::of(method).by(*client);
+        // All other commands go on, among them those with which an admin frees space.
+        if self.lacks_space && call("adds_history").run(|| machine.adds_history(body)) {
             return Some(Shortage::Disk);
         }
         call("shortage").run(|| machine.shortage(*client, body))
     }
+}
 
-    /// Whether a request would open a leased session in a full table. Sessions without a lease are
-    /// always admitted, since they can be evicted.
-    fn lacks_room_for_session(&self, request: &Request) -> bool {
-        let sessions = self.executor.sessions();
-        request.number.0 == 1
-            && request.ttl_ms > 0
-            && self.limits.has_no_surplus
-            && sessions.tables().iter().any(|table| table.used >= table.limit)
-            && self.replica.is_leading()
-            && self.replica.is_ready()
-            && !self.replica.has_request_of(request.client)
-    }
-
-    fn count_members_with_space(&self) -> usize {
-        let config = self.replica.config();
-        let silence_max = config.timing.election_ticks * SILENCE_ELECTIONS;
-        let silences = self.last_contact.silences(config.peers());
-        let has_reported = |peer| self.reports.of(peer).is_some_and(|it| it.age_ms < REPORT_AGE_MS);
-        let runs = |(peer, silence): &(NodeId, u64)| *silence < silence_max || has_reported(*peer);
-        let running = silences.into_iter().filter(runs).map(|(peer, _)| peer).chain([config.node]);
-        running.filter(|node| !self.is_short_of_space(*node)).count()
-    }
-
-    fn is_short_of_space(&self, node: NodeId) -> bool {
-        if node == self.replica.config().node {
-            return self.limits.is_short_of_space;
-        }
-        self.reports.of(node).is_some_and(|last| last.report.is_short_of_space)
-    }
-
-    /// Whether all members know stand-ins. Under a later version of the service, no member can run
-    /// an earlier release.
-    fn all_know_limits(&self) -> bool {
-        self.all_speak(SHORTAGES) || self.executor.has_activations()
-    }
+/// Whether all members know stand-ins.
+fn are_known<M: StateMachine>(
+    config: &Config,
+    executor: &Executor<M>,
+    versions: &PeerVersions,
+) -> bool {
+    // Under a later version of the service, no member can run an earlier release.
+    versions.all(config, SHORTAGES) || executor.has_activations()
 }
 
 #[cfg(test)]

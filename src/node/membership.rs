@@ -8,11 +8,11 @@
 //! those members are removed while another replica still fetches the slots, only one copy may
 //! remain. If f members may fail, f + 1 replicas must therefore have the slots.
 
+use super::compaction::weigh;
 use super::handover::Obstacle;
-use super::{Node, log_limit};
+use super::peer_versions::PeerVersions;
 use crate::paxos::members::Impossible;
-use crate::paxos::{Change, Members, NodeId, Slot, Wal};
-use crate::rsm::StateMachine;
+use crate::paxos::{Change, Config, Members, NodeId, Replica, Slot};
 use crate::wire::protocol::CHANGING;
 
 /// The time after a node's start, in election timeouts, within which all live members should have
@@ -65,105 +65,120 @@ impl Unchanged {
     }
 }
 
-impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Validates a change, and returns the new members for [`Event::Change`](super::Event::Change).
-    ///
-    /// # Errors
-    ///
-    /// Fails, without any effect, if the change is not possible now.
-    pub fn members_after(&self, change: &Change) -> Result<Members, Unchanged> {
-        let (replica, config) = (&self.replica, self.replica.config());
-        if !replica.is_leading() {
-            return Err(Unchanged::NotLeading(config.node));
-        }
-        self.check_releases(change)?;
-        let members = replica.members_after(change)?;
-        if let Some((from, to)) = replica.holes().first() {
-            return Err(Unchanged::Holes(*from, *to));
-        }
-        if replica.is_changing() || !replica.is_ready() {
-            return Err(Unchanged::Busy);
-        }
-        match change {
-            Change::Learn(_) => return Ok(members),
-            Change::Vote(node) if config.is_learner(*node) => self.check_learner(*node)?,
-            Change::Vote(_) | Change::Remove(_) => (),
-        }
-        self.check_majority(&members)?;
-        Ok(members)
+/// Validates a change, and returns the new members.
+pub(super) fn members_after(
+    change: &Change,
+    replica: &Replica,
+    versions: &PeerVersions,
+    now: u64,
+) -> Result<Members, Unchanged> {
+    let config = replica.config();
+    if !replica.is_leading() {
+        return Err(Unchanged::NotLeading(config.node));
     }
-
-    /// Before the first reconfiguration, checks that no remaining member is known to run release
-    /// 0.1.0. If a dead member returns with that release, it cannot participate until upgraded.
-    fn check_releases(&self, change: &Change) -> Result<(), Unchanged> {
-        let config = self.replica.config();
-        let is_starting = self.schedule.now < config.timing.election_ticks * CONNECT_ELECTIONS;
-        let matters = |it: &NodeId| config.configuration() == 0 && *change != Change::Remove(*it);
-        for node in self.peer_versions.without(config, CHANGING).filter(matters) {
-            if self.peer_versions.has_connected(node) {
-                return Err(Unchanged::EarlierRelease(node));
-            } else if is_starting {
-                return Err(Unchanged::Unheard(node, config.node));
-            }
-        }
-        Ok(())
+    check_releases(change, config, versions, now)?;
+    let members = replica.members_after(change)?;
+    // The new members take over once all earlier slots are decided, which an empty one never is.
+    if let Some((from, to)) = replica.holes().first() {
+        return Err(Unchanged::Holes(*from, *to));
     }
+    // The new members follow from the current ones, so no other change may be undecided. A leader
+    // that is not ready may still find one among the slots that it has adopted.
+    if replica.is_changing() || !replica.is_ready() {
+        return Err(Unchanged::Busy);
+    }
+    match change {
+        // A learner does not vote, so the majority stays the same.
+        Change::Learn(_) => return Ok(members),
+        Change::Vote(node) if config.is_learner(*node) => check_learner(*node, replica)?,
+        Change::Vote(_) | Change::Remove(_) => (),
+    }
+    check_majority(&members, replica)?;
+    Ok(members)
+}
 
-    /// Checks that a learner has all slots from before it joined, and lags only a little.
-    fn check_learner(&self, node: NodeId) -> Result<(), Unchanged> {
-        let replica = &self.replica;
-        let lag = replica.lag_of(node).ok_or(Unchanged::NotReady(node, Obstacle::Silent))?;
-        let is_near = lag < replica.config().limits.window_slots && !self.is_long_catch_up(lag);
-        match is_near && replica.has_learner_entered(node) {
-            true => Ok(()),
-            false => Err(Unchanged::NotReady(node, Obstacle::Lags(lag))),
+/// Before the first reconfiguration, checks that no remaining member is known to run release
+/// 0.1.0. If a dead member returns with that release, it cannot participate until upgraded.
+fn check_releases(
+    change: &Change,
+    config: &Config,
+    versions: &PeerVersions,
+    now: u64,
+) -> Result<(), Unchanged> {
+    // After one reconfiguration, no member can run a release that knows none.
+    if config.configuration() > 0 {
+        return Ok(());
+    }
+    let is_starting = now < config.timing.election_ticks * CONNECT_ELECTIONS;
+    for node in versions.without(config, CHANGING) {
+        // The member that leaves need not understand the change.
+        if *change == Change::Remove(node) {
+            continue;
+        }
+        if versions.has_connected(node) {
+            return Err(Unchanged::EarlierRelease(node));
+        }
+        // Later, a member that has not connected counts as dead, and must not block the change.
+        if is_starting {
+            return Err(Unchanged::Unheard(node, config.node));
         }
     }
+    Ok(())
+}
 
-    /// Whether catching up on the last `lag` decided slots would take too long, because it needs a
-    /// snapshot or too many bytes.
-    pub(super) fn is_long_catch_up(&self, lag: u64) -> bool {
-        let (state, decided) = (self.replica.state(), self.replica.decided());
-        let from = Slot(decided.0.saturating_sub(lag));
-        let bytes_max = self.replica.config().limits.window_bytes as u64 * LAG_WINDOWS;
-        from < state.trimmed() || log_limit::weigh(state, from, decided) > bytes_max
+/// Checks that a learner has all slots from before it joined, and lags only a little.
+fn check_learner(node: NodeId, replica: &Replica) -> Result<(), Unchanged> {
+    let lag = replica.lag_of(node).ok_or(Unchanged::NotReady(node, Obstacle::Silent))?;
+    // The majority grows with the promotion, so decisions may have to wait for this node.
+    let is_near = lag < replica.config().limits.window_slots && !is_long_catch_up(replica, lag);
+    if !is_near || !replica.has_learner_entered(node) {
+        return Err(Unchanged::NotReady(node, Obstacle::Lags(lag)));
     }
+    Ok(())
+}
 
-    /// Checks that a majority of the new `members` is caught up, or can catch up quickly.
-    fn check_majority(&self, members: &Members) -> Result<(), Unchanged> {
-        let replica = &self.replica;
-        let log = replica.decided().since(replica.state().trimmed());
-        let lag = |node: NodeId| match node == replica.config().node {
-            true => Some(0),
-            false => replica.lag_of(node),
-        };
-        let is_able = |node: &NodeId| lag(*node).is_some_and(|lag| !self.is_long_catch_up(lag));
-        let (able, unable): (Vec<_>, Vec<_>) = members.voters().partition(is_able);
-        let all = able.len() + unable.len();
-        let is_witness =
-            |node: &NodeId| members.member(*node).is_some_and(|member| member.is_witness);
-        let copies = able.iter().filter(|node| !is_witness(node)).count();
-        let has_witness = members.voters().any(|node| is_witness(&node));
-        let may_fail = (all - 1) / 2;
-        if able.len() * 2 > all && (!has_witness || copies > may_fail) {
-            return Ok(());
-        }
-        if let Some(node) = unable.iter().find(|node| replica.rejoins(**node)) {
-            return Err(Unchanged::Rejoins(*node));
-        }
-        match unable.iter().find_map(|node| Some((*node, lag(*node)?))) {
-            Some((node, lag)) if lag > log => Err(Unchanged::Behind(node)),
-            Some((node, lag)) => Err(Unchanged::NotReady(node, Obstacle::Lags(lag))),
-            None => Err(Unchanged::NoMajority(members.voters().collect(), unable)),
-        }
+/// Whether catching up on the last `lag` decided slots would take too long, because it needs a
+/// snapshot or too many bytes.
+pub(super) fn is_long_catch_up(replica: &Replica, lag: u64) -> bool {
+    let log = replica.state();
+    let from = Slot(replica.decided().0.saturating_sub(lag));
+    let bytes_max = replica.config().limits.window_bytes as u64 * LAG_WINDOWS;
+    from < log.trimmed() || weigh(log, from, replica.decided()) > bytes_max
+}
+
+/// Checks that a majority of the new `members` is caught up, or can catch up quickly.
+fn check_majority(members: &Members, replica: &Replica) -> Result<(), Unchanged> {
+    let lag = |node| if node == replica.config().node { Some(0) } else { replica.lag_of(node) };
+    let is_able = |node: &NodeId| lag(*node).is_some_and(|lag| !is_long_catch_up(replica, lag));
+    let (able, unable): (Vec<_>, Vec<_>) = members.voters().partition(is_able);
+    let all = able.len() + unable.len();
+    // A witness counts for the majority, but holds no copy of the state. With one, the replicas
+    // that are caught up must outnumber the members that may fail.
+    let is_witness = |node: &NodeId| members.member(*node).is_some_and(|member| member.is_witness);
+    let copies = able.iter().filter(|node| !is_witness(node)).count();
+    let has_witness = members.voters().any(|node| is_witness(&node));
+    let may_fail = (all - 1) / 2;
+    if able.len() * 2 > all && (!has_witness || copies > may_fail) {
+        return Ok(());
+    }
+    // The rest picks the message. A cause that passes by itself is named before a silent member.
+    if let Some(node) = unable.iter().find(|node| replica.rejoins(**node)) {
+        return Err(Unchanged::Rejoins(*node));
+    }
+    let log_slots = replica.decided().since(replica.state().trimmed());
+    match unable.iter().find_map(|node| Some((*node, lag(*node)?))) {
+        Some((node, lag)) if lag > log_slots => Err(Unchanged::Behind(node)),
+        Some((node, lag)) => Err(Unchanged::NotReady(node, Obstacle::Lags(lag))),
+        None => Err(Unchanged::NoMajority(members.voters().collect(), unable)),
     }
 }
 
 fn no_majority(voters: &[NodeId], silent: &[NodeId]) -> String {
-    let (node, answers) =
-        if silent.len() == 1 { ("node", "does not answer") } else { ("nodes", "do not answer") };
-    let (voters, silent) = (list(voters), list(silent));
-    format!("nothing has changed: {voters} would be the members, and {node} {silent} {answers}")
+    let cause = match silent {
+        [node] => format!("node {} does not answer", node.0),
+        nodes => format!("nodes {} do not answer", list(nodes)),
+    };
+    format!("nothing has changed: {} would be the members, and {cause}", list(voters))
 }
 
 pub(super) fn list(nodes: &[NodeId]) -> String {

@@ -1,14 +1,15 @@
 //! Messages between nodes that are not part of the Paxos protocol.
+//!
+//! On the wire, each is the body of a [`Message::Transfer`](crate::paxos::Message::Transfer). The
+//! core checks who has sent it, and never looks inside.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::forwarding::{ForwardedQuery, QueryId, Response};
+use super::reads::{ForwardedQuery, QueryId, Response};
 use super::reports::Report;
 use super::transfer::TransferMessage;
-use super::{Node, Output};
-use crate::paxos::{ClientId, Input, Request, Wal};
-use crate::rsm::{Outcome, StateMachine};
+use crate::paxos::{ClientId, Input, NodeId, Request};
 use crate::wire::codec;
 
 /// A message from one node to another.
@@ -29,6 +30,22 @@ pub(super) enum NodeMessage {
     Report(Report),
     /// A request to make a snapshot due, because the sender still stores cut history.
     WantSnapshot,
+}
+
+/// The node's reaction to an event or a notice. Messages leave in the order of the actions that
+/// cause them.
+#[derive(Debug)]
+pub(super) enum Action {
+    /// Passes an input to the Paxos core.
+    Step(Input),
+    /// Sends a message to another node.
+    Send(NodeId, NodeMessage),
+}
+
+impl From<Input> for Action {
+    fn from(input: Input) -> Action {
+        Action::Step(input)
+    }
 }
 
 impl NodeMessage {
@@ -58,26 +75,5 @@ pub(crate) fn decode_transfer(body: &[u8]) -> Option<TransferMessage> {
         | NodeMessage::End(_)
         | NodeMessage::Report(_)
         | NodeMessage::WantSnapshot => None,
-    }
-}
-
-impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Forwards a client's request to the leader, without retries: the client resends it if lost.
-    pub(super) fn forward(&mut self, request: Request, outputs: &mut Vec<Output>) -> Option<Input> {
-        // A witness applies nothing, so it never has a reply.
-        if self.is_witness() {
-            return self.admit_request(request, outputs);
-        }
-        let sessions = self.executor.sessions();
-        let is_known = sessions.outcome(request.client, request.number) != Outcome::Unknown
-            || sessions.has_ended(request.client);
-        let me = self.replica.config().node;
-        match self.replica.leader() {
-            Some(leader) if leader != me && !is_known => {
-                let request = self.with_corrected_time(request);
-                Some(Input::Transfer(leader, NodeMessage::Post(request).encode()))
-            }
-            Some(_) | None => self.admit_request(request, outputs),
-        }
     }
 }

@@ -9,13 +9,15 @@ use crate::wire::protocol::NEWEST;
 /// The protocol versions of the members that have connected since this node started. A member's
 /// last reported version stays valid while the member is disconnected.
 #[derive(Clone, Debug, Default)]
-pub(super) struct PeerVersions(BTreeMap<NodeId, u16>);
+pub(super) struct PeerVersions {
+    protocols: BTreeMap<NodeId, u16>,
+}
 
 impl PeerVersions {
     /// Records the protocol version of a member that connects. (This node itself has the newest
     /// version, unless a test reports another.)
     pub(super) fn record(&mut self, node: NodeId, protocol: u16) {
-        self.0.insert(node, protocol);
+        self.protocols.insert(node, protocol);
     }
 
     /// Whether every member supports at least this protocol version.
@@ -29,9 +31,13 @@ impl PeerVersions {
         config: &Config,
         protocol: u16,
     ) -> impl Iterator<Item = NodeId> + use<'_> {
-        let own = (config.node, NEWEST);
-        let spoken = move |node| self.0.get(&node).copied().or((node == own.0).then_some(own.1));
-        config.nodes().filter(move |node| spoken(*node).is_none_or(|spoken| spoken < protocol))
+        let own = config.node;
+        config.nodes().filter(move |node| match self.protocols.get(node) {
+            Some(spoken) => *spoken < protocol,
+            None if *node == own => NEWEST < protocol,
+            // A member that has not connected may run any release.
+            None => true,
+        })
     }
 
     /// Like [`without`](PeerVersions::without), for the members and the learners.
@@ -44,12 +50,12 @@ impl PeerVersions {
 
     /// Whether another member has connected since this node started.
     pub(super) fn has_connected(&self, node: NodeId) -> bool {
-        self.0.contains_key(&node)
+        self.protocols.contains_key(&node)
     }
 
     /// Whether another member supports at least this protocol version.
     pub(super) fn supports(&self, node: NodeId, protocol: u16) -> bool {
-        self.0.get(&node).is_some_and(|spoken| *spoken >= protocol)
+        self.protocols.get(&node).is_some_and(|spoken| *spoken >= protocol)
     }
 }
 

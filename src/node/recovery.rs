@@ -4,16 +4,16 @@
 //! intact snapshot reaches the start of the log, directly or through the spilled log, the node does
 //! not start. Nor does it start if the service cannot read an intact snapshot.
 //!
-//! A node that has dropped its snapshots for a transfer (`stale_state`) starts without a state.
+//! A node that has dropped its snapshots for a transfer (`transfer::stale_state`) starts without a
+//! state.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::compaction::{Pace, replay_spilled};
 use super::snapshot_codec::Opened;
-use super::snapshots::Pace;
-use super::spill::replay_spilled;
 use super::transfer::Offered;
 use crate::cluster::LOST_MAJORITY;
 use crate::paxos::{AcceptorState, Config, Difference, NodeId, Slot};
@@ -114,6 +114,7 @@ pub enum Error<E> {
 
 /// Describes a peer's evidence that this store was rolled back.
 fn rollback(NodeId(by): NodeId, recorded: u64, held: u64) -> String {
+    // A peer that has found a fork reports no count.
     if recorded > held {
         return format!(
             "this store holds {held} promises and votes, but node {by} knows of {recorded}: the \
@@ -129,6 +130,7 @@ fn rollback(NodeId(by): NodeId, recorded: u64, held: u64) -> String {
 
 /// Returns the operator's instructions for recovering a member whose store is lost.
 fn remedy(node: NodeId, members: u16) -> String {
+    // A replacement needs a majority without the lost store, which two members do not have.
     if members > 2 {
         return format!(
             "If it is lost, run `indelible replace {} -f FILE --store DIR`. {LOST_MAJORITY}",
@@ -189,8 +191,12 @@ impl StoredFiles {
     }
 }
 
-/// The state after recovery, and the snapshot that this node can offer to others.
-pub(super) type Recovered<M> = (Executor<M>, Option<Offered>);
+/// The state after recovery.
+pub(super) struct Recovered<M> {
+    pub(super) executor: Executor<M>,
+    /// The snapshot that this node can offer to others.
+    pub(super) newest: Option<Offered>,
+}
 
 /// Applies the decided commands of a log, starting from the newest snapshot.
 ///
@@ -220,7 +226,8 @@ pub(super) fn recover<M: StateMachine, E>(
     machine: M,
 ) -> Result<Recovered<M>, Error<E>> {
     let (executor, newest) = rebuild(state, files, machine)?;
-    Ok((executor, newest.map(Offered::new).transpose().map_err(Arc::new)?))
+    let newest = newest.map(Offered::new).transpose().map_err(Arc::new)?;
+    Ok(Recovered { executor, newest })
 }
 
 /// Whether a store has dropped its snapshots for a transfer that has not ended. A log that was
@@ -239,8 +246,10 @@ pub(super) fn recover_without_state<M: StateMachine, E>(
     machine: M,
 ) -> Result<Recovered<M>, Error<E>> {
     let mut archive = Archive::on(files.archive);
+    // The entries that are left belong to no state.
     archive.cut(Extent::default())?;
-    Ok((Executor::on(machine, archive).with_checkpoints(files.pace.checkpoint_slots), None))
+    let executor = Executor::on(machine, archive).with_checkpoints(files.pace.checkpoint_slots);
+    Ok(Recovered { executor, newest: None })
 }
 
 /// Like [`replay`], and also returns the snapshot that was restored.
@@ -254,26 +263,33 @@ fn rebuild<M: StateMachine, E>(
         .with_checkpoints(files.pace.checkpoint_slots);
     match &newest {
         Some(opened @ Opened { head: snapshot, .. }) => {
+            // The replay appends the later entries again. Those on the disk may be torn, or come
+            // from a transfer that has not ended.
             executor.archive_mut().cut(snapshot.archive)?;
             executor.archive().check_base(snapshot.base())?;
             opened.restore(&mut executor).map_err(Arc::new)?;
         }
+        // The log is whole, so the replay rebuilds the state and the archive from nothing.
         None if state.trimmed() == Slot(0) => executor.archive_mut().cut(Extent::default())?,
         None => return Err(Error::NoSnapshot(state.trimmed())),
     }
     replay_spilled(&mut executor, state.trimmed())?;
+    // Slots between the snapshot and the log are lost. A start without them would hide the loss.
     if executor.applied() < state.trimmed() {
         return Err(Error::NoSnapshot(state.trimmed()));
     }
+    // Votes from the mark on may never be decided.
     let decided = state.votes(executor.applied()).take_while(|(slot, _)| *slot < state.mark());
     for (slot, vote) in decided {
         // After damage in the log, a node must first fetch the missing slots from others.
         if slot != executor.applied() {
             break;
         }
+        // A program that is older than the log must stop, not apply commands by old rules.
         executor.check_version(&vote.command).map_err(Arc::new)?;
         executor.apply(slot, &vote.command);
     }
+    // A cut reads the archive, and leaves a wrong state if that fails.
     executor.archive_mut().check()?;
     executor.archive_mut().flush()?;
     Ok((executor, newest))
@@ -293,6 +309,7 @@ pub(super) fn check_missing<E>(
     if applied >= state.mark() || !is_alone {
         return Ok(());
     }
+    // The lost slots end where the log has a vote again.
     let held = state.votes(applied).next().map_or(state.mark(), |(slot, _)| slot);
     Err(Error::LostSlots(applied..held.min(state.mark())))
 }

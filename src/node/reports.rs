@@ -5,16 +5,16 @@
 //! or lacks a report, and when its own clock jumps. A promise waits for a commit, so a new leader
 //! normally has the reports of its quorum before it leads.
 //!
-//! Invariant: a node sends and expects reports only after [`Node::start_reports`].
+//! Invariant: a node sends and expects reports only after [`Reports::start`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::Event;
 use super::node_message::NodeMessage;
-use super::{Event, Node};
-use crate::paxos::{Envelope, Message, NodeId, Transfer, Wal};
-use crate::rsm::StateMachine;
+use super::peer_versions::PeerVersions;
+use crate::paxos::{Config, Envelope, Message, NodeId, Transfer};
 use crate::wire::protocol::REPORTS;
 
 /// The interval between two reports, for each eight members. Their number grows with the square of
@@ -58,7 +58,6 @@ pub(super) struct Received {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reports {
     is_started: bool,
-    uptime_ms: u64,
     /// The uptime at the last report to all peers; `None` if the next one is due at once.
     sent_at_ms: Option<u64>,
     /// The peers that get a report ahead of the schedule.
@@ -66,9 +65,18 @@ pub(super) struct Reports {
     received: BTreeMap<NodeId, Received>,
 }
 
+/// The facts that a node reports about itself.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OwnStatus {
+    pub(super) clock_ms: u64,
+    pub(super) is_short_of_space: bool,
+    /// Whether enough members have reported their clocks to this node.
+    pub(super) has_majority_time: bool,
+}
+
 impl Reports {
-    pub(super) fn is_started(&self) -> bool {
-        self.is_started
+    pub(super) fn start(&mut self) {
+        self.is_started = true;
     }
 
     /// The last report of a peer, unless it has expired.
@@ -87,6 +95,69 @@ impl Reports {
             self.urgent.insert(peer);
         }
     }
+
+    /// Returns the reports that are due, for the network.
+    pub(super) fn take_due(
+        &mut self,
+        own: OwnStatus,
+        config: &Config,
+        versions: &PeerVersions,
+        now: u64,
+    ) -> Vec<Envelope> {
+        // Log time stands still without the majority time. A peer answers a report that lacks an
+        // echo with its own, so frequent reports end that state sooner.
+        let retries = if own.has_majority_time { 1 } else { RETRIES_PER_INTERVAL };
+        let interval_ms = interval_ms(config) / retries;
+        let mut peers = std::mem::take(&mut self.urgent);
+        if self.is_started && self.sent_at_ms.is_none_or(|at_ms| now - at_ms >= interval_ms) {
+            self.sent_at_ms = Some(now);
+            peers.extend(config.present().seats.iter().map(|member| member.id));
+        }
+        // An earlier release cannot decode a report.
+        peers.retain(|peer| *peer != config.node && versions.supports(*peer, REPORTS));
+        let envelope = |to| {
+            let report = Report {
+                clock_ms: own.clock_ms,
+                is_short_of_space: own.is_short_of_space,
+                uptime_ms: now,
+                echo_ms: self.of(to).map(|last| last.report.uptime_ms.saturating_add(last.age_ms)),
+            };
+            let body = NodeMessage::Report(report).encode();
+            Envelope { from: config.node, to, message: Transfer { body }.into() }
+        };
+        peers.into_iter().map(envelope).collect()
+    }
+
+    /// Records the report in a peer's message. Returns false for any other message.
+    pub(super) fn on_message(&mut self, envelope: &Envelope, now: u64) -> bool {
+        let Some(report) = report_in(envelope) else {
+            // The candidate may lead soon, and then needs the clocks for its timestamps.
+            if matches!(envelope.message, Message::Prepare(_)) {
+                self.schedule(envelope.from);
+            }
+            return false;
+        };
+        // The peer has no report of this node.
+        if report.echo_ms.is_none() {
+            self.schedule(envelope.from);
+        }
+        let is_prompt = report.echo_ms.is_some_and(|echo| echo.abs_diff(now) <= PROMPT_MS);
+        self.received.insert(envelope.from, Received { report, age_ms: 0, is_prompt });
+        true
+    }
+
+    /// Ages the received reports, and drops those that have expired.
+    pub(super) fn tick(&mut self, elapsed: u64, config: &Config) {
+        let lifetime_ms = interval_ms(config) * LIFETIME_INTERVALS;
+        self.received.retain(|_, last| {
+            last.age_ms += elapsed;
+            last.age_ms <= lifetime_ms
+        });
+    }
+}
+
+fn interval_ms(config: &Config) -> u64 {
+    INTERVAL_MS * u64::from((config.members / 8).max(1))
 }
 
 /// Whether an event is the arrival of a report.
@@ -97,74 +168,4 @@ pub(crate) fn is_report(event: &Event) -> bool {
 fn report_in(envelope: &Envelope) -> Option<Report> {
     let Message::Transfer(Transfer { body }) = &envelope.message else { return None };
     NodeMessage::decode_report(body)
-}
-
-impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Starts the exchange of reports. The caller must add an [`Event::Clock`] to each tick, and
-    /// send the [due reports](Node::take_reports) after each batch of events.
-    pub(crate) fn start_reports(&mut self, clock_ms: u64) {
-        self.reports.is_started = true;
-        self.set_clock(clock_ms);
-    }
-
-    /// Returns the reports that are due, for the network.
-    pub(crate) fn take_reports(&mut self) -> Vec<Envelope> {
-        let retries = if self.majority_time().is_some() { 1 } else { RETRIES_PER_INTERVAL };
-        let interval_ms = self.report_interval_ms() / retries;
-        let Reports { is_started, uptime_ms, sent_at_ms, urgent, .. } = &mut self.reports;
-        let mut peers = std::mem::take(urgent);
-        if *is_started && sent_at_ms.is_none_or(|at_ms| *uptime_ms - at_ms >= interval_ms) {
-            *sent_at_ms = Some(*uptime_ms);
-            peers.extend(self.replica.config().present().seats.iter().map(|member| member.id));
-        }
-        let from = self.replica.config().node;
-        peers.retain(|peer| *peer != from && self.peer_versions.supports(*peer, REPORTS));
-        let envelope = |to| {
-            let body = NodeMessage::Report(self.report_for(to)).encode();
-            Envelope { from, to, message: Transfer { body }.into() }
-        };
-        peers.into_iter().map(envelope).collect()
-    }
-
-    fn report_for(&self, peer: NodeId) -> Report {
-        let echo = |last: &Received| last.report.uptime_ms.saturating_add(last.age_ms);
-        Report {
-            clock_ms: self.clocks.own_ms(),
-            is_short_of_space: self.limits.is_short_of_space,
-            uptime_ms: self.reports.uptime_ms,
-            echo_ms: self.reports.of(peer).map(echo),
-        }
-    }
-
-    /// Records the report in a peer's message. Returns false for any other message.
-    pub(crate) fn record_report(&mut self, envelope: &Envelope) -> bool {
-        let Some(report) = report_in(envelope) else {
-            if matches!(envelope.message, Message::Prepare(_)) {
-                self.reports.schedule(envelope.from);
-            }
-            return false;
-        };
-        if report.echo_ms.is_none() {
-            self.reports.schedule(envelope.from);
-        }
-        let uptime_ms = self.reports.uptime_ms;
-        let is_prompt = report.echo_ms.is_some_and(|echo| echo.abs_diff(uptime_ms) <= PROMPT_MS);
-        self.reports.received.insert(envelope.from, Received { report, age_ms: 0, is_prompt });
-        self.update_majority_time();
-        true
-    }
-
-    /// Ages the received reports, and drops those that have expired.
-    pub(super) fn tick_reports(&mut self, elapsed: u64) {
-        let lifetime_ms = self.report_interval_ms() * LIFETIME_INTERVALS;
-        self.reports.uptime_ms += elapsed;
-        self.reports.received.retain(|_, last| {
-            last.age_ms += elapsed;
-            last.age_ms <= lifetime_ms
-        });
-    }
-
-    fn report_interval_ms(&self) -> u64 {
-        INTERVAL_MS * u64::from((self.replica.config().members / 8).max(1))
-    }
 }

@@ -4,12 +4,13 @@
 
 use bytes::Bytes;
 
-use super::Node;
 use super::membership::list;
-use crate::paxos::{Command, Input, Retain, Slot, Wal};
-use crate::rsm::StateMachine;
+use super::peer_versions::PeerVersions;
+use super::time_checks::{self, TimeChecks};
+use crate::paxos::{Command, Replica, Retain, Slot};
 use crate::rsm::call::Call;
-use crate::rsm::retention::{Causes, LogTime, Retention, Waiting};
+use crate::rsm::retention::{LogTime, Retention, Waiting};
+use crate::rsm::{Executor, StateMachine};
 use crate::wire::client::NoChange;
 use crate::wire::clocks::{WRONG_MS, span};
 use crate::wire::protocol::RETENTION;
@@ -23,61 +24,65 @@ fn refusal(why: String) -> NoChange {
     NoChange { why, passes: false }
 }
 
-impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Reports the history at the leader, and what an order would leave of it.
-    /// Proposes the order, unless it is a preview. The order takes effect when it is decided.
-    ///
-    /// # Errors
-    ///
-    /// If this node does not lead, or if the service, a member or the clocks rule the order out.
-    pub(crate) fn retain(
-        &mut self,
-        order: Option<Retain>,
-        is_preview: bool,
-    ) -> Result<RetentionReport, NoChange> {
+/// The reason why the policy does not make its cuts, if there is one.
+pub(super) fn hold(retention: &Retention) -> Option<RetentionHold> {
+    if retention.is_suspended() {
+        return Some(RetentionHold::Suspended);
+    }
+    let Waiting { step_ms, grace_left_ms, cuts_before } = retention.waiting()?;
+    Some(RetentionHold::Step { step_ms, grace_left_ms, cuts_before })
+}
+
+/// The parts of a node that an order is checked against.
+pub(super) struct Planner<'a, M> {
+    pub(super) replica: &'a Replica,
+    pub(super) executor: &'a Executor<M>,
+    pub(super) versions: &'a PeerVersions,
+    pub(super) time_checks: &'a TimeChecks,
+    /// The time for a command that the node proposes now; 0 while too few members report.
+    pub(super) time_ms: u64,
+}
+
+/// The command for an order, if one was given, and what it would leave of the history.
+pub(super) struct Plan {
+    pub(super) command: Option<Command>,
+    pub(super) report: RetentionReport,
+}
+
+impl<M: StateMachine> Planner<'_, M> {
+    /// Checks an order, and computes its effect. Without an order, only reports the history.
+    pub(super) fn plan(&self, order: Option<Retain>) -> Result<Plan, NoChange> {
+        // Only a ready leader has applied all earlier orders. A reconfiguration may add a member
+        // whose release it does not know yet.
         if !self.replica.is_ready() || self.replica.is_changing() {
             let why = format!("node {} does not lead now", self.replica.config().node.0);
             return Err(NoChange { why, passes: true });
         }
-        let applied = self.applied();
+        let applied = self.executor.applied();
         let current = self.history(self.executor.retention());
-        let Some(order) = order else { return Ok(RetentionReport::new(applied, current, current)) };
+        let Some(order) = order else {
+            let report = RetentionReport::new(applied, current, current);
+            return Ok(Plan { command: None, report });
+        };
         self.check_support().map_err(refusal)?;
         let command = self.command_for(order)?;
         let planned = self.history(&self.retention_after(&command));
-        if !is_preview {
-            self.first.push(Input::Own(command));
-        }
-        Ok(RetentionReport::new(applied, current, planned))
-    }
-
-    /// The reason why the policy does not make its cuts, if there is one.
-    pub(crate) fn retention_hold(&self) -> Option<RetentionHold> {
-        let retention = self.executor.retention();
-        if retention.is_suspended() {
-            return Some(RetentionHold::Suspended);
-        }
-        let Waiting { step_ms, grace_left_ms, cuts_before } = retention.waiting()?;
-        Some(RetentionHold::Step { step_ms, grace_left_ms, cuts_before })
-    }
-
-    /// Removes and returns the causes of the cuts since the last call.
-    pub(crate) fn take_cut_causes(&mut self) -> Causes {
-        self.executor.take_cut_causes()
+        Ok(Plan { command: Some(command), report: RetentionReport::new(applied, current, planned) })
     }
 
     /// Checks that the service and all members can follow an order.
     fn check_support(&self) -> Result<(), String> {
         Call::of("check_cut").run(|| self.executor.machine().check_cut())?;
-        let older: Vec<_> = self.peer_versions.without(self.replica.config(), RETENTION).collect();
+        let older: Vec<_> = self.versions.without(self.replica.config(), RETENTION).collect();
         // After an earlier command of this protocol, only programs that know it can run a member.
         if older.is_empty() || self.executor.is_extended() {
             return Ok(());
         }
-        let has_connected = |node| self.peer_versions.has_connected(node);
+        let has_connected = |node| self.versions.has_connected(node);
         let (older, silent): (Vec<_>, Vec<_>) = older.iter().partition(|it| has_connected(**it));
-        let (step, nodes) =
-            if older.is_empty() { ("start or remove", silent) } else { ("upgrade", older) };
+        // A silent member may be up to date, so those that are known to be older are named first.
+        let step = if older.is_empty() { "start or remove" } else { "upgrade" };
+        let nodes = if older.is_empty() { silent } else { older };
         let plural = if nodes.len() > 1 { "s" } else { "" };
         Err(format!(
             "retention needs release 0.4.0 or later on every member: {step} node{plural} {}",
@@ -93,36 +98,39 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 let has_dates = self.executor.retention().policy().max_age_ms.is_some();
                 Retain::Policy(policy, if has_dates { Vec::new() } else { self.dates() })
             }
+            // A policy without an age needs neither dates nor clocks.
             Retain::Policy(policy, _) => {
                 return Ok(Command::Retain(Retain::Policy(policy, vec![])));
             }
-            Retain::Before(slot) if slot > self.applied() => {
-                let end = self.applied();
+            // Such a slot is a typing error, or comes from another cluster. It would cut everything.
+            Retain::Before(slot) if slot > self.executor.applied() => {
+                let end = self.executor.applied();
                 return Err(refusal(format!("the log ends at slot {end}, before slot {slot}")));
             }
             Retain::Before(_) | Retain::Snapshot => return Ok(Command::Retain(order)),
+            // No cut can wait in such a cluster, and a member of 0.4.0 would not know the order.
             Retain::Resume if !self.executor.retention().is_aging() => {
                 return Err(refusal("no cut waits".to_owned()));
             }
             Retain::Resume => order,
         };
         self.check_clocks()?;
-        Ok(match self.can_check_time() {
-            true => Command::TimeCheck(self.time_check(Some(order))),
-            false => Command::Retain(order),
-        })
+        // A member of release 0.4.0 knows only the plain order, and cuts by log time alone.
+        if !time_checks::are_known(self.replica.config(), self.executor, self.versions) {
+            return Ok(Command::Retain(order));
+        }
+        Ok(Command::TimeCheck(self.time_checks.check(self.time_ms, Some(order))))
     }
 
     /// Checks that log time can tell the age of the history: such an order cuts by it at once.
     fn check_clocks(&self) -> Result<(), NoChange> {
-        let time_ms = self.time_ms();
-        if time_ms == 0 {
+        if self.time_ms == 0 {
             return Err(NoChange {
                 why: "too few members report their clocks".into(),
                 passes: true,
             });
         }
-        let ahead_ms = self.executor.time_ms().saturating_sub(time_ms);
+        let ahead_ms = self.executor.time_ms().saturating_sub(self.time_ms);
         if ahead_ms > WRONG_MS {
             return Err(refusal(format!(
                 "log time is {} ahead of the members' clocks, so the history would seem that much \
@@ -136,7 +144,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Returns the state of the retention if this command were applied now.
     fn retention_after(&self, command: &Command) -> Retention {
         let mut planned = self.executor.retention().clone();
-        let at = self.applied();
+        let at = self.executor.applied();
         let log_ms = self.executor.time_ms();
         if let Command::TimeCheck(check) = command {
             planned.check_time(check, at, log_ms);
@@ -145,7 +153,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let after = LogTime::after(command, log_ms.max(command.time_ms().unwrap_or(0)));
         planned.step(command.retain_order(), at, after, archive);
         // Without time checks, a wake-up makes the cut by age in a later slot.
-        let now_ms = log_ms.max(self.time_ms());
+        let now_ms = log_ms.max(self.time_ms);
         planned.step(None, at, LogTime::after(&Command::Wake(now_ms), now_ms), archive);
         planned
     }
@@ -168,9 +176,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             let index = base.entries + count * place / places - 1;
             before = archive.prefix(before, &|passed, _| passed.entries < index);
             let page = archive.page(before.end.max(archive.first()), DATE_PAGE_BYTES);
+            // An entry may record no time. The next one that does stands for it.
             let Some((slot, time_ms)) = page.iter().find_map(time_of) else { continue };
             let (last_slot, last_ms) = dates.last().copied().unwrap_or_default();
-            if last_slot < slot && slot <= self.applied() {
+            // The executor needs dates that ascend in both slot and time, within the applied log.
+            if last_slot < slot && slot <= self.executor.applied() {
                 dates.push((slot, time_ms.max(last_ms)));
             }
         }

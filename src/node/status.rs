@@ -1,10 +1,14 @@
 //! Read-only access to a node: its status, its applied entries, and its parts for tests.
 
-use super::Node;
+use super::{Node, retention_orders, time_checks, versions};
 use crate::paxos::{Digest, NodeId, Replica, Slot, Wal};
+use crate::rsm::call::Call;
 use crate::rsm::frozen::FrozenCheckpoint;
-use crate::rsm::{Executor, StateMachine};
-use crate::wire::client::{Entry, NodeStatus, Role};
+use crate::rsm::{Executor, StateMachine, TableUsage};
+use crate::wire::client::{self, Entry, NodeStatus, Role};
+use crate::wire::clocks::ClockStatus;
+use crate::wire::introduction::ServiceVersions;
+use crate::wire::retention::RetentionHold;
 
 /// The first slot of the next page and the entries before it; or the first slot, if the requested
 /// entries are cut.
@@ -16,6 +20,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     pub fn status(&self) -> NodeStatus {
         let replica = &self.replica;
         let config = replica.config();
+        let contact = &self.peers.contact;
         NodeStatus {
             node: config.node,
             incarnation: config.incarnation,
@@ -34,15 +39,92 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             transfer: self.transfer(),
             votes: replica.may_vote(),
             stores: replica.state().incarnations(),
-            silences: self.last_contact.silences(config.peers()),
-            leaderless: replica.leader().is_none().then(|| self.last_contact.leaderless()),
+            silences: config.peers().map(|peer| (peer, contact.silence(peer))).collect(),
+            leaderless: replica.leader().is_none().then(|| contact.leaderless()),
         }
     }
 
     /// The slot of the newest durable snapshot. The snapshot covers all slots below.
     #[must_use]
     pub fn snapshot_slot(&self) -> Slot {
-        self.durable_slot()
+        self.compaction.snapshot_slot()
+    }
+
+    /// The progress of a transfer to this node, for status reports.
+    #[must_use]
+    pub fn transfer(&self) -> Option<client::Transfer> {
+        self.transfers.progress(self.executor.archive(), self.now)
+    }
+
+    pub(super) fn is_witness(&self) -> bool {
+        self.replica.config().is_witness()
+    }
+
+    /// Whether this node is a witness whose log exceeds its maximum size.
+    #[must_use]
+    pub fn is_pressed(&self) -> bool {
+        self.is_witness() && self.compaction.is_witness_log_long(&self.replica)
+    }
+
+    /// Whether every member is known to support at least this protocol version. A command that the
+    /// version introduced may be proposed only while this is true. A member's version is known only
+    /// if the member has connected since this node started.
+    #[must_use]
+    pub fn all_speak(&self, protocol: u16) -> bool {
+        self.peers.versions.all(self.replica.config(), protocol)
+    }
+
+    /// The versions of the service that this node reports.
+    pub(crate) fn service_versions(&self) -> ServiceVersions {
+        versions::own(self.replica.config(), &self.executor)
+    }
+
+    /// The next deadline of the state machine or of a time check, in milliseconds since 1970. While
+    /// a deadline is set, the node needs [`Event::Clock`](super::Event::Clock).
+    #[must_use]
+    pub fn deadline(&self) -> Option<u64> {
+        let of_service = self.executor.deadline();
+        of_service.into_iter().chain(time_checks::next_check_ms(&self.executor)).min()
+    }
+
+    /// Compares the clocks and log time with the majority time. Returns `None` without prompt
+    /// reports of a majority.
+    pub(crate) fn clock_status(&self) -> Option<ClockStatus> {
+        self.clocks.status(self.replica.config(), &self.peers.reports, self.executor.time_ms())
+    }
+
+    /// The reason why the retention policy does not make its cuts, if there is one.
+    pub(crate) fn retention_hold(&self) -> Option<RetentionHold> {
+        retention_orders::hold(self.executor.retention())
+    }
+
+    /// Whether this node refuses new history for lack of disk space.
+    pub(crate) fn refuses_history(&self) -> bool {
+        self.limits.refuses_history()
+    }
+
+    /// The members whose disks are known to be almost full.
+    pub(crate) fn members_short_of_space(&self) -> impl Iterator<Item = NodeId> {
+        let config = self.replica.config();
+        config
+            .nodes()
+            .filter(|node| self.limits.is_member_short(*node, config, &self.peers.reports))
+    }
+
+    /// The usage of the tables of the service and of the sessions.
+    pub(crate) fn tables(&self) -> Vec<TableUsage> {
+        // The state machine of a witness stays empty, and its figures would be misleading.
+        if self.is_witness() {
+            return Vec::new();
+        }
+        let mut tables = Call::of("tables").run(|| self.executor.machine().tables());
+        tables.extend(self.executor.sessions().tables());
+        tables
+    }
+
+    /// The number of leadership transfers that this node has started because its disk was slow.
+    pub(crate) fn slow_disk_handovers(&self) -> u64 {
+        self.disk_watch.handovers()
     }
 
     /// The current leader, which may be this node.
@@ -75,7 +157,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Like [`Node::entries`], with the cut entries that this node still stores. The error is the
     /// first slot that can be read.
     pub(crate) fn raw_entries(&self, from: Slot, bytes_max: usize) -> Page {
-        let first = self.schedule.reclaim.first_stored();
+        let first = self.compaction.first_stored();
         if from < first { Err(first) } else { Ok(self.read_entries(from, bytes_max)) }
     }
 
@@ -94,6 +176,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         // Excludes entries of a transfer that is not complete yet.
         page.retain(|(slot, _)| *slot < end);
         let next = page.last().map_or(end, |(slot, _)| slot.next());
+        // The last page also covers the applied slots without entries, or a reader would never
+        // reach the end of the log. A reader that is ahead of this node keeps its position.
         let is_last = page.is_empty() || next >= archive.extent().end;
         let next = if is_last { end.max(from) } else { next };
         (next, page.into_iter().map(|(slot, body)| Entry { slot, body }).collect())

@@ -44,8 +44,10 @@ impl Storage<Store, DiskArchive> {
     ) -> Result<Self, Error<wal::Error>> {
         let name = cluster.identity();
         if Store::is_vacant(path) {
+            // Such a store could never be admitted, and would be in the way of `join`.
             if cluster.member(node).is_none() {
-                let (name, members) = (describe_identity(&name), cluster.members());
+                let name = describe_identity(&name);
+                let members = cluster.members();
                 return Err(Error::Log(wal::Error::Foreign {
                     path: path.to_owned(),
                     found: format!("node {}", node.0),
@@ -87,6 +89,7 @@ impl Storage<Store, DiskArchive> {
     pub fn beside(path: &Path, mut wal: Store) -> Result<Self, Error<wal::Error>> {
         DiskArchive::format(path).map_err(Arc::new)?;
         let archive = DiskArchive::open(path, wal.identity().fingerprint()).map_err(Arc::new)?;
+        // After a failed write of the archive, the log must acknowledge nothing more.
         wal.fail_with(archive.failure());
         Ok(Storage { wal, shelf: archive })
     }

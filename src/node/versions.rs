@@ -12,14 +12,12 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
-use super::Node;
+use super::last_contact::LastContact;
 use super::membership::list;
-use crate::paxos::{Ballot, Command, Input, NodeId, Slot, Wal};
-use crate::rsm::StateMachine;
-use crate::rsm::call::Call;
+use super::{Peers, time_checks};
+use crate::paxos::{Ballot, Command, Config, Input, NodeId, Replica};
 use crate::rsm::versions::FIRST_VERSION;
+use crate::rsm::{Executor, StateMachine};
 use crate::wire::introduction::ServiceVersions;
 
 /// The silence after which a member counts as down, in election timeouts.
@@ -30,89 +28,115 @@ const SILENCE_ELECTIONS: u64 = 2;
 pub(super) struct Versions {
     /// The newest version of each peer that has connected since this node started.
     reported: BTreeMap<NodeId, u32>,
-    proposed: Option<(Ballot, u32)>,
+    proposed: Option<Proposal>,
 }
 
-impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// The versions that this node reports. A witness applies nothing, so it suits every version.
-    pub(crate) fn service_versions(&self) -> ServiceVersions {
-        let newest = if self.is_witness() { u32::MAX } else { self.executor.newest_version() };
-        ServiceVersions { active: self.executor.version(), newest }
-    }
+/// A proposed activation. A later ballot orders above any version of an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Proposal {
+    ballot: Ballot,
+    version: u32,
+}
 
+/// The versions that a node reports about itself.
+pub(super) fn own<M: StateMachine>(config: &Config, executor: &Executor<M>) -> ServiceVersions {
+    // A witness applies nothing, so it suits every version.
+    let newest = if config.is_witness() { u32::MAX } else { executor.newest_version() };
+    ServiceVersions { active: executor.version(), newest }
+}
+
+impl Versions {
     /// Records the newest version that a connecting peer knows.
-    pub(crate) fn record_version(&mut self, peer: NodeId, newest: u32) {
-        self.versions.reported.insert(peer, newest);
-        self.last_contact.on_message(peer);
+    pub(super) fn record(&mut self, peer: NodeId, newest: u32) {
+        self.reported.insert(peer, newest);
     }
 
     /// Proposes the newest version that all members know, at most once per version and ballot.
-    pub(super) fn propose_activation(&mut self) -> Option<Input> {
-        let ServiceVersions { active, newest } = self.service_versions();
-        if newest <= active || !self.replica.is_ready() || self.replica.is_changing() {
+    pub(super) fn propose_activation<M: StateMachine>(
+        &mut self,
+        replica: &Replica,
+        executor: &Executor<M>,
+        peers: &Peers,
+    ) -> Option<Input> {
+        let ServiceVersions { active, newest } = own(replica.config(), executor);
+        // A reconfiguration may add a member whose version this leader does not know yet.
+        if newest <= active || !replica.is_ready() || replica.is_changing() {
             return None;
         }
-        let ballot = self.replica.tenure()?.ballot;
-        let known =
-            self.peer_reports().into_iter().map(|(_, known)| known.unwrap_or(FIRST_VERSION));
-        let mut version = known.fold(newest, u32::min);
+        let ballot = replica.tenure()?.ballot;
+        let mut version = newest;
+        for peer in others(replica.config()) {
+            // A member that is down may return with any program.
+            let known = self.current_report(peer, replica, &peers.contact);
+            version = version.min(known.unwrap_or(FIRST_VERSION));
+        }
         // A witness suits every version, but one of release 0.4.0 could not accept a time check.
-        if let Some(first) = self.executor.elapses_from()
-            && !self.can_check_time()
+        if let Some(first) = executor.elapses_from()
+            && !time_checks::are_known(replica.config(), executor, &peers.versions)
         {
             version = version.min(first - 1);
         }
-        if version <= active || self.versions.proposed >= Some((ballot, version)) {
+        // The version is not active until its proposal is applied. Only a new ballot may lose that.
+        let proposal = Proposal { ballot, version };
+        if version <= active || self.proposed >= Some(proposal) {
             return None;
         }
-        self.versions.proposed = Some((ballot, version));
+        self.proposed = Some(proposal);
         Some(Input::Own(Command::Activate(version)))
     }
 
-    /// Returns the reply that a client gets for a command that was applied in `slot`: the stored
-    /// `reply`, or a refusal if the command came before its version.
-    pub(super) fn reply_to(&self, command: &[u8], slot: Slot, reply: Bytes) -> Bytes {
-        let Some(version) = self.executor.missing_version(slot, command) else { return reply };
-        let why = format!(
-            "this command needs version {version} of the service, which was not active: {}",
-            self.remedy(version)
-        );
-        Call::of("refusal").at(slot).run(|| self.executor.machine().refusal(command, &why)).into()
-    }
-
-    /// Says what a version waits for.
-    fn remedy(&self, version: u32) -> String {
-        let (mut older, mut silent) = (Vec::new(), Vec::new());
-        if self.executor.version() < version {
-            for (peer, known) in self.peer_reports() {
-                let last = self.versions.reported.get(&peer);
-                if last.is_some_and(|last| *last < version) {
+    /// Says why a command that needs `version` was refused, and what its client can do.
+    pub(super) fn explain_refusal(
+        &self,
+        version: u32,
+        active: u32,
+        replica: &Replica,
+        contact: &LastContact,
+    ) -> String {
+        let mut older = Vec::new();
+        let mut silent = Vec::new();
+        // The version may have become active since the command's slot. Then nobody must act.
+        if active < version {
+            for peer in others(replica.config()) {
+                if self.reported.get(&peer).is_some_and(|last| *last < version) {
                     older.push(peer);
-                } else if known.is_none() {
+                } else if self.current_report(peer, replica, contact).is_none() {
                     silent.push(peer);
                 }
             }
         }
-        let steps = [("upgrade", older), ("start or remove", silent)].into_iter();
-        let steps = steps.filter(|(_, nodes)| !nodes.is_empty()).map(|(step, nodes)| {
-            format!("{step} node{} {}, and ", if nodes.len() > 1 { "s" } else { "" }, list(&nodes))
-        });
-        steps.collect::<String>() + "send it again"
+        let mut remedy = String::new();
+        for (step, nodes) in [("upgrade", older), ("start or remove", silent)] {
+            if !nodes.is_empty() {
+                let plural = if nodes.len() > 1 { "s" } else { "" };
+                remedy += &format!("{step} node{plural} {}, and ", list(&nodes));
+            }
+        }
+        format!(
+            "this command needs version {version} of the service, which was not active: \
+             {remedy}send it again"
+        )
     }
 
-    /// The newest version of each other member and learner; `None` if it seems to be down. Only a
-    /// leader can judge silence, because followers send each other no messages.
-    fn peer_reports(&self) -> Vec<(NodeId, Option<u32>)> {
-        let config = self.replica.config();
-        let members = config.present().seats.into_iter().map(|member| member.id);
-        let silences = self.last_contact.silences(members.filter(|node| *node != config.node));
-        let silence_max = config.timing.election_ticks * SILENCE_ELECTIONS;
-        let report = |(peer, silence)| {
-            let is_up = silence < silence_max || !self.replica.is_leading();
-            (peer, self.versions.reported.get(&peer).copied().filter(|_| is_up))
-        };
-        silences.into_iter().map(report).collect()
+    /// The newest version of a peer; `None` if it seems to be down.
+    fn current_report(
+        &self,
+        peer: NodeId,
+        replica: &Replica,
+        contact: &LastContact,
+    ) -> Option<u32> {
+        let silence_max = replica.config().timing.election_ticks * SILENCE_ELECTIONS;
+        // Only a leader can judge silence, because followers send each other no messages.
+        if replica.is_leading() && contact.silence(peer) >= silence_max {
+            return None;
+        }
+        self.reported.get(&peer).copied()
     }
+}
+
+/// The other members and learners.
+fn others(config: &Config) -> impl Iterator<Item = NodeId> {
+    config.present().seats.into_iter().map(|member| member.id).filter(|node| *node != config.node)
 }
 
 #[cfg(test)]

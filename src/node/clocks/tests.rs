@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::node::{Event, RecoveredFiles};
+use crate::node::{Event, Node, RecoveredFiles};
 use crate::paxos::doubles::SharedWal;
-use crate::paxos::{ClientId, Config, Envelope, Incarnation, RequestNumber, Timing};
+use crate::paxos::{ClientId, Envelope, Incarnation, RequestNumber, Timing};
 use crate::rsm::{Archive, Context};
 use crate::wire::protocol::NEWEST;
 
@@ -204,11 +204,11 @@ fn a_poll_keeps_its_remaining_time_when_log_time_is_set_back() {
 fn a_late_report_blames_no_clock() {
     let mut cluster = TestCluster::new([0; 3], &[]);
     let mut paused = cluster.nodes.remove(&1).expect("runs");
-    paused.reports.expire_timer();
+    paused.peers.reports.expire_timer();
     let late = paused.take_reports();
     cluster.run(8000);
     cluster.messages.extend(late);
     cluster.run(STEP_MS);
-    assert_eq!(cluster.nodes[&0].reports.of(NodeId(1)).map(|last| last.age_ms), Some(0));
+    assert_eq!(cluster.nodes[&0].peers.reports.of(NodeId(1)).map(|last| last.age_ms), Some(0));
     assert_eq!(cluster.warnings(), [""; 0]);
 }

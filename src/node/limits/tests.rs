@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::node::{Event, RecoveredFiles};
+use crate::node::{Event, Node, Output, RecoveredFiles};
 use crate::paxos::doubles::SharedWal;
-use crate::paxos::{Config, Envelope, Incarnation, RequestNumber, Timing};
+use crate::paxos::{Envelope, Incarnation, RequestNumber, Timing};
 use crate::rsm::{Archive, Context};
+use crate::wire::client::Outcome;
 use crate::wire::protocol::NEWEST;
 
 const STEP_MS: u64 = 5;

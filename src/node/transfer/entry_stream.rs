@@ -24,7 +24,7 @@ pub(super) fn length(extent: Extent) -> u64 {
 
 /// The source's position in the stream. It only saves reads: each request says where to begin.
 #[derive(Clone, Debug, Default)]
-pub(in crate::node) struct Encoder {
+pub(super) struct Encoder {
     /// The bytes of the stream from `offset` on, which end before the entry of slot `next`.
     buffer: BytesMut,
     offset: u64,
@@ -35,6 +35,7 @@ impl Encoder {
     /// Returns a range of the stream, or less if the archive ends before. The range lies behind the
     /// entries of the extent `held`.
     pub(super) fn read(&mut self, archive: &Archive, held: Extent, range: Range<u64>) -> Bytes {
+        // The buffer cannot go back, and a position before `held` may lie among removed entries.
         if !(length(held)..=range.start).contains(&self.offset) {
             *self = Encoder { buffer: BytesMut::new(), offset: length(held), next: held.end };
         }
@@ -66,14 +67,17 @@ impl Encoder {
     }
 }
 
-/// The receiver's end of the stream: the beginning of an entry whose rest has not arrived.
+/// The receiver's end of the stream.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Decoder(BytesMut);
+pub(super) struct Decoder {
+    /// The beginning of an entry whose rest has not arrived.
+    partial: BytesMut,
+}
 
 impl Decoder {
     /// The offset of the first byte that has not arrived.
     pub(super) fn offset(&self, archive: &Archive) -> u64 {
-        length(archive.extent()) + self.0.len() as u64
+        length(archive.extent()) + self.partial.len() as u64
     }
 
     /// Takes the next bytes of the stream, and appends all complete entries to the archive.
@@ -87,17 +91,20 @@ impl Decoder {
         archive: &mut Archive,
         end: Slot,
     ) -> Result<(), TransferFailed> {
-        self.0.extend_from_slice(bytes);
-        while let Some(mut header) = self.0.get(..HEADER_BYTES) {
-            let (slot, length) = (Slot(header.get_u64_le()), header.get_u64_le());
+        self.partial.extend_from_slice(bytes);
+        while let Some(mut header) = self.partial.get(..HEADER_BYTES) {
+            let slot = Slot(header.get_u64_le());
+            let length = header.get_u64_le();
+            // Such a header means that this archive's entries differ from the source's, so that the
+            // offset has pointed into the middle of an entry.
             if !(archive.extent().end..end).contains(&slot) {
                 return Err(TransferFailed);
             }
-            if ((self.0.len() - HEADER_BYTES) as u64) < length {
+            if ((self.partial.len() - HEADER_BYTES) as u64) < length {
                 break;
             }
-            self.0.advance(HEADER_BYTES);
-            archive.append(slot, self.0.split_to(length as usize).freeze());
+            self.partial.advance(HEADER_BYTES);
+            archive.append(slot, self.partial.split_to(length as usize).freeze());
         }
         Ok(())
     }

@@ -16,9 +16,9 @@ const CHUNK_TICKS: u64 = 10;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Load {
     /// The number of commands and reads.
-    pub(in crate::node) operations: u64,
+    pub(super) operations: u64,
     /// The size of the commands, in bytes.
-    pub(in crate::node) bytes: u64,
+    pub(super) bytes: u64,
 }
 
 /// A token bucket for the requests to one source.
@@ -43,6 +43,7 @@ impl Pacer {
 
     /// Records the load that came with a chunk.
     pub(super) fn on_load(&mut self, load: Load) {
+        // The first report counts the work before the transfer, which is no reason to pace it.
         let before = self.load.replace(load).unwrap_or(load);
         // The counts begin anew when the source restarts.
         let operations = load.operations.saturating_sub(before.operations);
@@ -58,16 +59,19 @@ impl Pacer {
     /// Returns whether a request may be sent now, and counts the request if so.
     pub(super) fn admit(&mut self, now: u64) -> bool {
         let chunks = (now - self.credited_at) / self.chunk_ticks;
+        // The rest of the division stays for the next call, so that frequent calls lose no credit.
         self.credited_at += chunks * self.chunk_ticks;
         self.earn(chunks.saturating_mul(self.chunk_bytes));
         if self.paced > 0 {
             let Some(rest) = self.credit.checked_sub(self.chunk_bytes) else { return false };
-            (self.credit, self.paced) = (rest, self.paced - 1);
+            self.credit = rest;
+            self.paced -= 1;
         }
         true
     }
 
     fn earn(&mut self, bytes: u64) {
+        // Unlimited credit from a quiet time would leave a later busy time unpaced.
         self.credit = self.credit.saturating_add(bytes).min(CHUNKS_MAX * self.chunk_bytes);
     }
 }

@@ -5,10 +5,28 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::entry_stream::Encoder;
-use super::{Load, Offer, RANGE_BYTES_MAX, Stream, TransferMessage};
+use super::message::{Offer, Stream, TransferMessage};
+use super::{Load, RANGE_BYTES_MAX, single_requests};
 use crate::node::snapshot_codec::Opened;
 use crate::paxos::Slot;
-use crate::rsm::{Archive, ArchiveError, Extent, Rolling, SnapshotBytes};
+use crate::rsm::{Archive, ArchiveError, Extent, Rolling, Snapshot, SnapshotBytes};
+
+/// The part of the log and of the archive that a snapshot stands for.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct Coverage {
+    /// The first slot that the snapshot does not include.
+    pub(in crate::node) slot: Slot,
+    /// The entries of the archive that the snapshot does not need.
+    pub(in crate::node) base: Extent,
+    /// All entries of the archive up to the snapshot's slot.
+    pub(in crate::node) archive: Extent,
+}
+
+impl Coverage {
+    pub(in crate::node) fn of(head: &Snapshot) -> Coverage {
+        Coverage { slot: head.applied, base: head.base(), archive: head.archive }
+    }
+}
 
 /// A snapshot that this node can send to others.
 #[derive(Clone, Debug)]
@@ -21,17 +39,16 @@ pub(in crate::node) struct Offered {
 
 impl Offered {
     /// Reads through a snapshot to compute its hash.
-    pub(in crate::node) fn new(
-        Opened { head, bytes, .. }: Opened,
-    ) -> Result<Offered, ArchiveError> {
+    pub(in crate::node) fn new(opened: Opened) -> Result<Offered, ArchiveError> {
         let mut hash = Rolling::default();
-        bytes.pieces().try_for_each(|piece| piece.map(|piece| hash.mix(&piece)))?;
-        Ok(Offered::with_hash(head.applied, (head.base(), head.archive), hash.value(), bytes))
+        for piece in opened.bytes.pieces() {
+            hash.mix(&piece?);
+        }
+        Ok(Offered::with_hash(Coverage::of(&opened.head), hash.value(), opened.bytes))
     }
 
     pub(in crate::node) fn with_hash(
-        slot: Slot,
-        (base, archive): (Extent, Extent),
+        Coverage { slot, base, archive }: Coverage,
         hash: u64,
         bytes: SnapshotBytes,
     ) -> Offered {
@@ -50,72 +67,69 @@ impl Offered {
         self.offer.slot
     }
 
+    /// Whether a source with this snapshot can send a stream of the offer at `slot`.
+    pub(super) fn holds(&self, slot: Slot, stream: Stream) -> bool {
+        match stream {
+            Stream::Snapshot => slot == self.slot(),
+            // Entries never change, so a later snapshot has those of an earlier offer, unless they
+            // are cut.
+            Stream::Archive(held) => slot <= self.slot() && held.end >= self.base.end,
+        }
+    }
+}
+
+/// The data from which a node answers one receiver.
+pub(super) struct Source<'a> {
+    pub(super) snapshot: &'a Offered,
+    pub(super) archive: &'a Archive,
+    /// The size of the answer to a request that names no range.
+    pub(super) chunk_bytes: usize,
+    pub(super) load: Load,
+}
+
+impl Source<'_> {
+    /// Answers a request, or returns `None` for any other message. `encoder` is the receiver's
+    /// position in the archive.
+    pub(super) fn answer(
+        &self,
+        request: &TransferMessage,
+        encoder: &mut Encoder,
+    ) -> Option<TransferMessage> {
+        Some(match request {
+            TransferMessage::WantOffer => self.offer(),
+            TransferMessage::WantRange(slot, stream, range)
+                if self.snapshot.holds(*slot, *stream) =>
+            {
+                // The limit keeps the answer within a frame, whatever the receiver asks for.
+                let end = range.end.min(range.start.saturating_add(RANGE_BYTES_MAX));
+                let bytes = match stream {
+                    Stream::Snapshot => self.read_snapshot(range.start..end),
+                    Stream::Archive(held) => encoder.read(self.archive, *held, range.start..end),
+                };
+                TransferMessage::RangeChunk(*slot, *stream, range.start, bytes, self.load)
+            }
+            // Another snapshot has replaced the requested one.
+            TransferMessage::WantRange(..) => self.offer(),
+            TransferMessage::WantSnapshot(slot, offset) => {
+                single_requests::answer_for_snapshot(self, *slot, *offset)
+            }
+            TransferMessage::WantArchive(from) => single_requests::answer_for_archive(self, *from),
+            TransferMessage::Offer(_)
+            | TransferMessage::SnapshotChunk(..)
+            | TransferMessage::ArchiveChunk(..)
+            | TransferMessage::OfferAmong(..)
+            | TransferMessage::RangeChunk(..) => return None,
+        })
+    }
+
+    pub(super) fn offer(&self) -> TransferMessage {
+        TransferMessage::Offer(self.snapshot.offer)
+    }
+
     /// Returns a range of the snapshot's bytes, or less if the snapshot ends before. A read error
     /// is left with the archive.
-    fn read(&self, range: Range<u64>, archive: &Archive) -> Bytes {
+    pub(super) fn read_snapshot(&self, range: Range<u64>) -> Bytes {
         let length = range.end.saturating_sub(range.start) as usize;
-        archive.or_fault(self.bytes.read(range.start, length)).unwrap_or_default()
-    }
-}
-
-impl Stream {
-    /// Whether a source with this snapshot holds the stream of the offer at `slot`.
-    pub(super) fn is_held(self, slot: Slot, snapshot: &Offered) -> bool {
-        match self {
-            Stream::Snapshot => slot == snapshot.slot(),
-            Stream::Archive(held) => slot <= snapshot.slot() && held.end >= snapshot.base.end,
-        }
-    }
-}
-
-/// Answers a request of another node from a snapshot and the archive. `encoder` is that node's
-/// position in the archive.
-pub(in crate::node) fn serve(
-    asked: &TransferMessage,
-    newest: &Offered,
-    (archive, encoder): (&Archive, &mut Encoder),
-    chunk_bytes: usize,
-    load: Load,
-) -> Option<TransferMessage> {
-    match asked {
-        TransferMessage::WantOffer => Some(TransferMessage::Offer(newest.offer)),
-        TransferMessage::WantSnapshot(slot, from) if *slot == newest.offer.slot => {
-            let from = (*from).min(newest.offer.bytes);
-            Some(TransferMessage::SnapshotChunk(
-                *slot,
-                from,
-                newest.read(from..from + chunk_bytes as u64, archive),
-            ))
-        }
-        TransferMessage::WantRange(slot, stream, range) if stream.is_held(*slot, newest) => {
-            let from = range.start;
-            let range = from..range.end.min(from.saturating_add(RANGE_BYTES_MAX));
-            let bytes = match stream {
-                Stream::Snapshot => newest.read(range, archive),
-                Stream::Archive(held) => encoder.read(archive, *held, range),
-            };
-            Some(TransferMessage::RangeChunk(*slot, *stream, from, bytes, load))
-        }
-        // Another snapshot has replaced the requested one.
-        TransferMessage::WantSnapshot(..) | TransferMessage::WantRange(..) => {
-            Some(TransferMessage::Offer(newest.offer))
-        }
-        TransferMessage::WantArchive(from) if *from < newest.base.end => {
-            Some(TransferMessage::Offer(newest.offer))
-        }
-        TransferMessage::WantArchive(from) => {
-            // Add one more entry to a page of large entries, since each chunk costs a round trip.
-            let mut entries = archive.stored_page(*from, chunk_bytes);
-            let is_large = |body: &Bytes| (chunk_bytes / 4..chunk_bytes).contains(&body.len());
-            if let Some((last, _)) = entries.last().filter(|(_, body)| is_large(body)) {
-                entries.extend(archive.stored_page(last.next(), 0));
-            }
-            Some(TransferMessage::ArchiveChunk(*from, entries))
-        }
-        TransferMessage::Offer(_)
-        | TransferMessage::SnapshotChunk(..)
-        | TransferMessage::ArchiveChunk(..)
-        | TransferMessage::OfferAmong(..)
-        | TransferMessage::RangeChunk(..) => None,
+        self.archive.or_fault(self.snapshot.bytes.read(range.start, length)).unwrap_or_default()
     }
 }

@@ -51,18 +51,16 @@ struct Request {
 impl Window {
     /// Creates a window of one chunk, for a link whose empty round trip took this many ticks.
     pub(super) fn new(chunk_bytes: u64, heartbeat_ticks: u64, round_trip: u64) -> Window {
-        let (in_flight, lost, arrived) = Default::default();
-        let (size, answers, requested) = (1, 0, 0);
         Window {
             chunk_bytes,
             heartbeat_ticks,
-            size,
+            size: 1,
             round_trip,
-            answers,
-            in_flight,
-            lost,
-            arrived,
-            requested,
+            answers: 0,
+            in_flight: VecDeque::new(),
+            lost: VecDeque::new(),
+            arrived: BTreeMap::new(),
+            requested: 0,
         }
     }
 
@@ -86,14 +84,22 @@ impl Window {
         if self.in_flight.len() as u64 >= self.size {
             return None;
         }
+        // Lost ranges come first, and need no room: the chunks that fill the window wait for them.
+        if let Some(lost) = self.lost.front() {
+            return Some(lost.clone());
+        }
+        if (self.in_flight.len() + self.arrived.len()) as u64 >= CHUNKS_MAX {
+            return None;
+        }
+        // An empty window may have served the other stream, whose offsets do not count here.
         let start = if self.is_empty() { missing.start } else { self.requested };
-        let has_room = ((self.in_flight.len() + self.arrived.len()) as u64) < CHUNKS_MAX;
         let new = start..missing.end.min(start + self.chunk_bytes);
-        self.lost.front().cloned().or((has_room && !new.is_empty()).then_some(new))
+        (!new.is_empty()).then_some(new)
     }
 
     /// Records the request for the range that [`next_range`](Window::next_range) has returned.
     pub(super) fn on_request(&mut self, range: Range<u64>, now: u64) {
+        // A repeated range lies below the highest requested one.
         if self.lost.pop_front().is_none() {
             self.requested = range.end;
         }
@@ -113,13 +119,15 @@ impl Window {
                 self.arrived.insert(offset, bytes);
                 return self.resize(&request, now);
             }
+            // This request was sent earlier, so its answer would have arrived earlier.
             self.lost.push_back(request.range);
         }
     }
 
     fn resize(&mut self, answered: &Request, now: u64) {
         self.answers += 1;
-        let (delivered, took) = (self.answers - answered.answers, now - answered.sent_at);
+        let delivered = self.answers - answered.answers;
+        let took = now - answered.sent_at;
         self.round_trip = self.round_trip.min(took);
         let horizon = self.round_trip * 3 / 2 + self.heartbeat_ticks;
         let fitting = 1 + delivered * horizon / took.max(1);

@@ -1,9 +1,11 @@
 //! Tests of activations, on three nodes that exchange messages in memory.
 
+use bytes::Bytes;
+
 use super::*;
-use crate::node::{Event, Output, RecoveredFiles};
+use crate::node::{Event, Node, Output, RecoveredFiles};
 use crate::paxos::doubles::SharedWal;
-use crate::paxos::{ClientId, Config, Envelope, Incarnation, Request, RequestNumber, Timing};
+use crate::paxos::{ClientId, Envelope, Incarnation, Request, RequestNumber, Timing};
 use crate::rsm::versions::testing::Counter;
 use crate::wire::client::Outcome;
 

@@ -1,6 +1,6 @@
 //! The work of the snapshot writer: encodes a snapshot, stores it, and prepares its offer.
 //!
-//! [`Output::Draft`](super::Output::Draft) and [`Event::Kept`] carry only bytes and slots. The
+//! [`Output::Draft`](crate::node::Output::Draft) and [`Event::Kept`] carry only bytes and slots. The
 //! node and the writer therefore share a job, through which the writer gets the frozen state, and
 //! the node gets the stored snapshot.
 
@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 
-use super::Event;
-use super::snapshot_codec::Encoder;
-use super::transfer::Offered;
+use crate::node::Event;
+use crate::node::snapshot_codec::Encoder;
+use crate::node::transfer::{Coverage, Offered, ReceivedSnapshot};
 use crate::paxos::Slot;
 use crate::rsm::frozen::{FrozenSnapshot, Pieces};
 use crate::rsm::{
@@ -22,17 +22,14 @@ use crate::rsm::{
 /// A snapshot on its way to the disk. All clones share the content and the result.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotJob {
-    slot: Slot,
-    archive: Extent,
-    /// The entries of the archive that the snapshot does not need.
-    base: Extent,
+    coverage: Coverage,
     content: Arc<Mutex<Option<Content>>>,
     stored: Arc<OnceLock<Offered>>,
 }
 
 /// The source of a snapshot's bytes.
 #[derive(Debug)]
-pub(super) enum Content {
+enum Content {
     /// This node's own state.
     Own(Box<FrozenSnapshot>),
     /// The verified bytes of a transfer, with their hash.
@@ -40,21 +37,28 @@ pub(super) enum Content {
 }
 
 impl SnapshotJob {
-    pub(super) fn new(
-        slot: Slot,
-        (base, archive): (Extent, Extent),
-        content: Content,
-    ) -> SnapshotJob {
+    /// Returns the job for a snapshot of this node's own state.
+    pub(in crate::node) fn own(snapshot: FrozenSnapshot) -> SnapshotJob {
+        SnapshotJob::new(Coverage::of(&snapshot.head), Content::Own(Box::new(snapshot)))
+    }
+
+    /// Returns the job for the snapshot of a transfer.
+    pub(in crate::node) fn received(snapshot: &ReceivedSnapshot) -> SnapshotJob {
+        let content = Content::Received(snapshot.opened.bytes.clone(), snapshot.hash);
+        SnapshotJob::new(Coverage::of(&snapshot.opened.head), content)
+    }
+
+    fn new(coverage: Coverage, content: Content) -> SnapshotJob {
         let content = Arc::new(Mutex::new(Some(content)));
-        SnapshotJob { slot, archive, base, content, stored: Arc::default() }
+        SnapshotJob { coverage, content, stored: Arc::default() }
     }
 
     pub(crate) fn slot(&self) -> Slot {
-        self.slot
+        self.coverage.slot
     }
 
     pub(crate) fn archive(&self) -> Extent {
-        self.archive
+        self.coverage.archive
     }
 
     /// The snapshot as peers can fetch it, once the job has run.
@@ -74,19 +78,23 @@ impl SnapshotJob {
         is_cancelled: impl Fn() -> bool,
     ) -> Result<Event, ArchiveError> {
         let hash = self.write(|length, write| {
-            store.store_from(self.slot, self.archive, length, &mut |out| {
-                write(&mut Pieces(|piece: &[u8]| match is_cancelled() {
-                    true => Err(io::Error::other("the node stops")),
-                    false => out.write_all(piece),
+            store.store_from(self.slot(), self.archive(), length, &mut |out| {
+                write(&mut Pieces(|piece: &[u8]| {
+                    // A large state takes many seconds to write, which a shutdown must not await.
+                    if is_cancelled() {
+                        return Err(io::Error::other("the node stops"));
+                    }
+                    out.write_all(piece)
                 }))
             })
         })?;
+        // The log is trimmed by the snapshots that a restart would find, so they are read back.
         let stored = store.stored()?;
-        let (_, bytes) = stored.iter().find(|(slot, _)| *slot == self.slot).ok_or_else(|| {
-            damaged(format!("the new snapshot of slot {} cannot be read back", self.slot))
+        let (_, bytes) = stored.iter().find(|(slot, _)| *slot == self.slot()).ok_or_else(|| {
+            damaged(format!("the new snapshot of slot {} cannot be read back", self.slot()))
         })?;
         self.offer(hash, bytes.clone());
-        Ok(Event::Kept(self.slot, SnapshotToken::of_older(&stored)))
+        Ok(Event::Kept(self.slot(), SnapshotToken::of_older(&stored)))
     }
 
     /// Returns the whole snapshot, for a caller that stores it itself.
@@ -103,6 +111,7 @@ impl SnapshotJob {
         &self,
         store: impl FnOnce(u64, &mut WriteSnapshot<'_>) -> Result<(), ArchiveError>,
     ) -> Result<u64, ArchiveError> {
+        // The content is taken out, so that the node's clone of the job keeps no old state alive.
         let content = self.content.lock().unwrap_or_else(PoisonError::into_inner).take();
         match content.expect("a job runs once") {
             Content::Own(snapshot) => {
@@ -124,8 +133,7 @@ impl SnapshotJob {
     }
 
     fn offer(&self, hash: u64, bytes: SnapshotBytes) {
-        self.stored
-            .get_or_init(|| Offered::with_hash(self.slot, (self.base, self.archive), hash, bytes));
+        self.stored.get_or_init(|| Offered::with_hash(self.coverage, hash, bytes));
     }
 }
 
@@ -137,10 +145,10 @@ fn copy(bytes: &SnapshotBytes, expected: u64, out: &mut dyn Write) -> io::Result
         hash.mix(&piece);
         out.write_all(&piece)?;
     }
-    match hash.value() == expected {
-        true => Ok(()),
-        false => Err(io::Error::other("a received snapshot has changed on the disk")),
+    if hash.value() != expected {
+        return Err(io::Error::other("a received snapshot has changed on the disk"));
     }
+    Ok(())
 }
 
 fn damaged(what: String) -> ArchiveError {

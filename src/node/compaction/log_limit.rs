@@ -15,7 +15,7 @@
 //! where a snapshot is due, even if this node skips that snapshot. After a restart or a transfer,
 //! the count begins at the slot of the restored snapshot.
 
-use super::snapshots::Pace;
+use super::Pace;
 use crate::paxos::{AcceptorState, Command, Retain, Slot};
 
 /// The default maximum size of the commands in a log, in bytes.
@@ -29,6 +29,8 @@ const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
 pub(super) struct LogLimit {
     /// A snapshot is due at each multiple of this number of slots.
     slots: u64,
+    /// The number of slots that the log retains below the older snapshot, at most.
+    margin_slots: u64,
     log_bytes: u64,
     /// The size of all commands since a snapshot was last due, in bytes.
     counted: u64,
@@ -37,13 +39,25 @@ pub(super) struct LogLimit {
     /// The expected size of the next snapshot, or 0 if it is small.
     large_bytes: u64,
     /// The size up to which a snapshot is small.
-    pub(super) small_bytes: u64,
+    small_bytes: u64,
 }
 
 impl LogLimit {
     pub(super) fn new(pace: Pace, log_bytes: u64) -> LogLimit {
-        let (slots, small_bytes) = (pace.snapshot_slots, SMALL_SNAPSHOT_BYTES);
-        LogLimit { slots, log_bytes, counted: 0, uncovered: 0, large_bytes: 0, small_bytes }
+        LogLimit {
+            slots: pace.snapshot_slots,
+            margin_slots: pace.margin_slots,
+            log_bytes,
+            counted: 0,
+            uncovered: 0,
+            large_bytes: 0,
+            small_bytes: SMALL_SNAPSHOT_BYTES,
+        }
+    }
+
+    #[cfg(feature = "sim")]
+    pub(super) fn treat_snapshots_as_large(&mut self) {
+        self.small_bytes = 0;
     }
 
     /// Counts an applied command. Returns whether a snapshot is due after its slot.
@@ -53,6 +67,7 @@ impl LogLimit {
         let is_ordered = *command == Command::Retain(Retain::Snapshot);
         let is_due =
             is_ordered || slot.next().0.is_multiple_of(self.slots) || self.counted >= self.share();
+        // Also if this node skips the snapshot: the next one must be due at the same slot on all.
         if is_due {
             self.counted = 0;
         }
@@ -61,7 +76,8 @@ impl LogLimit {
 
     /// Restarts the counts at the slot of a snapshot that this node takes or installs.
     pub(super) fn restart(&mut self) {
-        (self.counted, self.uncovered) = (0, 0);
+        self.counted = 0;
+        self.uncovered = 0;
     }
 
     /// Records the expected size of the next snapshot.
@@ -71,7 +87,9 @@ impl LogLimit {
 
     /// Whether the log has grown enough to take a snapshot that is due.
     pub(super) fn has_grown(&self, spills: bool) -> bool {
-        self.uncovered >= if spills { self.large_bytes } else { self.interval() }
+        // A log that stays in memory cannot grow to the size of a large state.
+        let least = if spills { self.large_bytes } else { self.interval() };
+        self.uncovered >= least
     }
 
     /// Makes the node take the next snapshot that is due.
@@ -111,11 +129,12 @@ impl LogLimit {
     }
 
     /// Returns the first slot to retain when snapshots cover all slots below `held`. The log
-    /// retains a margin below `held` for lagging replicas: at most `slots` slots, and at most a
-    /// quarter of the size limit.
-    pub(super) fn margin(&self, state: &AcceptorState, held: Slot, slots: u64) -> Slot {
-        let mut first = Slot(held.0.saturating_sub(slots));
+    /// retains a margin below `held` for lagging replicas: at most `margin_slots` slots, and at
+    /// most a quarter of the size limit.
+    pub(super) fn margin(&self, state: &AcceptorState, held: Slot) -> Slot {
+        let mut first = Slot(held.0.saturating_sub(self.margin_slots));
         let mut bytes = weigh(state, first, held);
+        // The oldest slots go first, since the fewest replicas need them.
         for (slot, vote) in state.votes(first) {
             if bytes <= self.share() {
                 break;
@@ -132,7 +151,7 @@ impl LogLimit {
 }
 
 /// The size of the commands that the log holds in `from..to`, in bytes.
-pub(super) fn weigh(state: &AcceptorState, from: Slot, to: Slot) -> u64 {
+pub(in crate::node) fn weigh(state: &AcceptorState, from: Slot, to: Slot) -> u64 {
     state
         .votes(from)
         .take_while(|(slot, _)| *slot < to)
@@ -191,8 +210,9 @@ mod tests {
         let weights = [100, 900, 600, 400, 100];
         let commands = weights.into_iter().map(command).collect();
         let state = AcceptorState::replay([Record::Learned { first: Slot(0), commands }]);
-        let margin = |log_bytes, held, slots| {
-            LogLimit::new(Pace::NEVER, log_bytes).margin(&state, Slot(held), slots).0
+        let margin = |log_bytes, held, margin_slots| {
+            let pace = Pace { margin_slots, ..Pace::NEVER };
+            LogLimit::new(pace, log_bytes).margin(&state, Slot(held)).0
         };
         assert_eq!(margin(u64::MAX, 4, 3), 1);
         assert_eq!(margin(4 * 2000, 4, 10), 0);

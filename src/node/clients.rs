@@ -1,0 +1,256 @@
+//! Serves clients: admits their requests, ends their sessions, and answers their reads.
+//!
+//! A request is answered when its slot is applied (`apply`). A read, a keep-alive and a query for a
+//! lease take no slot, but wait until a quorum has confirmed the leader (`reads`).
+
+use bytes::Bytes;
+
+use super::node_message::{Action, NodeMessage};
+use super::reads::{self, ForwardedQuery, PendingRead, Response};
+use super::{Node, Output};
+use crate::paxos::{ClientId, Input, NodeId, ReadId, Rejection, Request, RequestNumber, Slot, Wal};
+use crate::rsm::{Outcome, Shortage, StateMachine};
+use crate::wire::client::{self, Refusal};
+use crate::wire::protocol::LEAVING;
+
+/// Requests and sessions.
+impl<W: Wal, M: StateMachine> Node<W, M> {
+    /// Answers a duplicate request from the session table, and proposes a new request.
+    pub(super) fn admit_request(
+        &mut self,
+        request: Request,
+        outputs: &mut Vec<Output>,
+    ) -> Option<Action> {
+        let Request { client, number, .. } = request;
+        let sessions = self.executor.sessions();
+        // The table holds only decided facts, so any node may answer from it.
+        outputs.push(match sessions.outcome(client, number) {
+            Outcome::Applied(slot, reply) => {
+                let outcome = client::Outcome::Applied(self.reply_to(&request.body, slot, reply));
+                Output::Reply { client, number, slot, outcome }
+            }
+            Outcome::Forgotten => {
+                Output::Reply { client, number, slot: Slot(0), outcome: client::Outcome::Forgotten }
+            }
+            // A late copy of the first request must not start the session again.
+            Outcome::Unknown if sessions.has_ended(client) => {
+                Output::Rejected(client, number, Refusal::UnknownSession)
+            }
+            Outcome::Unknown => return self.propose_request(request, outputs),
+        });
+        None
+    }
+
+    /// Proposes a request that this node has not applied.
+    fn propose_request(&mut self, request: Request, outputs: &mut Vec<Output>) -> Option<Action> {
+        let Request { client, number, .. } = request;
+        let sessions = self.executor.sessions();
+        let last = sessions.last(client);
+        // The client has had replies in a session that this leader does not know. Either that has
+        // ended, or this leader is deposed and has not seen it yet. Only a quorum can tell which.
+        let had_replies = request.low_water > RequestNumber(1);
+        let is_open = last.is_some() || self.replica.has_request_of(client);
+        if had_replies && !is_open && self.replica.is_ready() {
+            return Some(self.reads.start(PendingRead::Session(client, number)).into());
+        }
+        if self.limits.lacks_room_for_session(&request, &self.replica, sessions) {
+            let outcome = client::Outcome::Applied(Shortage::Sessions.stand_in());
+            outputs.push(Output::Reply { client, number, slot: self.applied(), outcome });
+            return None;
+        }
+        let config = self.replica.config();
+        let request = self.limits.limit(request, config, &self.executor, &self.peers.versions);
+        let request = self.clocks.with_corrected_time(request);
+        Some(Input::Propose { request, applied: last.unwrap_or(RequestNumber(0)) }.into())
+    }
+
+    /// Forwards a client's request to the leader, without retries: the client resends it if lost.
+    pub(super) fn forward(
+        &mut self,
+        request: Request,
+        outputs: &mut Vec<Output>,
+    ) -> Option<Action> {
+        // A witness applies nothing, so it would never have a reply. The core redirects the client.
+        if self.is_witness() {
+            return self.admit_request(request, outputs);
+        }
+        // The leader would not propose a request that is settled, so no later slot would answer it.
+        let sessions = self.executor.sessions();
+        let is_settled = sessions.outcome(request.client, request.number) != Outcome::Unknown
+            || sessions.has_ended(request.client);
+        match self.replica.leader() {
+            Some(leader) if leader != self.replica.config().node && !is_settled => {
+                // A leader of an earlier release corrects no timestamps.
+                let request = self.clocks.with_corrected_time(request);
+                Some(Action::Send(leader, NodeMessage::Post(request)))
+            }
+            Some(_) | None => self.admit_request(request, outputs),
+        }
+    }
+
+    /// Ends a session at its client's request. The client gets an answer once the end is applied,
+    /// or at once if the session had ended before.
+    pub(super) fn admit_end(
+        &mut self,
+        client: ClientId,
+        outputs: &mut Vec<Output>,
+    ) -> Option<Action> {
+        let sessions = self.executor.sessions();
+        if sessions.has_ended(client) {
+            outputs.push(Output::Ended(client));
+            return None;
+        }
+        let is_known = sessions.last(client).is_some();
+        // This follower answers when it applies the end, which it does only for a session it has.
+        if is_known && let Some(leader) = self.forwarding_target() {
+            return Some(Action::Send(leader, NodeMessage::End(client)));
+        }
+        // This node may lag, so only a confirmed read can say that the session is gone. Such a read
+        // also redirects the client if another node leads.
+        if !is_known || self.replica.tenure().is_none() {
+            return Some(self.route_read(PendingRead::Alive(client, 0)));
+        }
+        // Without leases, the leader could not record the proposal, and might renew the session.
+        if self.leasing.confirmed_ballot(&self.replica).is_none() {
+            outputs.push(Output::Rejected(client, RequestNumber(0), Refusal::Busy));
+            return None;
+        }
+        self.leasing.end(client).map(Action::from)
+    }
+
+    /// Asks the core to remove a departing client's session along with the next proposed request.
+    /// On a non-leader the session remains, which only costs a little memory.
+    pub(super) fn admit_leave(&self, client: ClientId) -> Option<Input> {
+        // A leased session ends by its own command, because the service must free its resources.
+        let has_no_lease = self.executor.sessions().ttl_ms(client) == Some(0);
+        (has_no_lease && self.all_speak(LEAVING)).then_some(Input::Left(client))
+    }
+}
+
+/// Reads.
+impl<W: Wal, M: StateMachine> Node<W, M> {
+    fn forwarding_target(&self) -> Option<NodeId> {
+        reads::forwarding_target(&self.replica, &self.peers.versions)
+    }
+
+    /// Forwards a client's read to the leader if possible, and otherwise starts it here.
+    pub(super) fn route_read(&mut self, read: PendingRead) -> Action {
+        let leader = self.forwarding_target();
+        self.reads.route(read, leader, self.replica.config(), self.now)
+    }
+
+    /// Answers a read that the core has confirmed, or has rejected for this reason.
+    pub(super) fn finish_read(
+        &mut self,
+        id: ReadId,
+        rejection: Option<Rejection>,
+        outputs: &mut Vec<Output>,
+    ) -> Option<Action> {
+        let read = self.reads.take(id)?;
+        match rejection {
+            Some(why) => refuse_read(read, refusal(why), outputs),
+            None => self.answer_read(read, outputs),
+        }
+    }
+
+    /// Answers a confirmed read: adds the output for a client, or returns the message for a
+    /// follower.
+    fn answer_read(&mut self, read: PendingRead, outputs: &mut Vec<Output>) -> Option<Action> {
+        match read {
+            PendingRead::Query(id, body) => {
+                outputs.push(Output::Answer { id, result: self.query(&body) });
+            }
+            PendingRead::Session(client, number) => {
+                // If the session has been applied meanwhile, a retry of the request will succeed.
+                let is_gone = self.executor.sessions().last(client).is_none();
+                let why = if is_gone { Refusal::UnknownSession } else { Refusal::Busy };
+                outputs.push(Output::Rejected(client, number, why));
+            }
+            PendingRead::Alive(client, id) => outputs.extend(self.keep_alive(client, id)),
+            PendingRead::Lease(id, session) => {
+                outputs
+                    .push(Output::Left { id, result: self.leasing.left(session, &self.replica) });
+            }
+            PendingRead::Follower(follower, id, query) => {
+                let response = self.answer_follower(query);
+                return Some(Action::Send(follower, NodeMessage::Response(id, response)));
+            }
+        }
+        None
+    }
+
+    fn keep_alive(&mut self, client: ClientId, id: u64) -> Option<Output> {
+        self.leasing.keep_alive(client, id, &self.replica, self.executor.sessions())
+    }
+
+    /// Answers a query, unless it asks for entries that are cut.
+    fn query(&self, query: &[u8]) -> Result<Bytes, Refusal> {
+        // The state was dropped for a transfer, and its archive is gone.
+        if self.replica.lacks_state() {
+            return Err(Refusal::Busy);
+        }
+        self.executor.archive().unless_cut(|| self.executor.query(query)).map_err(Refusal::Gone)
+    }
+
+    /// Answers a follower's query. A quorum must have confirmed this node's leadership first.
+    fn answer_follower(&mut self, query: ForwardedQuery) -> Response {
+        match query {
+            ForwardedQuery::ReadIndex => Response::ReadIndex(self.executor.applied()),
+            ForwardedQuery::KeepAlive(client) => match self.keep_alive(client, 0) {
+                Some(Output::Alive { .. }) => Response::Alive,
+                Some(Output::Ended(_)) => Response::Ended,
+                // The leader is not confirmed yet, or the end is proposed. The client retries.
+                Some(_) | None => Response::Refused,
+            },
+            ForwardedQuery::Lease(session) => {
+                self.leasing.left(session, &self.replica).map_or(Response::Refused, Response::Left)
+            }
+        }
+    }
+
+    /// Answers the forwarded reads that are ready. Refuses them on a timeout or leader change.
+    pub(super) fn answer_forwarded(&mut self, outputs: &mut Vec<Output>) {
+        for outcome in self.reads.take_due(self.applied(), self.replica.leader(), self.now) {
+            match outcome {
+                (PendingRead::Alive(client, id), Some(Response::Alive)) => {
+                    outputs.push(Output::Alive { client, id });
+                }
+                (PendingRead::Alive(client, _), Some(Response::Ended)) => {
+                    outputs.push(Output::Ended(client));
+                }
+                (PendingRead::Lease(id, _), Some(Response::Left(left))) => {
+                    outputs.push(Output::Left { id, result: Ok(left) });
+                }
+                (PendingRead::Query(id, body), Some(Response::ReadIndex(_))) => {
+                    outputs.push(Output::Answer { id, result: self.query(&body) });
+                }
+                // A refusal or a timeout. `read` is never a follower's, so no message is dropped.
+                (read, _) => drop(refuse_read(read, Refusal::Busy, outputs)),
+            }
+        }
+    }
+}
+
+/// Refuses a read: adds the output for a client, or returns the message for a follower.
+fn refuse_read(read: PendingRead, why: Refusal, outputs: &mut Vec<Output>) -> Option<Action> {
+    outputs.push(match read {
+        PendingRead::Query(id, _) => Output::Answer { id, result: Err(why) },
+        PendingRead::Session(client, number) => Output::Rejected(client, number, why),
+        // No request has the number 0, so it stands for a keep-alive.
+        PendingRead::Alive(client, _) => Output::Rejected(client, RequestNumber(0), why),
+        PendingRead::Lease(id, _) => Output::Left { id, result: Err(why) },
+        PendingRead::Follower(follower, id, _) => {
+            return Some(Action::Send(follower, NodeMessage::Response(id, Response::Refused)));
+        }
+    });
+    None
+}
+
+/// Translates a rejection of the core for a client.
+pub(super) fn refusal(rejection: Rejection) -> Refusal {
+    match rejection {
+        Rejection::NotLeader(leader) => Refusal::NotLeader(leader),
+        Rejection::Busy => Refusal::Busy,
+        Rejection::Gap(number) => Refusal::Gap(number),
+    }
+}

@@ -1,0 +1,461 @@
+//! Log compaction: decides when a node takes a snapshot, spills, trims its log, and removes cut
+//! history.
+//!
+//! [`Compaction`] is told of applied commands, durable snapshots and ticks, and returns what the
+//! node should do. It never waits for the disk. A new snapshot is a [`PendingSnapshot`] for the
+//! snapshot writer thread. That thread syncs the archive, then the snapshot, and reports
+//! [`Event::Kept`]. Only then is the log trimmed, and only below the *older* of the two stored
+//! snapshots, minus a margin for lagging replicas. Within its size limit, the log also retains the
+//! slots that the receiver of a transfer still needs.
+//!
+//! | file | subject |
+//! |---|---|
+//! | `log_limit` | when a snapshot is due; the size of the margin |
+//! | `snapshot_job` | the work of the snapshot writer |
+//! | `trim` | how far the log may be trimmed, and in which steps |
+//! | `spill` | the log of a large state, in files |
+//! | `reclaim` | the removal of cut entries from the disk |
+//! | `witness_log` | the log of a witness, which takes no snapshots |
+//!
+//! [`Event::Kept`]: super::Event::Kept
+
+mod log_limit;
+mod reclaim;
+mod snapshot_job;
+mod spill;
+#[cfg(test)]
+mod tests;
+mod trim;
+mod witness_log;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::transfer::Offered;
+use crate::paxos::{AcceptorState, Command, Config, Input, NodeId, Replica, Retain, Slot};
+use crate::rsm::executor::CHECKPOINT_SLOTS;
+use crate::rsm::{Archive, ArchiveError, Extent, SnapshotBytes, SnapshotToken};
+use log_limit::LogLimit;
+use reclaim::Reclaim;
+use trim::Trim;
+use witness_log::WitnessLog;
+
+pub use log_limit::LOG_BYTES;
+pub(super) use log_limit::weigh;
+pub(crate) use snapshot_job::SnapshotJob;
+pub(super) use spill::Spill;
+pub(crate) use spill::{SpillJob, replay_spilled};
+
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// A snapshot that is not durable yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingSnapshot {
+    /// The first slot that the snapshot does not include.
+    pub slot: Slot,
+    /// The prefix of the archive that must be synced before the snapshot.
+    pub archive: Extent,
+    /// The encoded snapshot.
+    pub bytes: Bytes,
+}
+
+/// The settings for snapshots, trims, transfers, and state comparisons between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pace {
+    /// The number of slots between snapshots; fewer if commands are large (see [`LOG_BYTES`]).
+    pub snapshot_slots: u64,
+    /// The number of slots to keep in the log below the older snapshot, for nodes that lag.
+    pub margin_slots: u64,
+    /// The bytes of snapshot or archive data per transfer message. A chunk plus one archive entry
+    /// must fit into a frame. Buffered archive entries are also flushed when they exceed this size.
+    pub chunk_bytes: usize,
+    /// The number of slots between state hash comparisons. Must be the same on all nodes.
+    pub checkpoint_slots: u64,
+    /// The maximum number of slots in the log of a witness. With a longer log, the witness fetches
+    /// a replica's snapshot and archive.
+    pub witness_log_slots: u64,
+}
+
+impl Pace {
+    /// No snapshots: the log keeps everything.
+    pub const NEVER: Pace = Pace {
+        snapshot_slots: u64::MAX,
+        margin_slots: 0,
+        chunk_bytes: CHUNK_BYTES,
+        checkpoint_slots: CHECKPOINT_SLOTS,
+        witness_log_slots: u64::MAX,
+    };
+
+    fn takes_snapshots(&self) -> bool {
+        self.snapshot_slots != u64::MAX
+    }
+}
+
+impl Default for Pace {
+    fn default() -> Pace {
+        Pace {
+            snapshot_slots: 10_000,
+            margin_slots: 10_000,
+            witness_log_slots: 100_000,
+            ..Pace::NEVER
+        }
+    }
+}
+
+/// A node's snapshots, and the parts of its log and archive that they make obsolete.
+#[derive(Clone, Debug)]
+pub(super) struct Compaction {
+    pace: Pace,
+    /// The newest durable snapshot, which other nodes can fetch.
+    newest: Option<Offered>,
+    /// The snapshots that are being written to disk.
+    pending: Vec<SnapshotJob>,
+    /// Whether the node's caller runs the jobs of the pending snapshots.
+    is_streaming: bool,
+    log_limit: LogLimit,
+    trim: Trim,
+    spill: Spill,
+    reclaim: Reclaim,
+    witness_log: WitnessLog,
+}
+
+/// The start.
+impl Compaction {
+    pub(super) fn new(pace: Pace, newest: Option<Offered>) -> Compaction {
+        // A node without snapshots needs the whole log.
+        let log_bytes = if pace.takes_snapshots() { LOG_BYTES } else { u64::MAX };
+        Compaction {
+            pace,
+            newest,
+            pending: Vec::new(),
+            is_streaming: false,
+            log_limit: LogLimit::new(pace, log_bytes),
+            trim: Trim::default(),
+            spill: Spill::default(),
+            reclaim: Reclaim::default(),
+            witness_log: WitnessLog::default(),
+        }
+    }
+
+    /// Leaves the jobs of snapshots and of the spilled log to the node's caller.
+    pub(super) fn stream(&mut self, spill: Spill) {
+        self.is_streaming = true;
+        self.spill = spill;
+    }
+
+    /// Sets the size limit of the log. The caller must [count](Compaction::count_log) it again.
+    pub(super) fn limit_log(&mut self, log_bytes: u64) {
+        self.log_limit = LogLimit::new(self.pace, log_bytes);
+    }
+
+    /// Treats even tiny snapshots as large.
+    #[cfg(feature = "sim")]
+    pub(super) fn treat_snapshots_as_large(&mut self) {
+        self.log_limit.treat_snapshots_as_large();
+        self.log_limit.set_snapshot_bytes(self.newest_bytes());
+    }
+
+    /// Counts the commands that were applied since the newest snapshot. Without them, the next
+    /// snapshot would be due at another slot than on the replicas that have not restarted.
+    pub(super) fn count_log(&mut self, log: &AcceptorState, archive: &Archive, applied: Slot) {
+        self.log_limit.set_snapshot_bytes(self.newest_bytes());
+        // The slots between the snapshot and the write-ahead log are in the spilled log.
+        let mut slot = self.snapshot_slot();
+        while slot < log.trimmed()
+            && let Ok(commands) = archive.read_spilled(slot)
+            && !commands.is_empty()
+        {
+            for command in commands.iter().take(log.trimmed().since(slot) as usize) {
+                self.log_limit.count(slot, command);
+                slot = slot.next();
+            }
+        }
+        for (slot, vote) in log.votes(self.snapshot_slot()) {
+            if slot >= applied {
+                break;
+            }
+            self.log_limit.count(slot, &vote.command);
+        }
+    }
+
+    /// Reads which entries of the archive the snapshots need with which this node has started.
+    pub(super) fn find_bases(
+        &mut self,
+        stored: &[(Slot, SnapshotBytes)],
+        archive: Extent,
+    ) -> Result<(), ArchiveError> {
+        self.reclaim.find_bases(stored, archive)
+    }
+
+    pub(super) fn pace(&self) -> &Pace {
+        &self.pace
+    }
+}
+
+/// Snapshots.
+impl Compaction {
+    pub(super) fn newest(&self) -> Option<&Offered> {
+        self.newest.as_ref()
+    }
+
+    /// The slot of the newest durable snapshot.
+    pub(super) fn snapshot_slot(&self) -> Slot {
+        self.newest.as_ref().map_or(Slot(0), Offered::slot)
+    }
+
+    fn newest_bytes(&self) -> u64 {
+        self.newest.as_ref().map_or(0, Offered::length)
+    }
+
+    pub(super) fn is_writing(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    /// Counts an applied command. Returns whether a snapshot is due after its slot.
+    pub(super) fn count(&mut self, slot: Slot, command: &Command) -> bool {
+        self.log_limit.count(slot, command)
+    }
+
+    /// Returns whether the node must take the snapshot that `command` has made due. `cut` is the
+    /// part of the archive that is cut, and `growth` measures the state against the last snapshot.
+    pub(super) fn on_due(
+        &mut self,
+        command: &Command,
+        config: &Config,
+        cut: Extent,
+        growth: impl FnOnce() -> u64,
+    ) -> bool {
+        // Only a new snapshot frees the disk of the cut entries, however little the log has grown.
+        if *command == Command::Retain(Retain::Snapshot) && self.holds_history_back(cut) {
+            self.log_limit.force_next();
+        }
+        // A node that cannot spill goes by the size of the last snapshot, which is all that a
+        // witness knows. The growth counts from the snapshot that is being written, if any.
+        if self.newest.is_some() && !self.is_writing() && self.spill.is_possible(config) {
+            self.log_limit.set_snapshot_bytes(self.newest_bytes().saturating_add(growth()));
+        }
+        // The log of a large state leaves memory now, whether or not the snapshot is taken.
+        let spills = self.spills(config);
+        if spills {
+            self.spill.schedule();
+        }
+        // Frozen states would pile up in memory behind a slow disk. And a large state that is
+        // written more often than the log has grown by its size would cost more than the log.
+        if self.is_writing() || !self.log_limit.has_grown(spills) {
+            return false;
+        }
+        self.log_limit.restart();
+        true
+    }
+
+    /// Registers a snapshot for the writer. The archive must be flushed.
+    pub(super) fn begin_write(
+        &mut self,
+        job: SnapshotJob,
+    ) -> Result<PendingSnapshot, ArchiveError> {
+        let bytes = if self.is_streaming { Bytes::new() } else { job.run_in_memory()? };
+        let snapshot = PendingSnapshot { slot: job.slot(), archive: job.archive(), bytes };
+        self.pending.push(job);
+        Ok(snapshot)
+    }
+
+    /// The job of the pending snapshot at this slot.
+    pub(super) fn job(&self, slot: Slot) -> Option<&SnapshotJob> {
+        self.pending.iter().find(|job| job.slot() == slot)
+    }
+
+    /// Records that the snapshot at `slot` is durable. The store has kept only it and `older`.
+    pub(super) fn on_durable(&mut self, slot: Slot, older: Option<SnapshotToken>, now: u64) {
+        let Some(at) = self.pending.iter().position(|job| job.slot() == slot) else { return };
+        let stored = self.pending.swap_remove(at).stored().expect("the job has run");
+        self.log_limit.set_snapshot_bytes(stored.length());
+        self.reclaim.on_stored(&stored, older, now);
+        self.newest = Some(stored);
+    }
+
+    /// Records a received snapshot, below whose base the archive may have a gap.
+    pub(super) fn on_installed(&mut self, base: Extent) {
+        self.reclaim.on_installed(base);
+    }
+
+    /// Records that a received snapshot has replaced the state. The source has restarted its count
+    /// at that slot, so the next snapshot is due at the same slot on both.
+    pub(super) fn on_state_replaced(&mut self) {
+        self.log_limit.restart();
+    }
+
+    /// Stops offering the snapshots and trimming by them, because the store has dropped them.
+    pub(super) fn on_snapshots_dropped(&mut self) {
+        self.newest = None;
+        self.reclaim.on_dropped();
+        self.trim.cancel();
+    }
+}
+
+/// Trims.
+impl Compaction {
+    /// Allows a trim below the older of the two stored snapshots, except for the margin. The newer
+    /// one does not count: if it is damaged, a restart needs the log from the older one on.
+    pub(super) fn allow_trim(&mut self, older: Slot, log: &AcceptorState) {
+        self.trim.allow(self.log_limit.margin(log, older));
+    }
+
+    /// Whether the log can retain the slots from `first` on for the receiver of a transfer. Without
+    /// a limit, one slow receiver could fill this node's memory.
+    pub(super) fn can_retain(&self, first: Slot, replica: &Replica) -> bool {
+        first >= self.trim.allowed()
+            || weigh(replica.state(), first, replica.decided()) <= self.log_limit.receiver_bytes()
+    }
+
+    /// Plans a trim that spares the slots from `needed` on, and returns its first step.
+    pub(super) fn begin_trim(
+        &mut self,
+        needed: Option<Slot>,
+        log: &AcceptorState,
+        now: u64,
+    ) -> Option<Input> {
+        self.trim.begin(log.trimmed(), needed, self.log_limit.is_long(), now).map(Input::Trim)
+    }
+
+    /// Returns the next step of a long trim, if it is due.
+    pub(super) fn continue_trim(&mut self, now: u64) -> Option<Input> {
+        self.trim.due_step(now).map(Input::Trim)
+    }
+
+    /// Counts a command in the log of a witness.
+    pub(super) fn count_at_witness(&mut self, command: &Command) {
+        self.witness_log.count(command);
+    }
+
+    /// Returns the trim of the slots that a quorum's snapshots cover, if a witness has such slots.
+    pub(super) fn trim_witness(&mut self, replica: &Replica) -> Option<Input> {
+        self.witness_log.trim(replica, &self.log_limit).map(Input::Trim)
+    }
+
+    /// Whether the log of a witness exceeds its maximum size.
+    pub(super) fn is_witness_log_long(&self, replica: &Replica) -> bool {
+        self.witness_log.is_long(replica, &self.log_limit, self.pace.witness_log_slots)
+    }
+}
+
+/// The spilled log.
+impl Compaction {
+    /// Whether the log between two snapshots goes to the spilled log.
+    fn spills(&self, config: &Config) -> bool {
+        self.spill.is_possible(config) && self.log_limit.is_state_large()
+    }
+
+    /// Lets the files below the older snapshot go, unless a receiver has `needed` them.
+    pub(super) fn release_spilled(&mut self, older: Slot, needed: Option<Slot>) {
+        self.spill.on_older_snapshot(older, needed);
+    }
+
+    /// Returns the next update of the spilled log, if one is due and none is running.
+    pub(super) fn take_spill_job(&mut self, replica: &Replica, applied: Slot) -> Option<SpillJob> {
+        // A state that has become small needs only the removal of its old files.
+        let spill_below = self.spills(replica.config()).then_some(applied);
+        self.spill.take_job(replica.state(), spill_below)
+    }
+
+    /// Returns the trim of the slots that a job has spilled since the last tick, if any.
+    pub(super) fn trim_spilled(&mut self, log: &AcceptorState, now: u64) -> Option<Input> {
+        let end = self.spill.tick(now)?;
+        let mut below = self.log_limit.margin(log, end);
+        // A transfer needs the configuration of its snapshot, which only the write-ahead log has.
+        if spill::trim_drops_members(log, end, self.snapshot_slot()) {
+            below = below.min(self.snapshot_slot());
+            // The log stays in memory until a snapshot follows the reconfiguration.
+            if !self.is_writing() {
+                self.log_limit.force_next();
+            }
+        }
+        Some(Input::Trim(below))
+    }
+
+    /// The first slot from which this node can serve the whole log to a peer, and knows the members.
+    pub(super) fn first_served(&self, replica: &Replica) -> Slot {
+        self.spill.first_served(replica)
+    }
+
+    /// Reads the commands for a catch-up request, if only the spilled log has the slot `from`.
+    pub(super) fn read_spilled(
+        &mut self,
+        from: Slot,
+        replica: &Replica,
+        archive: &Archive,
+    ) -> Result<Option<Vec<Command>>, ArchiveError> {
+        let trimmed = replica.state().trimmed();
+        if !(self.first_served(replica)..trimmed).contains(&from) {
+            return Ok(None);
+        }
+        let mut commands = archive.read_spilled(from)?;
+        // A file is damaged or missing. The newest snapshot is of no use without the slots after
+        // it, so the peer can get on only with a new one.
+        if commands.is_empty() && from >= self.snapshot_slot() {
+            self.spill.on_gap_below(trimmed);
+            self.log_limit.force_next();
+        }
+        commands.truncate(trimmed.since(from) as usize);
+        Ok(Some(commands))
+    }
+}
+
+/// Cut history.
+impl Compaction {
+    /// The slot from which the stored archive has no gap.
+    pub(super) fn first_stored(&self) -> Slot {
+        self.reclaim.first_stored()
+    }
+
+    /// The first slot of the archive that any stored snapshot needs.
+    pub(super) fn first_needed_entry(&self) -> Slot {
+        self.reclaim.first_needed()
+    }
+
+    /// The slot of the newest snapshot, if it follows a cut. An older one may need removed entries.
+    pub(super) fn newest_cut_snapshot(&self) -> Slot {
+        self.reclaim.newest_cut_snapshot()
+    }
+
+    /// Removes a batch of the cut entries that no snapshot needs, nor a receiver from `needed` on.
+    pub(super) fn remove_cut(
+        &mut self,
+        needed: Option<Slot>,
+        archive: &mut Archive,
+    ) -> Result<(), Arc<ArchiveError>> {
+        self.reclaim.remove(needed, archive)
+    }
+
+    /// Returns the leader, if this node should now ask it to make a snapshot due. `cut` is the part
+    /// of the archive that is cut.
+    pub(super) fn request_snapshot(
+        &mut self,
+        cut: Extent,
+        replica: &Replica,
+        now: u64,
+    ) -> Option<NodeId> {
+        // The snapshot that is being written may be enough, and so may those that the log ahead of
+        // a lagging node has ordered.
+        if !self.holds_history_back(cut) || self.is_writing() || replica.is_behind() {
+            return None;
+        }
+        let leader = replica.leader()?;
+        let election_ticks = replica.config().timing.election_ticks;
+        self.reclaim.may_ask(election_ticks, self.newest_bytes(), now).then_some(leader)
+    }
+
+    /// Proposes a snapshot. Requests of several members within an election timeout share one.
+    pub(super) fn propose_snapshot(&mut self, replica: &Replica, now: u64) -> Option<Input> {
+        let election_ticks = replica.config().timing.election_ticks;
+        if !replica.is_ready() || !self.reclaim.may_propose(election_ticks, now) {
+            return None;
+        }
+        Some(Input::Own(Command::Retain(Retain::Snapshot)))
+    }
+
+    /// Whether a stored snapshot needs entries that are cut by now, and a new one can replace it.
+    fn holds_history_back(&self, cut: Extent) -> bool {
+        self.pace.takes_snapshots() && self.reclaim.first_needed() < cut.end
+    }
+}

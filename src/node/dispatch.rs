@@ -1,0 +1,251 @@
+//! Routes each event, each tick, and each notice of the Paxos core to the component that handles it.
+
+use std::sync::Arc;
+
+use super::clients::refusal;
+use super::node_message::{Action, NodeMessage};
+use super::reads::PendingRead;
+use super::reports::OwnStatus;
+use super::{Error, Event, Node, Output};
+use crate::paxos::{Envelope, Input, Message, NodeId, Notice, Observed, Observer, Rejection, Wal};
+use crate::rsm::{ArchiveError, StateMachine};
+
+impl<W: Wal, M: StateMachine> Node<W, M> {
+    /// Converts an event into actions, or answers it at once.
+    pub(super) fn admit(
+        &mut self,
+        event: Event,
+        actions: &mut Vec<Action>,
+        outputs: &mut Vec<Output>,
+    ) -> Result<(), Arc<ArchiveError>> {
+        match event {
+            // Reports bypass the core.
+            Event::Message(envelope) if self.record_report(&envelope) => (),
+            Event::Message(envelope) => {
+                self.inspect_message(&envelope)?;
+                actions.push(Input::Message(envelope).into());
+            }
+            Event::Request(request) => {
+                actions.extend(self.admit_request(self.executor.admit(request), outputs));
+            }
+            Event::Post(request) => {
+                actions.extend(self.forward(self.executor.admit(request), outputs));
+            }
+            Event::Query { id, body } => {
+                actions.push(self.route_read(PendingRead::Query(id, body)))
+            }
+            // A deposed leader must not renew a lease, so a keep-alive is confirmed like a read.
+            Event::KeepAlive { client, id } => {
+                actions.push(self.route_read(PendingRead::Alive(client, id)));
+            }
+            Event::Lease { id, session } => {
+                actions.push(self.route_read(PendingRead::Lease(id, session)));
+            }
+            Event::End(client) => actions.extend(self.admit_end(client, outputs)),
+            Event::Leave(client) => actions.extend(self.admit_leave(client).map(Action::from)),
+            Event::Tick { elapsed } => self.tick(elapsed, actions)?,
+            Event::Clock(time_ms) => self.on_clock(time_ms),
+            Event::Kept(slot, older) => self.on_snapshot_durable(slot, older, outputs)?,
+            Event::Speaks(node, protocol) => {
+                // A new peer gets a report at once, since it may need it for the majority time.
+                if !self.peers.versions.has_connected(node) {
+                    self.peers.reports.schedule(node);
+                }
+                self.peers.versions.record(node, protocol);
+            }
+            Event::Reset(node) => actions.push(Input::Reset(node).into()),
+            Event::Skip(count) => actions.push(Input::Skip(count).into()),
+            Event::Heal => actions.push(Input::Heal.into()),
+            Event::Handover(target) => actions.push(Input::Handover(target).into()),
+            Event::Change(members) => actions.push(Input::Change(members).into()),
+            Event::Members(at, members) => actions.push(Input::Members(at, members).into()),
+        }
+        Ok(())
+    }
+
+    /// Advances the time of the core and of all components.
+    fn tick(&mut self, elapsed: u64, actions: &mut Vec<Action>) -> Result<(), Arc<ArchiveError>> {
+        self.now = self.now.saturating_add(elapsed);
+        actions.push(Input::Tick { elapsed }.into());
+        self.leasing.tick(self.now);
+        self.clocks.tick(elapsed);
+        self.time_checks.tick(elapsed, &self.executor);
+        self.peers.reports.tick(elapsed, self.replica.config());
+        self.peers.contact.tick(self.now, self.replica.leader().is_some());
+        self.limits.update_space(&self.replica, &self.peers);
+        self.tick_log();
+        self.tick_transfer(actions)?;
+        actions.extend(self.tick_cut_history()?);
+        actions.extend(self.watch_disk(elapsed).map(Action::from));
+        Ok(())
+    }
+
+    /// Records a reading of this node's wall clock.
+    pub(super) fn on_clock(&mut self, clock_ms: u64) {
+        // The peers extrapolate this clock from its last report, which a jump makes wrong.
+        if self.clocks.set(clock_ms) {
+            self.peers.reports.expire_timer();
+        }
+        self.clocks.update(self.replica.config(), &self.peers);
+    }
+
+    /// Records the report in a peer's message. Returns false for any other message.
+    pub(crate) fn record_report(&mut self, envelope: &Envelope) -> bool {
+        let is_report = self.peers.reports.on_message(envelope, self.now);
+        if is_report {
+            self.clocks.update(self.replica.config(), &self.peers);
+        }
+        is_report
+    }
+
+    /// Returns the reports that are due, for the network.
+    pub(crate) fn take_reports(&mut self) -> Vec<Envelope> {
+        let own = OwnStatus {
+            clock_ms: self.clocks.own_ms(),
+            is_short_of_space: self.limits.is_short_of_space(),
+            has_majority_time: self.clocks.has_majority_time(),
+        };
+        self.peers.reports.take_due(own, self.replica.config(), &self.peers.versions, self.now)
+    }
+
+    /// Records the newest version of the service that a connecting peer knows.
+    pub(crate) fn record_version(&mut self, peer: NodeId, newest: u32) {
+        self.versions.record(peer, newest);
+        self.peers.contact.on_message(peer);
+    }
+
+    /// Restarts the timeouts for a peer, because a part of a long message from it has arrived.
+    pub(crate) fn on_partial_message(&mut self, from: NodeId) {
+        self.peers.contact.on_message(from);
+        self.replica.on_partial_message(from);
+        self.transfers.on_partial_message(from, self.now);
+    }
+
+    /// Shows a message to the components, before the core handles it.
+    fn inspect_message(&mut self, envelope: &Envelope) -> Result<(), ArchiveError> {
+        let from = envelope.from;
+        self.peers.contact.on_message(from);
+        if let Message::CatchUp(chunk) = &envelope.message {
+            self.transfers.on_catch_up(from, chunk, self.replica.decided());
+        }
+        if let Message::CatchUpAsk(ask) = &envelope.message {
+            self.transfers.on_catch_up_ask(from, ask.from, self.now);
+            // The core reads no files, so it gets any spilled commands ahead of the request.
+            let archive = self.executor.archive();
+            if let Some(spilled) = self.compaction.read_spilled(ask.from, &self.replica, archive)? {
+                self.replica.serve_trimmed(from, ask.from, spilled);
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles the notices of the Paxos core, such as decisions, and returns the resulting actions.
+    pub(super) fn on_notices(
+        &mut self,
+        notices: Vec<Notice>,
+        outputs: &mut Vec<Output>,
+    ) -> Result<Vec<Action>, Error<W::Error>> {
+        let node = self.replica.config().node;
+        let mut actions = Vec::new();
+        let mut posted = Vec::new();
+        let mut ends = Vec::new();
+        for notice in notices {
+            match notice {
+                Notice::Decided(slot, command) => {
+                    assert!(!self.replica.lacks_state(), "nothing is applied to a dropped state");
+                    self.observer.hear(Observed::Decided(slot));
+                    self.apply_decided(slot, command, outputs)?;
+                }
+                Notice::Queued(client, number) => outputs.push(Output::Queued(client, number)),
+                Notice::Rejected(client, number, why) => {
+                    outputs.push(Output::Rejected(client, number, refusal(why)));
+                }
+                Notice::ReadReady(read, index) => {
+                    // Decided commands wait while another node's snapshot is written to disk. The
+                    // state would then give a stale answer.
+                    let is_late = self.executor.applied() < index;
+                    assert!(
+                        !is_late || self.transfers.is_installing(),
+                        "a read sees all up to its index"
+                    );
+                    let rejection = is_late.then_some(Rejection::Busy);
+                    actions.extend(self.finish_read(read, rejection, outputs));
+                }
+                Notice::ReadRejected(read, why) => {
+                    actions.extend(self.finish_read(read, Some(why), outputs));
+                }
+                Notice::Stranded(peer) => self.on_stranded(peer),
+                Notice::Transfer(from, body) => match NodeMessage::decode(&body) {
+                    Some(NodeMessage::TransferMessage(message)) => {
+                        self.on_transfer_message(from, message, &mut actions, outputs)?;
+                    }
+                    Some(NodeMessage::Post(request)) => posted.push(request),
+                    Some(NodeMessage::End(client)) => ends.push(client),
+                    Some(NodeMessage::ForwardedQuery(id, query)) => {
+                        let read = PendingRead::Follower(from, id, query);
+                        actions.push(self.reads.start(read).into());
+                    }
+                    Some(NodeMessage::Response(id, response)) => {
+                        self.reads.on_response(id, response, self.replica.config());
+                    }
+                    Some(NodeMessage::WantSnapshot) => {
+                        let proposal = self.compaction.propose_snapshot(&self.replica, self.now);
+                        actions.extend(proposal.map(Action::from));
+                    }
+                    // Reports are taken out before the core. A message that cannot be decoded is
+                    // from a later release, and counts as lost.
+                    Some(NodeMessage::Report(_)) | None => (),
+                },
+                Notice::Moved(peer, address) => outputs.push(Output::Moved(peer, address)),
+                Notice::Rejoined => outputs.push(Output::Rejoined),
+                Notice::Differs(difference) => outputs.push(Output::Differs(difference)),
+                Notice::Members(at, members) => outputs.push(Output::Members(at, members)),
+                // After each of these, a vote or an answer of this node could be wrong.
+                Notice::Replaced(_) => return Err(Error::Replaced(node)),
+                Notice::Forgot { by, told, held } => {
+                    return Err(Error::Forgot { node, by, told, held });
+                }
+                Notice::Unadmitted { by, .. } => {
+                    let members = self.replica.config().members;
+                    return Err(Error::Unadmitted { node, by, members });
+                }
+                Notice::Stop(difference) => return Err(Error::Differs(Box::new(difference))),
+                Notice::Removed(since) => return Err(Error::Removed { node, since }),
+            }
+        }
+        let passed = self.executor.take_checkpoints();
+        self.replica.record_applied(self.executor.applied(), passed);
+        actions.extend(self.propose_due_commands().into_iter().map(Action::from));
+        // Forwarded requests come last. The commands applied above may include them, and a request
+        // that is in neither the session table nor the core's queue would be proposed again.
+        for request in posted {
+            actions.extend(self.admit_request(request, outputs));
+        }
+        // A node that no longer leads drops an end. Forwarding it again could make a loop, and the
+        // client retries.
+        if self.replica.is_leading() {
+            for client in ends {
+                actions.extend(self.admit_end(client, outputs));
+            }
+        }
+        self.answer_forwarded(outputs);
+        Ok(actions)
+    }
+
+    /// Returns the commands that a leader issues by itself.
+    fn propose_due_commands(&mut self) -> Vec<Input> {
+        let Node { replica, executor, peers, .. } = self;
+        let time_ms = self.clocks.time_ms();
+        let mut inputs = self.leasing.expire(replica, executor);
+        inputs.extend(self.clocks.set_back_after_restore(replica, executor, &peers.reports));
+        // The first check ends the cuts by log time alone, so it precedes a wake-up for one.
+        inputs.extend(self.time_checks.propose(time_ms, replica, executor, &peers.versions));
+        if let Some(deadline_ms) = executor.deadline()
+            && let Some(ballot) = self.leasing.confirmed_ballot(replica)
+        {
+            inputs.extend(self.deadlines.propose(deadline_ms, time_ms, ballot));
+        }
+        inputs.extend(self.versions.propose_activation(replica, executor, peers));
+        inputs
+    }
+}
