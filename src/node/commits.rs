@@ -115,7 +115,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.persister.stage_settle();
     }
 
-    /// Times the commit in flight. Returns a leadership transfer if this node leads with a slow disk.
+    /// Times the commit in flight. Returns a leadership transfer if this leader's disk is slow.
     pub(super) fn watch_disk(&mut self, elapsed: u64) -> Option<Input> {
         self.disk_watch.tick_decisions(elapsed, &self.replica);
         if self.is_committing() {

@@ -1,4 +1,4 @@
-//! Routes each event, each tick, and each notice of the Paxos core to the component that handles it.
+//! Routes each event, each tick, and each notice of the Paxos core to its handler.
 
 use std::sync::Arc;
 

@@ -102,7 +102,7 @@ impl<M: StateMachine> Planner<'_, M> {
             Retain::Policy(policy, _) => {
                 return Ok(Command::Retain(Retain::Policy(policy, vec![])));
             }
-            // Such a slot is a typing error, or comes from another cluster. It would cut everything.
+            // Such a slot is mistyped or from another cluster, and would cut everything.
             Retain::Before(slot) if slot > self.executor.applied() => {
                 let end = self.executor.applied();
                 return Err(refusal(format!("the log ends at slot {end}, before slot {slot}")));

@@ -259,7 +259,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(())
     }
 
-    /// Returns the answer to a receiver's request, if the message is one and this node can serve it.
+    /// Returns the answer to a receiver's request, if it is one and this node can serve it.
     fn serve(
         &mut self,
         from: NodeId,

@@ -373,7 +373,7 @@ impl Compaction {
         Some(Input::Trim(below))
     }
 
-    /// The first slot from which this node can serve the whole log to a peer, and knows the members.
+    /// The first slot from which this node can serve the whole log, and knows the members.
     pub(super) fn first_served(&self, replica: &Replica) -> Slot {
         self.spill.first_served(replica)
     }

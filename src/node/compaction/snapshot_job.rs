@@ -1,8 +1,8 @@
 //! The work of the snapshot writer: encodes a snapshot, stores it, and prepares its offer.
 //!
-//! [`Output::Draft`](crate::node::Output::Draft) and [`Event::Kept`] carry only bytes and slots. The
-//! node and the writer therefore share a job, through which the writer gets the frozen state, and
-//! the node gets the stored snapshot.
+//! [`Output::Draft`](crate::node::Output::Draft) and [`Event::Kept`] carry only bytes and slots.
+//! The node and the writer therefore share a job, through which the writer gets the frozen state,
+//! and the node gets the stored snapshot.
 
 use std::io::{self, Write};
 use std::path::Path;

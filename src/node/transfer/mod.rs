@@ -14,7 +14,7 @@
 //! |---|---|
 //! | `fetch`, `download` | the receiver: its phases and its source; the data that has arrived |
 //! | `window`, `pacer` | flow control for the link, and for a source that serves clients |
-//! | `stale_state` | the removal of a history that the cluster has cut, before the new one arrives |
+//! | `stale_state` | the removal of cut history, before the new history arrives |
 //! | `source`, `receivers` | the source: its answers; the data that it retains for each receiver |
 //! | `single_requests` | both sides of the protocol of releases before 0.4.0 |
 //! | `message`, `entry_stream` | the wire format |

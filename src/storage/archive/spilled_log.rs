@@ -1,5 +1,5 @@
 //! The files of the spilled log: decided commands that a node with a large state has moved out of
-//! its write-ahead log (see `node/spill.rs`).
+//! its write-ahead log (see `node/compaction/spill.rs`).
 //!
 //! `snapshots/SLOT.log` holds the node's fingerprint, the slot, and the commands from that slot on.
 //! A file is written once. Files may overlap, because a restarted node spills again from the start
