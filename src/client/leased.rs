@@ -9,21 +9,17 @@ use std::time::Duration;
 
 use tokio::sync::broadcast;
 
-use super::{Client, Notice, Options, Refused, Reply, Ticket};
+use super::{Client, ErrorKind, Notice, Options, Refused, Reply, Ticket};
 use crate::cluster::Cluster;
 use crate::net::tls;
 use crate::paxos::{ClientId, Slot};
 use crate::wire::service_message::ServiceMessage;
 
-/// The reason why a call failed.
+/// The reason why a call failed. [`Error::kind`] gives the cause.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// No answer arrived in time.
-    #[error(
-        "no quorum answered within {} (see `indelible status -f FILE`). {}",
-        humantime::format_duration(*.0),
-        crate::cluster::LOST_MAJORITY
-    )]
+    #[error("{}. {}", no_quorum_within(*.0), crate::cluster::LOST_MAJORITY)]
     Silent(Duration),
     /// The session has ended. The locks of the session are free or belong to another session.
     #[error(
@@ -41,11 +37,45 @@ pub enum Error {
     Refused(Refused),
 }
 
+impl Error {
+    /// Returns the cause of the error.
+    #[must_use]
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Error::Silent(_) => ErrorKind::TimedOut,
+            Error::Over => ErrorKind::SessionEnded,
+            Error::Foreign => ErrorKind::UnreadableReply,
+            Error::Client(error) => error.kind(),
+            Error::Refused(_) => ErrorKind::Refused,
+        }
+    }
+
+    /// Whether the command of the failed call may have been applied, or may still be. If this is
+    /// false, it is safe to repeat the call.
+    ///
+    /// A call that waits for locks sends several commands. False then means that none of them has
+    /// acquired the locks, although an earlier one may have registered the session as waiting.
+    #[must_use]
+    pub fn may_have_been_applied(&self) -> bool {
+        match self.kind() {
+            // A call may send a query after its command, as the closing of a poll does.
+            ErrorKind::HistoryGone => true,
+            kind => kind.may_have_been_applied(),
+        }
+    }
+}
+
+/// Returns the first sentence of [`Error::Silent`]: the symptom, without the advice.
+pub(crate) fn no_quorum_within(timeout: Duration) -> String {
+    let timeout = humantime::format_duration(timeout);
+    format!("no quorum answered within {timeout} (see `indelible status -f FILE`)")
+}
+
 impl From<super::Error> for Error {
     fn from(error: super::Error) -> Error {
-        match error {
-            super::Error::UnknownSession => Error::Over,
-            super::Error::TooLong(_) | super::Error::Closed => Error::Client(error),
+        match error.kind() {
+            ErrorKind::SessionEnded => Error::Over,
+            _ => Error::Client(error),
         }
     }
 }
@@ -115,8 +145,8 @@ impl Session {
         let refusal = || self.client.refusal().map(Error::Refused);
         match self.client.within(self.timeout, call).await {
             // A client is closed if a member denies one of its requests.
-            Some(Err(super::Error::Closed)) => {
-                Err(refusal().unwrap_or(Error::Client(super::Error::Closed)))
+            Some(Err(error)) if error.kind() == ErrorKind::Closed => {
+                Err(refusal().unwrap_or(Error::Client(error)))
             }
             Some(done) => Ok(done?),
             None => Err(refusal().unwrap_or(Error::Silent(self.timeout))),

@@ -33,6 +33,7 @@ mod diagnosis;
 mod directory;
 mod discovery;
 mod driver;
+mod error;
 mod feed;
 mod holdback;
 mod inquiry;
@@ -62,7 +63,6 @@ use tokio::time::{Instant, timeout};
 use crate::cluster::Cluster;
 use crate::net::tls;
 use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
-use crate::rsm::Shortage;
 use crate::wire::client::Entry;
 use crate::wire::drop::Loss;
 use crate::wire::frame::BODY_BYTES_MAX;
@@ -72,6 +72,7 @@ pub(crate) use diagnosis::Diagnosis;
 pub(crate) use directory::{current, pin_members};
 pub(crate) use discovery::MemberAnswer;
 pub use discovery::{Present, View};
+pub use error::{Error, ErrorKind};
 pub use lease::Lease;
 pub use link::LinkError;
 pub use probe::Probe;
@@ -150,68 +151,6 @@ const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The maximum number of unread notices. If more notices arrive, the oldest are lost.
 const NOTICES_MAX: usize = 256;
-
-/// The reason why a request failed permanently.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Error {
-    /// The cluster has forgotten this session, so it is unknown whether the request was applied.
-    #[error("the cluster has forgotten this session")]
-    UnknownSession,
-    /// The request was not sent, because its size, given in bytes, exceeds the limit. Small
-    /// numbers have other meanings: see [`Error::REPLY_TOO_LONG`], [`Error::HISTORY_GONE`] and
-    /// [`Error::is_lack_of_room`].
-    #[error("{}", too_long(*.0))]
-    TooLong(usize),
-    /// The client is closed.
-    #[error("the client is closed")]
-    Closed,
-}
-
-impl Error {
-    /// The reply to a command or query exceeds the frame limit of 1 MiB. **A command was still
-    /// applied**, and the session remains usable. This constant also works as a pattern.
-    pub const REPLY_TOO_LONG: Error = Error::TooLong(0);
-
-    /// A query has asked for history that retention has cut. [`Client::first_slot`] says where the
-    /// history begins. The session remains usable. This constant also works as a pattern.
-    pub const HISTORY_GONE: Error = Error::TooLong(GONE);
-
-    /// The cluster has refused the command, because its disks are almost full. This constant also
-    /// works as a pattern.
-    pub const DISK_FULL: Error = Error::of_shortage(Shortage::Disk);
-
-    /// Whether the cluster has refused the command, because its disks or one of its tables are
-    /// full. The command has no effect, and may be sent again later. The message names the remedy.
-    #[must_use]
-    pub fn is_lack_of_room(&self) -> bool {
-        self.shortage().is_some()
-    }
-
-    const fn of_shortage(shortage: Shortage) -> Error {
-        Error::TooLong(shortage as usize)
-    }
-
-    /// The resource for whose lack the cluster has refused the command.
-    pub(crate) fn shortage(&self) -> Option<Shortage> {
-        if let Error::TooLong(number) = self { Shortage::of_number(*number) } else { None }
-    }
-}
-
-/// The number that stands for [`Error::HISTORY_GONE`]. No request of this size is too long.
-const GONE: usize = 1000;
-
-fn too_long(request_bytes: usize) -> String {
-    if let Some(shortage) = Shortage::of_number(request_bytes) {
-        return shortage.to_string();
-    }
-    match request_bytes {
-        0 => "the service has executed the request, but its reply exceeds 1 MiB".to_owned(),
-        GONE => "the query asks for history that retention has cut".to_owned(),
-        _ => {
-            format!("a request of {request_bytes} bytes is too long: the limit is {BODY_BYTES_MAX}")
-        }
-    }
-}
 
 /// The answer to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -499,7 +438,7 @@ impl Client {
     }
 
     /// The first slot of the cluster's history, as the nodes have last reported it. Retention has
-    /// cut all earlier entries. The value is up to date after [`Error::HISTORY_GONE`].
+    /// cut all earlier entries. The value is up to date after [`ErrorKind::HistoryGone`].
     #[must_use]
     pub fn first_slot(&self) -> Slot {
         Slot(self.first_slot.load(Ordering::SeqCst))
@@ -603,7 +542,8 @@ impl Ticket {
     /// # Errors
     ///
     /// Fails if no reply can arrive, or if the cluster [has no room](Error::is_lack_of_room) for
-    /// the command. With [`Error::REPLY_TOO_LONG`], the request was still applied.
+    /// the command. After some errors, the command
+    /// [may still have been applied](Error::may_have_been_applied).
     pub async fn reply(self) -> Result<Reply, Error> {
         self.reply.await.unwrap_or(Err(Error::Closed))
     }

@@ -7,7 +7,6 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::paxos::Slot;
-use crate::rsm::Shortage;
 use crate::services::all::Refusal;
 
 /// The challenges of a 401. Some clients send a password only after the second one.
@@ -132,16 +131,6 @@ impl From<Refusal> for Error {
             _ => Code::BadRequest,
         };
         code.with(refusal.to_string())
-    }
-}
-
-impl From<Shortage> for Error {
-    fn from(shortage: Shortage) -> Error {
-        let code = match shortage {
-            Shortage::Disk | Shortage::HistoryIndex => Code::StorageFull,
-            Shortage::Locks | Shortage::Sessions => Code::Limit,
-        };
-        code.with(shortage.to_string())
     }
 }
 

@@ -28,7 +28,7 @@ use super::service::{CALL_TIMEOUT, ServiceClient, decode, unavailable};
 use super::sse::{self, Output, RETRY_DELAY};
 use super::unused::{NoVersion, UnusedBody};
 use super::{Gateway, digest};
-use crate::client::{self, Client};
+use crate::client::{self, Client, ErrorKind};
 use crate::net::tls;
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::client::TTL_DEFAULT;
@@ -424,7 +424,7 @@ impl<'a> Hold<'a> {
     ) -> Result<T, Error> {
         match self.client.within(CALL_TIMEOUT, call).await {
             Some(Ok(done)) => Ok(done),
-            Some(Err(client::Error::UnknownSession)) => Err(over()),
+            Some(Err(error)) if error.kind() == ErrorKind::SessionEnded => Err(over()),
             Some(Err(error)) if error.is_lack_of_room() => Err(Code::Limit.with(error.to_string())),
             Some(Err(_)) | None => Err(unavailable(&self.client)),
         }

@@ -18,10 +18,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::deadline::LogClock;
 use super::error::{Code, Error};
 use super::position::LogName;
-use crate::client::{self, Client, ClientStatus, Lease, Options, Probe};
+use crate::client::{self, Client, ClientStatus, ErrorKind, Lease, Options, Probe};
 use crate::cluster::Cluster;
 use crate::paxos::{ClientId, Slot};
-use crate::rsm::Shortage;
 use crate::wire::codec;
 
 /// The time that a call waits for the cluster before it fails.
@@ -223,17 +222,33 @@ async fn call_shared<T>(
     limit: Duration,
     call: impl Future<Output = Result<T, client::Error>>,
 ) -> Result<T, Error> {
-    let shortage = match client.within(limit, call).await {
+    let discard_session = || {
+        lock(shared).take_if(|current| Arc::ptr_eq(current, client));
+    };
+    let error = match client.within(limit, call).await {
         Some(Ok(done)) => return Ok(done),
-        Some(Err(client::Error::HISTORY_GONE)) => return Err(Error::gone(client.first_slot())),
-        Some(Err(error)) => error.shortage(),
-        None => None,
+        Some(Err(error)) => error,
+        None => {
+            discard_session();
+            return Err(unavailable(client));
+        }
     };
     // A session outlives the refusal of a command, unless the session itself had no room.
-    if matches!(shortage, None | Some(Shortage::Sessions)) {
-        lock(shared).take_if(|current| Arc::ptr_eq(current, client));
-    }
-    Err(shortage.map_or_else(|| unavailable(client), Error::from))
+    Err(match error.kind() {
+        ErrorKind::HistoryGone => Error::gone(client.first_slot()),
+        ErrorKind::DiskFull | ErrorKind::HistoryIndexFull => {
+            Code::StorageFull.with(error.to_string())
+        }
+        ErrorKind::LocksFull => Code::Limit.with(error.to_string()),
+        ErrorKind::SessionsFull => {
+            discard_session();
+            Code::Limit.with(error.to_string())
+        }
+        _ => {
+            discard_session();
+            unavailable(client)
+        }
+    })
 }
 
 /// Returns the 503 error for a call that timed out or that the nodes refused.

@@ -40,7 +40,14 @@ fn remedy(reason: Reason) -> Option<&'static str> {
 
 /// Returns the usage error for a change that is invalid for the current members.
 pub(crate) fn impossible(why: &Impossible) -> Failure {
-    Failure::new(Status::Usage, with_remedy(&why.to_string()))
+    let reason = match why {
+        Impossible::Member(_) => Some(Reason::AlreadyMember),
+        Impossible::OtherId { .. } => Some(Reason::OtherId),
+        Impossible::Last(_) => Some(Reason::LastReplica),
+        Impossible::Witnesses { .. } => Some(Reason::TooManyWitnesses),
+        Impossible::OtherKind(..) | Impossible::NoMember(..) => None,
+    };
+    Failure::new(Status::Usage, with_remedy(reason, &why.to_string()))
 }
 
 /// Returns the failure for the case that no node reported the current members.
@@ -52,8 +59,8 @@ pub(crate) fn no_answer(cluster: &Cluster) -> Failure {
     unanswered::no_quorum(&line)
 }
 
-fn with_remedy(sentence: &str) -> String {
-    match Reason::parse(sentence).and_then(remedy) {
+fn with_remedy(reason: Option<Reason>, sentence: &str) -> String {
+    match reason.and_then(remedy) {
         Some(remedy) => format!("{sentence}. {remedy}"),
         None => sentence.to_owned(),
     }
@@ -68,14 +75,16 @@ impl From<ChangeError> for Failure {
     fn from(error: ChangeError) -> Failure {
         match &error {
             ChangeError::Refused(why) => {
-                unanswered::with_reason(Reason::parse(why), &with_remedy(why))
+                let reason = Reason::parse(why);
+                unanswered::with_reason(reason, &with_remedy(reason, why))
             }
             ChangeError::NoAnswer(cause) => {
                 // The cause may be that a member refuses the connection.
                 let failure = unanswered::with_reason(Reason::parse(cause), &error.to_string());
-                match failure.is(Status::Unavailable) {
-                    true => unanswered::no_quorum(&failure.to_string()),
-                    false => failure,
+                if failure.is(Status::Unavailable) {
+                    unanswered::no_quorum(&failure.to_string())
+                } else {
+                    failure
                 }
             }
         }
@@ -146,7 +155,26 @@ mod tests {
         // The text of these refusals already includes the advice.
         let other_kind = Impossible::OtherKind(one, true).into();
         for why in [Unchanged::EarlierRelease(one), Unchanged::Unheard(one, two), other_kind] {
-            assert_eq!(with_remedy(&why.to_string()), why.to_string());
+            let why = why.to_string();
+            assert_eq!(with_remedy(Reason::parse(&why), &why), why);
+        }
+    }
+
+    /// Fails if a change that the command itself rejects gets other advice than the leader's
+    /// refusal of the same change.
+    #[test]
+    fn an_impossible_change_gets_the_advice_of_its_refusal() {
+        let [one, two] = [NodeId(1), NodeId(2)];
+        for why in [
+            Impossible::Member(one),
+            Impossible::OtherId { next: two, given: one },
+            Impossible::Last(one),
+            Impossible::Witnesses { witnesses: 1, members: 2 },
+            Impossible::OtherKind(one, true),
+            Impossible::NoMember(one, vec![two]),
+        ] {
+            let refusal = Failure::from(ChangeError::Refused(why.to_string()));
+            assert_eq!(impossible(&why).to_string(), refusal.to_string());
         }
     }
 

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::client::{Client, Error, Probe};
+use crate::client::{Client, Error, ErrorKind, Probe};
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::services::chat::{History, HistoryAsk};
@@ -36,7 +36,7 @@ pub(super) async fn last(client: &Client, cluster: &Cluster, lines: usize) -> Re
         loop {
             let from = from.max(client.first_slot());
             match client.query(codec::encode(&HistoryAsk { from }).into()).await {
-                Err(Error::HISTORY_GONE) => (),
+                Err(error) if error.kind() == ErrorKind::HistoryGone => (),
                 // An answer that cannot be decoded has no lines.
                 answer => return Ok(codec::decode::<History>(&answer?).unwrap_or_default()),
             }

@@ -196,7 +196,7 @@ impl Interactive<'_> {
         self.acknowledged_at = Instant::now();
         let pending = self.pending.take();
         let reply = match reply {
-            Err(error) if error.is_lack_of_room() => {
+            Err(error) if !error.may_have_been_applied() => {
                 self.terminal.print(&format!("-- not taken: {error}")).await;
                 self.send_next().await;
                 return Ok(());

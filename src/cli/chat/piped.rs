@@ -21,7 +21,7 @@ use super::history;
 use super::lines::Delivery;
 use super::{ChatArgs, Start};
 use crate::cli::common::exit::{Failure, Status};
-use crate::client::{Client, Error};
+use crate::client::{Client, ErrorKind};
 use crate::cluster::Cluster;
 use crate::text::{ReadError, Reader};
 use crate::wire::frame::BODY_BYTES_MAX;
@@ -123,7 +123,7 @@ impl Pipe<'_> {
                     self.awaited.is_reading_paused = false;
                     match ticket {
                         Ok(ticket) => self.awaited.add(ticket),
-                        Err(error @ Error::TooLong(_)) => {
+                        Err(error) if error.kind() == ErrorKind::RequestTooLong => {
                             self.refuse(&format!("line {number}: {error}"));
                         }
                         Err(error) => return Err(Failure::new(Status::Internal, error)),

@@ -77,24 +77,38 @@ pub struct Failure {
     code: u8,
     /// `None` if the reason was printed already.
     line: Option<String>,
+    /// If the line blames a missing quorum: its first sentence, to which a diagnosis can add
+    /// better advice.
+    quorum_symptom: Option<String>,
 }
 
 impl Failure {
     /// Returns a failure with this status and reason.
     pub fn new(status: Status, line: impl fmt::Display) -> Failure {
-        Failure { code: status as u8, line: Some(line.to_string().replace('\n', " ")) }
+        let line = line.to_string().replace('\n', " ");
+        Failure { code: status as u8, line: Some(line), quorum_symptom: None }
     }
 
     /// Returns a failure whose reason was printed already.
     #[must_use]
     pub fn silent(code: u8) -> Failure {
-        Failure { code, line: None }
+        Failure { code, line: None, quorum_symptom: None }
     }
 
     /// Returns the same failure with another exit status.
     #[must_use]
     pub fn with_code(self, code: u8) -> Failure {
         Failure { code, ..self }
+    }
+
+    /// Records that the failure blames a missing quorum, for this symptom.
+    pub(crate) fn blaming_quorum(self, symptom: &str) -> Failure {
+        Failure { quorum_symptom: Some(symptom.to_owned()), ..self }
+    }
+
+    /// Returns the symptom, if the failure blames a missing quorum.
+    pub(crate) fn quorum_symptom(&self) -> Option<&str> {
+        self.quorum_symptom.as_deref()
     }
 
     /// Whether the failure has this exit status.

@@ -1,7 +1,7 @@
 //! Builds the error message and exit status for a request that was refused or timed out.
 
 use super::exit::{Failure, Status};
-use crate::client::{Client, Diagnosis, Error, LinkError, Refused};
+use crate::client::{Client, Diagnosis, Error, ErrorKind, LinkError, Refused, leased};
 use crate::cluster::{Cluster, LOST_MAJORITY};
 use crate::text::terminal::harmless;
 use crate::wire::reason::{Kind, Reason};
@@ -24,22 +24,29 @@ pub(crate) fn by_diagnosis(diagnosis: &Diagnosis, what: &str) -> Failure {
 /// If `failure` blames a lost majority, asks the members for the real cause and corrects the
 /// advice. Returns other failures unchanged.
 pub(crate) async fn diagnosed(cluster: &Cluster, failure: Failure) -> Failure {
-    let line = failure.to_string();
-    if !failure.is(Status::Unavailable) || !line.ends_with(LOST_MAJORITY) {
-        return failure;
-    }
+    let Some(symptom) = failure.quorum_symptom() else { return failure };
     let diagnosis = Diagnosis::of(cluster).await;
     if diagnosis.has_majority() {
         return by_diagnosis(&diagnosis, "no answer in time");
     }
-    let symptom = line.split(". ").next().unwrap_or_default();
     Failure::new(Status::Unavailable, format!("{symptom}. {}", diagnosis.advice()))
 }
 
 /// Returns the failure of a command that found no majority, with the remedies.
-pub(crate) fn no_quorum(line: &str) -> Failure {
-    let line = format!("{line}. Start the nodes that are down first. {LOST_MAJORITY}");
-    Failure::new(Status::Unavailable, line)
+pub(crate) fn no_quorum(symptom: &str) -> Failure {
+    let line = format!("{symptom}. Start the nodes that are down first. {LOST_MAJORITY}");
+    Failure::new(Status::Unavailable, line).blaming_quorum(symptom)
+}
+
+/// Prepares the failure for the `error` of a lock or poll client to be [`diagnosed`], if that error
+/// is a timeout.
+pub(crate) fn blame_quorum_if_timed_out(failure: Failure, error: &leased::Error) -> Failure {
+    match error {
+        leased::Error::Silent(timeout) => {
+            failure.blaming_quorum(&leased::no_quorum_within(*timeout))
+        }
+        _ => failure,
+    }
 }
 
 /// Returns the failure of a command that asked each member and got these errors.
@@ -73,15 +80,30 @@ pub(crate) fn with_reason(reason: Option<Reason>, line: &str) -> Failure {
 /// Returns the failure for a permanent client error. If a member's refusal closed the client, the
 /// message is that refusal.
 pub(crate) fn by_error(client: &Client, error: &Error) -> Failure {
-    if let (Error::Closed, Some(refused)) = (error, client.refusal()) {
+    if error.kind() == ErrorKind::Closed
+        && let Some(refused) = client.refusal()
+    {
         return Failure::new(status(&refused), harmless(refused.cause.as_bytes()));
     }
-    let status = match error {
-        error if error.is_lack_of_room() => Status::Disk,
-        Error::TooLong(_) => Status::Usage,
-        Error::UnknownSession | Error::Closed => Status::Unavailable,
-    };
+    let status = status_of_kind(error.kind()).unwrap_or(Status::Unavailable);
     Failure::new(status, harmless(error.to_string().as_bytes()))
+}
+
+/// Returns the exit status for a client error of this kind, or `None` if the status depends on the
+/// command or on a member's refusal.
+pub(crate) fn status_of_kind(kind: ErrorKind) -> Option<Status> {
+    match kind {
+        ErrorKind::DiskFull
+        | ErrorKind::HistoryIndexFull
+        | ErrorKind::LocksFull
+        | ErrorKind::SessionsFull => Some(Status::Disk),
+        ErrorKind::RequestTooLong | ErrorKind::ReplyTooLong | ErrorKind::HistoryGone => {
+            Some(Status::Usage)
+        }
+        ErrorKind::TimedOut => Some(Status::Unavailable),
+        ErrorKind::UnreadableReply => Some(Status::Config),
+        ErrorKind::SessionEnded | ErrorKind::Closed | ErrorKind::Refused => None,
+    }
 }
 
 /// Returns the failure of a message that the chat room has refused for this reason.
@@ -132,6 +154,20 @@ mod tests {
         assert_eq!(nobody, format!("no quorum: 0 of 2. {start}. {LOST_MAJORITY}"));
         let both = by_members([&dead, &full], "0 of 2");
         assert_eq!(both.to_string(), "a:1 refuses: it is full\\u{1b}: 0 of 2");
+    }
+
+    /// Fails if a timeout gets no diagnosis, or if a diagnosis is decided by the text of a failure.
+    #[test]
+    fn only_a_missing_quorum_is_diagnosed() {
+        let silent = leased::Error::Silent(std::time::Duration::from_secs(2));
+        let plain = || Failure::new(Status::Unavailable, &silent);
+        assert_eq!(plain().quorum_symptom(), None);
+        let symptom = "no quorum answered within 2s (see `indelible status -f FILE`)";
+        let timed_out = blame_quorum_if_timed_out(plain(), &silent);
+        assert_eq!(timed_out.quorum_symptom(), Some(symptom));
+        assert_eq!(timed_out.to_string(), format!("{symptom}. {LOST_MAJORITY}"));
+        assert_eq!(blame_quorum_if_timed_out(plain(), &leased::Error::Over).quorum_symptom(), None);
+        assert_eq!(no_quorum("no member leads").quorum_symptom(), Some("no member leads"));
     }
 
     /// Fails unless transient errors exit as "no quorum", and configuration and permission errors

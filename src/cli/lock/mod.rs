@@ -386,12 +386,8 @@ impl From<&Error> for Status {
     fn from(error: &Error) -> Status {
         match error {
             Error::Refused(refused) => unanswered::status(refused),
-            Error::Silent(_) => Status::Unavailable,
             Error::Over => Status::LockLost,
-            Error::Foreign => Status::Config,
-            Error::Client(error) if error.is_lack_of_room() => Status::Disk,
-            Error::Client(crate::client::Error::TooLong(_)) => Status::Usage,
-            Error::Client(_) => Status::Internal,
+            error => unanswered::status_of_kind(error.kind()).unwrap_or(Status::Internal),
         }
     }
 }

@@ -13,6 +13,7 @@ use super::descendants::Running;
 use super::nested::WaitEdge;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
+use crate::cli::common::unanswered;
 use crate::cli::write_line;
 use crate::paxos::{ClientId, NodeId, Slot};
 use crate::services::lock::client::{Error, LockClient, Outcome};
@@ -104,7 +105,10 @@ impl Output {
         let status = Status::from(error);
         let object =
             json!({ "result": "failed", "status": status as u8, "why": error.to_string() });
-        self.failure(status, &harmless(error.to_string().as_bytes()), &object, has_command)
+        let line = harmless(error.to_string().as_bytes());
+        let failure = self.failure(status, &line, &object, has_command);
+        // In JSON mode the error is printed already, and the failure may be that of the printing.
+        if self.json { failure } else { unanswered::blame_quorum_if_timed_out(failure, error) }
     }
 
     /// Returns a failure with `line` as its message. In JSON mode, prints `object` instead, on

@@ -129,13 +129,10 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let status = match &error {
             Error::Refused(refused) => unanswered::status(refused),
-            Error::Silent(_) => Status::Unavailable,
-            Error::Foreign => Status::Config,
-            Error::Client(error) if error.is_lack_of_room() => Status::Disk,
-            Error::Client(crate::client::Error::TooLong(_)) => Status::Usage,
-            Error::Over | Error::Client(_) => Status::Internal,
+            error => unanswered::status_of_kind(error.kind()).unwrap_or(Status::Internal),
         };
-        Failure::new(status, harmless(error.to_string().as_bytes()))
+        let failure = Failure::new(status, harmless(error.to_string().as_bytes()));
+        unanswered::blame_quorum_if_timed_out(failure, &error)
     }
 }
 

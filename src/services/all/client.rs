@@ -8,7 +8,7 @@
 use super::messages::{Holder, PAGE_ITEMS_MAX, PollId};
 use super::moderation::{Activity, Author, NameRow, Settings};
 use super::{Actor, Answer, Command, Line, Lines, Member, Name, Poll, Query, Refusal, Reply};
-use crate::client::{self, Client, Options};
+use crate::client::{self, Client, ErrorKind, Options};
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::wire::service_message::ServiceMessage;
@@ -90,7 +90,7 @@ impl RoomClient {
 
     pub(crate) async fn line(&self, slot: Slot) -> Result<Option<Line>, Error> {
         let mut page = match self.lines(&Query::From { from: slot, limit: 1 }).await {
-            Err(Error::Client(client::Error::HISTORY_GONE)) => return Ok(None),
+            Err(Error::Client(error)) if error.kind() == ErrorKind::HistoryGone => return Ok(None),
             page => page?,
         };
         Ok(page.lines.pop().filter(|(found, _)| *found == slot).map(|(_, line)| line))

@@ -8,7 +8,7 @@ use super::person::sentence;
 use super::query_client::QueryClient;
 use super::text::check_line;
 use super::{Hub, frames::Line, session::own_id};
-use crate::client;
+use crate::client::ErrorKind;
 use crate::cluster::Service;
 use crate::paxos::{ClientId, Slot};
 use crate::services::all::client::{Error, RoomClient};
@@ -62,7 +62,7 @@ impl Backend for RoomClient {
             loop {
                 from = from.max(self.0.first_slot());
                 let page = match self.lines(&Query::From { from, limit: PAGE_LINES }).await {
-                    Err(Error::Client(client::Error::HISTORY_GONE)) => continue,
+                    Err(Error::Client(error)) if error.kind() == ErrorKind::HistoryGone => continue,
                     page => page.ok()?,
                 };
                 let span = Span::of_room(&page);

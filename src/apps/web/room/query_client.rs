@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::client::{self, Client, Options};
+use crate::client::{self, Client, ErrorKind, Options};
 use crate::cluster::{Cluster, Service};
 use crate::paxos::{NodeId, Slot};
 use crate::services::chat::{History, HistoryAsk};
@@ -40,7 +40,7 @@ impl QueryClient {
         let answer = loop {
             let query = codec::encode(&HistoryAsk { from: from.max(self.client.first_slot()) });
             match self.client.query(query.into()).await {
-                Err(client::Error::HISTORY_GONE) => (),
+                Err(error) if error.kind() == ErrorKind::HistoryGone => (),
                 answer => break answer.ok()?,
             }
         };

@@ -27,7 +27,7 @@ use super::session::Session;
 use super::socket::{self, ALIVE, ActionId, End, Incoming, Out, Outgoing, throttle};
 use super::voter::Voter;
 use crate::apps::web::site;
-use crate::client::{self, Ticket};
+use crate::client::{self, ErrorKind, Ticket};
 use crate::net::limits::RateLimit;
 use crate::paxos::Slot;
 use crate::services::all::Refusal;
@@ -242,9 +242,9 @@ impl AdmittedPage<'_> {
                     let refused = body.as_deref().and_then(Refusal::of_reply);
                     (body.map(|_| slot.0), refused.map(sentence))
                 }
-                Err(error) if error.is_lack_of_room() => (None, Some(sentence(error))),
+                Err(error) if !error.may_have_been_applied() => (None, Some(sentence(error))),
                 // The page has numbered its lines for another log, or its session was evicted.
-                Err(client::Error::UnknownSession) => return End::anew(),
+                Err(error) if error.kind() == ErrorKind::SessionEnded => return End::anew(),
                 Err(_) => break,
             };
             self.hub.line_sent.notify_one();
