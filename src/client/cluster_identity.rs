@@ -34,6 +34,7 @@ impl ClusterIdentity {
     /// Returns the reason why the client must not use this node.
     pub(super) fn compare(&mut self, cluster: &str, node: &Introduction) -> Result<(), String> {
         let cluster = cluster.strip_suffix(crate::cluster::ALL_SUFFIX).unwrap_or(cluster);
+        // A node without an introduction names neither its members nor its service.
         if let Some(wanted) = self.service
             && node.members.is_some()
             && node.service != wanted
@@ -52,6 +53,7 @@ impl ClusterIdentity {
             );
             return Err(Reason::OtherCluster.format(&[&difference]));
         }
+        // Only an accepted node is believed, or a foreign cluster would become the known one.
         self.stores.learn(&node.stores);
         Ok(())
     }

@@ -16,25 +16,35 @@ pub(crate) struct Diagnosis {
     silent: Vec<NodeId>,
     /// The number of members that answer, and whose votes count.
     voters: usize,
-    /// The leader, and the first hole in its log.
-    leader: Option<(NodeId, Option<Slot>)>,
+    leader: Option<Leader>,
+}
+
+/// The member that reports itself as leader.
+#[derive(Clone, Copy, Debug)]
+struct Leader {
+    node: NodeId,
+    /// The first hole in its log.
+    hole: Option<Slot>,
 }
 
 impl Diagnosis {
     /// Asks all members for their status.
     pub(crate) async fn of(cluster: &Cluster) -> Diagnosis {
         let (cluster, mut reports) = admin::reports(cluster, admin::TIMEOUT).await;
+        // Learners report too, but do not count towards a quorum.
         reports.retain(|report| cluster.member(report.member.id).is_some());
         let silent = reports.iter().filter(|it| it.status.is_err()).map(|it| it.member.id);
         let answers = reports.iter().filter_map(|report| report.status.as_ref().ok());
         let voters = answers.clone().filter(|it| it.votes).count();
+        // A deposed leader may not have noticed its successor yet.
         let leader = answers.filter(|it| it.role == Role::Leader).max_by_key(|it| it.ballot);
         Diagnosis {
             members: reports.len(),
             quorum: cluster.quorum(),
             silent: silent.collect(),
             voters,
-            leader: leader.map(|it| (it.node, it.holes.first().map(|(from, _)| *from))),
+            leader: leader
+                .map(|it| Leader { node: it.node, hole: it.holes.first().map(|(from, _)| *from) }),
         }
     }
 
@@ -44,7 +54,7 @@ impl Diagnosis {
 
     /// Returns sentences with the cause and the remedy.
     pub(crate) fn advice(&self) -> String {
-        let (members, quorum) = (self.members, self.quorum);
+        let Diagnosis { members, quorum, .. } = *self;
         let answering = members - self.silent.len();
         if answering == 0 {
             let start = "No node answers: start the nodes, or check their addresses";
@@ -59,11 +69,11 @@ impl Diagnosis {
             );
         }
         let cause = match self.leader {
-            Some((NodeId(node), Some(slot))) => format!(
+            Some(Leader { node: NodeId(node), hole: Some(slot) }) => format!(
                 "node {node} has left slot {slot} empty. Later slots wait until the next view \
                  fills it"
             ),
-            Some((NodeId(node), None)) => {
+            Some(Leader { node: NodeId(node), hole: None }) => {
                 format!("their leader, node {node}, is slow or has only just taken over")
             }
             None if self.voters < quorum => format!(
@@ -96,7 +106,7 @@ mod tests {
             "{few}"
         );
         assert!(advice(&[0], None).starts_with("2 of 3 nodes answer, but nobody leads"));
-        let hole = advice(&[], Some((NodeId(1), Some(Slot(4)))));
+        let hole = advice(&[], Some(Leader { node: NodeId(1), hole: Some(Slot(4)) }));
         assert!(
             hole.starts_with("3 of 3 nodes answer, but node 1 has left slot 4 empty"),
             "{hole}"

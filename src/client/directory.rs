@@ -62,11 +62,13 @@ fn addresses(members: &[Member]) -> impl Iterator<Item = (NodeId, String)> {
 impl Directory {
     /// Returns the entry of a cluster, or a new one.
     pub(super) fn of(cluster: &Cluster) -> Directory {
-        let (identity, seen) = (cluster.identity(), addresses(&cluster.nodes).collect());
+        let identity = cluster.identity();
+        let seen = addresses(&cluster.nodes).collect();
         let mut entries = lock(&ENTRIES);
         entries.retain(|entry| entry.strong_count() > 0);
         let known = entries.iter().filter_map(Weak::upgrade).find(|entry| {
             let entry = lock(entry);
+            // Unrelated clusters may have the same name, and must not get each other's members.
             entry.identity == identity && !entry.seen.is_disjoint(&seen)
         });
         Directory(known.unwrap_or_else(|| {
@@ -81,7 +83,8 @@ impl Directory {
         let mut entry = lock(&self.0);
         if configuration > entry.configuration {
             entry.seen.extend(addresses(members));
-            (entry.configuration, entry.members) = (configuration, members.to_vec());
+            entry.configuration = configuration;
+            entry.members = members.to_vec();
         }
     }
 
@@ -106,8 +109,16 @@ impl Directory {
     pub(super) fn replace_hint(&self, old: Option<Hint>, new: Option<Hint>) {
         let mut entry = lock(&self.0);
         let other = entry.hint.filter(|hint| Some(*hint) != old);
-        let is_direct = |other: &Hint| new.is_some_and(|new| new.leader == other.node);
-        entry.hint = other.filter(is_direct).filter(|it| it.node == it.leader).or(new).or(other);
+        entry.hint = match (other, new) {
+            // A direct connection proves that the leader is reachable, so no detour replaces it.
+            (Some(other), Some(new))
+                if other.node == other.leader && other.leader == new.leader =>
+            {
+                Some(other)
+            }
+            (_, Some(new)) => Some(new),
+            (other, None) => other,
+        };
     }
 
     pub(super) fn inquiry(&self, suspect: NodeId) -> Arc<SharedInquiry> {
@@ -126,6 +137,7 @@ impl Directory {
         // If the file is replaced between the two reads, `configuration` is too low: harmless.
         let Ok(Some(configuration)) = Cluster::configuration_in(&file) else { return };
         let identity = lock(&self.0).identity.clone();
+        // The file may describe another cluster by now.
         if let Some(cluster) = Cluster::read(&file).ok().filter(|it| it.identity() == identity) {
             self.report(configuration, &cluster.nodes);
         }

@@ -52,11 +52,13 @@ impl Present {
     /// Queries the members in a cluster file, and any further members that they report, until a
     /// majority has answered. After `timeout`, returns the newest configuration seen so far.
     pub async fn ask(cluster: &Cluster, timeout: Duration) -> Present {
-        let (mut present, mut answered) =
-            (Present::in_log(&current(cluster), None), BTreeSet::new());
+        let mut present = Present::in_log(&current(cluster), None);
+        let mut answered = BTreeSet::new();
         let asking = present.ask_until(timeout, |present, answer| {
             // Release 0.1.0 reports no configuration, so its answer does not count.
             answered.extend(answer.ok().filter(|it| it.log.is_ok()).map(|it| it.probe.node()));
+            // Only the voters of the newest configuration count: removed members may not know of
+            // later changes.
             let Cluster { nodes, .. } = &present.cluster;
             let voters = nodes.iter().filter(|member| answered.contains(&member.id));
             (voters.count() >= present.cluster.quorum()).then_some(())
@@ -92,9 +94,12 @@ impl Present {
         mut pick: impl FnMut(&Present, Result<MemberAnswer, LinkError>) -> Option<T>,
     ) -> Option<T> {
         let name = self.cluster.identity();
-        let (mut called, mut calls) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut called = BTreeSet::new();
+        let mut calls = FuturesUnordered::new();
         let mut found = BTreeMap::new();
         loop {
+            // The last answer may have brought new members, who may know a still newer
+            // configuration.
             for Member { address, .. } in &self.cluster.nodes {
                 if called.insert(address.clone()) {
                     calls.push(answer(address.clone(), &name, timeout));
@@ -118,7 +123,9 @@ impl Present {
     /// Returns this cluster with the voters of the configuration `members`.
     #[must_use]
     pub fn after(&self, members: &Members) -> Cluster {
-        with_members(&self.cluster, members.number, &members.seats, &BTreeMap::new()).0
+        let (cluster, _learners) =
+            with_members(&self.cluster, members.number, &members.seats, &BTreeMap::new());
+        cluster
     }
 
     /// Returns the configuration number; 0 if the members have never changed.
@@ -167,9 +174,11 @@ pub(super) fn with_members(
     found: &BTreeMap<NodeId, String>,
 ) -> (Cluster, Vec<Member>) {
     if configuration == 0 {
+        // The log has no addresses for the first members.
         return (cluster.clone(), Vec::new());
     }
-    let (mut nodes, mut learners) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut learners = Vec::new();
     for node in members {
         let listed = cluster.member(node.id).map(|member| &member.address);
         let joined = String::from_utf8_lossy(&node.address).into_owned();

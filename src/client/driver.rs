@@ -1,13 +1,15 @@
 //! The driver: the task that owns the client's connection. `session` chooses the messages to send,
-//! and `router` chooses the node to send them to.
+//! and `router` chooses the node to send them to. This file dials the nodes and tracks the members;
+//! `connection` serves the session while a connection is open.
+
+pub(super) mod connection;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use super::attempt::{Attempt, Running};
 use super::cluster_identity::ClusterIdentity;
@@ -17,40 +19,19 @@ use super::holdback::Holdback;
 use super::link::{Link, LinkError};
 use super::questions::PendingQuery;
 use super::relay::Relay;
-use super::retry::{RETRY_TIMEOUT, backoff};
 use super::route::Route;
 use super::router::{CONNECT_TIMEOUT, Dial, Hint, Inquiry, Router};
-use super::session::{Action, Awaited, Session, Unanswered};
+use super::session::{Action, Session, Unanswered};
 use super::{ClientStatus, Lease, Notice, Options, Page, Refused};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{self, ClientId, NodeId, Request, RequestNumber, Slot};
-use crate::wire::client::{FromNode, NodeStatus, Refusal, ToNode};
+use crate::wire::client::FromNode;
 use crate::wire::drop::Dropper;
-use crate::wire::hello;
 
-/// The timeout for closing a connection on which the node sends pings but no answers. Such a
-/// connection works in one direction only.
-const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The idle time after which the client sends a ping.
-const PING_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The interval between membership queries. A client needs the current members when its leader
-/// dies, and nodes of earlier releases do not announce reconfigurations.
-const MEMBERSHIP_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+use connection::Connection;
 
 /// The reason for disconnecting from a node that was removed from the cluster.
 const REMOVED: &str = "it has left the cluster";
-
-/// The initial and the maximum delay before rejected requests are resent.
-pub(super) const RESEND_DELAY: (Duration, Duration) =
-    (Duration::from_millis(25), Duration::from_millis(800));
-
-/// The minimum interval between timer checks. New requests are sent at once, without a check.
-const TICK_INTERVAL: Duration = Duration::from_millis(25);
-
-/// The maximum number of requests that the driver takes from the handle at once.
-const BATCH_MAX: usize = 64;
 
 /// A request from the `Client` handle to the driver task.
 #[derive(Debug)]
@@ -75,6 +56,15 @@ pub(super) enum DriverRequest {
     Leave {
         on_left: oneshot::Sender<()>,
     },
+}
+
+/// The driver's ends of its channels to the `Client` handle.
+#[derive(Debug)]
+pub(super) struct DriverChannels {
+    pub(super) requests: mpsc::Receiver<DriverRequest>,
+    pub(super) publish_status: watch::Sender<ClientStatus>,
+    pub(super) publish_refusal: watch::Sender<Option<Refused>>,
+    pub(super) notices: broadcast::Sender<Notice>,
 }
 
 #[derive(Debug)]
@@ -104,7 +94,7 @@ pub(super) struct Driver {
     requests: mpsc::Receiver<DriverRequest>,
     publish: watch::Sender<ClientStatus>,
     /// For each member that refused the last connection attempt: the reason.
-    refusals: BTreeMap<NodeId, String>,
+    refusals: BTreeMap<NodeId, LinkError>,
     publish_refusal: watch::Sender<Option<Refused>>,
     dropper: Dropper,
     /// The number of connections over which requests were sent.
@@ -120,7 +110,7 @@ enum End {
     /// The node is unreachable or unusable, for the given reason.
     Failed(String),
     /// The node refuses this client, for the given reason.
-    Refused(String),
+    Refused(LinkError),
     /// The client lacks the right to send a request, for the given reason.
     Denied(String),
     /// The client switches to this new connection, to a better node.
@@ -130,7 +120,7 @@ enum End {
 impl From<LinkError> for End {
     fn from(error: LinkError) -> End {
         match error {
-            LinkError::Refused(..) => End::Refused(error.to_string()),
+            LinkError::Refused(..) => End::Refused(error),
             LinkError::Unreachable(..) | LinkError::Broken(..) => End::Failed(error.to_string()),
         }
     }
@@ -142,23 +132,22 @@ impl Driver {
         id: ClientId,
         options: Options,
         known: ClusterIdentity,
-        requests: mpsc::Receiver<DriverRequest>,
-        (publish, publish_refusal): (watch::Sender<ClientStatus>, watch::Sender<Option<Refused>>),
-        notices: broadcast::Sender<Notice>,
+        channels: DriverChannels,
     ) -> Driver {
+        let DriverChannels { requests, publish_status, publish_refusal, notices } = channels;
         let dropper = options.loss.dropper((id.0 >> 64) as u64, id.0 as u64);
         let relay = Relay::new(options.way, id);
         let session = Session::new(id, options.ttl, relay.are_used(), notices);
+        // A random start spreads new clients over the members.
         let first = fastrand::usize(..usize::from(u16::MAX));
         let route = Route::new(cluster.nodes.iter().map(|it| it.id), first, fastrand::u64(..));
         let router = Router::new(route, cluster.election);
-        let (found, missed) = (BTreeMap::new(), BTreeSet::new());
         Driver {
             directory: Directory::of(&cluster),
             cluster,
             configuration: 0,
-            found,
-            missed,
+            found: BTreeMap::new(),
+            missed: BTreeSet::new(),
             id,
             known,
             session,
@@ -170,7 +159,7 @@ impl Driver {
             inquiry: Attempt::new(None),
             hint: None,
             requests,
-            publish,
+            publish: publish_status,
             refusals: BTreeMap::new(),
             publish_refusal,
             dropper,
@@ -210,10 +199,14 @@ impl Driver {
     /// Connects to any node. After the handle is dropped, makes at most one more attempt, and
     /// returns `None` if that fails. Requests must not arrive long after their callers have gone.
     async fn connect(&mut self) -> Option<Link> {
+        // Requests that were queued before the handle was dropped still get their attempt.
         while !(self.requests.is_closed() && self.requests.is_empty()) {
             self.publish_status();
             self.sync_members();
-            if let Some(hint) = self.directory.hint().filter(|_| self.dialer.key().is_none()) {
+            // A hint chooses only the next attempt, and would be stale after a running one.
+            if self.dialer.key().is_none()
+                && let Some(hint) = self.directory.hint()
+            {
                 self.router.follow(hint, Instant::now());
             }
             self.update_dialer(Instant::now());
@@ -242,13 +235,14 @@ impl Driver {
                 return false;
             }
             End::Failed(reason) => tracing::debug!(client = %self.id, %node, "{reason}"),
-            End::Refused(reason) => {
-                tracing::debug!(client = %self.id, %node, "{reason}");
-                self.record_refusal(node, Some(reason));
+            End::Refused(refusal) => {
+                tracing::debug!(client = %self.id, %node, "{refusal}");
+                self.record_refusal(node, Some(refusal));
             }
         }
         self.directory.forget(node);
         if self.router.route.is_exhausted() {
+            // All known members may have been replaced, and then only the file names the new ones.
             self.directory.read_file();
         }
         self.sync_members();
@@ -256,22 +250,23 @@ impl Driver {
     }
 
     /// Records why `node` refused the last connection attempt; `None` if it accepted.
-    fn record_refusal(&mut self, node: NodeId, cause: Option<String>) {
-        match cause {
-            Some(cause) => self.refusals.insert(node, cause),
+    fn record_refusal(&mut self, node: NodeId, refusal: Option<LinkError>) {
+        match refusal {
+            Some(refusal) => self.refusals.insert(node, refusal),
             None => self.refusals.remove(&node),
         };
-        let is_lasting = |member: &Member| {
-            self.refusals.get(&member.id).is_some_and(|cause| hello::is_lasting(cause))
-        };
+        // One member may be misconfigured, so waiting is useless only if all refuse for good.
+        let is_lasting =
+            |member: &Member| self.refusals.get(&member.id).is_some_and(LinkError::is_lasting);
         let is_final = self.cluster.nodes.iter().all(is_lasting);
-        let cause = self.refusals.values().next().cloned();
+        let cause = self.refusals.values().next().map(LinkError::to_string);
         self.publish_refusal.send_replace(cause.map(|cause| Refused { cause, is_final }));
     }
 
     /// Starts or cancels a dial and an inquiry as the router decides, and shares the leader hint.
     fn update_dialer(&mut self, now: Instant) {
         let dial = self.router.poll(self.session.awaited(), now);
+        // Replacing an attempt cancels it, so an unchanged decision must leave it running.
         if dial != self.dialer.key() {
             self.dialer = Attempt::new(dial.map(|dial| (dial, self.dial(dial))));
         }
@@ -281,7 +276,8 @@ impl Driver {
         }
         let hint = self.router.hint();
         if hint != self.hint {
-            self.directory.replace_hint(std::mem::replace(&mut self.hint, hint), hint);
+            self.directory.replace_hint(self.hint, hint);
+            self.hint = hint;
         }
     }
 
@@ -289,8 +285,13 @@ impl Driver {
     /// reported address may be stale.
     fn dial(&mut self, dial: Dial) -> Running<Result<Link, LinkError>> {
         let dialing = self.dial_as(self.id, dial);
-        if self.found.contains_key(&dial.node) && !self.missed.remove(&dial.node) {
-            self.missed.insert(dial.node);
+        if self.found.contains_key(&dial.node) {
+            // The attempt counts as missed until `admit` sees it succeed, because a cancelled
+            // attempt reports no failure.
+            let was_missed = self.missed.remove(&dial.node);
+            if !was_missed {
+                self.missed.insert(dial.node);
+            }
         }
         dialing
     }
@@ -303,10 +304,12 @@ impl Driver {
 
     fn dial_as(&self, id: ClientId, Dial { node, at }: Dial) -> Running<Result<Link, LinkError>> {
         let listed = self.cluster.member(node).map(|member| &member.address);
-        let found = self.found.get(&node).filter(|_| !self.missed.contains(&node));
+        let found = if self.missed.contains(&node) { None } else { self.found.get(&node) };
         let address = found.or(listed).cloned().unwrap_or_default();
-        let (protocol, name) = (self.router.route.protocol(node, at), self.cluster.identity());
+        let protocol = self.router.route.protocol(node, at);
+        let name = self.cluster.identity();
         Box::pin(async move {
+            // Even a sleep until a past time may wait for the next tick of the timer.
             if at > Instant::now() {
                 sleep_until(at).await;
             }
@@ -317,16 +320,18 @@ impl Driver {
     /// Returns the new connection if the attempt reached `node` in the right cluster.
     fn on_dialed(&mut self, node: NodeId, dialed: Result<Link, LinkError>) -> Option<Link> {
         match dialed.map_err(End::from).and_then(|link| self.admit(node, link)) {
-            Ok(link) => return Some(link),
+            Ok(link) => Some(link),
             Err(end) => {
                 self.router.on_dial_failed(Instant::now());
                 self.on_failure(node, end);
+                None
             }
         }
-        None
     }
 
+    /// Checks a new connection, and adopts the members that its node reports.
     fn admit(&mut self, node: NodeId, link: Link) -> Result<Link, End> {
+        // This comes first: the members of another cluster must never be adopted.
         if let Err(why) = self.known.compare(&self.cluster.identity(), &link.introduction) {
             return Err(LinkError::Refused(link.address().to_owned(), why).into());
         }
@@ -334,18 +339,23 @@ impl Driver {
         if let Some(configuration) = &link.introduction.configuration {
             self.adopt_members(configuration.number, &introduced(configuration));
         }
+        // The router would credit the connection to the wrong member. The addresses that this node
+        // has reported still help the next attempt.
         if link.node != node {
             return Err(End::Failed(format!("{} answers at {}", link.node, link.address())));
         }
         self.missed.remove(&node);
         self.record_refusal(node, None);
+        // The introduction may have just revealed that the node is no member any more.
         if self.router.route.has(node) { Ok(link) } else { Err(End::Failed(REMOVED.to_owned())) }
     }
 
     /// Adopts a reported configuration, unless the client already knows a newer one.
     fn adopt_members(&mut self, configuration: u32, members: &[paxos::MemberEntry]) {
+        // A lagging node reports members that may have been removed since.
         if configuration > self.configuration {
-            let (cluster, _) = with_members(&self.cluster, configuration, members, &self.found);
+            let (cluster, _learners) =
+                with_members(&self.cluster, configuration, members, &self.found);
             self.directory.report(configuration, &cluster.nodes);
             self.sync_members();
         }
@@ -353,11 +363,14 @@ impl Driver {
 
     /// Adopts the newest configuration that any client of this process knows.
     fn sync_members(&mut self) {
-        let Some(newer) = self.directory.newer(&self.cluster, self.configuration) else { return };
-        (self.configuration, self.cluster) = newer;
+        let newer = self.directory.newer(&self.cluster, self.configuration);
+        let Some((configuration, cluster)) = newer else { return };
+        self.configuration = configuration;
+        self.cluster = cluster;
         let nodes = || self.cluster.nodes.iter().map(|member| member.id);
         self.router.route.change(nodes());
         self.known.count(self.cluster.members());
+        // A removed member is never dialed again, so nothing else would clear its refusal.
         self.refusals.retain(|node, _| nodes().any(|member| member == *node));
     }
 
@@ -372,357 +385,18 @@ impl Driver {
     }
 
     fn publish_status(&self) {
-        let (connected, leader) = (self.router.connected(), self.router.leader());
-        let retried = self.session.retried().saturating_sub(self.holdback.spared());
-        let (unanswered, lease) = (self.session.unanswered(), self.session.lease());
-        let status = ClientStatus { connected, leader, unanswered, retried, lease };
+        let status = ClientStatus {
+            connected: self.router.connected(),
+            leader: self.router.leader(),
+            unanswered: self.session.unanswered(),
+            // The session also counts the retries that were held back and never sent.
+            retried: self.session.retried().saturating_sub(self.holdback.spared()),
+            lease: self.session.lease(),
+        };
         self.publish.send_if_modified(|held| {
             let changed = *held != status;
             *held = status;
             changed
         });
-    }
-}
-
-/// The driver's state for one connection, from the handshake until the connection closes.
-#[derive(Debug)]
-struct Connection<'d> {
-    driver: &'d mut Driver,
-    link: Link,
-    /// Whether the router currently allows the session's messages on this connection.
-    is_open: bool,
-    /// The time of the node's last expected answer; initially the time of connecting.
-    answered_at: Instant,
-    sent_at: Instant,
-    /// The time of the last membership query; initially the time of connecting.
-    members_at: Instant,
-    /// The time at which all unanswered messages are resent, after the node rejected one.
-    resend_at: Option<Instant>,
-    /// The number of resends since the last expected answer, for the backoff.
-    resends: u32,
-    is_used: bool,
-}
-
-impl<'d> Connection<'d> {
-    fn new(driver: &'d mut Driver, link: Link) -> Connection<'d> {
-        let now = Instant::now();
-        driver.router.on_connected((link.node, link.protocol()), link.leader, link.round_trip, now);
-        driver.holdback.on_connected(link.round_trip, now);
-        Connection {
-            driver,
-            link,
-            is_open: false,
-            answered_at: now,
-            sent_at: now,
-            members_at: now,
-            resend_at: None,
-            resends: 0,
-            is_used: false,
-        }
-    }
-
-    /// Serves the session until the connection ends. Then discards unsent requests, which could
-    /// otherwise reach the node much later, when a dead network link recovers.
-    async fn run(mut self) -> End {
-        let end = self.serve().await;
-        let session = &self.driver.session;
-        if session.unanswered() > 0 {
-            if matches!(end, End::Dropped) && !session.has_withdrawn() {
-                // A caller that needs no reply may drop the client right after its last request.
-                let _ = timeout(CONNECT_TIMEOUT, self.link.finish()).await;
-            }
-            self.link.abort();
-        }
-        end
-    }
-
-    async fn serve(&mut self) -> End {
-        let tick = sleep(TICK_INTERVAL);
-        tokio::pin!(tick);
-        let mut is_slow_tick = false;
-        let mut batch = Vec::with_capacity(BATCH_MAX);
-        self.ask_for_unknown_leader(Instant::now());
-        self.update_route(Instant::now());
-        loop {
-            if is_slow_tick && !self.is_quiescent() {
-                tick.as_mut().reset(Instant::now() + TICK_INTERVAL);
-                is_slow_tick = false;
-            }
-            if let Err(error) = self.link.writer.write_now() {
-                return error.into();
-            }
-            self.driver.publish_status();
-            let is_written = self.link.writer.is_done();
-            let end = tokio::select! {
-                message = self.link.reader.next() => self.on_message(message),
-                message = self.driver.relay.next() => {
-                    self.driver.on_session_message(message, Instant::now());
-                    None
-                }
-                count = self.driver.requests.recv_many(&mut batch, BATCH_MAX), if self.is_open => {
-                    self.on_requests(count, &mut batch)
-                }
-                (dial, dialed) = self.driver.dialer.next() => {
-                    self.driver.on_dialed(dial.node, dialed).map(|link| End::Moved(Box::new(link)))
-                }
-                (_, leader) = self.driver.inquiry.next() => {
-                    let now = Instant::now();
-                    self.driver.router.on_inquiry(leader, now);
-                    self.update_route(now);
-                    None
-                }
-                written = self.link.writer.write(), if !is_written => written.err().map(End::from),
-                () = &mut tick => {
-                    let now = Instant::now();
-                    let end = self.on_tick(now);
-                    is_slow_tick = self.is_quiescent();
-                    tick.as_mut().reset(now + self.until_tick(now));
-                    end
-                }
-            };
-            if let Some(on_left) = self.driver.leaving.take() {
-                self.leave().await;
-                // The caller may have stopped waiting.
-                let _ = on_left.send(());
-                return End::Dropped;
-            }
-            if let Some(end) = end {
-                return end;
-            }
-        }
-    }
-
-    /// Applies the router's decisions: which node to dial, and whether to send on this connection.
-    fn update_route(&mut self, now: Instant) {
-        self.driver.update_dialer(now);
-        let was_open = std::mem::replace(&mut self.is_open, self.driver.router.is_open(now));
-        if self.is_open && !was_open {
-            self.resend_at = None;
-            let introduction = self.driver.session.on_connected(now);
-            self.driver.holdback.on_resent(&introduction);
-            self.send(introduction);
-        }
-    }
-
-    /// Asks the node to forget the session, if no late copy of a request can recreate the session.
-    /// All requests must be answered, and all copies must have used this connection, which the node
-    /// reads in order. Copies on another connection could still be in flight.
-    async fn leave(&mut self) {
-        let Driver { session, relay, used, .. } = &*self.driver;
-        if session.may_be_forgotten() && !relay.have_sent() && self.is_used && *used == 1 {
-            self.send([ToNode::Leave]);
-            // If the message does not arrive, the cluster keeps the session.
-            let _ = timeout(CONNECT_TIMEOUT, self.link.finish()).await;
-        }
-    }
-
-    fn on_message(&mut self, message: Result<FromNode, LinkError>) -> Option<End> {
-        let message = match message {
-            Ok(message) => message,
-            Err(error) => return Some(error.into()),
-        };
-        if let FromNode::Rejected { why: Refusal::Denied(why), .. } = message {
-            return Some(End::Denied(format!("{} refuses: {why}", self.link.address())));
-        }
-        let now = Instant::now();
-        self.driver.router.on_received(now);
-        if let FromNode::Members { result, .. } = &message {
-            if let Ok((_, members)) = result {
-                self.driver.adopt_members(members.number, &members.seats);
-            }
-            // The leader may be a new member.
-            self.update_route(now);
-            let has_left = !self.driver.router.route.has(self.link.node);
-            return has_left.then(|| End::Failed(REMOVED.to_owned()));
-        }
-        if let FromNode::Status { id, status } = &message {
-            self.on_barrier(*id, status, now);
-            return None;
-        }
-        match self.driver.on_session_message(message, now) {
-            Action::Continue => (),
-            Action::Answered => {
-                (self.resends, self.answered_at) = (0, now);
-                self.driver.router.on_progress(Awaited::Answers, now);
-            }
-            Action::Advanced => self.driver.router.on_progress(Awaited::Entries, now),
-            Action::Leader(leader) => self.on_leader(leader, now),
-            Action::Refused(leader) => {
-                // The node may have become leader meanwhile, and would not announce that again.
-                self.schedule_resend(now);
-                self.on_leader(leader, now);
-            }
-            Action::Resend => self.schedule_resend(now),
-            Action::Leave(reason) => return Some(End::Failed(reason.to_owned())),
-        }
-        None
-    }
-
-    /// Handles the answer to a barrier (see `holdback`): sends the retries that waited for it.
-    fn on_barrier(&mut self, id: u64, status: &NodeStatus, now: Instant) {
-        let Driver { session, holdback, router, .. } = &mut *self.driver;
-        router.on_status(status, now);
-        let lost = holdback.on_barrier(id, status.applied, self.link.carried(), now);
-        let lost: Vec<ToNode> = lost.into_iter().filter_map(|it| session.refresh(it)).collect();
-        self.send(lost);
-    }
-
-    /// Handles the node's report of the leader.
-    fn on_leader(&mut self, leader: Option<NodeId>, now: Instant) {
-        if !self.driver.router.on_leader(leader, now) {
-            return;
-        }
-        match leader {
-            // A removed leader keeps running for a while, and never learns of its successor.
-            None => self.ask_for_members(now),
-            Some(_) => self.ask_for_unknown_leader(now),
-        }
-        // The node may have ignored earlier messages because it did not lead yet.
-        if self.driver.router.is_at_leader() && self.is_open {
-            self.driver.session.reset_backoff();
-            self.resend_at = Some(now);
-            self.resend_if_due(now);
-        }
-        self.update_route(now);
-    }
-
-    fn ask_for_unknown_leader(&mut self, now: Instant) {
-        let router = &self.driver.router;
-        if router.leader().is_some_and(|leader| !router.route.has(leader)) {
-            self.ask_for_members(now);
-        }
-    }
-
-    fn ask_for_members(&mut self, now: Instant) {
-        self.members_at = now;
-        self.send([ToNode::Members { id: 0 }]);
-    }
-
-    /// Schedules a resend of all unanswered messages, after the node has rejected one.
-    fn schedule_resend(&mut self, now: Instant) {
-        if self.resend_at.is_none() && !self.driver.holdback.are_refusals_stale() {
-            self.resend_at = Some(now + backoff(RESEND_DELAY.0, RESEND_DELAY.1, self.resends));
-            self.resends = self.resends.saturating_add(1);
-        }
-    }
-
-    /// Resends all unanswered messages if the resend is due and the write buffer is empty.
-    fn resend_if_due(&mut self, now: Instant) {
-        if self.resend_at.is_some_and(|at| at <= now) && self.link.writer.is_done() {
-            self.resend_at = None;
-            let copies = self.driver.session.resend_all(now);
-            if !copies.is_empty() {
-                let barrier = self.driver.holdback.before_copies(now);
-                self.driver.holdback.on_resent(&copies);
-                self.send([barrier].into_iter().chain(copies));
-            }
-        }
-    }
-
-    fn on_requests(&mut self, count: usize, requests: &mut Vec<DriverRequest>) -> Option<End> {
-        if count == 0 {
-            return Some(End::Dropped);
-        }
-        let (here, now) = (self.link.node, Instant::now());
-        let Driver { session, holdback, relay, cluster, found, leaving, .. } = &mut *self.driver;
-        let mut messages = Vec::new();
-        for request in requests.drain(..) {
-            if let DriverRequest::CopyTo(nodes) = request {
-                relay.copy_to(nodes);
-            } else if let DriverRequest::ReportTo(observer) = request {
-                relay.report_to(observer);
-            } else if let DriverRequest::Leave { on_left } = request {
-                *leaving = Some(on_left);
-            } else if let Some(message) = to_message(session, request, now) {
-                if let ToNode::Subscribe { from } = message {
-                    holdback.on_subscribed(from);
-                }
-                messages.extend(relay.post(message, here, cluster, found));
-            }
-        }
-        self.send(messages);
-        None
-    }
-
-    /// Whether timer checks may be less frequent than [`TICK_INTERVAL`].
-    fn is_quiescent(&self) -> bool {
-        let is_settled = self.driver.router.is_at_leader() && self.resend_at.is_none();
-        is_settled && self.driver.session.has_only_requests() && self.driver.holdback.is_idle()
-    }
-
-    /// Returns the time until the next timer check. With checks at a fixed short interval, a
-    /// thousand clients in one process would spend more time on timers than on requests.
-    fn until_tick(&self, now: Instant) -> Duration {
-        if !self.is_quiescent() {
-            return TICK_INTERVAL;
-        }
-        let due = self.driver.session.requests_due_at().unwrap_or(now + RETRY_TIMEOUT.0);
-        due.saturating_duration_since(now).clamp(TICK_INTERVAL, RETRY_TIMEOUT.0)
-    }
-
-    fn on_tick(&mut self, now: Instant) -> Option<End> {
-        self.driver.router.on_received(self.link.reader.part_at());
-        if self.driver.router.is_silent(now) {
-            return Some(End::Failed("it has fallen silent".to_owned()));
-        }
-        let due = self.driver.holdback.backlog_ends(self.link.carried());
-        if due.is_some_and(|due| now >= due.max(self.answered_at) + UNANSWERED_TIMEOUT) {
-            return Some(End::Failed("it answers nothing".to_owned()));
-        }
-        self.update_route(now);
-        if now.duration_since(self.members_at) >= MEMBERSHIP_REFRESH_INTERVAL {
-            self.ask_for_members(now);
-        }
-        if self.is_open {
-            self.resend_if_due(now);
-            self.retry(now);
-        }
-        if now.duration_since(self.sent_at) >= PING_INTERVAL {
-            self.send([ToNode::Pulse]);
-        }
-        None
-    }
-
-    /// Sends the keep-alive that is due, and holds back the retries of other overdue messages.
-    fn retry(&mut self, now: Instant) {
-        let Driver { session, holdback, router, is_backlogged, .. } = &mut *self.driver;
-        let overdue = session.overdue(now).into_iter();
-        let mut due: Vec<ToNode> = overdue.filter_map(|retry| holdback.hold(retry)).collect();
-        let waits = holdback.is_backlogged(self.link.carried(), now);
-        if waits {
-            router.on_backlog(now);
-        }
-        is_backlogged.store(waits && router.leader().is_some(), Ordering::Relaxed);
-        due.extend(holdback.barrier(now));
-        self.send(due);
-    }
-
-    fn send(&mut self, messages: impl IntoIterator<Item = ToNode>) {
-        for message in messages {
-            let message = self.driver.router.address(message);
-            if message.request().is_some() && !self.is_used {
-                self.is_used = true;
-                self.driver.used += 1;
-            }
-            // A follower passes the request on over a connection of its own.
-            self.driver.used += u64::from(matches!(message, ToNode::Post(_)));
-            if !self.driver.dropper.drops() {
-                self.link.writer.enqueue(&message);
-            }
-            self.sent_at = Instant::now();
-        }
-    }
-}
-
-fn to_message(session: &mut Session, request: DriverRequest, now: Instant) -> Option<ToNode> {
-    match request {
-        DriverRequest::Submit(number, request) => session.submit(number, request, now),
-        DriverRequest::Ask(query) if query.is_closed() => None,
-        DriverRequest::KeepAlive { on_alive, .. } if on_alive.is_closed() => None,
-        DriverRequest::Ask(query) => Some(session.ask(query, now)),
-        DriverRequest::End { on_ended } => session.end(on_ended, now),
-        DriverRequest::KeepAlive { after, on_alive } => session.keep_alive(after, on_alive, now),
-        DriverRequest::Subscribe { from, feed } => Some(session.subscribe(from, feed, now)),
-        DriverRequest::CopyTo(_) | DriverRequest::ReportTo(_) | DriverRequest::Leave { .. } => None,
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::time::Instant;
 
 use super::Page;
-use super::retry::{RETRY_TIMEOUT, backoff};
+use super::retry::{RETRY_TIMEOUT_MAX, RETRY_TIMEOUT_MIN, backoff};
 use crate::paxos::Slot;
 use crate::wire::client::{Entry, ToNode};
 
@@ -68,6 +68,8 @@ impl Feed {
 
     /// Records that entries exist up to `next`, so that a missing page is requested soon.
     pub(super) fn expect(&mut self, next: Slot, now: Instant) {
+        // The timer starts when the feed first falls behind. If each later sign restarted it,
+        // steady traffic would postpone the resubscription for ever.
         if self.known <= self.cursor && self.cursor < next {
             self.moved_at = now;
             self.retries = Some(0);
@@ -78,15 +80,19 @@ impl Feed {
     /// Resubscribes if a paused subscriber has room again, or if the next page has timed out.
     pub(super) fn overdue(&mut self, now: Instant) -> Option<ToNode> {
         if self.is_paused {
+            // While the channel is full, a page would only be dropped again.
             return (self.pages.capacity() > 0).then(|| self.ask(now));
         }
-        let timeout = self
-            .retries
-            .map_or(RETRY_TIMEOUT.1, |count| backoff(RETRY_TIMEOUT.0, RETRY_TIMEOUT.1, count));
-        (now >= self.moved_at + timeout).then(|| {
-            self.retries = self.retries.map(|count| count.saturating_add(1));
-            self.ask(now)
-        })
+        let timeout = match self.retries {
+            Some(count) => backoff(RETRY_TIMEOUT_MIN, RETRY_TIMEOUT_MAX, count),
+            // No page is known to be missing, but the loss of the newest page leaves no sign.
+            None => RETRY_TIMEOUT_MAX,
+        };
+        if now < self.moved_at + timeout {
+            return None;
+        }
+        self.retries = self.retries.map(|count| count.saturating_add(1));
+        Some(self.ask(now))
     }
 
     /// Delivers the new entries of a page, which covers the slots `first..next`, to the subscriber.
@@ -103,10 +109,12 @@ impl Feed {
             return PageOutcome::Handled;
         }
         if next <= self.cursor {
+            // After a resubscription, both the old and the new stream may deliver the same slots.
             return PageOutcome::Handled;
         }
         let ascending = entries.windows(2).all(|pair| pair[0].slot < pair[1].slot);
         let inside = entries.iter().all(|entry| first <= entry.slot && entry.slot < next);
+        // The cursor guarantees "once and in order" only for pages that keep to their range.
         if !ascending || !inside {
             return PageOutcome::Invalid;
         }
@@ -114,6 +122,8 @@ impl Feed {
         let unseen = entries.into_iter().filter(|entry| entry.slot >= cursor).collect();
         match self.pages.try_send(Page { first: cursor, next, entries: unseen }) {
             Ok(()) => self.on_moved(next, now),
+            // Waiting for the subscriber would delay replies. The cursor stays, so the page is
+            // fetched again.
             Err(TrySendError::Full(_)) => self.is_paused = true,
             Err(TrySendError::Closed(_)) => return PageOutcome::Unsubscribed,
         }

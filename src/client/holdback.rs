@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::retry::{RETRY_TIMEOUT, backoff};
+use super::retry::{RETRY_TIMEOUT_MAX, backoff};
 use crate::paxos::{RequestNumber, Slot};
 use crate::wire::client::{FromNode, ToNode};
 
@@ -31,8 +31,7 @@ const RATE_MIN: f64 = 16_000.0;
 /// The retries that are held back, and the barrier in flight.
 #[derive(Debug)]
 pub(super) struct Holdback {
-    /// The held retries, each with the value of `barriers` when it was first held.
-    held: BTreeMap<Key, (u64, ToNode)>,
+    held: BTreeMap<Key, Held>,
     /// The number of barriers that have begun.
     barriers: u64,
     pending: Option<Barrier>,
@@ -51,6 +50,14 @@ pub(super) struct Holdback {
     is_resent: BTreeMap<RequestNumber, bool>,
     /// The number of requests whose retries were all held back.
     spared: u64,
+}
+
+/// A retry that waits for its barriers.
+#[derive(Debug)]
+struct Held {
+    retry: ToNode,
+    /// The number of barriers that had begun when the retry was first held.
+    barriers_before: u64,
 }
 
 /// Identifies a message that can be retried. Retries are sent in key order.
@@ -101,8 +108,12 @@ impl Holdback {
 
     /// Resets the held retries and the barrier for a new connection.
     pub(super) fn on_connected(&mut self, round_trip: Duration, now: Instant) {
+        // The session resends everything on a new connection, and the old barrier gets no answer.
         self.held.clear();
-        (self.pending, self.next_at, self.round_trip, self.carried) = (None, now, round_trip, 0);
+        self.pending = None;
+        self.next_at = now;
+        self.round_trip = round_trip;
+        self.carried = 0;
     }
 
     /// Drops the retries of all requests, because the session is over.
@@ -126,8 +137,11 @@ impl Holdback {
                 false
             });
         }
-        let since = self.held.get(&key).map_or(self.barriers, |(since, _)| *since);
-        self.held.insert(key, (since, retry));
+        // A retry that times out again keeps its count. Otherwise it would never be sent on a link
+        // where two barriers take longer than the retry timeout.
+        let barriers_before =
+            self.held.get(&key).map_or(self.barriers, |held| held.barriers_before);
+        self.held.insert(key, Held { retry, barriers_before });
         None
     }
 
@@ -149,7 +163,8 @@ impl Holdback {
 
     /// Records that a subscription starting at `from` was sent, replacing any earlier one.
     pub(super) fn on_subscribed(&mut self, from: Slot) {
-        (self.subscribed, self.streamed) = (Some(from), Slot(0));
+        self.subscribed = Some(from);
+        self.streamed = Slot(0);
         self.held.remove(&Key::Subscription);
     }
 
@@ -164,8 +179,11 @@ impl Holdback {
         {
             self.held.remove(&Key::Query(*id));
         } else if let FromNode::Entries { first, next, .. } = message {
+            // Pages of the replaced subscription may still arrive, and say nothing about the new
+            // one.
             if self.subscribed.is_none_or(|from| from == *first) {
-                (self.subscribed, self.streamed) = (None, *next);
+                self.subscribed = None;
+                self.streamed = *next;
             }
             if self.wanted().is_some_and(|from| (*first..*next).contains(&from)) {
                 self.held.remove(&Key::Subscription);
@@ -175,10 +193,10 @@ impl Holdback {
 
     /// Returns the slot from which a held subscription asks for entries.
     fn wanted(&self) -> Option<Slot> {
-        let (_, ToNode::Subscribe { from }) = self.held.get(&Key::Subscription)? else {
+        let ToNode::Subscribe { from } = self.held.get(&Key::Subscription)?.retry else {
             return None;
         };
-        Some(*from)
+        Some(from)
     }
 
     /// Returns the barrier to send now, if one is due.
@@ -187,6 +205,8 @@ impl Holdback {
             None if self.held.is_empty() || now < self.next_at => None,
             None => Some(self.begin(false, now)),
             Some(barrier) if now < barrier.due_at => None,
+            // A barrier can be lost like any message, and the held retries would then wait for
+            // ever.
             Some(barrier) => {
                 Some(self.send(Barrier { timeouts: barrier.timeouts + 1, ..barrier }, now))
             }
@@ -210,7 +230,7 @@ impl Holdback {
 
     fn send(&mut self, barrier: Barrier, now: Instant) -> ToNode {
         let timeout =
-            backoff(PAUSE_MIN.max(self.round_trip * 2), RETRY_TIMEOUT.1, barrier.timeouts);
+            backoff(PAUSE_MIN.max(self.round_trip * 2), RETRY_TIMEOUT_MAX, barrier.timeouts);
         self.pending = Some(Barrier { due_at: now + timeout, ..barrier });
         ToNode::Status { id: self.id_at(now) }
     }
@@ -228,19 +248,23 @@ impl Holdback {
         carried: u64,
         now: Instant,
     ) -> Vec<ToNode> {
+        // A late answer to an earlier barrier proves nothing about the messages sent after it.
         if self.pending.is_none_or(|barrier| id < self.id_at(barrier.first_sent)) {
             return Vec::new();
         }
         // Wait one measured round trip before the next barrier, so the node has time to answer.
         let took = Duration::from_micros(self.id_at(now).saturating_sub(id));
-        (self.pending, self.next_at) = (None, now + took.clamp(PAUSE_MIN, RETRY_TIMEOUT.1));
+        self.pending = None;
+        self.next_at = now + took.clamp(PAUSE_MIN, RETRY_TIMEOUT_MAX);
         self.carried = carried;
         if self.wanted().is_some_and(|from| applied <= from) {
             // No page is missing. Resubscribing could make the node send the next page twice.
             self.held.remove(&Key::Subscription);
         }
-        let lost = self.held.values().filter(|(since, _)| since + BARRIERS <= self.barriers);
-        let lost: Vec<ToNode> = lost.map(|(_, retry)| retry.clone()).collect();
+        // Only barriers that began after a retry was held are known to follow its original.
+        let is_lost = |held: &&Held| held.barriers_before + BARRIERS <= self.barriers;
+        let lost: Vec<ToNode> =
+            self.held.values().filter(is_lost).map(|held| held.retry.clone()).collect();
         self.on_resent(&lost);
         lost
     }

@@ -37,19 +37,23 @@ impl SharedInquiry {
         dialing: impl Future<Output = Result<Link, LinkError>>,
     ) -> Option<NodeId> {
         sleep_until(inquiry.at).await;
+        // Subscribing only now ignores the results of earlier inquiries, which may be outdated.
         let mut shared = self.successor.subscribe();
         let own = async {
             let mut dialed_at = self.dialed_at.lock().await;
+            // If the members refuse connections, the waiting clients would dial in a tight loop.
             if let Some(at) = *dialed_at {
                 sleep_until(at + DIAL_INTERVAL).await;
             }
             *dialed_at = Some(Instant::now());
+            // At a stale address another node may answer, even the suspect.
             let link = dialing.await.ok().filter(|link| link.node == inquiry.member)?;
             let successor = read_successor(link, inquiry.suspect).await?;
             self.successor.send_replace(Some(successor));
             Some(successor)
         };
         tokio::select! {
+            // A client whose turn comes together with a result must not dial again.
             biased;
             _ = shared.changed() => *shared.borrow(),
             successor = own => successor,

@@ -43,7 +43,9 @@ pub(super) struct LeaseState {
     lease: Lease,
     /// The sending times of the unanswered keep-alives, by id.
     asked: BTreeMap<u64, Instant>,
+    /// The id of the latest keep-alive.
     last: u64,
+    /// The time of the next keep-alive or `End` message; `None` until the first one is needed.
     due: Option<Instant>,
     /// Whether the client has asked to end the session and waits for the confirmation.
     is_ending: bool,
@@ -54,8 +56,15 @@ pub(super) struct LeaseState {
 impl LeaseState {
     /// Creates the lease state for a session with this time to live; zero means for ever.
     pub(super) fn new(ttl: Duration) -> LeaseState {
-        let (lease, asked) = (Lease::None, BTreeMap::new());
-        LeaseState { ttl, lease, asked, last: 0, due: None, is_ending: false, callers: Vec::new() }
+        LeaseState {
+            ttl,
+            lease: Lease::None,
+            asked: BTreeMap::new(),
+            last: 0,
+            due: None,
+            is_ending: false,
+            callers: Vec::new(),
+        }
     }
 
     pub(super) fn ttl(&self) -> Duration {
@@ -73,6 +82,7 @@ impl LeaseState {
 
     /// Extends the lease after a request was applied. `sent_at` is when it was first sent.
     pub(super) fn on_applied(&mut self, sent_at: Instant) {
+        // A late reply must not revive a lease that is over.
         if self.is_active() {
             self.extend(sent_at);
         }
@@ -80,10 +90,13 @@ impl LeaseState {
 
     /// Handles the answer to a keep-alive. Returns whether the answer was new.
     pub(super) fn on_alive(&mut self, id: u64) -> bool {
-        let Some(at) = self.asked.remove(&id).filter(|_| self.is_active()) else {
+        let Some(at) = self.asked.remove(&id) else { return false };
+        if !self.is_active() {
             return false;
-        };
+        }
+        // The answers to earlier keep-alives could not extend the lease any further.
         self.asked = self.asked.split_off(&id);
+        // The lease counts from this keep-alive. The leader may not have seen the later ones.
         self.extend(at);
         self.answer_callers(&Ok(()));
         true
@@ -100,7 +113,7 @@ impl LeaseState {
         if !self.is_active() {
             self.answer_callers(&Err(Error::UnknownSession));
         }
-        // Answers to earlier keep-alives must not count.
+        // An earlier keep-alive would renew the lease from a time before this call.
         self.asked.clear();
         self.last = self.last.max(after);
         self.ask(now)
@@ -127,6 +140,7 @@ impl LeaseState {
             Lease::Until(held) => held,
             Lease::None | Lease::Over => until,
         };
+        // Answers arrive in any order, and an older one must not shorten the lease.
         self.lease = Lease::Until(held.max(until));
         // An extended lease postpones the next keep-alive, but not a pending `End` message.
         let next = if self.is_ending { sent_at } else { sent_at + self.ttl / KEEP_ALIVES_PER_TTL };
@@ -159,12 +173,14 @@ impl LeaseState {
 
     /// Returns the keep-alive or `End` message that is due, if any.
     pub(super) fn overdue(&mut self, now: Instant) -> Option<ToNode> {
-        self.due.filter(|due| *due <= now).and_then(|_| self.ask(now))
+        if self.due.is_some_and(|due| due <= now) { self.ask(now) } else { None }
     }
 
     /// Returns the keep-alive or `End` message for a new connection, if the session needs one.
     pub(super) fn on_connected(&mut self, now: Instant) -> Option<ToNode> {
-        self.due.and_then(|_| self.ask(now))
+        // Before the first reply, the cluster may not know the session, and would report it as
+        // ended.
+        if self.due.is_some() { self.ask(now) } else { None }
     }
 
     /// Returns the next keep-alive or `End` message, and schedules its retry.
@@ -172,6 +188,7 @@ impl LeaseState {
         if !self.is_active() {
             return None;
         }
+        // Retries come at twice the rate of keep-alives, so the lease survives several losses.
         let again = self.ttl / KEEP_ALIVES_PER_TTL / 2;
         if self.is_ending {
             self.due = Some(now + again.min(RETRY_DELAY));
@@ -180,6 +197,7 @@ impl LeaseState {
         self.due = Some(now + if self.is_awaited() { again.min(RETRY_DELAY) } else { again });
         self.last += 1;
         self.asked.insert(self.last, now);
+        // A long outage must not fill the memory. The oldest answer would extend the lease least.
         if self.asked.len() > UNANSWERED_MAX {
             self.asked.pop_first();
         }

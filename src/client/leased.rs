@@ -149,6 +149,7 @@ impl Session {
                 Err(refusal().unwrap_or(Error::Client(error)))
             }
             Some(done) => Ok(done?),
+            // A refusal explains the silence better than a missing quorum does.
             None => Err(refusal().unwrap_or(Error::Silent(self.timeout))),
         }
     }
@@ -179,7 +180,9 @@ impl<T: ServiceMessage> Notices<T> {
                         return message;
                     }
                 }
+                // Notices may be lost anyway, so callers also poll.
                 Err(broadcast::error::RecvError::Lagged(_)) => (),
+                // No notice will come. The caller learns of the closed client from its next call.
                 Err(broadcast::error::RecvError::Closed) => std::future::pending().await,
             }
         }

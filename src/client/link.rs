@@ -95,8 +95,11 @@ impl Decoder for MeteredDecoder {
         let is_empty = buffer.is_empty();
         let frame = self.codec.decode(buffer)?;
         self.buffered = buffer.len();
+        // Only new bytes are a sign of life. `decode` is also called again for bytes that it has
+        // seen.
         if frame.is_none() && !is_empty && self.received > self.counted {
-            (self.part_at, self.counted) = (Instant::now(), self.received);
+            self.part_at = Instant::now();
+            self.counted = self.received;
         }
         Ok(frame)
     }
@@ -149,6 +152,8 @@ impl Link {
             match greeting.await.map_err(|_| unreachable("no greeting in time"))?? {
                 Greeting::Welcome { node, leader, found } => {
                     let round_trip = hello_at.elapsed();
+                    // Only the greeting says which node this is, and the certificate must be that
+                    // node's.
                     if let (Some(tls), Some(certificate)) = (&tls, certificate) {
                         let peer = tls.authenticate(certificate, Some(node));
                         let peer = peer.map_err(|why| LinkError::by_client(address, &why))?;
@@ -171,6 +176,7 @@ impl Link {
                 }
                 Greeting::Replaced(_) => return Err(unreachable("it takes us for a node")),
                 Greeting::Refused(why) => match speaks_only(&why) {
+                    // Each round lowers the version, so the loop ends.
                     Some(older) if older < protocol => protocol = older,
                     _ => return Err(LinkError::Refused(address.to_owned(), why)),
                 },
@@ -216,13 +222,14 @@ async fn connect(
     stream.socket().set_nodelay(true).map_err(|error| unreachable(error.to_string()))?;
     let certificate = stream.certificate();
     let (reading, half) = stream.into_split();
-    let (address, unwritten) = (address.to_owned(), BytesMut::new());
+    let address = address.to_owned();
     let codec = frame::codec(frame::ANSWER_BYTES_MAX);
     let meter =
         MeteredDecoder { codec, received: 0, buffered: 0, part_at: Instant::now(), counted: 0 };
     let frames = FramedRead::new(reading, meter);
     let reader = Reader { address: address.clone(), frames, peer: None };
-    Ok((reader, Writer { address, half, unwritten, sent: 0, protocol: NEWEST }, certificate))
+    let writer = Writer { address, half, unwritten: BytesMut::new(), sent: 0, protocol: NEWEST };
+    Ok((reader, writer, certificate))
 }
 
 /// Exchanges introductions, if the protocol has them.
@@ -247,6 +254,8 @@ impl Link {
         let address = &self.writer.address;
         let broken = |error: io::Error| LinkError::Broken(address.clone(), error.to_string());
         self.writer.half.shutdown().await.map_err(broken)?;
+        // A socket that is closed with unread data resets the connection, and the node may then
+        // lose the last messages.
         while self.reader.next().await.is_ok() {}
         Ok(())
     }
@@ -280,6 +289,8 @@ impl Reader {
     async fn frame(&mut self) -> Result<BytesMut, LinkError> {
         match self.frames.next().await {
             Some(Ok(bytes)) => Ok(bytes),
+            // In TLS 1.3, a node rejects the client's certificate only after the client has
+            // finished its handshake, so the refusal arrives as a read error.
             Some(Err(error)) => Err(match tls::alert(&error) {
                 Some(why) => LinkError::Refused(self.address.clone(), why),
                 None => self.broken(&error),

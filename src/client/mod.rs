@@ -13,7 +13,7 @@
 //! - `inquiry` asks another member for the successor of a silent leader.
 //! - `driver` owns the connection (`link`), and `relay` sends requests through other nodes.
 //! - [`Probe`] queries one node, `admin` queries all, and [`Present`] discovers the members.
-//! - `diagnosis` explains why a request waits.
+//! - `diagnosis` explains why a request waits, and `error` why it has failed.
 //!
 //! A client that cannot connect to the leader sends its requests through a follower.
 //!
@@ -82,7 +82,7 @@ pub use relay::Way;
 pub(crate) use session::stepped;
 
 use cluster_identity::ClusterIdentity;
-use driver::{Driver, DriverRequest};
+use driver::{Driver, DriverChannels, DriverRequest};
 use questions::PendingQuery;
 use session::Unanswered;
 use tagging::Tagging;
@@ -233,7 +233,7 @@ impl Client {
     /// Like [`Client::open`], with explicit options.
     #[must_use]
     pub fn open_with(cluster: &Cluster, id: ClientId, options: Options) -> Client {
-        Client::open_for(None, cluster, (id, None), options)
+        Client::open_for(None, cluster, id, None, options)
     }
 
     /// Like [`Client::open_with`], for a cluster that runs this service
@@ -249,7 +249,7 @@ impl Client {
         id: ClientId,
         options: Options,
     ) -> Client {
-        Client::open_for(Some(service), cluster, (id, None), options)
+        Client::open_for(Some(service), cluster, id, None, options)
     }
 
     /// Resumes a session whose earlier client is gone, for example after a crash. The next request
@@ -260,32 +260,32 @@ impl Client {
     /// [`Client::open_service`], for a session without a time to live.
     #[must_use]
     pub fn resume(service: &'static str, cluster: &Cluster, id: ClientId, after: u64) -> Client {
-        Client::open_for(Some(service), cluster, (id, Some(after)), Options::default())
+        Client::open_for(Some(service), cluster, id, Some(after), Options::default())
     }
 
+    /// Opens a session, or resumes one whose requests up to `after` are answered.
     fn open_for(
         service: Option<&'static str>,
         cluster: &Cluster,
-        (id, after): (ClientId, Option<u64>),
+        id: ClientId,
+        after: Option<u64>,
         options: Options,
     ) -> Client {
         let (requests, receiver) = mpsc::channel(IN_FLIGHT_MAX);
-        let (publish, status) = watch::channel(ClientStatus::default());
-        let (refuse, refusal) = watch::channel(None);
-        let (notices, cluster) = (broadcast::Sender::new(NOTICES_MAX), Arc::new(cluster.clone()));
+        let (publish_status, status) = watch::channel(ClientStatus::default());
+        let (publish_refusal, refusal) = watch::channel(None);
+        let notices = broadcast::Sender::new(NOTICES_MAX);
+        let cluster = Arc::new(cluster.clone());
         let (tagging, service) = Tagging::of(service, &cluster);
         let identity = ClusterIdentity::new(service, cluster.members());
         let id = tls::session_id(&cluster.identity(), id);
-        let publish = (publish, refuse);
-        let mut driver = Driver::new(
-            Cluster::clone(&cluster),
-            id,
-            options,
-            identity,
-            receiver,
-            publish,
-            notices.clone(),
-        );
+        let channels = DriverChannels {
+            requests: receiver,
+            publish_status,
+            publish_refusal,
+            notices: notices.clone(),
+        };
+        let mut driver = Driver::new(Cluster::clone(&cluster), id, options, identity, channels);
         if after.is_some() {
             driver.on_resumed();
         }
@@ -332,6 +332,8 @@ impl Client {
         if body.len() > BODY_BYTES_MAX {
             return Err(Error::TooLong(body.len()));
         }
+        // Everything that can fail or be cancelled comes before the request gets its number. A
+        // number that is never sent would block all later requests of the session.
         let permit = Arc::clone(&self.window).acquire_owned().await.map_err(|_| Error::Closed)?;
         let way = self.requests.reserve().await.map_err(|_| Error::Closed)?;
         let (on_queued, queued) = oneshot::channel();
@@ -404,6 +406,7 @@ impl Client {
     /// and the session has no time to live. The effects of the requests remain. Without this call,
     /// the cluster keeps a session without a time to live until it needs the room.
     pub async fn leave(&self) {
+        // The driver reads its queue only while it is connected, so the call would just time out.
         if self.status.borrow().connected.is_none() {
             return;
         }
@@ -531,6 +534,7 @@ impl Client {
 impl Ticket {
     /// Waits until the request is in a leader's queue or is answered.
     pub async fn queued(&mut self) {
+        // A receiver panics if it is polled again after its result.
         if !self.queued.is_terminated() {
             // A dropped sender means that the request is finished, which also ends the wait.
             let _ = (&mut self.queued).await;

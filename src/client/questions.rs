@@ -63,11 +63,13 @@ impl PendingQueries {
         mut should_resend: impl FnMut(&mut RetryTimer) -> bool,
     ) -> Vec<ToNode> {
         self.unanswered.retain(|_, (query, _)| !query.is_closed());
-        let due = self
-            .unanswered
-            .iter_mut()
-            .filter_map(|(id, (query, timer))| should_resend(timer).then(|| query.message(*id)));
-        due.collect()
+        let mut due = Vec::new();
+        for (id, (query, timer)) in &mut self.unanswered {
+            if should_resend(timer) {
+                due.push(query.message(*id));
+            }
+        }
+        due
     }
 
     /// Removes and returns the query with this id, which is now answered.

@@ -109,6 +109,8 @@ impl Relay {
         cluster: &Cluster,
         found: &BTreeMap<NodeId, String>,
     ) -> Option<ToNode> {
+        // Only requests are relayed: a relay connection passes on no answers to queries, and no
+        // pages.
         let ToNode::Request(request) = message else { return Some(message) };
         let picked = self.way.pick(&request, cluster).filter(|node| *node != here);
         let copies = self.copies.iter().copied().filter(|node| *node != here);
@@ -116,11 +118,16 @@ impl Relay {
         let mut is_sent = false;
         for node in nodes {
             let posted = self.post_to(node, &request, cluster, found);
+            // A copy is an addition, and does not replace the request on the main connection.
             is_sent |= posted && picked == Some(node);
         }
         if let Some(observer) = &self.observer {
+            let first_node = match picked {
+                Some(node) if is_sent => node,
+                Some(_) | None => here,
+            };
             // The observer may have stopped listening.
-            let _ = observer.send((picked.filter(|_| is_sent).unwrap_or(here), request.clone()));
+            let _ = observer.send((first_node, request.clone()));
         }
         (!is_sent).then_some(ToNode::Request(request))
     }
@@ -134,11 +141,13 @@ impl Relay {
         found: &BTreeMap<NodeId, String>,
     ) -> bool {
         let Some(member) = cluster.member(node) else { return false };
+        // A closed channel means that its connection has failed, so the node is dialed again.
         let post = self.open.get(&node).filter(|post| !post.is_closed()).cloned();
         let post = post.unwrap_or_else(|| {
             let address = found.get(&node).unwrap_or(&member.address).clone();
             let (post, posted) = mpsc::channel(WAITING_MAX);
-            let (name, inbox) = (cluster.identity(), self.inbox_sender.clone());
+            let name = cluster.identity();
+            let inbox = self.inbox_sender.clone();
             tokio::spawn(run_connection(address, name, self.client, posted, inbox));
             self.open.insert(node, post.clone());
             post
@@ -172,6 +181,8 @@ async fn run_connection(
             tokio::select! {
                 message = link.reader.next() => {
                     let message = message?;
+                    // Leader reports and rejections concern this node, and must not steer the main
+                    // connection.
                     if let FromNode::Reply { .. }
                     | FromNode::ReplyTooLong { .. }
                     | FromNode::Notice { .. } = message

@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The minimum and the maximum retry timeout.
-pub(super) const RETRY_TIMEOUT: (Duration, Duration) =
-    (Duration::from_millis(100), Duration::from_secs(1));
+/// The minimum retry timeout.
+pub(super) const RETRY_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+
+/// The maximum retry timeout.
+pub(super) const RETRY_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 /// The number of equal timeouts before the backoff starts doubling.
 const EQUAL_TIMEOUTS: u32 = 3;
@@ -42,13 +44,13 @@ impl Latency {
     pub(super) fn on_answer(&mut self, timer: &RetryTimer, now: Instant) {
         if timer.times == 1 {
             // The sample is capped, because an answer may wait minutes for a quorum.
-            let took = now.saturating_duration_since(timer.sent_at).min(RETRY_TIMEOUT.1);
+            let took = now.saturating_duration_since(timer.sent_at).min(RETRY_TIMEOUT_MAX);
             self.average = (self.average * AVERAGE_WEIGHT + took) / (AVERAGE_WEIGHT + 1);
         }
     }
 
     fn first_wait(self) -> Duration {
-        (self.average * LATENCY_FACTOR).clamp(RETRY_TIMEOUT.0, RETRY_TIMEOUT.1)
+        (self.average * LATENCY_FACTOR).clamp(RETRY_TIMEOUT_MIN, RETRY_TIMEOUT_MAX)
     }
 }
 
@@ -80,7 +82,7 @@ impl RetryTimer {
 
     /// The time at which the message is sent again if no answer comes.
     pub(super) fn due_at(&self) -> Instant {
-        self.sent_at + backoff(self.first_wait, RETRY_TIMEOUT.1, self.timeouts)
+        self.sent_at + backoff(self.first_wait, RETRY_TIMEOUT_MAX, self.timeouts)
     }
 
     /// Whether it is time to send the message again.

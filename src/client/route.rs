@@ -20,8 +20,11 @@ const AVOID_DURATION: Duration = Duration::from_millis(300);
 /// between two nodes that report each other as leader.
 const REDIRECT_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The minimum and the maximum reconnect delay after all nodes have failed.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+/// The first reconnect delay after all nodes have failed.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+
+/// The upper limit of the reconnect delay.
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// The time for which the client remembers a node's older protocol version.
 const OLD_PROTOCOL_TTL: Duration = Duration::from_secs(10);
@@ -30,16 +33,26 @@ const OLD_PROTOCOL_TTL: Duration = Duration::from_secs(10);
 pub(crate) struct Route {
     /// For each member: the time until which it is avoided.
     avoided_until: BTreeMap<NodeId, Option<Instant>>,
-    /// The protocol version of each node of an earlier release, and when it was negotiated.
-    earlier: BTreeMap<NodeId, (u16, Instant)>,
+    /// The nodes that run an earlier release.
+    earlier: BTreeMap<NodeId, Negotiated>,
     /// The round-robin index of the next member, in ascending order of ids.
     turn: usize,
     /// The initial value of `turn`.
     first: usize,
+    /// The reported leader, which is dialed next.
     named: Option<NodeId>,
+    /// The time of the last redirect to a reported leader.
     moved: Option<Instant>,
+    /// The number of failures since the last handshake.
     failures: usize,
     rng: Rng,
+}
+
+/// The protocol version on which a handshake has agreed.
+#[derive(Debug)]
+struct Negotiated {
+    protocol: u16,
+    at: Instant,
 }
 
 impl Route {
@@ -75,6 +88,8 @@ impl Route {
         connected: Option<NodeId>,
         now: Instant,
     ) -> Option<(NodeId, Duration)> {
+        // A report is used once, so that a leader that cannot be reached does not get every
+        // attempt.
         if let Some(named) = self.named.take()
             && self.has(named)
             && !self.is_avoided(named, now)
@@ -84,6 +99,7 @@ impl Route {
         let members: Vec<NodeId> = self.avoided_until.keys().copied().collect();
         let indexes = (0..members.len()).map(|step| (self.turn + step) % members.len());
         let others = indexes.filter(|index| Some(members[*index]) != connected);
+        // An avoided node comes last but is not excluded, because all nodes may have failed.
         let picked = others.min_by_key(|index| self.is_avoided(members[*index], now))?;
         self.turn = picked + 1;
         Some((members[picked], self.wait()))
@@ -129,15 +145,19 @@ impl Route {
     /// unless the node recently refused it. An older version is remembered only briefly, because
     /// the node may be upgraded.
     pub(super) fn protocol(&self, node: NodeId, now: Instant) -> u16 {
-        let earlier = self.earlier.get(&node).filter(|(_, at)| now < *at + OLD_PROTOCOL_TTL);
-        earlier.map_or(NEWEST, |(protocol, _)| *protocol)
+        match self.earlier.get(&node) {
+            Some(earlier) if now < earlier.at + OLD_PROTOCOL_TTL => earlier.protocol,
+            Some(_) | None => NEWEST,
+        }
     }
 
     /// Records a successful handshake with a node, and the negotiated protocol version.
     pub(super) fn on_connected(&mut self, node: NodeId, protocol: u16, now: Instant) {
         self.failures = 0;
+        // A handshake with the remembered version must not renew it, or the newest version might
+        // never be tried again.
         if protocol != self.protocol(node, now) {
-            self.earlier.insert(node, (protocol, now));
+            self.earlier.insert(node, Negotiated { protocol, at: now });
         }
         if let Some(until) = self.avoided_until.get_mut(&node) {
             *until = None;
@@ -167,8 +187,8 @@ impl Route {
         if rounds == 0 {
             return Duration::ZERO;
         }
-        let longest = BACKOFF.0 * 2u32.saturating_pow(rounds.min(5) as u32 - 1);
-        longest.min(BACKOFF.1).mul_f64(0.5 + self.rng.f64() / 2.0)
+        let longest = BACKOFF_MIN * 2u32.saturating_pow(rounds.min(5) as u32 - 1);
+        longest.min(BACKOFF_MAX).mul_f64(0.5 + self.rng.f64() / 2.0)
     }
 }
 
@@ -258,11 +278,11 @@ mod tests {
         assert_eq!(pick(&mut route, now).1, Duration::ZERO);
         route.on_failed(NodeId(2), now);
         let (_, wait) = pick(&mut route, now);
-        assert!(wait > Duration::ZERO && wait <= BACKOFF.0);
+        assert!(wait > Duration::ZERO && wait <= BACKOFF_MIN);
         for _ in 0..1000 {
             route.on_failed(NodeId(0), now);
         }
-        assert!(pick(&mut route, now).1 <= BACKOFF.1);
+        assert!(pick(&mut route, now).1 <= BACKOFF_MAX);
         route.on_connected(NodeId(1), NEWEST, now);
         assert_eq!(pick(&mut route, now).1, Duration::ZERO);
     }

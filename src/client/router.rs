@@ -154,18 +154,23 @@ impl Router {
     pub(crate) fn poll(&mut self, awaited: Awaited, now: Instant) -> Option<Dial> {
         let is_idle = self.awaited == Awaited::Nothing;
         self.awaited = awaited;
+        // A leader has no progress timeout, because it steps down if it loses its majority. At a
+        // follower, the timeout begins only when the client waits for something.
         if let Some(peer) = &mut self.peer
             && (peer.leads() || (is_idle && peer.leader.is_some()))
         {
             peer.progress_at = now;
         }
-        let (is_stalled, leader) =
-            (self.is_stalled(now), self.peer.as_ref().and_then(Peer::follows));
+        let is_stalled = self.is_stalled(now);
+        let leader = self.peer.as_ref().and_then(Peer::follows);
         self.update_suspicion(now);
         let named = leader.or(self.suspicion.as_ref().and_then(|it| it.successor));
+        // An attempt whose reason has gone is cancelled, since it would replace a good connection.
         let is_needed = |node| self.route.has(node) && (is_stalled || Some(node) == named);
         self.dial = self.dial.filter(|dial| is_needed(dial.node));
         if self.dial.is_none() {
+            // A follower may still name a leader that has just failed, so the redirect may have to
+            // wait.
             let is_due = |node: &NodeId| self.route.move_at(*node, now).is_some_and(|at| at <= now);
             let leader = leader.filter(is_due);
             if let Some(leader) = leader {
@@ -175,6 +180,7 @@ impl Router {
                 let picked = self.route.pick(self.connected(), now);
                 self.dial = picked.map(|(node, pause)| Dial { node, at: now + pause });
             }
+            // For a disconnected client, the suspect is the node of the new attempt.
             self.update_suspicion(now);
         }
         self.dial
@@ -191,28 +197,35 @@ impl Router {
     pub(crate) fn on_inquiry(&mut self, leader: Option<NodeId>, now: Instant) {
         let Some(suspicion) = &mut self.suspicion else { return };
         let Some(leader) = leader.filter(|leader| self.route.has(*leader)) else {
+            // The member has failed, or names a leader that the client cannot dial.
             suspicion.members.pop();
             return;
         };
         if leader == suspicion.suspect {
+            // The suspect may be merely slow. The inquiry goes on, in case of an election.
             return;
         }
-        (suspicion.members, suspicion.successor) = (Vec::new(), Some(leader));
+        suspicion.members.clear();
+        suspicion.successor = Some(leader);
         if self.peer.is_none() {
+            // The attempt at the suspect is given up here, so `on_dial_failed` will not count it.
             self.route.on_failed(suspicion.suspect, now);
         }
+        // A new attempt in place of a running one would start the handshake again.
         let running = self.dial.filter(|dial| dial.node == leader);
         self.dial = running.or(Some(Dial { node: leader, at: now }));
     }
 
     fn update_suspicion(&mut self, now: Instant) {
-        let old = self.suspicion.take();
-        self.suspicion = self.suspect(now).map(|(suspect, since)| {
-            old.filter(|old| old.suspect == suspect).unwrap_or_else(|| {
-                let members = self.route.others(suspect);
-                Suspicion { suspect, since, members, successor: None }
-            })
-        });
+        let Some((suspect, since)) = self.suspect(now) else {
+            self.suspicion = None;
+            return;
+        };
+        // A suspicion that lasts keeps its state, so that no member is asked twice.
+        if self.suspicion.as_ref().is_none_or(|old| old.suspect != suspect) {
+            let members = self.route.others(suspect);
+            self.suspicion = Some(Suspicion { suspect, since, members, successor: None });
+        }
     }
 
     /// Returns the suspected node, and the time from which other members may be asked about it.
@@ -220,17 +233,22 @@ impl Router {
         let Some(peer) = &self.peer else {
             // Only a first attempt is given up early. Otherwise a client would never connect to a
             // distant follower while the leader is unreachable.
-            let dial = self.dial.filter(|_| !self.route.has_failed())?;
+            if self.route.has_failed() {
+                return None;
+            }
+            let dial = self.dial?;
             return Some((dial.node, dial.at + self.suspicion_timeout));
         };
         let is_quiet = now >= peer.received_at + self.suspicion_timeout;
         let is_deposed = peer.has_stepped_down && self.awaited != Awaited::Nothing;
+        // A node that names another leader needs no inquiry: the client dials that leader anyway.
         (peer.follows().is_none() && (is_quiet || is_deposed)).then_some((peer.node, now))
     }
 
     /// Whether the client is disconnected, or has waited too long for progress at its node.
     fn is_stalled(&self, now: Instant) -> bool {
         let Some(peer) = &self.peer else { return true };
+        // A follower with a leader can still forward requests, so it gets more time.
         let times = if peer.leader.is_some() { FOLLOWER_TIMEOUT_FACTOR } else { 1 };
         let is_late = now >= peer.progress_at + self.leaderless_timeout * times;
         is_late && self.awaited != Awaited::Nothing
@@ -240,6 +258,7 @@ impl Router {
     pub(super) fn follow(&mut self, hint: Hint, now: Instant) {
         self.route.move_to(hint.node, now);
         if hint.leader != hint.node {
+            // The other session could not reach the leader, so this one forwards without a delay.
             self.route.avoid(hint.leader, now);
         }
     }
@@ -254,6 +273,7 @@ impl Router {
         let Some(Dial { node, .. }) = self.dial.take() else { return };
         self.route.on_failed(node, now);
         if let Some(peer) = self.peer.as_mut().filter(|peer| peer.leader == Some(node)) {
+            // The leader is unreachable, so the messages need not wait for a direct connection.
             peer.forward_at = peer.forward_at.min(now);
         }
     }
@@ -267,7 +287,8 @@ impl Router {
         now: Instant,
     ) {
         self.route.on_connected(node, protocol, now);
-        (self.dial, self.suspicion) = (None, None);
+        self.dial = None;
+        self.suspicion = None;
         self.peer = Some(Peer {
             node,
             leader: None,
@@ -294,13 +315,18 @@ impl Router {
             return false;
         };
         if peer.leads() {
+            // The timeout of a deposed leader begins now, however long ago the last `poll` was.
             peer.progress_at = now;
         }
         peer.has_stepped_down = peer.leads();
-        (peer.leader, peer.has_served, peer.forward_at) = (leader, false, now);
+        peer.leader = leader;
+        peer.has_served = false;
+        peer.forward_at = now;
         if leader.is_some() {
+            // The running attempt was chosen without this report. The next `poll` chooses again.
             self.dial = None;
         }
+        // Messages wait for a direct connection, unless the leader has failed recently.
         if peer.follows().is_some_and(|leader| !self.route.is_avoided(leader, now)) {
             peer.forward_at += FORWARD_DELAY + peer.round_trip * ROUND_TRIPS;
         }
@@ -317,7 +343,9 @@ impl Router {
     /// Records that the node has delivered answers or entries. Entries do not count while the
     /// client awaits answers: a follower may receive from the leader but be unable to send to it.
     pub(crate) fn on_progress(&mut self, served: Awaited, now: Instant) {
-        if let Some(peer) = self.peer.as_mut().filter(|_| served >= self.awaited) {
+        if let Some(peer) = &mut self.peer
+            && served >= self.awaited
+        {
             peer.progress_at = now;
             peer.has_served |= served == Awaited::Answers;
         }
@@ -325,6 +353,7 @@ impl Router {
 
     /// Records the node's status. A follower that is caught up counts as progress for a subscriber.
     pub(super) fn on_status(&mut self, status: &NodeStatus, now: Instant) {
+        // In a quiet cluster no page arrives, and the subscriber would leave a healthy follower.
         if status.leader.is_some() && !status.catching_up && status.applied >= status.end {
             self.on_progress(Awaited::Entries, now);
         }
@@ -332,8 +361,10 @@ impl Router {
 
     /// Restarts the progress timeout, because messages are queued behind data on a slow link.
     pub(super) fn on_backlog(&mut self, now: Instant) {
-        let may_serve = |peer: &&mut Peer| peer.leader.is_some() || self.awaited < Awaited::Answers;
-        if let Some(peer) = self.peer.as_mut().filter(may_serve) {
+        let Some(peer) = &mut self.peer else { return };
+        // Answers need a leader, so a backlog is no reason to wait for them at a node that knows
+        // none.
+        if peer.leader.is_some() || self.awaited < Awaited::Answers {
             peer.progress_at = now;
         }
     }

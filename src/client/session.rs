@@ -34,11 +34,12 @@ use crate::wire::client::{Entry, FromNode, Outcome, Refusal, ToNode};
 #[derive(Debug)]
 pub(super) struct Session {
     id: ClientId,
-    requests: BTreeMap<RequestNumber, (Unanswered, RetryTimer)>,
+    requests: BTreeMap<RequestNumber, InFlight>,
     queries: PendingQueries,
     feed: Option<Feed>,
     /// The highest first slot of the history that a node has reported.
     pub(super) first_slot: Arc<AtomicU64>,
+    /// Whether the cluster has reported the session as ended or unknown.
     lost: bool,
     latency: Latency,
     retried: u64,
@@ -68,6 +69,13 @@ impl Unanswered {
     fn is_withdrawn(&self) -> bool {
         self.no_op.is_some() && self.on_reply.is_closed()
     }
+}
+
+/// An unanswered request, with the timer for its next retry.
+#[derive(Debug)]
+struct InFlight {
+    request: Unanswered,
+    timer: RetryTimer,
 }
 
 /// The kind of response that a session waits for. A later variant takes precedence.
@@ -131,12 +139,14 @@ impl Session {
         request: Unanswered,
         now: Instant,
     ) -> Option<ToNode> {
+        // No request of an ended session is applied, so there is no reply to wait for.
         if self.lost {
             // The caller may have stopped waiting.
             let _ = request.on_reply.send(Err(Error::UnknownSession));
             return None;
         }
-        self.requests.insert(number, (request, RetryTimer::new(self.latency, now)));
+        let timer = RetryTimer::new(self.latency, now);
+        self.requests.insert(number, InFlight { request, timer });
         self.request(number)
     }
 
@@ -157,6 +167,7 @@ impl Session {
             return None;
         }
         self.on_ended.push(on_ended);
+        // Without a lease, no reply has arrived yet, so the first request may still be in flight.
         if self.lease() == Lease::None && !self.requests.is_empty() {
             self.lease_state.end_when_applied();
             return None;
@@ -198,7 +209,9 @@ impl Session {
 
     /// Resets the backoff of all retry timers, after a change of the node or the leader.
     pub(super) fn reset_backoff(&mut self) {
-        self.requests.values_mut().for_each(|(_, timer)| timer.reset_backoff());
+        for in_flight in self.requests.values_mut() {
+            in_flight.timer.reset_backoff();
+        }
         self.queries.reset_backoff();
     }
 
@@ -235,7 +248,7 @@ impl Session {
 
     /// The earliest retry time of any unanswered request.
     pub(super) fn requests_due_at(&self) -> Option<Instant> {
-        self.requests.values().map(|(_, timer)| timer.due_at()).min()
+        self.requests.values().map(|in_flight| in_flight.timer.due_at()).min()
     }
 
     /// Returns the unanswered requests, in order, and the queries that `should_resend` selects.
@@ -244,7 +257,7 @@ impl Session {
         mut should_resend: impl FnMut(&mut RetryTimer) -> bool,
     ) -> Vec<ToNode> {
         let mut numbers = Vec::new();
-        for (number, (_, timer)) in &mut self.requests {
+        for (number, InFlight { timer, .. }) in &mut self.requests {
             let is_anew = !timer.is_repeated();
             if should_resend(timer) {
                 numbers.push(*number);
@@ -268,7 +281,7 @@ impl Session {
 
     /// Whether an unanswered request was withdrawn.
     pub(super) fn has_withdrawn(&self) -> bool {
-        self.requests.values().any(|(request, _)| request.is_withdrawn())
+        self.requests.values().any(|in_flight| in_flight.request.is_withdrawn())
     }
 
     pub(super) fn awaited(&self) -> Awaited {
@@ -276,6 +289,7 @@ impl Session {
         if has_requests || self.queries.are_open() || self.lease_state.is_waiting() {
             Awaited::Answers
         } else if self.feed.as_ref().is_some_and(Feed::is_waiting) {
+            // A subscriber counts as waiting, or it would stay with a node that is cut off.
             Awaited::Entries
         } else {
             Awaited::Nothing
@@ -284,9 +298,13 @@ impl Session {
 
     /// Whether anybody waits until the request with this number, or a later one, is applied.
     fn needs(&self, number: RequestNumber) -> bool {
+        // Requests are applied without gaps, so a later request waits for this one.
         let mut later = self.requests.range(number..).rev();
-        later.any(|(_, (request, _))| !request.is_withdrawn())
+        later.any(|(_, in_flight)| !in_flight.request.is_withdrawn())
+            // Withdrawn requests keep their permits. If they fill the window, no later request can
+            // be submitted until they are answered.
             || self.requests.len() >= IN_FLIGHT_MAX
+            // The `End` message may be waiting for the session's first reply.
             || !self.on_ended.is_empty()
     }
 
@@ -311,8 +329,13 @@ impl Session {
             FromNode::Queued(number) => self.on_queued(number),
             FromNode::Reply { number, slot, outcome } => match outcome {
                 Outcome::Applied(body) => {
-                    let refusal = Shortage::of_stand_in(&body).map(Error::of_shortage);
-                    self.on_reply(number, slot, refusal.map_or(Ok(Some(body)), Err), now)
+                    // A refusal for lack of room arrives as a reply, which the caller must not
+                    // take for an acknowledgement.
+                    let result = match Shortage::of_stand_in(&body) {
+                        Some(shortage) => Err(Error::of_shortage(shortage)),
+                        None => Ok(Some(body)),
+                    };
+                    self.on_reply(number, slot, result, now)
                 }
                 Outcome::Forgotten => self.on_reply(number, slot, Ok(None), now),
                 Outcome::UnknownSession => self.on_session_ended(),
@@ -320,6 +343,7 @@ impl Session {
             FromNode::ReplyTooLong { number, slot } => {
                 self.on_reply(number, slot, Err(Error::REPLY_TOO_LONG), now)
             }
+            // Requests begin at 1. The number 0 stands for a keep-alive or `End`.
             FromNode::Rejected { number: RequestNumber(0), why: Refusal::Busy } => {
                 self.lease_state.on_busy(now);
                 Action::Continue
@@ -339,17 +363,21 @@ impl Session {
                 Action::Continue
             }
             FromNode::Gone { first } => {
+                // The slot is stored first, because a subscriber reads it when its stream ends.
                 self.first_slot.fetch_max(first.0, Ordering::SeqCst);
+                // The message may answer an earlier subscription. One that is past the cut goes on.
                 self.feed.take_if(|feed| feed.cursor() < first);
                 Action::Continue
             }
             FromNode::Answer { id, result: Err(Refusal::Gone(first)) } => {
+                // The slot is stored first, because the caller repeats its query from there.
                 self.first_slot.fetch_max(first.0, Ordering::SeqCst);
                 self.on_answer(id, Err(Error::HISTORY_GONE), now)
             }
             FromNode::Answer { result: Err(why), .. } => on_query_rejected(&why),
             FromNode::AnswerTooLong { id } => self.on_answer(id, Err(Error::REPLY_TOO_LONG), now),
             FromNode::Pulse => Action::Continue,
+            // Only the first answer to a keep-alive counts as progress.
             FromNode::Alive { id } if self.lease_state.on_alive(id) => Action::Answered,
             FromNode::Alive { .. } => Action::Continue,
             FromNode::Ended => self.on_session_ended(),
@@ -371,16 +399,23 @@ impl Session {
         }
     }
 
+    /// Returns the message for an unanswered request, or `None` if it needs none.
     fn request(&self, number: RequestNumber) -> Option<ToNode> {
         let (lowest, _) = self.requests.first_key_value()?;
-        let (unanswered, _) = self.requests.get(&number)?;
-        let body = match unanswered.is_withdrawn() {
-            true => unanswered.no_op.as_ref().filter(|_| self.needs(number))?,
-            false => &unanswered.body,
+        let unanswered = &self.requests.get(&number)?.request;
+        let body = if !unanswered.is_withdrawn() {
+            &unanswered.body
+        } else if self.needs(number) {
+            // The command must not be sent after its caller has gone, but its number must be used.
+            unanswered.no_op.as_ref()?
+        } else {
+            return None;
         };
         Some(ToNode::Request(Request {
             client: self.id,
             number,
+            // The cluster drops the stored replies below this number, so it must not pass a request
+            // that may still be retried.
             low_water: *lowest,
             ttl_ms: self.lease_state.ttl().as_millis() as u64,
             time_ms: 0,
@@ -390,8 +425,10 @@ impl Session {
 
     fn on_queued(&mut self, number: RequestNumber) -> Action {
         match self.requests.get_mut(&number) {
-            Some((unanswered, _)) if unanswered.on_queued.is_some() => {
-                notify_queued(&mut unanswered.on_queued);
+            // Only the first report is progress. A retry that is queued again is no nearer to its
+            // reply.
+            Some(InFlight { request, .. }) if request.on_queued.is_some() => {
+                notify_queued(&mut request.on_queued);
                 Action::Answered
             }
             Some(_) | None => Action::Continue,
@@ -406,25 +443,33 @@ impl Session {
         body: Result<Option<Bytes>, Error>,
         now: Instant,
     ) -> Action {
-        let Some((mut unanswered, timer)) = self.requests.remove(&number) else {
+        let Some(InFlight { mut request, timer }) = self.requests.remove(&number) else {
+            // Each copy of a request may get a reply.
             return Action::Continue;
         };
         self.latency.on_answer(&timer, now);
+        // The reply may belong to the first copy. Counted from any later time, the lease could
+        // outlast the one that the cluster has granted.
         self.lease_state.on_applied(timer.first_sent_at());
+        // The reply proves that the log has reached this slot, which reveals a lost last page.
         if let Some(feed) = &mut self.feed {
             feed.expect(slot.next(), now);
         }
-        notify_queued(&mut unanswered.on_queued);
-        drop(unanswered.permit);
+        // The `Queued` message may have been lost.
+        notify_queued(&mut request.on_queued);
+        drop(request.permit);
         // The caller may have stopped waiting.
-        let _ = unanswered.on_reply.send(body.map(|body| Reply { slot, body }));
+        let _ = request.on_reply.send(body.map(|body| Reply { slot, body }));
         Action::Answered
     }
 
     fn on_refusal(&mut self, why: &Refusal) -> Action {
         match why {
             Refusal::NotLeader(leader) => Action::Refused(*leader),
+            // The missing request may be on its way through another node, and the leader buffers
+            // the early one. If either is lost, its retry timer resends it.
             Refusal::Gap(_) if self.may_reorder => Action::Continue,
+            // The leader lacks a request, and proposes no later one until it gets that one again.
             Refusal::Busy | Refusal::Gap(_) => Action::Resend,
             Refusal::UnknownSession => self.on_session_ended(),
             // The driver handles a denial before the session sees it.
@@ -432,15 +477,16 @@ impl Session {
         }
     }
 
-    /// Fails all unanswered requests, because the session has ended and they will never be applied.
+    /// Fails all unanswered requests, because the session has ended. None of them will be applied
+    /// any more, but some may have been.
     fn on_session_ended(&mut self) -> Action {
         self.lost = true;
         self.lease_state.on_ended();
         for on_ended in self.on_ended.drain(..) {
             let _ = on_ended.send(());
         }
-        for (unanswered, _) in std::mem::take(&mut self.requests).into_values() {
-            let _ = unanswered.on_reply.send(Err(Error::UnknownSession));
+        for InFlight { request, .. } in std::mem::take(&mut self.requests).into_values() {
+            let _ = request.on_reply.send(Err(Error::UnknownSession));
         }
         Action::Continue
     }
@@ -479,6 +525,8 @@ impl Session {
         let cursor = feed.cursor();
         match feed.take(first, next, entries, now) {
             PageOutcome::Invalid => return Action::Leave("its entries are out of order"),
+            // A duplicate or a page behind a gap is no progress, and must not keep the client at
+            // this node.
             PageOutcome::Handled if feed.cursor() > cursor => return Action::Advanced,
             PageOutcome::Handled => (),
             PageOutcome::Unsubscribed => self.feed = None,

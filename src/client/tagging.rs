@@ -46,6 +46,8 @@ impl Tagging {
         };
         tokio::spawn(async move {
             while let Some(mut page) = pages.recv().await {
+                // A page that becomes empty is still delivered, so that the ranges of slots have no
+                // gaps.
                 page.entries.retain_mut(untag);
                 if sender.send(page).await.is_err() {
                     return;

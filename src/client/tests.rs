@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 
-use super::driver::RESEND_DELAY;
+use super::driver::connection::{RESEND_DELAY_MAX, RESEND_DELAY_MIN};
 use super::router::LEADERLESS_TIMEOUT;
 use super::*;
 use crate::cluster::{Member, Service};
@@ -216,8 +216,8 @@ async fn the_client_goes_to_the_leader_whoever_names_it() {
 /// Fails if a request waits for the full retry timeout after an unready leader has rejected it.
 #[tokio::test]
 async fn what_the_leader_refuses_is_soon_sent_again() {
-    let backoff =
-        [0, 1, 2, 3, 4, 9].map(|failures| retry::backoff(RESEND_DELAY.0, RESEND_DELAY.1, failures));
+    let backoff = [0, 1, 2, 3, 4, 9]
+        .map(|failures| retry::backoff(RESEND_DELAY_MIN, RESEND_DELAY_MAX, failures));
     assert_eq!(backoff.map(|delay| delay.as_millis()), [25, 25, 25, 50, 100, 800]);
     let (cluster, mocks) = mocks(1).await;
     let client = Client::open(&cluster, ClientId(1));
