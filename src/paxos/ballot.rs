@@ -73,6 +73,8 @@ impl Ballot {
         let round = floor.map_or(0, |floor| floor.round);
         let same_round = Ballot { round, node, incarnation };
         match floor {
+            // Also if the two are equal: a ballot that is used twice could propose two commands for
+            // one slot (L1).
             Some(floor) if same_round <= floor => Ballot { round: round + 1, ..same_round },
             Some(_) | None => same_round,
         }

@@ -48,24 +48,36 @@ impl Claim {
     pub fn of(envelope: &Envelope) -> Option<Claim> {
         let nothing = Claim::default();
         match &envelope.message {
+            // A candidate that forgot its ballot could use it a second time (L1).
             Message::Prepare(it) => {
                 Some(Claim { promised: Some(it.ballot), pledges: it.pledges, ..nothing })
             }
             Message::Promise(it) => {
-                let (promised, mark, pledges) = (Some(it.ballot), it.mark, it.pledges);
-                Some(Claim { promised, mark, pledges, ..nothing })
+                // The promise lists no votes below its mark, so the mark must survive a crash too.
+                Some(Claim {
+                    promised: Some(it.ballot),
+                    mark: it.mark,
+                    pledges: it.pledges,
+                    ..nothing
+                })
             }
             Message::Preempted(it) => Some(Claim { promised: Some(it.promised), ..nothing }),
             Message::Accepted(it) => {
-                let (promised, pledges) = (Some(it.ballot), it.pledges);
+                let promised = Some(it.ballot);
                 let voted = Some(Chain { ballot: it.ballot, from: it.from, end: it.up_to });
-                Some(Claim { promised, voted, pledges, ..nothing })
+                Some(Claim { promised, voted, pledges: it.pledges, ..nothing })
             }
             Message::Pledged(it) => Some(Claim { pledges: it.pledges, ..nothing }),
             Message::Testimony(it) => {
-                let (promised, mark, pledges) = (it.promised, it.mark, it.pledges);
+                // A sender that forgot the new store could vote alongside the lost one again.
                 let met = Some((envelope.to, it.to));
-                Some(Claim { promised, mark, pledges, met, ..nothing })
+                Some(Claim {
+                    promised: it.promised,
+                    mark: it.mark,
+                    pledges: it.pledges,
+                    met,
+                    ..nothing
+                })
             }
             Message::Holds(it) => Some(Claim { mark: it.below, ..nothing }),
             Message::HoldsAmong(it) => Some(Claim { mark: it.holds.below, ..nothing }),
@@ -95,8 +107,10 @@ impl Claim {
         let voted = self.voted.is_none_or(|voted| {
             let held = ground.chain().is_some_and(|chain| {
                 let covers = chain.from <= voted.from && voted.end <= chain.end;
+                // A vote of a higher ballot may have replaced this one before the message left.
                 chain.ballot > voted.ballot || (chain.ballot == voted.ballot && covers)
             });
+            // A vote for slots that are known to be decided is not stored.
             held || voted.end <= ground.mark()
         });
         let met = self.met.is_none_or(|(node, store)| ground.incarnation(node) >= Some(store));

@@ -166,7 +166,7 @@ impl fmt::Display for Command {
             Command::Wake(time_ms) => write!(f, "wake at {time_ms}"),
             Command::SetTime(time_ms) => write!(f, "set time back to {time_ms}"),
             Command::RequestAfter(left, request) => {
-                let (client, number) = (request.client, request.number);
+                let Request { client, number, .. } = request;
                 write!(f, "{client}#{number} after {} left", left.len())
             }
             Command::Members(members) => write!(f, "members {members}"),

@@ -220,8 +220,10 @@ impl Config {
     /// phase 1.
     pub(super) fn next_skipped(&self, ballot: Ballot, from: Slot) -> Option<Slot> {
         let is_first_view = ballot.configuration() == 0 && ballot.view(self.members) == 0;
-        let skips = is_first_view || self.skips_in_any_view;
-        self.skip_slots.range(from..).next().copied().filter(|_| skips)
+        if !is_first_view && !self.skips_in_any_view {
+            return None;
+        }
+        self.skip_slots.range(from..).next().copied()
     }
 
     /// Scales the retry interval `ticks` for messages that every member broadcasts while there is
@@ -283,6 +285,7 @@ impl Config {
         for step in 1..=self.members {
             let place = (owner + step) % self.members;
             let node = member_at(self.changed.as_deref(), place);
+            // A witness never campaigns, so a turn for it would only delay the election.
             if !self.witnesses.contains(&node) {
                 distance += 1;
             }
@@ -290,6 +293,7 @@ impl Config {
                 break;
             }
         }
+        // Callers subtract one place, even on a witness that directly follows the owner.
         distance.max(1)
     }
 

@@ -59,6 +59,7 @@ struct PreVoteTally {
     /// The round numbers of the pre-vote and its retries. An answer may arrive after a retry.
     rounds: RangeInclusive<u64>,
     yes: BTreeMap<NodeId, Incarnation>,
+    /// The highest ballot that any granting node has promised.
     highest: Option<Ballot>,
 }
 
@@ -98,6 +99,8 @@ impl Election {
         };
         match promised {
             Some(ballot) => {
+                // The owner of the promise may still lead. Its heartbeat needs time to arrive, or
+                // each restart could cause an election.
                 election.grace_until = now + config.timing.reach_ticks;
                 election.schedule_turn(
                     config,
@@ -136,6 +139,7 @@ impl Election {
     pub(super) fn on_leader_contact(&mut self, config: &Config, ballot: Ballot, now: u64) {
         self.last_contact = Some((ballot.node, now));
         self.view = self.view.max(Some(ballot));
+        // A late grant must not start a campaign against this leader.
         self.pre_vote = None;
         let timeout = self.backoff(config.timing.election_ticks);
         self.schedule_turn(config, Some(ballot.node), now, timeout);
@@ -143,6 +147,7 @@ impl Election {
 
     /// Restarts the election timer after a promise, and increases the backoff if the ballot is new.
     pub(super) fn on_promised(&mut self, config: &Config, ballot: Ballot, now: u64) {
+        // A repeated Prepare is not another campaign.
         if self.view < Some(ballot) {
             self.campaigns = self.campaigns.saturating_add(1);
             self.futile_ballots = self.futile_ballots.saturating_add(1);
@@ -159,6 +164,8 @@ impl Election {
     /// Forgets the futile ballots once a slot is decided, or once an elected leader is stable.
     pub(super) fn check_progress(&mut self, config: &Config, decided: Slot, now: u64) {
         let stable_at = self.promised_at + config.timing.election_ticks * STABLE_ELECTIONS;
+        // An election alone is no progress, because a rival may depose its winner at once. An idle
+        // leader decides nothing, so it proves itself by lasting.
         if decided > self.decided || (self.campaigns == 0 && now >= stable_at) {
             self.futile_ballots = 0;
         }
@@ -176,6 +183,7 @@ impl Election {
 
     /// Moves this node to the end of the ring, because its own disk may have slowed the campaign.
     fn on_campaign_timeout(&mut self, config: &Config, now: u64) {
+        // The promise to itself counted as leader contact, and would refuse the others' pre-votes.
         self.last_contact = None;
         let timeout = self.backoff(config.timing.election_ticks);
         self.schedule_turn(config, Some(config.node), now, timeout);
@@ -183,18 +191,19 @@ impl Election {
 
     fn backoff(&self, ticks: u64) -> u64 {
         let failures = if self.is_livelocked() { u32::MAX } else { self.campaigns };
+        // If syncs outlast a fixed timeout, candidates outbid each other forever. The latest
+        // campaign has not failed yet, so it does not count.
         ticks << failures.saturating_sub(1).min(BACKOFF_MAX)
     }
 
-    /// Handles a broken connection, and returns whether the peer was the leader. If so, this node
-    /// skips the election timeout and waits only for its turn in the ring.
-    pub(super) fn on_disconnect(&mut self, config: &Config, node: NodeId, now: u64) -> bool {
-        let was_leader = self.last_contact.is_some_and(|(leader, _)| leader == node);
-        if was_leader {
+    /// Handles a broken connection. If the peer was the leader, this node skips the election
+    /// timeout and waits only for its turn in the ring.
+    pub(super) fn on_disconnect(&mut self, config: &Config, node: NodeId, now: u64) {
+        // The leader's process has probably ended. If it has not, the others refuse the pre-vote.
+        if self.last_contact.is_some_and(|(leader, _)| leader == node) {
             self.last_contact = None;
             self.schedule_turn(config, Some(node), now, 0);
         }
-        was_leader
     }
 
     /// Forgets the leader and makes a pre-vote due at once.
@@ -219,7 +228,10 @@ impl Election {
     fn begin_pre_vote(&mut self, config: &Config, now: u64) -> u64 {
         self.rounds += 1;
         let first = self.pre_vote.as_ref().map_or(self.rounds, |tally| *tally.rounds.start());
+        // A pre-vote without a quorum is repeated, or nobody leads once all nodes have tried.
         self.schedule_retry(config, now);
+        // A round trip can outlast the retry interval, so answers to the last few rounds count. An
+        // older grant says too little about whether its sender has a leader now.
         let rounds = first.max(self.rounds.saturating_sub(ANSWER_AGE_MAX))..=self.rounds;
         let tally = PreVoteTally { rounds, yes: BTreeMap::new(), highest: None };
         self.pre_vote = Some(tally);
@@ -230,8 +242,8 @@ impl Election {
         self.pre_vote.is_some()
     }
 
-    /// Counts a granted pre-vote for this round. Once a quorum has granted the pre-vote, returns
-    /// the highest ballot that any member of the quorum has promised.
+    /// Counts a granted pre-vote for this round. Once a quorum has granted the pre-vote, ends it
+    /// and returns its tally.
     fn on_pre_vote_granted(
         &mut self,
         config: &Config,
@@ -239,16 +251,15 @@ impl Election {
         round: u64,
         promised: Option<Ballot>,
         incarnation: Incarnation,
-    ) -> Option<Option<Ballot>> {
+    ) -> Option<PreVoteTally> {
         let tally = self.pre_vote.as_mut().filter(|tally| tally.rounds.contains(&round))?;
         tally.yes.insert(from, incarnation);
+        // The campaign must outbid these promises, or its own supporters would refuse it.
         tally.highest = tally.highest.max(promised);
-        let highest = tally.highest;
         if tally.yes.len() < config.quorum() {
             return None;
         }
-        self.pre_vote = None;
-        Some(highest)
+        self.pre_vote.take()
     }
 
     /// Cancels the pre-vote after a reconfiguration, and forgets the leader if it was removed.
@@ -270,10 +281,18 @@ impl Election {
     }
 
     fn schedule_turn(&mut self, config: &Config, owner: Option<NodeId>, now: u64, timeout: u64) {
-        let places = config.ring_distance(owner) - u64::from(timeout == 0);
-        let step = config.timing.step_ticks;
-        let turn = timeout + places * if self.is_livelocked() { self.backoff(step) } else { step };
-        self.deadline = now + turn + self.draw_jitter(config);
+        let mut places = config.ring_distance(owner);
+        // There is no leader to wait for, so the next node in the ring starts at once.
+        if timeout == 0 {
+            places -= 1;
+        }
+        let mut step = config.timing.step_ticks;
+        // On a slow disk, a candidate's Prepare may leave only after the next node's turn has
+        // begun. Longer turns keep the two campaigns apart.
+        if self.is_livelocked() {
+            step = self.backoff(step);
+        }
+        self.deadline = now + timeout + places * step + self.draw_jitter(config);
     }
 
     /// Draws a small random delay, so that nodes with the same turn do not collide (splitmix64).
@@ -295,6 +314,7 @@ impl Replica {
 
     /// Whether this node may lead: it votes, is not a witness, and needs no snapshot or log repair.
     pub(crate) fn may_lead(&self) -> bool {
+        // A leader must apply every decided slot, in order to tell new requests from retries.
         let is_intact = !self.is_stranded() && self.has_complete_log();
         self.may_vote() && !self.config.is_witness() && is_intact
     }
@@ -303,6 +323,8 @@ impl Replica {
     /// still receive the leader's heartbeats. A late Handover from an earlier leader is ignored.
     pub(crate) fn on_handover(&mut self, from: NodeId, handover: &Handover, fx: &mut Effects) {
         let ballot = handover.ballot;
+        // Without a pre-vote, only this test keeps a late Handover from deposing a newer leader. A
+        // removed leader hands over with a ballot of the configuration that it has closed.
         let is_last = self.view() <= Some(ballot) || self.is_last_before_change(ballot);
         let is_current = ballot.node == from && is_last;
         let is_free = matches!(self.leadership, Leadership::None) && self.may_lead();
@@ -322,19 +344,23 @@ impl Replica {
     }
 
     pub(crate) fn on_pre_vote(&mut self, from: NodeId, request: &PreVote, fx: &mut Effects) {
+        // Without a leader there are no heartbeats, so pre-votes must show who is behind.
         self.learner.on_hint(from, request.decided);
         let leads = match &self.leadership {
             // A candidate's own promise counts as leader contact, which is checked below.
             Leadership::None | Leadership::Campaign(_) => false,
+            // A leader that has lost its quorum must not stand in the way of a successor.
             Leadership::Lead(lead) => {
                 lead.heartbeats.has_recent_quorum(self.now, self.config.timing.reach_ticks)
             }
         };
+        // A node that has lost only its own link to the leader must not depose that leader.
         let is_free = !leads && !self.election.follows_other_than(from, &self.config, self.now);
         // A pre-vote has no ballot. The decided slot shows if the sender knows this configuration.
         let is_current_member =
             self.config.is_member(from) && self.config.since() <= request.decided;
         let yes = is_free && is_current_member && self.may_vote();
+        // A refusal is sent too, because its decided slot lets the sender catch up.
         let answer = PreVoteAnswer {
             round: request.round,
             yes,
@@ -353,6 +379,7 @@ impl Replica {
     ) {
         self.learner.on_hint(from, answer.decided);
         let replaced = self.admit(from, &answer.seal, fx) == Admission::Replaced;
+        // Neither a replaced store nor a non-member could back its grant with a promise.
         let counts = !replaced && self.config.is_member(from);
         if answer.yes && counts && matches!(self.leadership, Leadership::None) {
             // The pre-vote counts even if this step has just recorded the sender's store, because
@@ -368,11 +395,12 @@ impl Replica {
         promised: Option<Ballot>,
         fx: &mut Effects,
     ) {
+        // The log names only the stores of peers, not this node's own.
         let incarnation = self.acceptor.state.incarnation(from).unwrap_or(self.config.incarnation);
         let won =
             self.election.on_pre_vote_granted(&self.config, from, round, promised, incarnation);
-        if let Some(highest) = won {
-            self.campaign(highest, Slot(0), None, fx);
+        if let Some(tally) = won {
+            self.campaign(tally.highest, Slot(0), None, fx);
         }
     }
 
@@ -386,6 +414,8 @@ impl Replica {
     ) {
         assert!(self.leadership.ballot().is_none(), "only a follower starts a campaign");
         assert!(!self.config.is_witness(), "a witness never campaigns");
+        // A ballot above a promise of a later configuration would belong to that configuration,
+        // whose members this node does not know.
         let is_ours = |it: &Ballot| it.configuration() == self.config.configuration();
         let floor = highest.filter(is_ours).max(self.acceptor.promised());
         let ballot = Ballot::above(floor, self.config.node, self.config.incarnation);
@@ -395,7 +425,10 @@ impl Replica {
         let retry_at = self.now + self.config.timing.heartbeat_ticks;
         self.leadership =
             Leadership::Campaign(Campaign { scout, until, retry_at, intake: intake.map(Box::new) });
-        let (me, decided) = (self.config.node, self.learner.decided());
+        let me = self.config.node;
+        let decided = self.learner.decided();
+        // The candidate promises first, and each Prepare waits for that commit. After a crash, the
+        // node could otherwise use the ballot again, for other commands (L1).
         let promised = self.acceptor.on_prepare(&self.config, me, ballot, decided, fx);
         assert!(promised, "A1: a fresh ballot lies above every own promise");
         self.send_prepares(fx);
@@ -420,9 +453,12 @@ impl Replica {
     pub(crate) fn tick_campaigning(&mut self, fx: &mut Effects) {
         let Leadership::Campaign(campaign) = &mut self.leadership else { return };
         if self.now >= campaign.until {
+            // This node may have lost its quorum, or its disk may be too slow. Another node may do
+            // better.
             self.step_down(fx);
             self.election.on_campaign_timeout(&self.config, self.now);
         } else if self.now >= campaign.retry_at {
+            // A Prepare or its Promise may have been lost, or the peer could not vote yet.
             campaign.retry_at = self.now + self.config.timing.heartbeat_ticks;
             self.send_prepares(fx);
         }
@@ -434,10 +470,11 @@ impl Replica {
             match self.admit(from, &promise.seal, fx) {
                 Admission::Known => (),
                 // A new store's promise counts only once its incarnation is durable here. The
-                // campaign soon repeats the Prepare.
+                // campaign soon repeats the Prepare. A replaced store's promise never counts.
                 Admission::New | Admission::Replaced => return,
             }
         }
+        // A promise lists no votes below its mark, so those slots must come by catch-up.
         self.learner.on_hint(from, promise.mark);
         if let Leadership::Campaign(campaign) = &mut self.leadership
             && campaign.scout.on_promise(from, promise)
@@ -447,10 +484,14 @@ impl Replica {
     }
 
     pub(crate) fn on_preempted(&mut self, from: NodeId, preempted: &Preempted, fx: &mut Effects) {
+        // The late refusal of an earlier ballot says nothing about the current one.
         if self.leadership.ballot() == Some(preempted.refused) {
             self.step_down(fx);
+            // The higher ballot may belong to a failed campaign. A pre-vote finds that out at once,
+            // and does not disturb a live leader.
             self.election.expire_timer(self.now);
         }
+        // The refusal may be the first sign of a reconfiguration that this node has missed.
         self.catch_up_if_later_ballot(from, preempted.promised, fx);
     }
 
@@ -462,6 +503,8 @@ impl Replica {
         // up. A new phase 1 without that member adopts the missing slots from the others' votes.
         let is_stuck = self.learner.decided() < lead.first
             && lead.heartbeats.is_silent(lead.first_from, self.now, timing.reach_ticks * 6);
+        // A leader without a quorum decides nothing, and its heartbeats would keep the followers
+        // that it still reaches from electing another.
         if !lead.heartbeats.has_recent_quorum(self.now, timing.reach_ticks) || is_stuck {
             self.step_down(fx);
             self.election.expire_timer(self.now);
@@ -479,10 +522,13 @@ impl Replica {
     /// On a slow link, a large message can delay heartbeats and replies beyond any timeout. Partial
     /// messages therefore count as contact. Only liveness depends on this rule.
     pub(super) fn tick_receiving(&mut self, fx: &mut Effects) {
-        let (now, timing) = (self.now, self.config.timing);
+        let now = self.now;
+        let timing = self.config.timing;
         while let Some(from) = self.receiving.pop_first() {
             self.learner.on_contact(from, now);
+            // The answers to a poll would only queue up behind the large message.
             self.removal_poll_due = self.removal_poll_due.max(now + timing.reach_ticks);
+            // The bytes may be the peer's recovery response. A retry would ask for another copy.
             if let VotingState::Rejoining(rejoining) = &mut self.voting
                 && !rejoining.responses.contains_key(&from)
             {
@@ -490,11 +536,13 @@ impl Replica {
             }
             match &mut self.leadership {
                 Leadership::None => self.on_leader_bytes(from, fx),
+                // Likewise for a large Promise, which must also not outlast the campaign.
                 Leadership::Campaign(campaign) if !campaign.scout.has_promise_of(from) => {
                     campaign.retry_at = now + timing.heartbeat_ticks * 2;
                     campaign.until = campaign.until.max(now + timing.reach_ticks);
                 }
                 Leadership::Campaign(_) => (),
+                // The follower's echoes may be waiting behind its message.
                 Leadership::Lead(lead) => lead.heartbeats.on_contact(from, now),
             }
         }
@@ -502,9 +550,14 @@ impl Replica {
 
     /// Treats bytes from the leader like a heartbeat, so that neither side times out.
     fn on_leader_bytes(&mut self, from: NodeId, fx: &mut Effects) {
+        let Some(ballot) = self.view() else { return };
+        // The bytes carry no ballot yet, so they can only prolong the contact with a known leader.
         let leads = self.election.recent_leader(&self.config, self.now) == Some(from);
-        let Some(ballot) = self.view().filter(|view| leads && view.node == from) else { return };
+        if !leads || ballot.node != from {
+            return;
+        }
         self.election.on_leader_contact(&self.config, ballot, self.now);
+        // The heartbeats wait behind the large message, and without echoes the leader steps down.
         if self.may_vote() || self.config.is_learner(self.config.node) {
             self.send_echo(ballot, NO_ROUND, fx);
         }

@@ -78,6 +78,7 @@ pub fn a3(before: &AcceptorState, after: &AcceptorState) -> Verdict {
 fn succeeds(old: &Vote, new: &Vote) -> bool {
     match (old.ballot, new.ballot) {
         (Some(old_ballot), Some(new_ballot)) if old_ballot != new_ballot => new_ballot > old_ballot,
+        // `None` marks a decided value. It replaces any vote, and no vote replaces it.
         (None, Some(_)) => false,
         (Some(_), None) => true,
         (Some(_), Some(_)) | (None, None) => old.command == new.command,
@@ -161,6 +162,7 @@ pub fn watermark(
             let vote = state.vote(*slot).filter(|vote| vote.command == *command);
             state.mark() > *slot || vote.is_some_and(|vote| vote.ballot >= Some(ballot))
         };
+        // Nodes are counted, not stores: a lost store and its replacement have one vote together.
         let holding = stores.iter().filter(|(_, state)| accepted(state)).map(|(node, _)| *node);
         let count = holding.collect::<BTreeSet<_>>().len();
         let detail = || format!("{ballot} decided {command} in slot {slot} with {count} votes");

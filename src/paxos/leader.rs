@@ -76,10 +76,20 @@ pub(super) struct Lead {
     pub(super) handover: Option<HandingOver>,
     /// The check of a possible successor's network links, if one is in progress.
     pub(super) link_check: Option<LinkCheck>,
-    /// The time of each learner's last echo, and the decided slots that the learner lacked.
-    pub(super) learners: BTreeMap<NodeId, (u64, std::ops::Range<Slot>)>,
+    /// The last echo of each learner.
+    pub(super) learners: BTreeMap<NodeId, LearnerEcho>,
     /// The reconfiguration in progress, if any. It must be this ballot's last proposal.
     pub(super) closing: Option<Closing>,
+}
+
+/// The progress that a learner has reported in an echo.
+#[derive(Clone, Debug)]
+pub(super) struct LearnerEcho {
+    pub(super) received_at: u64,
+    /// The learner's first undecided slot.
+    pub(super) decided: Slot,
+    /// The number of decided slots that the learner lacked at that time.
+    pub(super) lag: u64,
 }
 
 /// The progress of a reconfiguration at the leader.

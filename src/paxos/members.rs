@@ -144,12 +144,14 @@ impl Members {
         let mut next = Members { number: self.number + 1, ..self.clone() };
         match change {
             Change::Learn(member) => match self.member(member.id) {
+                // A voter's store holds promises, so only a recovery may replace it.
                 Some(known) if known.votes => return Err(Impossible::Member(member.id)),
                 Some(known) if known.is_witness != member.is_witness => {
                     return Err(Impossible::OtherKind(member.id, known.is_witness));
                 }
                 // A learner's store holds no votes, so a new store can simply replace it.
                 Some(_) => next.seats.retain(|known| known.id != member.id),
+                // Ids are never reused: a removed node that still runs could pass for the new one.
                 None if member.id != self.next_id => {
                     return Err(Impossible::OtherId { next: self.next_id, given: member.id });
                 }
@@ -159,18 +161,22 @@ impl Members {
                 return Err(Impossible::NoMember(*node, self.voters().collect()));
             }
             Change::Vote(node) => {
-                next.seats
-                    .iter_mut()
-                    .filter(|member| member.id == *node)
-                    .for_each(|it| it.votes = true);
+                for member in &mut next.seats {
+                    if member.id == *node {
+                        member.votes = true;
+                    }
+                }
             }
             Change::Remove(node) => next.seats.retain(|member| member.id != *node),
         }
         if let Change::Learn(member) = change {
+            // A new node has no log yet. As a voter, it would raise the quorum but could not vote.
             next.seats.push(MemberEntry { votes: false, ..member.clone() });
+            // `Config` finds voters by a binary search.
             next.seats.sort_by_key(|member| member.id);
         }
         let is_witness = |node| self.member(node).is_some_and(|member| member.is_witness);
+        // Only these two changes can raise the share of witnesses.
         match change {
             Change::Vote(node) if is_witness(*node) => next.check(*node)?,
             Change::Remove(node) if !is_witness(*node) => next.check(*node)?,

@@ -26,15 +26,18 @@ pub(crate) struct Pending {
 impl Pending {
     /// Records a request that is sent now.
     pub(crate) fn new(now: u64) -> Pending {
+        // The time makes the slot unique, so that the late answer to an earlier request's probe
+        // does not report this request as lost.
         Pending { probe: Slot(FIRST_PROBE + now % FIRST_PROBE), sent_at: now }
     }
 
     /// Returns the slot to request if a probe is due, at most once per `interval`.
     pub(crate) fn probe(&mut self, now: u64, interval: u64) -> Option<Slot> {
-        (now - self.sent_at >= interval).then(|| {
-            self.sent_at = now;
-            self.probe
-        })
+        if now - self.sent_at < interval {
+            return None;
+        }
+        self.sent_at = now;
+        Some(self.probe)
     }
 
     /// Whether an answer for this slot shows that the request or its answer was lost.

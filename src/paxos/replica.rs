@@ -123,8 +123,10 @@ impl Replica {
     /// Restarts a replica from the state on its disk.
     #[must_use]
     pub fn recover(config: Config, state: AcceptorState) -> Replica {
+        // The log may name newer members than the caller knows, and only these form quorums.
         let config = config.with_members_of(&state);
         Replica {
+            // Votes above the mark may be undecided, and a damaged log lacks values below it.
             learner: Learner::new(state.known()),
             election: Election::new(&config, state.promised(), 0),
             applied: state.known(),
@@ -155,10 +157,12 @@ impl Replica {
     pub fn step(&mut self, input: Input) -> Effects {
         let mut fx = Effects::of_step(self.config.node, self.steps);
         self.steps += 1;
+        // The store may have lost votes or been replaced, so no answer of it may count any more.
         if self.is_stopped() {
             return fx;
         }
-        let (decided, is_flush) = (self.learner.decided(), matches!(input, Input::Flush));
+        let decided = self.learner.decided();
+        let is_flush = matches!(input, Input::Flush);
         match input {
             Input::Message(envelope) => self.on_message(envelope, &mut fx),
             Input::Propose { request, applied } => self.on_propose(request, applied, &mut fx),
@@ -175,6 +179,7 @@ impl Replica {
             Input::Transfer(to, body) => fx.send(to, Transfer { body }),
             Input::Handover(successor) => self.begin_handover(successor),
             Input::Change(members) => self.begin_change(members),
+            // A founding store may be a wiped volume. It takes on no state until it is confirmed.
             Input::Members(..) if self.is_founding() => (),
             Input::Members(at, members) => self.on_members(at, members, &mut fx),
             Input::Left(client) => {
@@ -183,7 +188,9 @@ impl Replica {
                 }
             }
         }
+        // A flush ends the batch of steps that share one commit.
         self.recorded = !is_flush && (self.recorded || fx.is_recording());
+        // No later step will run, so this is the last chance to reject the waiting reads.
         if self.is_stopped() {
             self.step_down(&mut fx);
         }
@@ -218,7 +225,7 @@ impl Replica {
             applied,
             state_check: _,       // rides on heartbeats
             snapshot_coverage: _, // of witnesses, whose logs are trimmed
-            dropping: _,          // after a cut of the history
+            dropping: _,          // no search drops its snapshots
             has_leader,
             removal_poll_due: _,
             receiving: _,
@@ -227,8 +234,9 @@ impl Replica {
             mark_due: _,
             commitments_due: _,
         } = self;
-        let (node, learner, role) =
-            (config.node, learner.search_key(*now), leadership.search_key());
+        let node = config.node;
+        let learner = learner.search_key(*now);
+        let role = leadership.search_key();
         // `has_leader` affects only removed nodes, and the first configuration has none.
         let has_leader = *has_leader && config.configuration() > 0;
         let others = format!("{voting:?} {peer_commitments:?} {has_leader}");
@@ -237,26 +245,34 @@ impl Replica {
 
     fn on_message(&mut self, envelope: Envelope, fx: &mut Effects) {
         let from = envelope.from;
+        // The handlers below rely on valid ballots and slots, and could panic on others.
         if envelope.to != self.config.node || !envelope.message.is_valid() {
             return;
         }
         if self.is_founding() {
+            // The store may be a wiped volume, so it takes part in nothing but its own check.
             return self.on_founding_message(from, envelope.message, fx);
         }
+        // Before the test for membership: the sender may have joined in a change that this node has
+        // missed.
         if self.catch_up_if_later(from, &envelope.message, fx) {
             return;
         }
+        // The promises and votes of a non-member must never count towards a quorum.
         let is_admitted =
             self.config.is_member(from) || self.admit_non_member(from, &envelope.message, fx);
         if !is_admitted {
             return;
         }
+        // Before the answer, so that a forked peer stops before it gets any decided value.
         self.send_fork_check_if_due(from, &envelope.message, fx);
+        // Even without a vote, this node must learn from a pre-vote that it is behind.
         if let Message::Canvass(request) = &envelope.message
             && !self.may_vote()
         {
             return self.on_pre_vote_as_non_voter(from, request, fx);
         }
+        // This store may lack promises, votes or slots that its answer would have to report.
         if !self.may_vote() && voting::is_for_voters(&envelope.message) {
             return;
         }
@@ -291,12 +307,14 @@ impl Replica {
 
     fn on_prepare(&mut self, from: NodeId, prepare: &Prepare, fx: &mut Effects) {
         let ballot = prepare.ballot;
+        // Only its owner may use a ballot (L1), and a replaced store that still runs must not lead.
         if ballot.node != from || !self.admit_owner(ballot, fx) {
             return;
         }
         self.on_commitments(from, ballot.incarnation, prepare.pledges);
         let decided = self.learner.decided();
         if self.acceptor.on_prepare(&self.config, from, ballot, decided, fx) {
+            // The candidate needs time to finish. A rival campaign would undo its work.
             self.election.on_promised(&self.config, ballot, self.now);
             self.step_down_if_preempted(fx);
         }
@@ -304,6 +322,7 @@ impl Replica {
 
     fn on_accept(&mut self, from: NodeId, accept: Accept, fx: &mut Effects) {
         let ballot = accept.run.ballot;
+        // As for a Prepare: only the current store of its owner may use a ballot.
         if ballot.node != from || !self.admit_owner(ballot, fx) {
             return;
         }
@@ -314,6 +333,7 @@ impl Replica {
         self.on_watermark(ballot, accept.watermark, fx);
         let decided = self.learner.decided();
         self.acceptor.on_accept(&self.config, from, accept.run, decided, fx);
+        // A vote raises the promise too, even if the ballot's Prepare never arrived here.
         self.step_down_if_preempted(fx);
     }
 
@@ -322,6 +342,7 @@ impl Replica {
         if self.lacks_state() {
             return;
         }
+        // The ballot need not be the promised one: a decision holds even if its leader is deposed.
         let closed = self.learner.on_watermark(&self.acceptor.state, ballot, watermark, fx);
         if let Some(members) = closed {
             self.on_members(self.learner.decided(), members, fx);
@@ -330,41 +351,55 @@ impl Replica {
 
     fn on_heartbeat(&mut self, from: NodeId, heartbeat: &Heartbeat, fx: &mut Effects) {
         let ballot = heartbeat.ballot;
+        // As for a Prepare: only the current store of its owner may use a ballot.
         if ballot.node != from || !self.admit_owner(ballot, fx) {
             return;
         }
+        // The leader still counts this node in, so there is no need to ask about a removal.
         if ballot.configuration() == self.config.configuration() {
             self.removal_poll_due = self.now + self.config.timing.election_ticks;
         }
         if !self.may_vote() {
-            if self.acceptor.promised() <= Some(ballot) {
-                // Remember the leader, in order to redirect clients.
-                self.election.on_leader_contact(&self.config, ballot, self.now);
-                self.state_check.on_leader_digests(&self.config, &heartbeat.digests);
-            }
-            self.learner.on_hint(from, heartbeat.decided);
-            if self.config.is_learner(self.config.node) {
-                self.send_echo(ballot, heartbeat.round, fx);
-            }
-            self.request_catch_up(Some(from), fx);
-            return;
+            return self.on_heartbeat_as_non_voter(from, heartbeat, fx);
         }
+        // An echo would let a deposed leader confirm a stale read.
         if self.acceptor.refuses(from, ballot, fx) {
             return;
         }
+        // A quorum has promised the higher ballot, so this node's own can decide nothing new.
         if self.leadership.ballot().is_some_and(|mine| mine < ballot) {
             self.step_down(fx);
         }
+        // Unlike a Prepare, a heartbeat proves that a campaign has succeeded.
         self.has_leader = true;
         self.election.on_elected();
         self.election.on_leader_contact(&self.config, ballot, self.now);
         self.state_check.on_leader_digests(&self.config, &heartbeat.digests);
         self.on_watermark(ballot, heartbeat.watermark, fx);
+        // The watermark may have decided a reconfiguration, which ends the sender's ballot.
         if self.acceptor.promised() > Some(ballot) {
-            return; // This node has just entered the next configuration.
+            return;
         }
+        // Only a hint: a slot counts as decided here once this node has its value.
         self.learner.on_hint(from, heartbeat.decided);
         self.send_echo(ballot, heartbeat.round, fx);
+        self.request_catch_up(Some(from), fx);
+    }
+
+    /// Follows the leader without a vote. Such a node gets its decisions by catch-up.
+    fn on_heartbeat_as_non_voter(&mut self, from: NodeId, heartbeat: &Heartbeat, fx: &mut Effects) {
+        let ballot = heartbeat.ballot;
+        // Remember the leader in order to redirect clients, unless it is known to be deposed.
+        if self.acceptor.promised() <= Some(ballot) {
+            self.election.on_leader_contact(&self.config, ballot, self.now);
+            self.state_check.on_leader_digests(&self.config, &heartbeat.digests);
+        }
+        self.learner.on_hint(from, heartbeat.decided);
+        // A learner's echo only reports its progress. A member's echo would confirm reads, although
+        // this store may have forgotten a higher promise.
+        if self.config.is_learner(self.config.node) {
+            self.send_echo(ballot, heartbeat.round, fx);
+        }
         self.request_catch_up(Some(from), fx);
     }
 
@@ -380,13 +415,16 @@ impl Replica {
     }
 
     fn on_catch_up_ask(&mut self, from: NodeId, ask: &CatchUpAsk, fx: &mut Effects) {
+        // A peer asks from its first undecided slot, so its request can show that it is ahead. The
+        // slot of a probe says nothing about its log.
         if ask.from > self.learner.decided() && !is_probe(ask.from) {
             self.learner.on_hint(from, ask.from);
         }
-        let chunk =
-            self.learner.serve(&self.acceptor.state, (from, ask.from), &self.config, self.now);
+        let state = &self.acceptor.state;
+        let chunk = self.learner.serve(state, from, ask.from, &self.config, self.now);
         let known = chunk.first.plus(chunk.commands.len() as u64);
         fx.send_early(from, chunk);
+        // The distant slot of a probe would make a lagging peer look up to date.
         if !is_probe(ask.from) {
             self.on_catch_up_served(from, known, fx);
         }
@@ -403,17 +441,14 @@ impl Replica {
             chunk.commands.clear();
             chunk.trimmed = chunk.decided;
         }
-        // A leader catches up from peers only below its first slot. Its own proposals must be
-        // decided by votes, or its watermark would depend on another leader's ballot.
-        let limit = match &self.leadership {
-            Leadership::None | Leadership::Campaign(_) => Slot(u64::MAX),
-            Leadership::Lead(lead) => lead.first,
-        };
-        let until = (limit, self.now);
+        let limit = self.catch_up_limit();
+        // The stores that a list names must be in the log before the learner records the list.
         for members in chunk.commands.iter().filter_map(Command::members) {
             self.record_stores(members, fx);
         }
-        let ask_again = self.learner.on_catch_up(&mut self.acceptor.state, from, chunk, until, fx);
+        let state = &mut self.acceptor.state;
+        let ask_again = self.learner.on_catch_up(state, from, chunk, limit, self.now, fx);
+        // The chunk may have ended with a reconfiguration.
         self.enter_configuration(fx);
         if ask_again {
             self.request_catch_up(Some(from), fx);
@@ -424,12 +459,18 @@ impl Replica {
         }
     }
 
-    pub(super) fn request_catch_up(&mut self, preferred: Option<NodeId>, fx: &mut Effects) {
-        let limit = match &self.leadership {
+    /// The slot below which this node may learn decisions by catch-up.
+    fn catch_up_limit(&self) -> Slot {
+        match &self.leadership {
             Leadership::None | Leadership::Campaign(_) => Slot(u64::MAX),
+            // A leader's own proposals must be decided by votes, or its watermark would depend on
+            // another leader's ballot.
             Leadership::Lead(lead) => lead.first,
-        };
-        if self.learner.decided() < limit
+        }
+    }
+
+    pub(super) fn request_catch_up(&mut self, preferred: Option<NodeId>, fx: &mut Effects) {
+        if self.learner.decided() < self.catch_up_limit()
             && let Some(peer) = self.learner.next_source(&self.config, preferred, self.now, fx)
         {
             self.send_catch_up_ask(peer, fx);
@@ -451,23 +492,27 @@ impl Replica {
     /// Marks each peer in turn as a source of the commands that this node's damaged log has lost.
     /// Waiting for a leader could deadlock: if every log is damaged somewhere, no node can lead.
     fn hint_repair_source(&mut self) {
-        if !self.has_complete_log() {
-            let turn = self.now / self.config.timing.heartbeat_ticks;
-            let mut others: Vec<NodeId> = self.config.peers().collect();
-            if others.is_empty() {
-                // A single-member cluster may still have a learner with a copy of the log.
-                others = self.config.learners();
-            }
-            let peer = others.get(turn as usize % others.len().max(1)).copied();
-            let mark = self.acceptor.state.mark();
-            peer.into_iter().for_each(|peer| self.learner.on_hint(peer, mark));
+        if self.has_complete_log() {
+            return;
+        }
+        let mut others: Vec<NodeId> = self.config.peers().collect();
+        if others.is_empty() {
+            // A single-member cluster may still have a learner with a copy of the log.
+            others = self.config.learners();
+        }
+        // Any one peer may be down, or may have lost the same slots.
+        let turn = self.now / self.config.timing.heartbeat_ticks;
+        if let Some(peer) = others.get(turn as usize % others.len().max(1)) {
+            self.learner.on_hint(*peer, self.acceptor.state.mark());
         }
     }
 
     fn on_reset(&mut self, node: NodeId) {
+        // The answer to a request in flight is lost with the connection.
         self.learner.abandon_request(node);
         match &mut self.leadership {
-            Leadership::None => drop(self.election.on_disconnect(&self.config, node, self.now)),
+            Leadership::None => self.election.on_disconnect(&self.config, node, self.now),
+            // A candidate repeats its Prepare anyway.
             Leadership::Campaign(_) => (),
             Leadership::Lead(lead) => lead.on_disconnect(node),
         }
@@ -475,8 +520,10 @@ impl Replica {
 
     fn on_tick(&mut self, elapsed: u64, fx: &mut Effects) {
         self.now = self.now.saturating_add(elapsed);
+        // First, so that no timeout below fires for a peer whose bytes are arriving.
         self.tick_receiving(fx);
         self.tick_voting(fx);
+        // A founding store neither campaigns nor catches up until it is confirmed.
         if self.is_founding() {
             return;
         }
@@ -491,10 +538,13 @@ impl Replica {
         }
         self.hint_repair_source();
         self.request_catch_up(self.election.recent_leader(&self.config, self.now), fx);
+        // An idle node has no commit that the mark could share. Without one of its own, the node
+        // would have to learn its last slots again after a restart.
         if self.now >= self.mark_due && self.acceptor.state.mark() < self.learner.decided() {
             self.acceptor.raise_mark(self.learner.decided(), fx);
             self.mark_due = self.now + self.config.timing.heartbeat_ticks * 2;
         }
+        // Likewise for the peers' counts: if a restart forgot them, a rollback could go unnoticed.
         if self.now >= self.commitments_due && !self.peer_commitments.is_empty() {
             self.record_peer_commitments(fx);
             self.commitments_due = self.now + self.config.timing.heartbeat_ticks * 2;
@@ -513,6 +563,8 @@ impl Replica {
 
     /// Steps down if this node has promised a higher ballot than its own.
     fn step_down_if_preempted(&mut self, fx: &mut Effects) {
+        // A leader's own acceptor would refuse its proposals. A candidate must stop too, or a late
+        // promise could still make it such a leader.
         if self.leadership.ballot().is_some_and(|mine| Some(mine) < self.acceptor.promised()) {
             self.step_down(fx);
         }
@@ -521,6 +573,7 @@ impl Replica {
     /// Stops leading or campaigning. A node never reuses a ballot: each campaign takes a new one.
     pub(super) fn step_down(&mut self, fx: &mut Effects) {
         if let Leadership::Lead(lead) = std::mem::replace(&mut self.leadership, Leadership::None) {
+            // Nothing will answer these reads any more, so their clients must retry elsewhere.
             for id in lead.heartbeats.into_reads() {
                 fx.notify(Notice::ReadRejected(id, Rejection::NotLeader(None)));
             }
@@ -533,6 +586,7 @@ impl Replica {
             self.state_check.pause_while_behind(self.now);
         }
         for notice in self.state_check.compare_hashes(&self.config, self.now) {
+            // A diverged leader would go on giving wrong answers to clients.
             if matches!(notice, Notice::Stop(_)) {
                 self.step_down(fx);
             }

@@ -88,12 +88,15 @@ const MAJORITY_TIMEOUT_ELECTIONS: u64 = 4;
 impl StateCheck {
     /// Records the hash of a checkpoint that this node's state machine has passed.
     pub(super) fn record_own(&mut self, own: Digest) {
+        // Lookups use a binary search, so the checkpoints must ascend.
         if self.own.back().is_none_or(|last| last.slot < own.slot) {
             self.own.push_back(own);
         }
         if self.own.len() > CHECKPOINTS_MAX {
             self.own.pop_front();
         }
+        // Reports that waited for this checkpoint can be compared now. Those for a checkpoint that
+        // this node has skipped never can.
         let reached = self.ahead.extract_if(.., |_, reported| reported.slot <= own.slot);
         self.reported.extend(reached.filter(|(_, reported)| reported.slot == own.slot));
         self.has_new_hashes = true;
@@ -132,9 +135,12 @@ impl StateCheck {
         let newest = self.own.back().map(|own| own.slot);
         let of_others = |node: NodeId| config.is_member(node) && node != config.node;
         let others = reported.iter().copied().filter(|(node, _)| of_others(*node));
+        // A hash for a later checkpoint is kept until this node gets there. Its sender may have
+        // stopped by then, and would not repeat it.
         let (ahead, reported) = others.partition(|(_, reported)| Some(reported.slot) > newest);
         self.has_new_hashes |= self.reported != reported;
-        (self.ahead, self.reported) = (ahead, reported);
+        self.ahead = ahead;
+        self.reported = reported;
     }
 
     /// Returns the hashes that the leader sends to `receiver` in a heartbeat. Where possible, the
@@ -146,6 +152,8 @@ impl StateCheck {
         let Some(own) = reported.or(self.newest()) else { return Vec::new() };
         let others = self.reported.iter().filter(|(node, _)| **node != receiver);
         let others = others.map(|(node, reported)| {
+            // A node that equals the leader at a later checkpoint was also equal at this one, so
+            // the leader's hash stands for it.
             let is_same = self.is_same(*reported) == Some(true) && reported.slot >= own.slot;
             (*node, if is_same { own } else { *reported })
         });
@@ -180,9 +188,12 @@ impl StateCheck {
     fn status(&self, config: &Config) -> StateStatus {
         let slots: Vec<Slot> = self.differing().map(|(_, reported)| reported.slot).collect();
         let Some(last) = slots.iter().max() else { return StateStatus::Agreed };
+        // Silent and lagging nodes count in this node's favour, since they may still agree with it.
         if config.replicas().saturating_sub(slots.len()) < config.majority_of_replicas() {
             StateStatus::Diverged
         } else if self.has_majority(*last, config) {
+            // The majority is for the last difference: agreement at an earlier checkpoint does not
+            // show which side has diverged since.
             StateStatus::InMajority
         } else {
             StateStatus::Undecided
@@ -207,10 +218,13 @@ impl StateCheck {
         // A long process pause counts as one heartbeat interval: no message could arrive.
         let passed = (now - self.compared_at).min(config.timing.heartbeat_ticks);
         self.compared_at = now;
+        // The wait for a majority must be able to time out without any new hash.
         let is_due = std::mem::take(&mut self.has_new_hashes) || self.waited.is_some();
         if !is_due || self.is_stopped {
             return Vec::new();
         }
+        // The last agreement bounds the range that a later report names. A node that agrees again,
+        // as after a restart, must be reported anew if it differs again.
         for node in self.alike(Slot(0)).collect::<Vec<_>>() {
             let slot = self.reported[&node].slot;
             let same = self.same.entry(node).or_insert(slot);
@@ -222,14 +236,18 @@ impl StateCheck {
         self.waited = (status == StateStatus::Undecided).then_some(waited);
         match status {
             StateStatus::Agreed => Vec::new(),
+            // The peers that could form a majority with this node may only be slow.
             StateStatus::Undecided
                 if waited <= config.timing.election_ticks * MAJORITY_TIMEOUT_ELECTIONS =>
             {
                 self.report_diverged(config)
             }
             StateStatus::InMajority => self.report_diverged(config),
+            // No majority vouches for this state, so it must not answer clients any longer.
             StateStatus::Undecided | StateStatus::Diverged => {
                 self.is_stopped = true;
+                // Where a majority agrees with this node, the other node is at fault and is left
+                // out.
                 let against =
                     self.differing().filter(|(_, it)| !self.has_majority(it.slot, config));
                 vec![Notice::Stop(self.difference(config, against.collect()))]
@@ -240,6 +258,7 @@ impl StateCheck {
     /// Reports each node that differs from a majority at the same checkpoint. Reports only once.
     fn report_diverged(&mut self, config: &Config) -> Vec<Notice> {
         let is_new = |(node, reported): &(NodeId, Digest)| {
+            // Without a majority, this node itself may be the one that is wrong.
             !self.flagged.contains(node) && self.has_majority(reported.slot, config)
         };
         let new: Vec<(NodeId, Digest)> = self.differing().filter(is_new).collect();

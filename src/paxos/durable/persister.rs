@@ -100,9 +100,13 @@ impl<W: Wal> Commit<W> {
             StoreMark::Versioned => wal.mark_versioned(),
             StoreMark::Aging => wal.mark_aging(),
         };
-        let outcome = match had_records {
-            true => wal.check().and_then(|()| mark(&mut wal)).and_then(|()| wal.commit(&records)),
-            false => wal.settle(),
+        // The mark precedes the records, so that no crash leaves them in a store that an earlier
+        // release would open. An error is not retried: the kernel may have dropped the data, and a
+        // second sync could succeed without it.
+        let outcome = if had_records {
+            wal.check().and_then(|()| mark(&mut wal)).and_then(|()| wal.commit(&records))
+        } else {
+            wal.settle()
         };
         Committed { wal, had_records, outcome }
     }
@@ -171,10 +175,16 @@ impl<W: Wal> Persister<W> {
         if !effects.records.is_empty() {
             self.queue_records(effects.records);
         } else if let Some(wal) = &mut self.wal {
+            // Without a commit, nothing else would notice that the log is gone, and the node would
+            // go on answering from memory.
             wal.check().inspect_err(|_| self.failed = true)?;
         }
         assert!(!self.is_committing() || !self.queue.is_empty(), "messages wait for the commit");
-        let held = self.queue.back_mut().map_or(&mut self.durable, |last| &mut last.messages);
+        let held = match self.queue.back_mut() {
+            // Even a step without records may report a promise or vote that is still queued.
+            Some(last) => &mut last.messages,
+            None => &mut self.durable,
+        };
         held.extend(effects.early.into_iter().chain(effects.sealed));
         self.notices.extend(effects.notices);
         Ok(())
@@ -200,6 +210,7 @@ impl<W: Wal> Persister<W> {
 
     /// Queues a call of [`Wal::settle`] as a commit, unless other commits are pending.
     pub(crate) fn stage_settle(&mut self) {
+        // Settling is for an idle log, and a pending commit would outdate it at once.
         if self.queue.is_empty() {
             self.queue.push_back(Batch::default());
         }
@@ -208,7 +219,9 @@ impl<W: Wal> Persister<W> {
     /// Returns the next commit to run, unless the queue is empty or a commit is in flight.
     pub(crate) fn take_commit(&mut self, observer: &mut impl Observer) -> Option<Commit<W>> {
         let batch = self.queue.front_mut()?;
-        let (wal, records) = (self.wal.take()?, mem::take(&mut batch.records));
+        let wal = self.wal.take()?;
+        // The batch stays in the queue, where it holds its messages until the commit is finished.
+        let records = mem::take(&mut batch.records);
         records.iter().for_each(|record| observer.hear(Observed::Recorded(record)));
         Some(Commit { wal, records, mark: self.mark })
     }
@@ -220,9 +233,11 @@ impl<W: Wal> Persister<W> {
         observer: &mut impl Observer,
     ) -> Result<(), W::Error> {
         assert!(self.wal.replace(committed.wal).is_none(), "a commit was in flight");
+        // After a failure, the state in memory is ahead of the disk, so no message may leave.
         committed.outcome.inspect_err(|_| self.failed = true)?;
         let batch = self.queue.pop_front().expect("the batch in flight");
         assert!(batch.records.is_empty(), "no record joins a commit in flight");
+        // Only the messages of this batch. Later ones rest on records that are still queued.
         self.durable.extend(batch.messages);
         self.committed += 1;
         if committed.had_records {
@@ -234,7 +249,12 @@ impl<W: Wal> Persister<W> {
     /// Releases the durable messages and all notices. Returns `None` while a barrier is pending.
     pub(crate) fn release(&mut self) -> Option<Released> {
         assert!(!self.failed, "a failed commit is final: nothing may be said after it");
-        (!self.has_barrier()).then(|| Released {
+        // Notices do not wait for their own commit, and the `Node` must not act on a promise, on
+        // members or on a store that a crash could still erase.
+        if self.has_barrier() {
+            return None;
+        }
+        Some(Released {
             messages: mem::take(&mut self.durable),
             notices: mem::take(&mut self.notices),
         })
@@ -290,6 +310,7 @@ impl<W: Wal> Persister<W> {
 
     /// Marks the store before the next commit. The log may be busy with one now.
     pub(crate) fn mark_store(&mut self, mark: StoreMark) {
+        // A weaker mark would admit a release that an earlier call has shut out.
         self.mark = self.mark.max(mark);
     }
 
@@ -323,6 +344,7 @@ fn is_barrier(records: &[Record]) -> bool {
             is_in_trim = true;
             false
         }
+        // Outside a trim, this record changes the store's right to vote.
         Record::Standing { .. } => !mem::take(&mut is_in_trim),
         Record::Moved { .. } | Record::Testified { .. } | Record::Members { .. } => !is_in_trim,
         Record::Promised(_)

@@ -112,6 +112,7 @@ impl AcceptorState {
         }
         let earlier = self.members.range(..=at).next_back();
         let later = self.members.range(at..).next();
+        // Numbers must rise with the slots. That also refuses a list that is already recorded.
         earlier.is_none_or(|(_, it)| it.number < members.number)
             && later.is_none_or(|(_, it)| it.number > members.number)
     }
@@ -128,6 +129,7 @@ impl AcceptorState {
     pub fn known(&self) -> Slot {
         let mut next = self.trimmed;
         for (slot, _) in self.votes(next) {
+            // A gap below the mark is damage. Above the mark, a value is only a vote.
             if slot != next || next >= self.mark {
                 break;
             }
@@ -248,6 +250,8 @@ impl AcceptorState {
     /// durable. The decided mark rises to `below` if it was lower.
     #[must_use]
     pub fn trim(&self, below: Slot) -> Vec<Record> {
+        // The promise and the chain may stand only in the records that the trim removes. Without
+        // them, this node could vote below its promise, or report too low a ballot to a scout.
         let trimmed = Record::Trimmed {
             below,
             mark: self.mark.max(below),
@@ -258,7 +262,8 @@ impl AcceptorState {
         };
         let mut records = vec![trimmed];
         for (node, peer) in &self.peers {
-            let (node, incarnation) = (*node, peer.incarnation);
+            let node = *node;
+            let incarnation = peer.incarnation;
             if peer.commitments > 0 {
                 records.push(Record::Heard { node, incarnation, pledges: peer.commitments });
             }
@@ -269,9 +274,12 @@ impl AcceptorState {
                 records.push(Record::Testified { node, incarnation });
             }
         }
+        // Without these, a restart would fall back to the initial members.
         for (at, members) in self.members.range(self.first_members(below)..) {
             records.push(Record::Members { at: *at, members: members.clone() });
         }
+        // Last, because it resets the count that each repeated `Testified` has raised. A store that
+        // is still recovering must not gain the vote by a trim.
         records.push(Record::Standing { pledges: self.commitments, votes: self.is_fit() });
         records
     }
@@ -290,7 +298,9 @@ impl AcceptorState {
     }
 
     pub(super) fn apply(&mut self, record: Record) {
-        let (promised, mark, trimmed) = (self.promised, self.mark, self.trimmed);
+        let promised_before = self.promised;
+        let mark_before = self.mark;
+        let trimmed_before = self.trimmed;
         match record {
             Record::Promised(ballot) => {
                 self.commitments += 1;
@@ -307,6 +317,7 @@ impl AcceptorState {
                 self.promised = self.promised.max(promised);
                 self.chain = chain;
                 incarnations.into_iter().for_each(|(node, store)| self.add_store(node, store));
+                // The configuration that decides the first remaining slot stays, however old it is.
                 self.members = self.members.split_off(&self.first_members(self.trimmed));
             }
             Record::Standing { pledges, votes } => {
@@ -325,7 +336,10 @@ impl AcceptorState {
             }
             Record::Lost { below, promised, accepted_in, pledges } => {
                 let mark = self.mark;
+                // The lost records may have replaced the votes in these slots. An older vote would
+                // pass for the decided value once the mark covers it.
                 self.votes.retain(|slot, _| *slot < mark || *slot >= below);
+                // A1: the promises in the lost records still bind this node.
                 self.promised = self.promised.max(promised).max(accepted_in);
                 if let Some(ballot) = accepted_in {
                     // The lost records leave a gap, so the chain of accepted commands starts again.
@@ -334,6 +348,8 @@ impl AcceptorState {
                 self.commitments = pledges;
             }
             Record::Testified { node, incarnation } => {
+                // A store that forgot this response could vote alongside the lost store again, so
+                // the rollback check must count it.
                 self.commitments += 1;
                 self.add_store(node, incarnation);
                 self.update_peer(node, incarnation, |peer| peer.has_responded = true);
@@ -343,6 +359,7 @@ impl AcceptorState {
                 self.promised = self.promised.max(promised);
                 self.chain = chain;
                 for PValue { ballot, slot, command } in accepted {
+                    // Below the mark, this store already has the decided value.
                     if slot >= self.mark {
                         self.votes.insert(slot, Vote { ballot: Some(ballot), command });
                     }
@@ -350,14 +367,15 @@ impl AcceptorState {
                 self.is_recovering = false;
             }
             Record::Members { at, members } => {
+                // This promise makes the acceptor refuse all ballots of earlier configurations.
                 self.promised = self.promised.max(Some(Ballot::lowest(members.number)));
                 self.members.insert(at, members);
                 self.members = self.members.split_off(&self.first_members(self.trimmed));
             }
         }
-        assert!(self.promised >= promised, "A1: the promise only grows");
-        assert!(self.mark >= mark, "the decided mark only grows");
-        assert!(self.trimmed >= trimmed, "the trim point only grows");
+        assert!(self.promised >= promised_before, "A1: the promise only grows");
+        assert!(self.mark >= mark_before, "the decided mark only grows");
+        assert!(self.trimmed >= trimmed_before, "the trim point only grows");
     }
 
     /// Records a peer's store if it is new, and drops all knowledge of the peer's older store.
@@ -376,6 +394,7 @@ impl AcceptorState {
         incarnation: Incarnation,
         update: impl FnOnce(&mut Peer),
     ) {
+        // A record about a replaced store says nothing about its replacement.
         if let Some(peer) = self.peers.get_mut(&node)
             && peer.incarnation == incarnation
         {
@@ -385,11 +404,14 @@ impl AcceptorState {
 
     fn accept(&mut self, run: Run) {
         self.commitments += 1;
+        // A vote is also a promise, since the Prepare may never have arrived. Without it, a lower
+        // ballot could overwrite this vote.
         self.promised = self.promised.max(Some(run.ballot));
         self.chain = Some(match self.chain {
             Some(chain) if chain.ballot == run.ballot && run.after == chain.end => {
                 Chain { end: run.end(), ..chain }
             }
+            // A vote covers the whole chain, so a chain must span neither a gap nor two ballots.
             Some(_) | None => Chain { ballot: run.ballot, from: run.after, end: run.end() },
         });
         for (slot, command) in (run.first.0..).map(Slot).zip(run.commands) {

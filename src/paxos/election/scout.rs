@@ -58,9 +58,11 @@ impl Scout {
     /// Counts a promise for this ballot, and returns whether a quorum has promised. The quorum must
     /// include the candidate, so that a re-elected leader finds its own earlier proposals.
     pub(crate) fn on_promise(&mut self, from: NodeId, promise: Promise) -> bool {
+        // A promise to an earlier campaign omits the votes that its sender has cast since.
         if promise.ballot != self.ballot {
             return false;
         }
+        // A repeated promise counts once. Any quorum shares a member with each quorum that decided.
         self.promises.entry(from).or_insert(promise);
         self.promises.len() >= self.quorum && self.promises.contains_key(&self.ballot.node)
     }
@@ -98,13 +100,17 @@ impl Scout {
 
     /// Returns the commands that the new leader must propose again, given the quorum's promises.
     pub(crate) fn adopt(self) -> Adopted {
+        // The highest mark, because its owner lists no votes below it. A decided slot there could
+        // look empty, and would get a no-op.
         let (_, mark) = self.highest_mark();
+        // This ballot holds every command that may be decided: see the proof above.
         let highest = self.highest_accepted_in();
         let listed = self.promises.into_values().flat_map(|promise| promise.accepted);
         let wanted = |pvalue: &PValue| Some(pvalue.ballot) == highest && pvalue.slot >= mark;
         let mut adopted: BTreeMap<Slot, Command> =
             listed.filter(wanted).map(|pvalue| (pvalue.slot, pvalue.command)).collect();
         let top = adopted.last_key_value().map_or(mark, |(slot, _)| slot.next());
+        // Holes that the candidate left in its last ballot may lie above every listed vote.
         let end = top.max(self.fill_to);
         // An empty slot gets a no-op: a client's command there would overtake an earlier one.
         let fill = |slot| adopted.remove(&Slot(slot)).unwrap_or(Command::Noop);

@@ -79,6 +79,7 @@ impl Commander {
     /// The command bytes that still fit in the proposal window. `decided` is the first open slot.
     pub(crate) fn room(&self, limits: &Limits, decided: Slot) -> usize {
         let slots = self.next.since(decided);
+        // R5: the window bounds what a Promise must list, and what a retransmission costs.
         if slots >= limits.window_slots || self.in_flight.len() >= limits.window_runs {
             return 0;
         }
@@ -94,6 +95,7 @@ impl Commander {
         self.after = run.end();
         self.in_flight_bytes += weight(&run);
         self.in_flight.push_back(InFlight { run: run.clone(), voters: BTreeMap::new() });
+        // The watermark may lie below `run.first`: earlier runs can still lack their quorum.
         Accept { run, watermark: self.watermark }
     }
 
@@ -102,6 +104,7 @@ impl Commander {
         let from = self.next;
         self.next = from.plus(count);
         match self.holes.last_mut() {
+            // Adjacent holes merge, so that a proposal separates any two of them.
             Some((_, to)) if *to == from => *to = self.next,
             Some(_) | None if count > 0 => self.holes.push((from, self.next)),
             Some(_) | None => (),
@@ -110,15 +113,19 @@ impl Commander {
 
     /// Counts a vote. Returns whether the watermark rose.
     pub(crate) fn on_accepted(&mut self, from: NodeId, accepted: &Accepted) -> bool {
+        // Even a vote for this leader's earlier ballot may be for another command in the same slot.
         if accepted.ballot != self.ballot {
             return false;
         }
         for InFlight { run, voters } in self.above_holes.iter_mut().chain(&mut self.in_flight) {
+            // An acceptor that joined the ballot after catch-up has not voted for its earlier runs.
             if accepted.from <= run.first && run.end() <= accepted.up_to {
                 voters.insert(from, accepted.seal.incarnation);
             }
         }
         let before = self.watermark;
+        // Only from the front: the watermark claims every run below it, so a later run with a
+        // quorum waits for the earlier ones.
         while let Some(sent) = self.in_flight.pop_front_if(|sent| sent.voters.len() >= self.quorum)
         {
             self.watermark = sent.run.end();
@@ -139,6 +146,7 @@ impl Commander {
     /// Drops the votes of a node's older stores, because a newer store is known.
     pub(crate) fn drop_replaced(&mut self, node: NodeId, older_than: Incarnation) {
         for InFlight { voters, .. } in self.above_holes.iter_mut().chain(&mut self.in_flight) {
+            // The new store may have recovered without this vote, so no later phase 1 need find it.
             voters.retain(|from, incarnation| *from != node || *incarnation >= older_than);
         }
     }

@@ -19,6 +19,7 @@ impl Replica {
     /// the peer if it still lags, and otherwise sends it the undecided commands.
     pub(crate) fn on_catch_up_served(&mut self, peer: NodeId, known: Slot, fx: &mut Effects) {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
+        // Learners and removed nodes get no proposals in any case.
         if !self.config.is_member(peer) {
             return;
         }
@@ -26,6 +27,7 @@ impl Replica {
             lead.lagging.insert(peer);
         } else {
             lead.lagging.remove(&peer);
+            // The peer has missed the runs in flight, and can accept no later run without them.
             lead.send_missing(peer, self.now, fx);
         }
     }
@@ -35,6 +37,7 @@ impl Replica {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         // A peer sends Resend for every run that it cannot accept, so limit the rate of answers.
         let is_due = lead.resent_at.get(&from).is_none_or(|at| {
+            // The last copy of large commands may still be in transit on a slow link.
             let may_repeat = lead.is_small(from) || lead.has_arrived(from, *at);
             self.now >= at + self.config.timing.heartbeat_ticks && may_repeat
         });
@@ -57,6 +60,7 @@ impl Lead {
     /// have arrived. The delay allows for the peer's disk sync, which precedes its vote.
     pub(super) fn expect_vote(&mut self, peer: NodeId, due: u64) {
         if self.is_overdue(peer) {
+            // Later echoes must not postpone the retransmission.
             self.vote_due.entry(peer).or_insert(due);
         }
     }
@@ -65,6 +69,7 @@ impl Lead {
     pub(super) fn retry_large(&mut self, now: u64, fx: &mut Effects) {
         let due: Vec<_> = self.vote_due.extract_if(.., |_, due| *due <= now).collect();
         for (peer, _) in due {
+            // The vote may have arrived meanwhile, or another copy may have been sent.
             if self.is_overdue(peer) {
                 self.send_missing(peer, now, fx);
             }
@@ -88,6 +93,7 @@ impl Lead {
     }
 
     fn send_missing(&mut self, peer: NodeId, now: u64, fx: &mut Effects) {
+        // From now on, only the echo of a later heartbeat shows that this copy has left the link.
         if !self.is_small(peer) {
             self.resent_at.insert(peer, now);
         }

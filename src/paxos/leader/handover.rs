@@ -50,6 +50,7 @@ impl Lead {
     /// Handles a broken connection from a peer, and cancels any handover to that peer.
     pub(crate) fn on_disconnect(&mut self, node: NodeId) {
         self.heartbeats.on_disconnect(node);
+        // The successor is probably down, and the queued requests need not wait for the timeout.
         self.handover.take_if(|handover| handover.successor == node);
     }
 }
@@ -68,8 +69,9 @@ impl Replica {
         let Leadership::Lead(lead) = &self.leadership else { return None };
         let timeout = self.config.timing.heartbeat_ticks * ECHO_TIMEOUT_HEARTBEATS;
         if self.config.is_learner(peer) {
-            let echoed = lead.learners.get(&peer).filter(|(at, _)| self.now <= at + timeout);
-            return echoed.map(|(_, lacked)| lacked.end.since(lacked.start));
+            let echo = lead.learners.get(&peer)?;
+            let is_recent = self.now <= echo.received_at + timeout;
+            return is_recent.then_some(echo.lag);
         }
         lead.heartbeats.lag(peer, self.now, timeout)
     }
@@ -78,7 +80,7 @@ impl Replica {
     /// Those slots include everything decided before the learner joined.
     pub(crate) fn has_learner_entered(&self, learner: NodeId) -> bool {
         let Leadership::Lead(lead) = &self.leadership else { return false };
-        lead.learners.get(&learner).is_some_and(|(_, lacked)| lacked.start >= self.config.since())
+        lead.learners.get(&learner).is_some_and(|echo| echo.decided >= self.config.since())
     }
 
     pub(crate) fn begin_handover(&mut self, successor: NodeId) {
@@ -91,8 +93,11 @@ impl Replica {
     /// Sends a Handover if everything that this leader proposed is decided.
     pub(crate) fn send_handover(&mut self, fx: &mut Effects) {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
+        let Some(handover) = &mut lead.handover else { return };
+        // The successor's Prepare deposes this leader, so clients with undecided proposals would
+        // have to retry.
         let is_done = lead.adopted.is_none() && lead.commander.is_idle();
-        if let Some(handover) = lead.handover.as_mut().filter(|it| is_done && self.now >= it.due) {
+        if is_done && self.now >= handover.due {
             handover.due = self.now + self.config.timing.heartbeat_ticks;
             fx.send_early(handover.successor, Handover { ballot: lead.ballot });
         }
@@ -116,6 +121,7 @@ impl Replica {
     pub(crate) fn take_checked_successor(&mut self) -> Option<NodeId> {
         let Leadership::Lead(lead) = &mut self.leadership else { return None };
         let check = lead.link_check.take_if(|check| check.missing.is_empty())?;
+        // Links that worked long ago, or that slowly, are no reason to give up the leadership.
         (self.now <= check.until).then_some(check.successor)
     }
 
@@ -123,7 +129,8 @@ impl Replica {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         let Some(check) = lead.link_check.as_mut().filter(|check| !check.is_sent) else { return };
         check.is_sent = true;
-        let (leader, successor) = (self.config.node, check.successor);
+        let leader = self.config.node;
+        let successor = check.successor;
         for voter in check.missing.iter().copied() {
             fx.send_early(successor, LinkProbe { leader, successor, voter });
         }
@@ -131,20 +138,26 @@ impl Replica {
 
     /// Forwards a probe to the next node of its route, or records its return.
     pub(crate) fn on_link_probe(&mut self, from: NodeId, probe: LinkProbe, fx: &mut Effects) {
-        let (me, LinkProbe { leader, successor, voter }) = (self.config.node, probe);
+        let me = self.config.node;
+        let LinkProbe { leader, successor, voter } = probe;
+        // The probe may predate a reconfiguration. A link to a non-member is of no use to a leader.
         if ![leader, successor, voter].into_iter().all(|node| self.config.is_member(node)) {
             return;
         }
+        // The route is leader, successor, voter, successor, leader. It tests both directions of the
+        // link, because the successor must send proposals and receive votes.
         if (from, me) == (leader, successor) {
             fx.send_early(voter, probe);
         } else if (from, me) == (successor, voter) {
             fx.send_early(successor, probe);
         } else if (from, me) == (voter, successor) && self.may_lead() {
+            // A successor that cannot lead drops the probe here, so that the check fails.
             fx.send_early(leader, probe);
         } else if (from, me) == (successor, leader)
             && let Leadership::Lead(lead) = &mut self.leadership
             && let Some(check) = lead.link_check.as_mut().filter(|it| it.successor == successor)
         {
+            // Only for this successor: a late probe of an earlier check tested another link.
             check.missing.remove(&voter);
         }
     }

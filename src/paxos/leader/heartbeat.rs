@@ -17,8 +17,8 @@ pub(crate) struct Heartbeats {
     me: NodeId,
     quorum: usize,
     round: u64,
-    /// The latest rounds, ascending, each with its start time.
-    began: VecDeque<(u64, u64)>,
+    /// The latest rounds, ascending.
+    began: VecDeque<Round>,
     echoes: BTreeMap<NodeId, Echoed>,
     /// The number of decided slots that each connected peer lacked at its last echo.
     lags: BTreeMap<NodeId, u64>,
@@ -29,6 +29,12 @@ pub(crate) struct Heartbeats {
     in_round: Option<(u64, Vec<(ReadId, Slot)>)>,
     /// Confirmed reads that wait until every slot below their index is decided.
     confirmed: Vec<(ReadId, Slot)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Round {
+    number: u64,
+    sent_at: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -51,6 +57,8 @@ impl Heartbeats {
         promised: impl IntoIterator<Item = (NodeId, Incarnation)>,
         now: u64,
     ) -> Heartbeats {
+        // Otherwise the leader would lack a quorum at its first tick, and step down. Round 0
+        // precedes every read, so a promise confirms none.
         let echoed = |(node, incarnation)| {
             (node, Echoed { round: 0, sent_at: now, contact_at: now, incarnation })
         };
@@ -76,11 +84,13 @@ impl Heartbeats {
     /// Begins a heartbeat round and returns its number.
     pub(crate) fn begin(&mut self, now: u64, interval: u64) -> u64 {
         self.round += 1;
-        self.began.push_back((self.round, now));
+        self.began.push_back(Round { number: self.round, sent_at: now });
         if self.began.len() > ROUNDS_MAX {
             self.began.pop_front();
         }
         self.next_at = now + interval;
+        // Reads that wait for an earlier round keep it, since any later echo confirms them too. If
+        // they moved to each new round, a slow link might never confirm them.
         if self.in_round.is_none() && !self.waiting.is_empty() {
             self.in_round = Some((self.round, std::mem::take(&mut self.waiting)));
         }
@@ -89,9 +99,12 @@ impl Heartbeats {
 
     /// Records an echo of a round of this ballot.
     pub(crate) fn on_echo(&mut self, from: NodeId, round: u64, incarnation: Incarnation) {
-        let began = self.began.iter().find(|(number, _)| *number == round);
-        let (round, sent_at) = began.copied().unwrap_or_default();
+        let began = self.began.iter().find(|began| began.number == round);
+        // An unknown round counts as round 0: it shows that the peer follows, but confirms no read.
+        let Round { number: round, sent_at } =
+            began.copied().unwrap_or(Round { number: 0, sent_at: 0 });
         assert!(round <= self.round, "an echo confirms only a round that was sent");
+        // A late echo must not take back what a newer one has confirmed.
         if self.echoes.get(&from).is_none_or(|echoed| echoed.round < round) {
             self.echoes.insert(from, Echoed { round, sent_at, contact_at: sent_at, incarnation });
         }
@@ -127,10 +140,13 @@ impl Heartbeats {
     /// answered since a heartbeat that was sent at least `timeout` ticks ago.
     pub(crate) fn lag(&self, node: NodeId, now: u64, timeout: u64) -> Option<u64> {
         let latest = now.saturating_sub(timeout);
-        let due = self.began.iter().rev().find(|(_, sent_at)| *sent_at <= latest);
-        let due_at = due.map_or(latest, |(_, sent_at)| *sent_at);
-        let echoed = self.echoes.get(&node).filter(|echoed| echoed.contact_at >= due_at);
-        echoed.and(self.lags.get(&node)).copied()
+        // Silence counts from a heartbeat, so that a pause of the leader is not blamed on the peer.
+        let due = self.began.iter().rev().find(|round| round.sent_at <= latest);
+        let due_at = due.map_or(latest, |round| round.sent_at);
+        if self.echoes.get(&node)?.contact_at < due_at {
+            return None;
+        }
+        self.lags.get(&node).copied()
     }
 
     /// Whether a follower of this ballot has been silent for more than `ticks` ticks.
@@ -145,18 +161,22 @@ impl Heartbeats {
 
     /// Adds a read that may be answered once every slot below `index` is applied here.
     pub(crate) fn read(&mut self, id: ReadId, index: Slot) {
+        // The read must not join the round in progress, whose echoes may be older than the read.
         self.waiting.push((id, index));
     }
 
     /// Removes and returns the reads that a quorum has confirmed and whose index is decided.
     pub(crate) fn ready(&mut self, decided: Slot) -> Vec<(ReadId, Slot)> {
         if let Some((round, reads)) = self.in_round.take() {
+            // A newer leader needs the promise of a member of this quorum, which would then not
+            // have echoed. So no newer leader had decided anything when the reads arrived.
             if self.count(|echoed| echoed.round >= round) >= self.quorum {
                 self.confirmed.extend(reads);
             } else {
                 self.in_round = Some((round, reads));
             }
         }
+        // The index of a new leader includes adopted slots, which may still be undecided.
         self.confirmed.extract_if(.., |(_, index)| *index <= decided).collect()
     }
 
@@ -173,6 +193,7 @@ impl Heartbeats {
 
     /// The number of members that satisfy a condition. The leader itself always counts.
     fn count(&self, satisfies: impl Fn(&Echoed) -> bool) -> usize {
+        // The leader's own promise is among the echoes, and must not count twice.
         let others = self.echoes.iter().filter(|(node, _)| **node != self.me);
         1 + others.filter(|(_, echoed)| satisfies(echoed)).count()
     }

@@ -22,8 +22,8 @@ pub(crate) struct Intake {
     waiting_requests: usize,
     /// The highest request number queued for each client that has a request in progress.
     last: BTreeMap<ClientId, RequestNumber>,
-    /// The proposed requests with their slots, until they are applied.
-    proposed: VecDeque<(Slot, ClientId, RequestNumber)>,
+    /// The proposed requests in slot order, until they are applied.
+    proposed: VecDeque<ProposedRequest>,
     /// Requests that arrived before a request with a lower number.
     early: BTreeMap<(ClientId, RequestNumber), Request>,
     early_bytes: usize,
@@ -36,6 +36,13 @@ const LEFT_MAX: usize = 1024;
 
 /// The maximum number of buffered out-of-order requests.
 const EARLY_MAX: usize = 4096;
+
+#[derive(Clone, Copy, Debug)]
+struct ProposedRequest {
+    slot: Slot,
+    client: ClientId,
+    number: RequestNumber,
+}
 
 #[derive(Clone, Debug)]
 enum Waiting {
@@ -62,10 +69,12 @@ impl Intake {
         limits: &Limits,
     ) -> Result<(), Rejection> {
         let last = self.last.get(&request.client).copied().unwrap_or(applied).max(applied);
+        // A retry of a request that is queued, proposed or applied. It must not get a second slot.
         if request.number <= last {
             return Ok(());
         }
         let next = RequestNumber(last.0.saturating_add(1));
+        // Ahead of its predecessor, the request would be decided but could not be applied.
         if request.number != next {
             self.buffer_early(request, limits);
             return Err(Rejection::Gap(next));
@@ -84,6 +93,7 @@ impl Intake {
             let next = RequestNumber(last.0.saturating_add(1));
             let Some(request) = self.early.remove(&(client, next)) else { break };
             self.early_bytes -= request.body.len();
+            // The queue is full. The client was told of the gap, and sends this request again.
             if self.enqueue(request, limits).is_err() {
                 break;
             }
@@ -94,6 +104,7 @@ impl Intake {
 
     fn enqueue(&mut self, request: Request, limits: &Limits) -> Result<(), Rejection> {
         let bytes = self.waiting_bytes + request.body.len();
+        // Backpressure: clients can send faster than a quorum decides.
         if self.waiting_requests >= limits.queue_requests || bytes > limits.queue_bytes {
             return Err(Rejection::Busy);
         }
@@ -109,9 +120,11 @@ impl Intake {
     fn buffer_early(&mut self, request: Request, limits: &Limits) {
         self.early_bytes += request.body.len();
         let key = (request.client, request.number);
+        // A retry replaces its earlier copy, whose bytes must not count twice.
         if let Some(before) = self.early.insert(key, request) {
             self.early_bytes -= before.body.len();
         }
+        // The predecessors may never arrive, so nothing else bounds the buffer.
         while self.early.len() > EARLY_MAX || self.early_bytes > limits.queue_bytes {
             let Some((_, dropped)) = self.early.pop_first() else { return };
             self.early_bytes -= dropped.body.len();
@@ -123,8 +136,8 @@ impl Intake {
         self.waiting.push_back(Waiting::Own(command));
     }
 
-    /// Drops the queued commands that the leader itself issued. Their cause, such as an expired
-    /// lease, may no longer hold in the next ballot.
+    /// Drops the queued commands that the leader itself issued. Their cause may no longer hold in
+    /// the next ballot.
     pub(crate) fn drop_own(&mut self) {
         self.waiting.retain(|waiting| !matches!(waiting, Waiting::Own(_)));
     }
@@ -132,6 +145,7 @@ impl Intake {
     /// Schedules the end of a departed client's session. If this leader steps down before it
     /// proposes another request, the session remains, which is harmless.
     pub(crate) fn record_left(&mut self, client: ClientId) {
+        // The end joins the next request of any client, and could overtake a queued one of this.
         if !self.has(client) && !self.left.contains(&client) {
             self.left.push_back(client);
         }
@@ -153,9 +167,11 @@ impl Intake {
 
     /// Tracks the commands adopted in phase 1 as proposed, from slot `first` on.
     pub(crate) fn adopt(&mut self, first: Slot, commands: &[Command]) {
-        self.proposed.retain(|(slot, _, _)| *slot < first);
+        // From `first` on, the result of phase 1 replaces the proposals of the previous ballot.
+        self.proposed.retain(|proposed| proposed.slot < first);
         self.record_proposed(first, commands);
-        for (_, client, number) in &self.proposed {
+        // These requests are in progress, so `take` must recognize their retries.
+        for ProposedRequest { client, number, .. } in &self.proposed {
             let last = self.last.entry(*client).or_insert(*number);
             *last = (*last).max(*number);
         }
@@ -180,11 +196,13 @@ impl Intake {
             match waiting {
                 Waiting::Skip(count) if commands.is_empty() => return Some(Next::Skip(count)),
                 Waiting::Skip(count) => {
+                    // A run is contiguous, so the gap waits for the next call.
                     self.waiting.push_front(Waiting::Skip(count));
                     break;
                 }
                 Waiting::Request(request) => {
-                    let (length, command) = (request.body.len(), self.command(request));
+                    let length = request.body.len();
+                    let command = self.command(request);
                     bytes += command.weight();
                     self.waiting_bytes -= length;
                     self.waiting_requests -= 1;
@@ -195,6 +213,7 @@ impl Intake {
                     commands.push(command);
                 }
             }
+            // Tested after the command, or one that exceeds the window would never be proposed.
             if bytes >= room || commands.len() as u64 >= slots {
                 break;
             }
@@ -205,21 +224,24 @@ impl Intake {
 
     /// Records the slots in which requests were proposed.
     pub(crate) fn record_proposed(&mut self, first: Slot, commands: &[Command]) {
-        assert!(self.proposed.back().is_none_or(|it| it.0 < first), "proposals are in slot order");
+        let is_in_order = self.proposed.back().is_none_or(|last| last.slot < first);
+        assert!(is_in_order, "proposals are in slot order");
         for (slot, command) in (first.0..).map(Slot).zip(commands) {
-            if let Some(request) = command.request() {
-                self.proposed.push_back((slot, request.client, request.number));
+            if let Some(&Request { client, number, .. }) = command.request() {
+                self.proposed.push_back(ProposedRequest { slot, client, number });
             }
         }
     }
 
     /// Forgets the requests in slots below `applied`. The session table now detects their retries.
     pub(crate) fn record_applied(&mut self, applied: Slot) {
-        while let Some((slot, client, number)) = self.proposed.front().copied() {
+        while let Some(&ProposedRequest { slot, client, number }) = self.proposed.front() {
             if slot >= applied {
                 break;
             }
             self.proposed.pop_front();
+            // While later requests of the session are in progress, their retries would look new
+            // without the entry.
             if self.last.get(&client) == Some(&number) {
                 self.last.remove(&client);
             }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::commander::Commander;
 use super::heartbeat::Heartbeats;
 use super::intake::Next;
-use super::{Closing, Lead, Leadership};
+use super::{Closing, Lead, Leadership, LearnerEcho};
 use crate::paxos::ballot::{NodeId, Slot};
 use crate::paxos::command::{Command, Request, RequestNumber};
 use crate::paxos::durable::Effects;
@@ -31,10 +31,11 @@ impl Replica {
             Heartbeats::new(self.config.node, self.config.quorum(), scout.voters(), self.now);
         let (ahead, _) = scout.highest_mark();
         // Drop the queued requests if another leader may have decided them meanwhile.
-        let queued = campaign.intake.filter(|_| scout.saw_no_other_leader());
+        let queued = if scout.saw_no_other_leader() { campaign.intake } else { None };
         let adopted = scout.adopt().up_to_change();
         let mut intake = queued.map(|queued| *queued).unwrap_or_default();
         intake.drop_own();
+        // Clients will retry the adopted requests, which must not get a second slot.
         intake.adopt(adopted.mark, &adopted.commands);
         self.has_leader = true;
         self.election.on_elected();
@@ -46,6 +47,7 @@ impl Replica {
             commander: Commander::new(ballot, self.config.quorum(), adopted.mark),
             filled: adopted.commands.iter().filter(|it| **it == Command::Noop).count() as u64,
             learners: BTreeMap::new(),
+            // An adopted reconfiguration ends this ballot's proposals, like one of its own.
             closing: adopted.closes().then_some(Closing::Proposed),
             adopted: Some(adopted.commands),
             intake,
@@ -59,6 +61,7 @@ impl Replica {
             handover: None,
             link_check: None,
         }));
+        // Phase 1 has found no values below the mark. The member that reported it has decided them.
         self.learner.on_hint(ahead, adopted.mark);
         self.request_catch_up(Some(ahead), fx);
         // Propose the adopted commands at once, because the leader refuses requests until then.
@@ -68,10 +71,13 @@ impl Replica {
     /// Proposes all commands adopted in phase 1 as one run, once all earlier slots are known.
     fn propose_adopted(&mut self, fx: &mut Effects) {
         let Leadership::Lead(lead) = &mut self.leadership else { return };
+        // Until then, the leader's own acceptor could not vote for the run.
         if self.learner.decided() < lead.first {
             return;
         }
         match lead.adopted.take() {
+            // One run, so that an acceptor holds all adopted commands or none. The next scout
+            // ignores older ballots as soon as it sees one vote of this ballot.
             Some(commands) if !commands.is_empty() => {
                 assert_eq!(lead.commander.next(), lead.first, "L2: adopted commands come first");
                 let accept = lead.commander.propose(commands);
@@ -83,6 +89,7 @@ impl Replica {
 
     /// Proposes the waiting commands as far as the window allows, and reports decided slots.
     pub(crate) fn flush(&mut self, fx: &mut Effects) {
+        // Catch-up may have just reached the first slot of this ballot.
         self.propose_adopted(fx);
         while let Some(accept) = self.next_run() {
             self.send_accept(accept, fx);
@@ -90,6 +97,8 @@ impl Replica {
         self.send_heartbeat_if_due(fx);
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         let watermark = lead.commander.watermark();
+        // No Accept has carried this watermark. Without a Decide, the followers would apply the
+        // last commands only at the next heartbeat.
         if lead.sent_watermark < watermark {
             lead.sent_watermark = watermark;
             let ballot = lead.ballot;
@@ -104,33 +113,40 @@ impl Replica {
 
     fn next_run(&mut self) -> Option<Accept> {
         let decided = self.learner.decided();
+        // New commands must follow the adopted ones (L2). A handover waits until nothing is in
+        // flight, which under load would never happen.
         if !self.is_ready() || self.is_handing_over() {
             return None;
         }
         let Leadership::Lead(lead) = &mut self.leadership else { return None };
         if let Some(closing) = &mut lead.closing {
-            let has_room = lead.commander.room(&self.config.limits, decided) > 0;
-            let due =
-                if let Closing::Due(members) = closing { Some(members.clone()) } else { None };
-            return due.filter(|_| has_room).map(|members| {
-                assert!(lead.commander.holes().is_empty(), "no hole precedes a reconfiguration");
-                *closing = Closing::Proposed;
-                lead.commander.propose(vec![Command::Members(members)])
-            });
+            // Nothing follows a proposed reconfiguration: the new members decide the next slot.
+            let Closing::Due(members) = closing else { return None };
+            if lead.commander.room(&self.config.limits, decided) == 0 {
+                return None;
+            }
+            assert!(lead.commander.holes().is_empty(), "no hole precedes a reconfiguration");
+            let command = Command::Members(members.clone());
+            *closing = Closing::Proposed;
+            return Some(lead.commander.propose(vec![command]));
         }
+        // The loop repeats only after fault injection has skipped slots.
         loop {
             let limits = &self.config.limits;
             let room = lead.commander.room(limits, decided);
             let slots = limits.window_slots.saturating_sub(lead.commander.next().since(decided));
+            // R5: one Promise must be able to list all undecided commands.
             if room == 0 || slots == 0 {
                 return None;
             }
             let next = lead.commander.next();
             let skipped = self.config.next_skipped(lead.ballot, next);
+            // A slot is skipped only when a command waits to be proposed above it.
             if skipped == Some(next) && lead.intake.is_command_next() {
                 lead.commander.skip(1);
                 continue;
             }
+            // A run is contiguous, so it must end before the next slot to skip.
             let slots = skipped.map_or(slots, |end| slots.min(end.since(next)));
             match lead.intake.next(room, slots)? {
                 Next::Skip(count) => lead.commander.skip(count),
@@ -157,25 +173,33 @@ impl Replica {
         lead.sent_watermark = lead.sent_watermark.max(accept.watermark);
         lead.retry_at = self.now + self.config.timing.heartbeat_ticks * 2;
         lead.proposed_at = self.now;
+        // A proposal claims nothing about this disk, so the followers sync in parallel with it. A
+        // lagging peer could not accept the run, which would only slow its catch-up.
         for peer in self.config.peers().filter(|peer| !lead.lagging.contains(peer)) {
             fx.send_early(peer, accept.clone());
         }
         assert_eq!(self.acceptor.promised(), Some(lead.ballot), "a leader's promise is its ballot");
-        let (me, decided) = (self.config.node, self.learner.decided());
+        let me = self.config.node;
+        let decided = self.learner.decided();
         self.acceptor.on_accept(&self.config, me, accept.run, decided, fx);
     }
 
     pub(crate) fn on_accepted(&mut self, from: NodeId, accepted: &Accepted, fx: &mut Effects) {
         if from != self.config.node {
             self.on_commitments(from, accepted.seal.incarnation, accepted.pledges);
+            // The vote of a replaced store never counts. A new store counts only once its
+            // incarnation is durable here, and its next vote covers this one.
             if self.admit(from, &accepted.seal, fx) != Admission::Known {
                 return;
             }
         }
         let Leadership::Lead(lead) = &mut self.leadership else { return };
+        // A peer that votes can follow the proposals again.
         lead.lagging.remove(&from);
         if lead.commander.on_accepted(from, accepted) {
-            let (ballot, watermark) = (lead.ballot, lead.commander.watermark());
+            let ballot = lead.ballot;
+            let watermark = lead.commander.watermark();
+            // Nothing above a hole can be applied, so its clients would wait forever.
             let must_fill = lead.commander.has_decided_above_a_hole() && !self.must_leave_hole();
             self.on_watermark(ballot, watermark, fx);
             if must_fill {
@@ -187,21 +211,25 @@ impl Replica {
     pub(crate) fn on_echo(&mut self, from: NodeId, echo: &Echo, fx: &mut Effects) {
         self.learner.on_hint(from, echo.decided);
         let admission = self.admit(from, &echo.seal, fx);
-        if let Leadership::Lead(lead) = &mut self.leadership
-            && !self.config.is_member(from)
-        {
-            lead.learners.insert(from, (self.now, echo.decided..self.learner.decided()));
+        let Leadership::Lead(lead) = &mut self.leadership else { return };
+        let lag = self.learner.decided().since(echo.decided);
+        // A learner belongs to no quorum. Its echo only shows whether it is ready for promotion.
+        if !self.config.is_member(from) {
+            let progress = LearnerEcho { received_at: self.now, decided: echo.decided, lag };
+            lead.learners.insert(from, progress);
             return;
         }
-        let Leadership::Lead(lead) = &mut self.leadership else { return };
+        // Echoes confirm reads. A replaced store does not know what its member has promised since,
+        // and an earlier ballot of this leader has used the same round numbers.
         if admission == Admission::Known && echo.ballot == lead.ballot {
             lead.heartbeats.on_echo(from, echo.round, echo.seal.incarnation);
             lead.heartbeats.on_contact(from, self.now);
-            if echo.decided >= self.learner.decided() {
+            // The peer has caught up, perhaps from another node, and needs proposals again.
+            if lag == 0 {
                 lead.lagging.remove(&from);
             }
             lead.expect_vote(from, self.now + self.config.timing.heartbeat_ticks / 2);
-            lead.heartbeats.record_lag(from, self.learner.decided().since(echo.decided));
+            lead.heartbeats.record_lag(from, lag);
             self.state_check.on_peer_digest(from, echo.digest);
         }
     }
@@ -210,8 +238,11 @@ impl Replica {
         self.check_quorum(fx);
         let Leadership::Lead(lead) = &mut self.leadership else { return };
         let timing = self.config.timing;
+        // The successor may be unable to lead, and the queued requests must not wait forever.
         lead.handover.take_if(|handover| self.now >= handover.until);
         lead.retry_large(self.now, fx);
+        // A peer notices a lost run only when the next one arrives. If the last run or its vote is
+        // lost, the leader must repeat it unasked.
         if self.now >= lead.retry_at {
             lead.retry_at = self.now + timing.heartbeat_ticks * 2;
             for peer in self.config.peers() {
@@ -229,10 +260,13 @@ impl Replica {
         let heartbeat = Heartbeat {
             ballot: lead.ballot,
             round: lead.heartbeats.begin(self.now, self.config.timing.heartbeat_ticks),
+            // Not the learner's slot: followers take their votes in this ballot as decided below
+            // the watermark, so only votes for this ballot may raise it.
             watermark: lead.commander.watermark(),
             decided: self.learner.decided(),
             digests: Vec::new(),
         };
+        // Learners get no proposals. The heartbeat tells them when to catch up.
         for peer in self.config.peers().chain(self.config.learners()) {
             let digests = self.state_check.all_for(self.config.node, peer);
             fx.send_early(peer, Heartbeat { digests, ..heartbeat.clone() });
@@ -250,6 +284,7 @@ impl Replica {
     /// Leaves `count` slots empty after the commands that are queued now (for fault injection).
     pub(crate) fn on_skip(&mut self, count: u64) {
         if let Some(intake) = self.leadership.intake_mut() {
+            // Acceptors refuse a run that lies too far above their decided slots.
             intake.skip(count.min(SKIP_MAX));
         }
     }
@@ -260,6 +295,7 @@ impl Replica {
         if lead.commander.holes().is_empty() {
             return;
         }
+        // This ballot cannot go back to a hole, because acceptors take its runs only in order.
         let fill_to: Slot = lead.commander.next();
         let intake = std::mem::take(&mut lead.intake);
         self.step_down(fx);
@@ -272,26 +308,30 @@ impl Replica {
         applied: RequestNumber,
         fx: &mut Effects,
     ) {
-        let (client, number) = (request.client, request.number);
-        let hint = self.leader();
-        let limits = &self.config.limits;
-        let (taken, following) = match (self.is_ready(), self.leadership.intake_mut()) {
-            (true, Some(intake)) => {
-                (intake.take(request, applied, limits), intake.enqueue_early(client, limits))
+        let Request { client, number, .. } = request;
+        // Until a new leader is ready, `applied` may be outdated, and a retry could look new.
+        if self.is_ready()
+            && let Some(intake) = self.leadership.intake_mut()
+        {
+            let limits = &self.config.limits;
+            match intake.take(request, applied, limits) {
+                Ok(()) => fx.notify(Notice::Queued(client, number)),
+                Err(why) => fx.notify(Notice::Rejected(client, number, why)),
             }
-            (false, _) | (true, None) => (Err(Rejection::NotLeader(hint)), Vec::new()),
-        };
-        fx.notify(match taken {
-            Ok(()) => Notice::Queued(client, number),
-            Err(why) => Notice::Rejected(client, number, why),
-        });
-        for number in following {
-            fx.notify(Notice::Queued(client, number));
+            // Later requests of the session may have overtaken this one, and can follow it now.
+            for number in intake.enqueue_early(client, limits) {
+                fx.notify(Notice::Queued(client, number));
+            }
+        } else {
+            fx.notify(Notice::Rejected(client, number, Rejection::NotLeader(self.leader())));
         }
     }
 
     pub(crate) fn on_own(&mut self, command: Command) {
-        if let (true, Some(intake)) = (self.is_ready(), self.leadership.intake_mut()) {
+        // A leader that is not ready may have derived the command from an outdated state.
+        if self.is_ready()
+            && let Some(intake) = self.leadership.intake_mut()
+        {
             intake.take_own(command);
         }
     }
@@ -300,6 +340,8 @@ impl Replica {
         let hint = self.leader();
         match &mut self.leadership {
             Leadership::Lead(lead) => {
+                // The previous leader may have acknowledged the adopted commands, so the read must
+                // see them, although they are not yet decided here.
                 let index = self.learner.decided().max(lead.adopted_end);
                 lead.heartbeats.read(id, index);
             }

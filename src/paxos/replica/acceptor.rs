@@ -33,9 +33,12 @@ impl Acceptor {
         decided: Slot,
         fx: &mut Effects,
     ) -> bool {
+        // A1: the owner of a higher ballot may already count on the promise.
         if self.refuses(from, ballot, fx) {
             return false;
         }
+        // A repeated Prepare needs no second record. It is answered again, because the first
+        // Promise may have been lost.
         if self.promised() < Some(ballot) {
             fx.record(&mut self.state, Record::Promised(ballot));
         }
@@ -45,11 +48,14 @@ impl Acceptor {
         let promise = Promise {
             ballot,
             mark: self.state.mark(),
+            // Reported even if all its votes lie below the mark: this ballot still shows the scout
+            // that the votes of lower ballots are obsolete.
             accepted_in: self.state.present_chain().map(|chain| chain.ballot),
             accepted: self.state.accepted(),
             pledges: self.state.commitments(),
             seal: self.seal(config),
         };
+        // After the commit, or a crash could erase a promise that the candidate has counted.
         fx.send(from, promise);
         true
     }
@@ -63,15 +69,21 @@ impl Acceptor {
         decided: Slot,
         fx: &mut Effects,
     ) {
-        let (ballot, end) = (run.ballot, run.end());
+        let ballot = run.ballot;
+        let end = run.end();
+        // A2: the leader of a higher ballot relies on the votes that the promise listed. A later
+        // vote could decide a command that this leader does not know.
         if self.refuses(from, ballot, fx) || run.commands.is_empty() {
             return;
         }
+        // The chain of an older ballot holds none of this ballot's proposals.
         let chain = self.state.chain().filter(|chain| chain.ballot == ballot);
         let known = chain.is_some_and(|chain| chain.from <= run.first && run.end() <= chain.end);
         if known {
+            // A retransmission. The run is stored, but the leader may have missed the vote.
             self.vote(config, from, ballot, chain, fx);
         } else if run.end() <= decided {
+            // Catch-up has overtaken the run.
             self.vote_for_decided(config, from, &run, decided, fx);
         } else if follows(chain, &run, decided) {
             // The slots below a new chain must be marked as decided *on disk*, because a promise
@@ -82,10 +94,13 @@ impl Acceptor {
             assert_eq!(self.state.chain().map(|it| it.end), Some(end), "a vote ends the chain");
             self.vote(config, from, ballot, self.state.chain(), fx);
         } else {
+            // After a vote above a gap, this node's promises would report the ballot without all
+            // that it adopted. The next leader could then drop a decided command.
             fx.send_early(from, Resend { ballot });
         }
     }
 
+    /// Votes for the whole chain, so that each vote makes up for earlier ones that were lost.
     fn vote(
         &self,
         config: &Config,
@@ -95,7 +110,9 @@ impl Acceptor {
         fx: &mut Effects,
     ) {
         if let Some(Chain { from, end, .. }) = chain {
-            let (pledges, seal) = (self.state.commitments(), self.seal(config));
+            let pledges = self.state.commitments();
+            let seal = self.seal(config);
+            // After the commit, or a power cut could take back a vote that has decided a slot.
             fx.send(to, Accepted { ballot, from, up_to: end, pledges, seal });
         }
     }
@@ -112,13 +129,17 @@ impl Acceptor {
         fx: &mut Effects,
     ) {
         let ballot = run.ballot;
+        // Every vote implies a promise (A2), and no `Accepted` record will make this one.
         if self.promised() < Some(ballot) {
             fx.record(&mut self.state, Record::Promised(ballot));
         }
+        // The mark takes the place of the stored vote, so it must be on disk first.
         self.raise_mark(decided, fx);
-        let (from, up_to) = (run.first, run.end());
+        let from = run.first;
+        let up_to = run.end();
         assert!(up_to <= self.state.mark(), "a vote that is not stored lies below the mark");
-        let (pledges, seal) = (self.state.commitments(), self.seal(config));
+        let pledges = self.state.commitments();
+        let seal = self.seal(config);
         fx.send(to, Accepted { ballot, from, up_to, pledges, seal });
     }
 
@@ -132,7 +153,9 @@ impl Acceptor {
     /// Replies `Preempted` and returns true if the ballot is below the promise (A2).
     pub(crate) fn refuses(&self, from: NodeId, ballot: Ballot, fx: &mut Effects) -> bool {
         match self.promised() {
+            // Whole ballots are compared, because two candidates can pick the same round.
             Some(promised) if promised > ballot => {
+                // The sender then steps down at once, and need not wait for a timeout.
                 fx.send(from, Preempted { refused: ballot, promised });
                 true
             }
@@ -149,5 +172,8 @@ impl Acceptor {
 /// here, and the run must be close enough to the decided slots for a Promise to list it.
 fn follows(chain: Option<Chain>, run: &Run, decided: Slot) -> bool {
     let near = run.end().since(decided) <= SPAN_MAX;
-    near && (chain.is_some_and(|chain| chain.end == run.after) || run.after <= decided)
+    let extends_chain = chain.is_some_and(|chain| chain.end == run.after);
+    // Decided slots need no votes, so a node that has caught up can join a ballot in its middle.
+    let starts_chain = run.after <= decided;
+    near && (extends_chain || starts_chain)
 }

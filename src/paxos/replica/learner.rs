@@ -62,9 +62,15 @@ struct CatchUpRequest {
 impl Learner {
     /// Creates a learner for which all slots below `mark` are decided.
     pub(crate) fn new(mark: Slot) -> Learner {
-        let (ahead, asked, stranded) = (BTreeMap::new(), None, None);
-        let (served, loaded) = (BTreeMap::new(), BTreeMap::new());
-        Learner { decided: mark, ahead, asked, stranded, trimmed_by: None, served, loaded }
+        Learner {
+            decided: mark,
+            ahead: BTreeMap::new(),
+            asked: None,
+            stranded: None,
+            trimmed_by: None,
+            served: BTreeMap::new(),
+            loaded: BTreeMap::new(),
+        }
     }
 
     /// The learner's part of [`Replica::search_key`](crate::paxos::Replica::search_key).
@@ -105,6 +111,7 @@ impl Learner {
     /// Skips ahead to `below`, because a snapshot of all earlier slots was installed.
     pub(crate) fn on_installed(&mut self, below: Slot) {
         self.decided = self.decided.max(below);
+        // The request in flight is for slots that the snapshot covers, and would delay the next.
         self.asked = None;
     }
 
@@ -119,13 +126,17 @@ impl Learner {
     ) -> Option<Members> {
         while self.decided < watermark {
             match state.vote(self.decided) {
+                // A ballot proposes one command per slot (L1), so this is the decided command.
                 Some(vote) if vote.ballot == Some(ballot) => {
                     fx.notify(Notice::Decided(self.decided, vote.command.clone()));
                     self.decided = self.decided.next();
+                    // Later slots belong to the new members, so this ballot decides none of them.
                     if let Some(members) = vote.command.members() {
                         return Some(members.clone());
                     }
                 }
+                // A vote of another ballot may be for another command, and no slot may be skipped
+                // (R2). Catch-up fetches the decided value.
                 Some(_) | None => break,
             }
         }
@@ -151,6 +162,7 @@ impl Learner {
     /// Abandons the catch-up request to a silent or disconnected peer, so as to ask another peer.
     pub(crate) fn abandon_request(&mut self, peer: NodeId) {
         if self.asked.take_if(|asked| asked.peer == peer).is_some() {
+            // With its hint, the same peer could be chosen again. A live peer renews the hint.
             self.ahead.remove(&peer);
         }
     }
@@ -165,24 +177,33 @@ impl Learner {
         now: u64,
         fx: &mut Effects,
     ) -> Option<NodeId> {
+        // This node may have reached a peer's slot since the hint arrived.
         self.ahead.retain(|_, decided| *decided > self.decided);
         if let Some(CatchUpRequest { peer, pending, contact_at, .. }) = &mut self.asked {
             let peer = *peer;
             if now < *contact_at + config.timing.election_ticks {
+                // The chunk may still be in transit, and a retry would add a copy to a slow link. A
+                // probe reveals a loss without that cost.
                 if let Some(from) = pending.probe(now, config.timing.heartbeat_ticks) {
                     fx.send_early(peer, CatchUpAsk { from });
                 }
                 return None;
             }
+            // The peer answers not even probes. Waiting for it could last forever.
             self.abandon_request(peer);
         }
         let preferred = preferred.filter(|node| self.ahead.contains_key(node));
-        let turn =
-            |(node, decided): &(&NodeId, &Slot)| (**decided, Some(**node) != self.trimmed_by);
-        let furthest = || self.ahead.iter().max_by_key(turn).map(|(node, _)| *node);
+        // Among equally advanced peers, avoid the one that has trimmed the missing slots. Another
+        // may still have them, which saves a state transfer.
+        let rank = |(node, decided): &(&NodeId, &Slot)| {
+            let may_have_slots = Some(**node) != self.trimmed_by;
+            (**decided, may_have_slots)
+        };
+        let furthest = || self.ahead.iter().max_by_key(rank).map(|(node, _)| *node);
         let peer = preferred.or_else(furthest)?;
         assert!(self.asked.is_none(), "one catch-up request at a time");
-        let (first, pending) = (self.decided, Pending::new(now));
+        let first = self.decided;
+        let pending = Pending::new(now);
         self.asked = Some(CatchUpRequest { peer, first, pending, contact_at: now });
         Some(peer)
     }
@@ -194,17 +215,22 @@ impl Learner {
         state: &mut AcceptorState,
         from: NodeId,
         chunk: CatchUp,
-        (limit, now): (Slot, u64),
+        limit: Slot,
+        now: u64,
         fx: &mut Effects,
     ) -> bool {
         self.on_contact(from, now);
+        // Only its own answer or that of its probe ends the request. If a late duplicate did so
+        // too, two requests would be in flight from then on.
         let ends = |asked: &CatchUpRequest| {
             asked.first == chunk.first || asked.pending.is_lost(chunk.first)
         };
         let ended = self.asked.take_if(|asked| asked.peer == from && ends(asked));
         if is_probe(chunk.first) {
+            // A probe's answer has no commands. If it has overtaken the chunk, the chunk is lost.
             return ended.is_some();
         }
+        // The peer's log begins above the next slot, so this peer can help only with a snapshot.
         if chunk.trimmed > self.decided {
             self.stranded = Some((chunk.trimmed, now));
             self.trimmed_by = Some(from);
@@ -212,12 +238,15 @@ impl Learner {
         }
         let known = self.decided.since(chunk.first) as usize;
         let wanted = limit.since(chunk.first).min(chunk.commands.len() as u64) as usize;
+        // A chunk above the next slot would leave a gap, and a late or empty one has nothing new.
         if chunk.first > self.decided || wanted <= known {
-            self.on_hint(from, chunk.decided.min(self.decided));
+            // With its hint, the peer would get the same useless request at every tick.
+            self.ahead.remove(&from);
             return false;
         }
         let mut commands = chunk.commands;
         commands.truncate(wanted);
+        // Answers can overlap. Known commands would otherwise be decided again, in later slots.
         commands.drain(..known);
         // Stop after a reconfiguration: the node must switch members before it learns later slots.
         let closing = commands.iter().position(|command| command.members().is_some());
@@ -236,17 +265,22 @@ impl Learner {
             state.vote(Slot(slot)).is_some_and(|vote| vote.command == *command)
         };
         let is_held = (first.0..).zip(&commands).all(held);
+        // The members are written first, because a crash may keep only a prefix of the commit. With
+        // the decision alone, this node would restart in the old configuration.
         if let Some(members) = commands.last().and_then(Command::members).cloned()
             && state.lacks_members(self.decided, &members)
         {
             fx.record(state, Record::Members { at: self.decided, members });
         }
+        // A vote for another command must be overwritten, or the mark would cover the wrong value.
         if !is_held {
+            // A `Learned` record must begin at or below the mark, which may lag the learner.
             if state.mark() < first {
                 fx.record(state, Record::Decided(first));
             }
             fx.record(state, Record::Learned { first, commands });
         }
+        // The chunk may have closed the gap of a damaged log.
         self.advance_over_held(state, Slot(0), fx);
         self.on_hint(from, chunk.decided);
         true
@@ -263,6 +297,7 @@ impl Learner {
         while self.decided < state.mark()
             && let Some(vote) = state.vote(self.decided)
         {
+            // The `Node` must not apply a slot twice.
             if self.decided >= report_from {
                 fx.notify(Notice::Decided(self.decided, vote.command.clone()));
             }
@@ -274,23 +309,29 @@ impl Learner {
     pub(crate) fn serve(
         &mut self,
         state: &AcceptorState,
-        (peer, from): (NodeId, Slot),
+        peer: NodeId,
+        from: Slot,
         config: &Config,
         now: u64,
     ) -> CatchUp {
         let bytes_max = self.chunk_bytes(peer, from, config, now);
         let decided = self.decided;
+        // The `Node` may have loaded trimmed commands for exactly this request. The true trim point
+        // would then make the peer fetch a snapshot that it does not need.
         let loaded = self.loaded.remove(&peer).filter(|(first, _)| *first == from);
         let trimmed = if loaded.is_some() { from } else { state.trimmed() };
         let mut chunk = CatchUp { first: from, commands: Vec::new(), decided, trimmed };
         let mut bytes = 0;
         let mut next = from;
+        // The empty chunk, with its trim point, tells the peer that it needs a snapshot.
         if from < trimmed {
             return chunk;
         }
         let loaded = (from.0..).map(Slot).zip(loaded.iter().flat_map(|(_, commands)| commands));
         let logged = state.votes(from).map(|(slot, vote)| (slot, &vote.command));
+        // The peer takes every command as decided, so mere votes must stay out (R1).
         for (slot, command) in loaded.chain(logged).take_while(|(slot, _)| *slot < decided) {
+            // A chunk cannot express a gap, which a damaged log may have.
             if slot != next || bytes >= bytes_max {
                 break;
             }
@@ -299,6 +340,7 @@ impl Learner {
             next = slot.next();
         }
         assert!(next <= decided.max(from), "catch-up serves only decided slots");
+        // Only a full chunk shows how fast the link is.
         if bytes >= bytes_max && ADAPTIVE_CHUNK_BYTES.contains(&bytes_max) {
             self.served.insert(peer, ServedChunk { end: next, bytes_max, sent_at: now });
         }
@@ -313,6 +355,7 @@ impl Learner {
         };
         match self.served.get(&peer).filter(is_prompt) {
             Some(last) => (2 * last.bytes_max).min(*ADAPTIVE_CHUNK_BYTES.end()),
+            // A limit of 0 would give empty chunks, and the peer would never catch up.
             None => config.limits.chunk_bytes.max(1),
         }
     }

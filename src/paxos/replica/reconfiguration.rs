@@ -31,8 +31,14 @@ use crate::paxos::stores::voting::VotingState;
 struct FormerLeader {
     ballot: Ballot,
     intake: Intake,
-    /// The responsive followers, each with the number of slots that it lacks.
-    followers: Vec<(u64, NodeId)>,
+    /// The followers that answer heartbeats.
+    followers: Vec<Follower>,
+}
+
+struct Follower {
+    node: NodeId,
+    /// The number of decided slots that the follower lacks.
+    lag: u64,
 }
 
 impl Replica {
@@ -49,6 +55,8 @@ impl Replica {
     /// If the change is invalid for the current members.
     pub fn members_after(&self, change: &Change) -> Result<Members, Impossible> {
         let mut members = self.config.present().after(change)?;
+        // A node that joins later learns from this list which stores were replaced. It could
+        // otherwise count the votes of an old machine that still runs.
         let known = self.acceptor.state.incarnations().into_iter();
         let known = known.chain([(self.config.node, self.config.incarnation)]);
         members.stores = known.filter(|(node, _)| members.member(*node).is_some()).collect();
@@ -58,8 +66,11 @@ impl Replica {
 
     /// Queues a reconfiguration, if this node is a ready leader and its log has no holes.
     pub(crate) fn begin_change(&mut self, members: Members) {
+        // A list that was derived from older members could undo a change, or differ from the
+        // current members in more than one node.
         let is_next = members.number == self.config.configuration() + 1;
         let is_free = self.is_ready() && !self.is_handing_over() && !self.is_changing();
+        // Nodes enter a configuration only with every earlier slot, so a hole would block them all.
         if let Leadership::Lead(lead) = &mut self.leadership
             && is_next
             && is_free
@@ -71,6 +82,8 @@ impl Replica {
 
     /// Whether this node is a member and knows every slot before the current configuration.
     pub(crate) fn has_entered(&self) -> bool {
+        // A new leader begins at the highest mark of its quorum. With a lower mark, it could
+        // propose in slots that the earlier members decide.
         let is_caught_up = self.config.since() <= self.acceptor.state.mark();
         self.config.is_member(self.config.node) && is_caught_up
     }
@@ -84,6 +97,7 @@ impl Replica {
     pub(crate) fn on_members(&mut self, at: Slot, members: Members, fx: &mut Effects) {
         self.record_stores(&members, fx);
         let state = &mut self.acceptor.state;
+        // Without the record, this node would vote with the earlier members after a restart.
         if state.lacks_members(at, &members) {
             fx.record(state, Record::Members { at, members });
         }
@@ -93,28 +107,37 @@ impl Replica {
     /// Switches to the newest configuration in the log. A node that lacks earlier slots does not
     /// vote until it has caught up.
     pub(crate) fn enter_configuration(&mut self, fx: &mut Effects) {
-        let newest = self.acceptor.state.members();
-        let newer = newest.filter(|(_, it)| it.number > self.config.configuration());
-        let Some((since, members)) = newer.map(|(since, it)| (since, it.clone())) else { return };
+        let Some((since, members)) = self.acceptor.state.members() else { return };
+        if members.number <= self.config.configuration() {
+            return;
+        }
+        let members = members.clone();
+        // This node votes again only once its mark has reached `since`.
         self.acceptor.raise_mark(self.learner.decided(), fx);
+        // Before the switch, because the old members must get the last decision.
         let former = self.end_leadership(fx);
         self.config.change(since, &members);
         let lowest = Ballot::lowest(self.config.configuration());
         assert!(self.acceptor.promised() >= Some(lowest), "earlier configurations are refused");
+        // Removed nodes are needed until the new members have elected a leader.
         self.has_leader = false;
+        // Answers collected from the old members must not count towards a quorum of the new ones.
         self.election.on_reconfiguration(&self.config);
         self.voting.on_reconfiguration(&self.config);
         self.snapshot_coverage.on_reconfiguration(&self.config);
         self.state_check.on_reconfiguration(&self.config);
+        // If this node cannot lead, it polls at once. The members may not know of the change yet.
         self.removal_poll_due = self.now;
         fx.notify(Notice::Members(since, members));
         self.finish_joining(fx);
         match former {
             // The new configuration names a newer store of this node, so this node has stopped.
             _ if self.is_stopped() => (),
+            // The new members must run phase 1. Starting it at once saves an election timeout.
             Some(former) if self.may_lead() => {
                 self.campaign(None, Slot(0), Some(former.intake), fx);
             }
+            // This node cannot lead the new members, who would otherwise wait for a timeout.
             Some(former) => self.hand_over_to_member(&former, fx),
             None => (),
         }
@@ -123,17 +146,20 @@ impl Replica {
     /// Stops leading or campaigning in the old configuration. A leader first announces that the
     /// last slot is decided, because its followers need that decision to switch members.
     fn end_leadership(&mut self, fx: &mut Effects) -> Option<FormerLeader> {
-        let lag = |node: NodeId| Some((self.lag_of(node)?, node));
-        let followers = self.config.peers().filter_map(lag).collect();
+        let follower = |node: NodeId| Some(Follower { node, lag: self.lag_of(node)? });
+        let followers = self.config.peers().filter_map(follower).collect();
         let former = match &mut self.leadership {
             Leadership::None => None,
             Leadership::Campaign(_) => {
+                // The campaign's ballot is void now. This node tries again soon, and does not wait
+                // for its own campaign as it would for a leader.
                 self.election.expire_timer(self.now);
                 self.election.schedule_retry(&self.config, self.now);
                 None
             }
             Leadership::Lead(lead) => {
-                let (ballot, watermark) = (lead.ballot, lead.commander.watermark());
+                let ballot = lead.ballot;
+                let watermark = lead.commander.watermark();
                 for peer in self.config.peers() {
                     fx.send_early(peer, Decide { ballot, watermark });
                 }
@@ -149,8 +175,11 @@ impl Replica {
     fn hand_over_to_member(&mut self, former: &FormerLeader, fx: &mut Effects) {
         let config = &self.config;
         let can_lead = |node: &NodeId| config.is_member(*node) && !config.witnesses.contains(node);
-        let followers = former.followers.iter().filter(|(_, node)| can_lead(node));
-        let successor = followers.min().map(|(_, node)| *node);
+        let candidates = former.followers.iter().filter(|follower| can_lead(&follower.node));
+        let best = candidates.min_by_key(|follower| (follower.lag, follower.node));
+        let successor = best.map(|follower| follower.node);
+        // If no follower has answered lately, any member is worth a try. A handover that fails
+        // costs only the election timeout.
         if let Some(successor) = successor.or_else(|| config.nodes().find(can_lead)) {
             fx.send_early(successor, Handover { ballot: former.ballot });
             self.election.expect_leader(successor, self.now);
@@ -170,8 +199,10 @@ impl Replica {
         if self.is_rejoining() && self.config.is_first_store() && self.has_entered() {
             let state = &mut self.acceptor.state;
             let pledges = state.commitments();
+            // The store was created without the right to vote, and must keep it after a restart.
             fx.record(state, Record::Standing { pledges, votes: true });
             self.voting = VotingState::asking(&self.config, self.config.incarnation);
+            // Wait as after a restart, so that the new voter does not disturb a live leader.
             self.election = Election::new(&self.config, self.acceptor.promised(), self.now);
             self.request_rollback_reports(fx);
         }
@@ -185,7 +216,10 @@ impl Replica {
         request: &PreVote,
         fx: &mut Effects,
     ) {
+        // The sender may be a new member that needs this node for a majority. There is then no
+        // leader from which this node could learn of the change.
         self.learner.on_hint(from, request.decided);
+        // A member of the first configuration has no change to report, and stays silent.
         if self.config.configuration() > 0 || !self.config.is_member(self.config.node) {
             self.on_pre_vote(from, request, fx);
         }
@@ -199,6 +233,7 @@ impl Replica {
         message: &Message,
         fx: &mut Effects,
     ) -> bool {
+        // Only these messages ask the receiver to support a ballot.
         if let Message::Prepare(it) = message {
             self.catch_up_if_later_ballot(from, it.ballot, fx)
         } else if let Message::Accept(it) = message {
@@ -219,7 +254,9 @@ impl Replica {
     ) -> bool {
         let is_later = ballot.configuration() > self.config.configuration();
         if is_later {
+            // This node's configuration is closed, so its ballots can decide nothing new.
             self.step_down(fx);
+            // The ballot does not say how far its sender has decided. The first chunk will.
             self.learner.on_hint(from, self.learner.decided().next());
             self.request_catch_up(Some(from), fx);
         }
@@ -234,11 +271,14 @@ impl Replica {
         message: &Message,
         fx: &mut Effects,
     ) -> bool {
+        // Until there is a leader, the removed node may be the only source of the last slots.
         if self.has_leader && self.config.has_removed(from) {
             fx.send_early(from, Removed { since: self.config.since() });
             return false;
         }
         match message {
+            // Joining and removed nodes need these to catch up, to pass on a change, and to check
+            // stores. A removed leader hands over. None of these counts towards a quorum.
             Message::Canvass(_)
             | Message::CanvassAnswer(_)
             | Message::CatchUpAsk(_)
@@ -248,7 +288,9 @@ impl Replica {
             | Message::Handover(_)
             | Message::Removed(_)
             | Message::ForkCheck(_) => true,
+            // The leader tracks a learner's progress by its echoes, but does not count them.
             Message::Echo(_) => self.config.is_learner(from),
+            // These act on ballots, quorums or the stores of members.
             Message::Prepare(_)
             | Message::Promise(_)
             | Message::Preempted(_)
@@ -275,6 +317,7 @@ impl Replica {
         let is_asking = self.learner.is_asking() && !self.has_left();
         if !self.may_lead() && !is_asking && self.now >= self.removal_poll_due {
             let Timing { heartbeat_ticks, election_ticks, .. } = self.config.timing;
+            // A removed node polls more often, because the new members may be waiting for its log.
             let pause = if self.has_left() { heartbeat_ticks } else { election_ticks };
             self.removal_poll_due = self.now + pause;
             self.config.peers().for_each(|member| self.send_catch_up_ask(member, fx));

@@ -118,6 +118,7 @@ impl Replica {
     pub fn is_ready(&self) -> bool {
         match &self.leadership {
             Leadership::None => false,
+            // A leader that campaigns again keeps its queue, so that clients are not turned away.
             Leadership::Campaign(campaign) => campaign.intake.is_some(),
             Leadership::Lead(lead) => lead.adopted.is_none() && self.applied >= lead.first,
         }
@@ -159,6 +160,7 @@ impl Replica {
     pub fn holes(&self) -> Vec<(Slot, Slot)> {
         let mut next = self.learner.decided();
         match &self.leadership {
+            // Only the leader knows of holes that no proposal follows yet.
             Leadership::Lead(lead) => {
                 let open = lead.commander.holes().iter().filter(|(_, to)| *to > next);
                 open.map(|(from, to)| ((*from).max(next), *to)).collect()

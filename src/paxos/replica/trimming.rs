@@ -67,11 +67,16 @@ impl SnapshotCoverage {
         let reports = self.reports.values().map(|(_, below)| *below);
         let mut all: Vec<Slot> = reports.chain([self.own]).collect();
         all.sort_unstable_by(|one, other| other.cmp(one));
-        all.get(config.quorum() - 1).copied().unwrap_or_default().max(self.own)
+        // In descending order, a quorum covers at least the slot at this index. With fewer holders,
+        // a surviving majority might have neither the slots nor a snapshot.
+        let by_quorum = all.get(config.quorum() - 1).copied().unwrap_or_default();
+        // Trimming up to its own copy loses nothing, whatever the others hold.
+        by_quorum.max(self.own)
     }
 
     fn take(&mut self, from: NodeId, store: Incarnation, below: Slot) {
         let known = self.reports.entry(from).or_insert((store, below));
+        // A newer store wins even with a lower slot. For one store, a late report lowers nothing.
         *known = (store, below).max(*known);
     }
 
@@ -101,6 +106,7 @@ impl Replica {
 
     /// Records that the store has no snapshots any more. A witness goes on as one without a copy.
     pub(crate) fn on_snapshots_dropped(&mut self) {
+        // No witness may trim on the strength of a snapshot that is gone.
         self.snapshot_coverage.own = Slot(0);
         self.dropping.lacks_state = !self.config.is_witness();
     }
@@ -129,7 +135,10 @@ impl Replica {
     /// Drops the slots below `below` from the log. Stops at the durable decided mark.
     pub(crate) fn on_trim(&mut self, below: Slot, fx: &mut Effects) {
         let state = &mut self.acceptor.state;
+        // Only decided slots may go (A3). In a damaged log the learner is below the mark, and a
+        // trim beyond it would drop slots that it has yet to report.
         let below = below.min(state.mark()).min(self.learner.decided());
+        // The trim point only grows, and a repeated trim would rewrite the state for nothing.
         if state.trimmed() < below {
             state.trim(below).into_iter().for_each(|record| fx.record(state, record));
             assert!(state.trimmed() <= state.mark(), "only decided slots are trimmed");
@@ -138,6 +147,7 @@ impl Replica {
 
     /// Supplies trimmed commands from slot `first` on, for the peer's next catch-up request.
     pub(crate) fn serve_trimmed(&mut self, peer: NodeId, first: Slot, commands: Vec<Command>) {
+        // An empty list would hide the trim point, and the peer would never ask for a snapshot.
         if !commands.is_empty() {
             self.learner.loaded.insert(peer, (first, commands));
         }
@@ -145,6 +155,7 @@ impl Replica {
 
     /// Replaces the log below `below` with a peer's snapshot, which is held here or by a quorum.
     pub(crate) fn on_install(&mut self, below: Slot, fx: &mut Effects) {
+        // The log already reaches the snapshot, so there is nothing to skip.
         if self.learner.decided() >= below {
             return;
         }
@@ -154,6 +165,7 @@ impl Replica {
         state.trim(below).into_iter().for_each(|record| fx.record(state, record));
         assert!(below <= state.mark(), "the mark covers an installed snapshot");
         self.learner.on_installed(below);
+        // The snapshot may cover the gap of a damaged log, with decided slots above it.
         self.learner.advance_over_held(state, self.applied, fx);
     }
 
@@ -171,15 +183,18 @@ impl Replica {
     /// Records that this node's snapshot and archive cover the slots below `below`, and informs the
     /// witnesses. The report never exceeds the durable decided mark.
     pub(crate) fn on_hold(&mut self, below: Slot, fx: &mut Effects) {
-        self.snapshot_coverage.own =
-            self.snapshot_coverage.own.max(below.min(self.learner.decided()));
-        self.acceptor.raise_mark(self.learner.decided(), fx);
+        let decided = self.learner.decided();
+        self.snapshot_coverage.own = self.snapshot_coverage.own.max(below.min(decided));
+        // Witnesses trim by the report. A store that later recovers from this node must find the
+        // reported slots below the mark, so that it learns them before it votes.
+        self.acceptor.raise_mark(decided, fx);
         self.send_snapshot_report(fx);
     }
 
     pub(crate) fn on_holds(&mut self, from: NodeId, holds: &Holds, fx: &mut Effects) {
-        let is_new = self.admit(from, &holds.seal, fx) != Admission::Replaced;
-        if is_new && self.config.is_witness() {
+        // The snapshot of a replaced store is lost with it, and must not justify a trim.
+        let is_current = self.admit(from, &holds.seal, fx) != Admission::Replaced;
+        if is_current && self.config.is_witness() {
             self.snapshot_coverage.take(from, holds.seal.incarnation, holds.below);
         }
     }
@@ -187,6 +202,7 @@ impl Replica {
     /// Handles a snapshot report that names its configuration. A witness that does not know the
     /// configuration yet ignores the report, and catches up from the sender instead.
     pub(crate) fn on_holds_among(&mut self, from: NodeId, among: &HoldsAmong, fx: &mut Effects) {
+        // Counted among outdated members, the report could complete a quorum that is none.
         if among.configuration > self.config.configuration() {
             self.learner.on_hint(from, among.holds.below);
         } else {
@@ -209,6 +225,7 @@ impl Replica {
         for witness in self.config.peers().filter(|peer| self.config.witnesses.contains(peer)) {
             let holds = Holds { below, seal: self.acceptor.seal(&self.config) };
             match configuration {
+                // A release without reconfiguration understands only this form.
                 0 => fx.send(witness, holds),
                 _ => fx.send(witness, HoldsAmong { configuration, holds }),
             }

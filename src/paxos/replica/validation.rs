@@ -43,8 +43,10 @@ impl Message {
             }
             Message::CatchUpAsk(m) => m.from <= SLOT_MAX,
             Message::CatchUp(m) => {
+                // Only decided slots are ever trimmed.
                 m.first <= SLOT_MAX && m.decided <= SLOT_MAX && m.trimmed <= m.decided
             }
+            // The core does no arithmetic on any ballot or slot of these messages.
             Message::Transfer(_)
             | Message::Pledged(_)
             | Message::ForkCheck(_)
@@ -65,12 +67,14 @@ impl Message {
 }
 
 fn is_valid_ballot(ballot: Ballot) -> bool {
+    // A promise of the highest possible round could never be outbid.
     ballot.round <= ROUND_MAX
 }
 
 /// Whether a run of commands is not empty, follows an earlier slot, and leaves no oversized gap.
 fn is_valid_run(run: &Run) -> bool {
     let ordered = run.after <= run.first && run.first <= SLOT_MAX;
+    // The next leader must fill the gap with no-ops, all in one run.
     let near = run.end().since(run.after) <= SPAN_MAX;
     is_valid_ballot(run.ballot) && ordered && near && !run.commands.is_empty()
 }
@@ -83,6 +87,7 @@ fn is_valid_promise(promise: &Promise) -> bool {
 /// Whether no vote lies above the promise, and the chain of accepted commands has a valid range.
 fn is_valid_recovery_response(response: &RecoveryResponse) -> bool {
     let chain = response.chain.is_none_or(|chain| chain.from <= chain.end && chain.end <= SLOT_MAX);
+    // The receiver imports these votes and this promise as its own, so they must satisfy A2.
     let accepted_in = response.chain.map(|chain| chain.ballot);
     let promised =
         response.promised.is_none_or(is_valid_ballot) && accepted_in <= response.promised;
@@ -93,6 +98,7 @@ fn is_valid_recovery_response(response: &RecoveryResponse) -> bool {
 /// Whether the listed slots ascend from the decided mark and stay close to it.
 fn is_valid_listing(listed: &[PValue], mark: Slot) -> bool {
     let ascends = listed.windows(2).all(|pair| pair[0].slot < pair[1].slot);
+    // The scout builds a command for every slot up to the highest listed one.
     let near = listed.iter().all(|p| mark <= p.slot && p.slot.since(mark) < SPAN_MAX);
     let ballots = listed.iter().all(|p| is_valid_ballot(p.ballot));
     mark <= SLOT_MAX && ascends && near && ballots

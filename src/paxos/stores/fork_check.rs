@@ -41,7 +41,9 @@ impl Replica {
 
     /// Sends a fork check to a peer, with the requests decided in the last slots below `reported`.
     pub(crate) fn send_fork_check(&self, to: NodeId, reported: Slot, fx: &mut Effects) {
-        let (configuration, since) = (self.config.configuration(), self.config.since());
+        let configuration = self.config.configuration();
+        let since = self.config.since();
+        // Before the first reconfiguration, no configuration is outdated.
         if configuration == 0 || !self.config.recalls {
             return;
         }
@@ -58,18 +60,23 @@ impl Replica {
     }
 
     pub(crate) fn on_fork_check(&mut self, from: NodeId, check: &ForkCheck, fx: &mut Effects) {
-        let (state, decided) = (&self.acceptor.state, self.learner.decided());
+        let state = &self.acceptor.state;
+        let decided = self.learner.decided();
         let is_outdated = self.config.configuration() < check.configuration;
         let differs = |(slot, request): &(Slot, _)| {
-            let own = state.vote(*slot).filter(|_| *slot < decided);
-            own.is_some_and(|own| request_of(&own.command) != *request)
+            // An undecided vote may differ from the decision without any fork.
+            *slot < decided
+                && state.vote(*slot).is_some_and(|own| request_of(&own.command) != *request)
         };
+        // A node that has decided all slots below `since` has decided the reconfiguration. If it
+        // does not know the new members, it has decided something else in that slot.
         if is_outdated && (check.since <= decided || check.requests.iter().any(differs)) {
             self.voting = VotingState::Stopped;
             fx.notify(Notice::Forgot { by: from, told: 0, held: state.commitments() });
         } else if let Some((store, pledges)) = check.pledges
             && store == self.config.incarnation
         {
+            // An old copy may have passed its rollback check among peers that knew too little.
             self.check_commitments(from, pledges, fx);
         }
     }

@@ -81,10 +81,8 @@ impl Replica {
             return;
         }
         founding.due = self.now + self.config.interval_for_all(self.config.timing.heartbeat_ticks);
-        let (incarnation, life) = (founding.of, self.config.seed);
-        let address = self.config.address.clone().filter(|_| incarnation != Incarnation::NONE);
         for peer in &founding.awaited {
-            fx.send_early(*peer, Recall { incarnation, life, address: address.clone() });
+            fx.send_early(*peer, Recall::about(founding.of, &self.config));
         }
     }
 
@@ -102,31 +100,40 @@ impl Replica {
         } else if let Message::Recall(recall) = &message
             && (recall.incarnation == Incarnation::NONE || founding.of != Incarnation::NONE)
         {
+            // Founding stores must answer each other, or no new cluster could start. The second
+            // round of a peer is answered only after this store's first, so that wiped stores do
+            // not confirm each other.
             self.on_recall(from, recall, fx);
         }
     }
 
     fn on_founders_answer(&mut self, from: NodeId, answer: &RollbackReport, fx: &mut Effects) {
         let VotingState::Founding(Founding { of, .. }) = self.voting else { return };
+        // This is a wiped volume. Even a late answer proves that, so the round does not matter.
         if let Some(earlier) = self.other_store(&answer.seal) {
             self.voting = VotingState::Stopped;
             fx.notify(Notice::Unadmitted { by: from, earlier });
             return;
         }
-        if (answer.of, answer.life) != (of, self.config.seed) {
+        // An answer to the other round, or to an earlier run of the process, confirms nothing now.
+        if answer.of != of || answer.life != self.config.seed {
             return;
         }
         if of != Incarnation::NONE {
             self.admit(from, &answer.seal, fx);
             self.check_commitments(from, answer.pledges, fx);
+            // Each of the two must know the other's store, in order to recognize a later wipe.
             let is_recorded_there = answer.seal.known.contains(&(self.config.node, of));
             let is_recorded_here = self.acceptor.state.incarnation(from) > Some(Incarnation::NONE);
             if !(is_recorded_there && is_recorded_here) {
                 return;
             }
         }
+        // The checks above may have stopped this node.
         let VotingState::Founding(founding) = &mut self.voting else { return };
         founding.awaited.remove(&from);
+        // All members must answer, because a majority could consist of wiped volumes. The `Node`
+        // ends the second round, since it must first clear the flag on disk.
         if founding.awaited.is_empty() && of == Incarnation::NONE {
             self.begin_round(self.config.incarnation);
             self.ask_founders(fx);

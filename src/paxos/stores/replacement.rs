@@ -76,29 +76,37 @@ impl Replica {
         }
         if self.now >= rejoining.due {
             rejoining.due = self.now + self.config.timing.heartbeat_ticks * 2;
-            let (incarnation, address) = (self.config.incarnation, self.config.address.clone());
+            let incarnation = self.config.incarnation;
+            let address = &self.config.address;
             let silent = self.config.peers().filter(|peer| !rejoining.has(*peer));
             for peer in silent {
                 fx.send_early(peer, Rejoin { incarnation, address: address.clone() });
             }
         }
+        // The responses may have been complete for a while, and waited only for catch-up.
         self.import(fx);
     }
 
     /// Answers a replacement store's recovery request, or reports that a newer store exists.
     pub(crate) fn on_rejoin(&mut self, from: NodeId, rejoin: &Rejoin, fx: &mut Effects) {
         let to = rejoin.incarnation;
+        // The new store is recorded before the response, so that every later vote of this node
+        // names it, and cancels the votes of the lost store.
         if self.record_store(from, to, fx) == Admission::Replaced {
+            // The asker has itself been replaced. It stops when it sees its successor in the seal.
             let mut seal = self.acceptor.seal(&self.config);
             seal.known.retain(|(node, _)| *node == from);
             fx.send_early(from, RollbackReport { of: to, life: 0, pledges: 0, seal });
             return;
         }
         self.record_address(from, to, rejoin.address.as_ref(), fx);
+        // The response counts as a commitment, so that a rollback to before it is detected. A
+        // repeated request needs no second record.
         if !self.acceptor.state.has_testified(from, to) {
             let record = Record::Testified { node: from, incarnation: to };
             fx.record(&mut self.acceptor.state, record);
         }
+        // As for a promise: a higher mark shortens the list of votes.
         self.acceptor.raise_mark(self.learner.decided(), fx);
         let state = &self.acceptor.state;
         let response = RecoveryResponse {
@@ -111,6 +119,7 @@ impl Replica {
             pledges: state.commitments(),
             seal: self.acceptor.seal(&self.config),
         };
+        // After the commit, or a crash could make this node forget the new store.
         fx.send(from, response);
     }
 
@@ -120,14 +129,20 @@ impl Replica {
         response: RecoveryResponse,
         fx: &mut Effects,
     ) {
+        // A response to an earlier store may predate that store's votes. A response from a replaced
+        // store omits what its own replacement has done.
         if response.to != self.config.incarnation
             || self.admit(from, &response.seal, fx) == Admission::Replaced
         {
             return;
         }
         self.on_commitments(from, response.seal.incarnation, response.pledges);
+        // The response lists no votes below its mark, so those slots must come by catch-up.
         self.learner.on_hint(from, response.mark);
+        // This store may be a copy from before its recovery, and have voted since.
         self.check_commitments(from, response.remembered, fx);
+        // Quorums of different configurations need not intersect, so only responses from the
+        // current one count. A node's promise always lies in its newest configuration.
         let given_in = response.promised.unwrap_or(Ballot::lowest(0));
         let is_later = self.catch_up_if_later_ballot(from, given_in, fx);
         if is_later || given_in.configuration() < self.config.configuration() {
@@ -144,11 +159,15 @@ impl Replica {
     fn import(&mut self, fx: &mut Effects) {
         let VotingState::Rejoining(rejoining) = &self.voting else { return };
         let needed = self.config.recovery_quorum();
+        // With fewer responses, a quorum that included the lost store could be missed. Below the
+        // mark, only the decided values can stand in for the lost votes.
         if rejoining.responses.len() < needed || self.learner.decided() < rejoining.mark() {
             return;
         }
         assert!(!self.acceptor.state.is_fit(), "a store recovers only once");
         let imported = rejoining.imported();
+        // The mark comes first: a crash may keep only a prefix of the commit, and the right to vote
+        // must not survive without it.
         self.acceptor.raise_mark(self.learner.decided(), fx);
         fx.record(&mut self.acceptor.state, imported);
         self.voting = VotingState::Full;
@@ -171,9 +190,12 @@ impl Rejoining {
     /// Merges the recovery responses into one `Imported` record.
     fn imported(&self) -> Record {
         let all = || self.responses.values();
+        // The lost store may have been part of the quorum for any of these promises.
         let promised = all().filter_map(|response| response.promised).max();
+        // As in phase 1, the highest ballot holds every command that may be decided.
         let chains = all().filter_map(|response| response.chain);
         let chain = chains.max_by_key(|chain| (chain.ballot, chain.end));
+        // No single response need list all of that ballot's votes, because their marks differ.
         let listed = all().flat_map(|response| &response.accepted);
         let highest = listed.filter(|p| chain.is_some_and(|chain| chain.ballot == p.ballot));
         let accepted: BTreeMap<Slot, &PValue> = highest.map(|p| (p.slot, p)).collect();

@@ -35,18 +35,30 @@ use bytes::Bytes;
 
 use super::voting::{RollbackCheck, VotingState};
 use crate::paxos::ballot::{Incarnation, NodeId};
+use crate::paxos::config::Config;
 use crate::paxos::durable::{Effects, Record};
 use crate::paxos::leader::Leadership;
 use crate::paxos::message::{CommitmentReport, Recall, RollbackReport, Seal};
 use crate::paxos::notice::Notice;
 use crate::paxos::replica::Replica;
 
+impl Recall {
+    /// This node's question about one of its stores, or about [`Incarnation::NONE`].
+    pub(super) fn about(incarnation: Incarnation, config: &Config) -> Recall {
+        // Peers record an address together with its store, and `NONE` names no store.
+        let address = if incarnation == Incarnation::NONE { None } else { config.address.clone() };
+        Recall { incarnation, life: config.seed, address }
+    }
+}
+
 impl Replica {
     /// Remembers the number of promises and votes that a peer's store has reported.
     pub(crate) fn on_commitments(&mut self, node: NodeId, store: Incarnation, count: u64) {
         let is_peer = node != self.config.node && self.config.is_member(node);
         if self.config.recalls && is_peer && self.acceptor.state.heard(node, store) < count {
+            // Kept in memory until a commit is due anyway, so that a vote costs no second sync.
             let known = self.peer_commitments.entry(node).or_insert((store, count));
+            // A newer store wins even with a lower count. For one store, the count only grows.
             *known = (store, count).max(*known);
         }
     }
@@ -64,16 +76,19 @@ impl Replica {
     pub fn rejoins(&self, node: NodeId) -> bool {
         let follows =
             matches!(&self.leadership, Leadership::Lead(lead) if lead.heartbeats.has_echo_of(node));
-        let store = self.acceptor.state.incarnation(node).filter(|_| !follows);
-        store.is_some_and(|store| {
-            self.acceptor.state.has_testified(node, store) && self.remembered(node, store) == 0
-        })
+        if follows {
+            return false;
+        }
+        let Some(store) = self.acceptor.state.incarnation(node) else { return false };
+        // Only a replacement asks for a recovery response, and its first vote reports a count.
+        self.acceptor.state.has_testified(node, store) && self.remembered(node, store) == 0
     }
 
     /// Writes the peers' newly reported counts of promises and votes to the log.
     pub(crate) fn record_peer_commitments(&mut self, fx: &mut Effects) {
         for (node, (incarnation, pledges)) in std::mem::take(&mut self.peer_commitments) {
             let state = &mut self.acceptor.state;
+            // The store may have been replaced since it reported the count.
             let is_newest = state.incarnation(node) == Some(incarnation);
             if is_newest && state.heard(node, incarnation) < pledges {
                 fx.record(state, Record::Heard { node, incarnation, pledges });
@@ -92,6 +107,7 @@ impl Replica {
             let pledges = self.remembered(node, store);
             (pledges > 0).then_some((node, store, pledges))
         };
+        // Votes go only to the leader. Passing their counts on lets any peer reveal a rollback.
         let report = CommitmentReport {
             incarnation: self.config.incarnation,
             pledges: state.commitments(),
@@ -112,8 +128,10 @@ impl Replica {
         self.record_store(from, report.incarnation, fx);
         self.on_commitments(from, report.incarnation, report.pledges);
         for (node, store, pledges) in &report.others {
+            // Followers exchange few messages, so they learn of each other's new stores here.
             self.record_store(*node, *store, fx);
             self.on_commitments(*node, *store, *pledges);
+            // The rollback check may have ended without the answer of the peer that knew most.
             if (*node, *store) == (self.config.node, self.config.incarnation) {
                 self.check_commitments(from, *pledges, fx);
             }
@@ -125,6 +143,8 @@ impl Replica {
         let has_enough = self.has_enough_answers();
         let VotingState::RollbackCheck(check) = &mut self.voting else { return };
         let has_one = check.answers.keys().any(|peer| check.has_final_answer_of(*peer));
+        // In a star-shaped partition no quorum can answer, but the hub needs this node's vote. The
+        // one answer must be final, or two old copies could confirm each other.
         if has_enough || (has_one && self.now >= self.config.timing.reach_ticks) {
             self.finish_rollback_round(fx);
             return;
@@ -133,11 +153,9 @@ impl Replica {
             return;
         }
         check.due = self.now + self.config.interval_for_all(self.config.timing.heartbeat_ticks);
-        let incarnation = check.of;
-        let address = self.config.address.clone().filter(|_| incarnation != Incarnation::NONE);
-        let life = self.config.seed;
+        // A peer that answered during its own check is asked again, for an answer that is final.
         for peer in self.config.peers().filter(|peer| !check.has_final_answer_of(*peer)) {
-            fx.send_early(peer, Recall { incarnation, life, address: address.clone() });
+            fx.send_early(peer, Recall::about(check.of, &self.config));
         }
     }
 
@@ -145,6 +163,8 @@ impl Replica {
     fn has_enough_answers(&self) -> bool {
         let VotingState::RollbackCheck(check) = &self.voting else { return false };
         let is_own = check.of == self.config.incarnation;
+        // A store that has never voted waits for all peers. A quorum could consist of empty stores,
+        // none of which knows the earlier store of this node.
         let needed = if is_own { self.config.quorum() } else { usize::from(self.config.members) };
         // The last peer may have been removed before it answered.
         let is_alone = self.config.peers().next().is_none();
@@ -158,6 +178,8 @@ impl Replica {
             assert!(self.acceptor.state.is_fit(), "a replacement store votes only after recovery");
             self.voting = VotingState::Full;
         } else {
+            // No peer knows an earlier store. This one may still be a copy from before its first
+            // vote, which only the peers' counts can show.
             self.voting = VotingState::RollbackCheck(RollbackCheck::about(self.config.incarnation));
             self.request_rollback_reports(fx);
         }
@@ -170,12 +192,15 @@ impl Replica {
     /// not prove a proper replacement. The answer names the recorded store. Release 0.1.0 ignores
     /// that name, so the answer also carries a wrong `life`. That release then drops the answer.
     pub(crate) fn on_recall(&mut self, from: NodeId, recall: &Recall, fx: &mut Effects) {
-        let (of, known) = (recall.incarnation, self.acceptor.state.incarnation(from));
+        let of = recall.incarnation;
+        let known = self.acceptor.state.incarnation(from);
         let earlier = known.filter(|known| *known != Incarnation::NONE && *known < of);
+        // Recording a store that was formatted by mistake would erase the evidence against it.
         if of != Incarnation::NONE && earlier.is_none() {
             self.record_store(from, of, fx);
             self.record_address(from, of, recall.address.as_ref(), fx);
         }
+        // A recovering store would answer 0 for every peer, and so confirm any old copy.
         if self.acceptor.state.is_fit() {
             let life = if earlier.is_some() { !recall.life } else { recall.life };
             let pledges = self.remembered(from, of);
@@ -183,6 +208,7 @@ impl Replica {
             if self.is_founding() {
                 // This new store might not know earlier stores, so it names only the asker's.
                 seal.known.retain(|(node, _)| *node == from);
+                // After the commit, because the asker may vote once all founders have recorded it.
                 return fx.send(from, RollbackReport { of, life, pledges, seal });
             }
             fx.send_early(from, RollbackReport { of, life, pledges, seal });
@@ -208,17 +234,21 @@ impl Replica {
         report: &RollbackReport,
         fx: &mut Effects,
     ) {
-        let (mine, of) = (self.config.incarnation, report.of);
-        if of != mine && of != Incarnation::NONE {
+        let of = report.of;
+        // The count of another store of this node says nothing about this store.
+        if of != self.config.incarnation && of != Incarnation::NONE {
             return;
         }
+        // This store is empty, and lacks whatever the other store has promised.
         if let Some(earlier) = self.other_store(&report.seal) {
             self.voting = VotingState::Stopped;
             fx.notify(Notice::Unadmitted { by: from, earlier });
             return;
         }
         self.admit(from, &report.seal, fx);
+        // Even after the check has ended: a late answer can still reveal a rollback.
         self.check_commitments(from, report.pledges, fx);
+        // An answer to an earlier run of the process may predate the votes that the store has lost.
         if let VotingState::RollbackCheck(check) = &mut self.voting
             && check.of == of
             && report.life == self.config.seed
@@ -233,8 +263,12 @@ impl Replica {
     /// If this store has never voted, returns any other store of this node that `seal` names.
     pub(super) fn other_store(&self, seal: &Seal) -> Option<Incarnation> {
         let is_new = self.acceptor.state.commitments() == 0 && self.acceptor.state.is_fit();
-        let mut own = seal.known.iter().filter(|(node, _)| *node == self.config.node);
-        let (_, known) = own.next().filter(|_| is_new)?;
+        // A replacement store has a predecessor by design, and a store that has voted has passed
+        // this test before.
+        if !is_new {
+            return None;
+        }
+        let (_, known) = seal.known.iter().find(|(node, _)| *node == self.config.node)?;
         let is_other = *known != Incarnation::NONE && *known != self.config.incarnation;
         is_other.then_some(*known)
     }
@@ -242,6 +276,8 @@ impl Replica {
     /// Stops this node for good if a peer remembers more promises and votes than this store holds.
     pub(crate) fn check_commitments(&mut self, by: NodeId, told: u64, fx: &mut Effects) {
         let held = self.acceptor.state.commitments();
+        // Counts are reported only once they are durable, so no crash explains a lower one. The
+        // lost votes may have decided a slot.
         if told > held {
             self.voting = VotingState::Stopped;
             fx.notify(Notice::Forgot { by, told, held });
@@ -258,6 +294,7 @@ impl Replica {
     ) {
         let state = &mut self.acceptor.state;
         let known = state.moved().find(|(moved, _)| *moved == node).map(|(_, at)| at);
+        // A replaced store that still runs must not redirect the messages for its replacement.
         if let Some(address) = address
             && known != Some(address)
             && state.incarnation(node) == Some(incarnation)

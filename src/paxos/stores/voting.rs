@@ -82,8 +82,11 @@ impl VotingState {
     /// The voting right of a node that starts from this disk.
     pub(crate) fn at_start(config: &Config, state: &AcceptorState) -> VotingState {
         if !state.is_fit() {
+            // The store lacks the promises and votes of a lost one, or its node has yet to join.
             VotingState::Rejoining(Rejoining::default())
         } else {
+            // An empty store may have been formatted in place of a lost one, so it first asks which
+            // stores of its node the peers know.
             let has_voted = state.commitments() > 0;
             let of = if has_voted { config.incarnation } else { Incarnation::NONE };
             VotingState::asking(config, of)
@@ -92,9 +95,10 @@ impl VotingState {
 
     /// Starts the rollback check of store `of`. Without peers or the check, the node votes at once.
     pub(crate) fn asking(config: &Config, of: Incarnation) -> VotingState {
-        match config.recalls && config.members > 1 {
-            true => VotingState::RollbackCheck(RollbackCheck::about(of)),
-            false => VotingState::Full,
+        if config.recalls && config.members > 1 {
+            VotingState::RollbackCheck(RollbackCheck::about(of))
+        } else {
+            VotingState::Full
         }
     }
 
@@ -151,6 +155,7 @@ impl Replica {
             VotingState::RollbackCheck(_) => self.request_rollback_reports(fx),
             VotingState::Founding(_) => self.ask_founders(fx),
             VotingState::Rejoining(_) => {
+                // A joining node waits in this state too. At most one of the two calls applies.
                 self.finish_joining(fx);
                 self.request_recovery(fx);
             }
@@ -159,6 +164,8 @@ impl Replica {
 
     /// Records the newer stores that a message names, and returns the status of the sender's store.
     pub(crate) fn admit(&mut self, from: NodeId, seal: &Seal, fx: &mut Effects) -> Admission {
+        // The sender may have helped a new store to recover. Its vote must then not form a quorum
+        // with a vote of the lost store, even if this node has never met the new one.
         for (node, incarnation) in &seal.known {
             self.record_store(*node, *incarnation, fx);
         }
@@ -178,6 +185,7 @@ impl Replica {
         fx: &mut Effects,
     ) -> Admission {
         if node == self.config.node {
+            // This store was declared lost. If it went on, two stores would vote for one node.
             if incarnation > self.config.incarnation {
                 self.voting = VotingState::Stopped;
                 fx.notify(Notice::Replaced(incarnation));
@@ -189,6 +197,7 @@ impl Replica {
             Some(known) if known > incarnation => return Admission::Replaced,
             Some(_) | None => (),
         }
+        // A non-member casts no votes. A member list brings its store once it becomes a voter.
         if self.config.is_member(node) {
             fx.record(&mut self.acceptor.state, Record::Incarnation { node, incarnation });
             self.drop_replaced_votes(node, incarnation);
@@ -199,13 +208,16 @@ impl Replica {
     /// Records the newest stores that a member list names. These records must precede the list's
     /// own record, because a crash may preserve only a prefix of a commit.
     pub(crate) fn record_stores(&mut self, members: &Members, fx: &mut Effects) {
+        // A learner's store may still be exchanged without a recovery, so it is not recorded.
         let voters = members.seats.iter().filter(|member| member.votes);
         let first = voters.map(|member| (member.id, member.store));
         for (node, incarnation) in first.chain(members.stores.iter().copied()) {
             let is_newer = self.acceptor.state.incarnation(node) < Some(incarnation);
             if node == self.config.node {
+                // Stops this node if the list names a newer store of it.
                 self.record_store(node, incarnation, fx);
             } else if is_newer && incarnation != Incarnation::NONE {
+                // Not through `record_store`, which skips a node that is not a member yet.
                 fx.record(&mut self.acceptor.state, Record::Incarnation { node, incarnation });
                 self.drop_replaced_votes(node, incarnation);
             }
@@ -213,6 +225,7 @@ impl Replica {
     }
 
     fn drop_replaced_votes(&mut self, node: NodeId, older_than: Incarnation) {
+        // Every tally must forget the old store, or it could still complete a quorum there.
         self.election.drop_replaced(node, older_than);
         self.voting.drop_replaced(node, older_than);
         self.snapshot_coverage.drop_replaced(node, older_than);
@@ -230,6 +243,8 @@ impl Replica {
 /// Whether only voting nodes handle this message.
 pub(crate) fn is_for_voters(message: &Message) -> bool {
     match message {
+        // These ask for the word of a voter, or belong to a campaign or a leadership. A store
+        // without a vote must not answer a Rejoin either: its response could omit lost votes.
         Message::Prepare(_)
         | Message::Promise(_)
         | Message::Preempted(_)
@@ -242,6 +257,7 @@ pub(crate) fn is_for_voters(message: &Message) -> bool {
         | Message::Rejoin(_)
         | Message::LinkProbe(_)
         | Message::Handover(_) => true,
+        // A node needs these to follow the log, to gain its vote, or to learn that it must stop.
         Message::Decide(_)
         | Message::Heartbeat(_)
         | Message::CatchUpAsk(_)
