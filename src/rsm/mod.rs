@@ -34,6 +34,7 @@ pub mod sessions;
 #[doc(hidden)]
 pub mod snapshot;
 pub(crate) mod snapshot_bytes;
+mod state;
 pub(crate) mod versions;
 
 pub use archive::Archive;

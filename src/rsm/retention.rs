@@ -6,6 +6,12 @@
 //! From the first time check on, [`aging`](super::aging) decides what is old. Until then log time
 //! alone does, as in release 0.4.0, whose members must compute the same cuts from the same log.
 //!
+//! | | rule of 0.4.0 | with aging |
+//! |---|---|---|
+//! | an entry is dated | in its slot | at the first current timestamp from its slot on |
+//! | a date is old | when log time has advanced by the age | when the time that counts has |
+//! | an idle history is cut | at a wake-up: [`Retention::deadline`] | at a time check |
+//!
 //! The *base* is the extent of the entries that stores, transfers and backups may lack. The rolling
 //! hash of the archive continues from it.
 //!
@@ -14,29 +20,29 @@
 
 use std::collections::VecDeque;
 
-use serde::{Deserialize, Serialize};
-
 use super::aging::{self, Aging, Check};
 use super::archive::Archive;
 use super::archive_store::Extent;
-use super::executor::Executor;
 use super::hash::Rolling;
-use super::machine::StateMachine;
-use super::snapshot::Snapshot;
 use crate::paxos::{Command, Retain, RetentionPolicy, Slot, TimeCheck};
 
 /// The policy, and how far the history is cut.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Retention {
-    policy: RetentionPolicy,
-    first: Slot,
-    base: Extent,
-    /// Under a limit on the age: all entries below each slot were appended at or before its time.
-    /// Slots and times ascend.
-    dates: VecDeque<(Slot, u64)>,
-    /// `None` until the first time check or a restore. Snapshots store it after the other fields.
-    #[serde(skip)]
+    pub(super) policy: RetentionPolicy,
+    pub(super) first: Slot,
+    pub(super) base: Extent,
+    /// The dates of the kept entries, under a limit on the age. Slots and times ascend.
+    pub(super) dates: VecDeque<Date>,
+    /// `None` until the first time check or a restore.
     pub(super) aging: Option<Aging>,
+}
+
+/// All entries below the slot `end` were appended at or before the log time `time_ms`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Date {
+    pub(super) end: Slot,
+    pub(super) time_ms: u64,
 }
 
 /// The log time after a command.
@@ -84,9 +90,18 @@ const SIZE_STEP_BYTES_MIN: u64 = 64 << 10;
 
 impl LogTime {
     pub(crate) fn after(command: &Command, time_ms: u64) -> LogTime {
+        // An order that sets log time back has no timestamp, but its target is a fresh reading of
+        // the clocks.
         let is_current =
             command.time_ms() == Some(time_ms) || *command == Command::SetTime(time_ms);
         LogTime { time_ms, is_current }
+    }
+}
+
+impl Date {
+    /// The log time at which the entries reach an age, by the rule of release 0.4.0.
+    fn due_ms(self, age_ms: u64) -> u64 {
+        self.time_ms.saturating_add(age_ms)
     }
 }
 
@@ -112,6 +127,11 @@ impl Retention {
         self.base
     }
 
+    /// Whether an order, a time check or a restore has left a trace.
+    pub(super) fn is_used(&self) -> bool {
+        *self != Retention::default()
+    }
+
     /// Whether the state holds time checks or a restore, which release 0.4.0 does not know.
     pub(crate) fn is_aging(&self) -> bool {
         self.aging.is_some()
@@ -135,29 +155,54 @@ impl Retention {
     pub(crate) fn waiting(&self) -> Option<Waiting> {
         let aging = self.aging.as_ref()?;
         let age_ms = self.policy.max_age_ms?;
-        let (_, oldest_ms) = *self.dates.front()?;
+        // The oldest entries go first, and every step since their date delays them.
+        let oldest_ms = self.dates.front()?.time_ms;
         let step_ms = aging.waiting_ms(oldest_ms);
-        let due = self.dates.iter().take_while(|(_, ms)| aging.is_old_by_log_time(*ms, age_ms));
-        let cuts_before = due.last().map(|(slot, _)| *slot);
+        let is_due = |date: &&Date| aging.is_old_by_log_time(date.time_ms, age_ms);
+        let cuts_before = self.dates.iter().take_while(is_due).last().map(|date| date.end);
         let is_large = step_ms > (age_ms / REPORTED_STEP_PARTS).max(REPORTED_STEP_MS_MIN);
         let delays_cut = cuts_before.is_some() && step_ms > REPORTED_DELAY_MS_MIN;
+        // Every restart is a small step, which must raise no alert.
+        if !is_large && !delays_cut {
+            return None;
+        }
         let grace_left_ms = aging.grace_left_ms(oldest_ms, age_ms);
-        (is_large || delays_cut).then_some(Waiting { step_ms, grace_left_ms, cuts_before })
+        Some(Waiting { step_ms, grace_left_ms, cuts_before })
     }
 
     /// Without time checks: the log time at which the oldest entries reach their age.
     pub(super) fn deadline(&self) -> Option<u64> {
+        // With aging, a wake-up makes nothing old, so the deadline would stay due after it.
         if self.is_aging() {
             return None;
         }
-        Some(self.dates.front()?.1.saturating_add(self.policy.max_age_ms?))
+        Some(self.dates.front()?.due_ms(self.policy.max_age_ms?))
+    }
+
+    /// The log time at which a history that ends at `end` needs its next time check; `None` if it
+    /// needs none.
+    pub(super) fn next_check_ms(&self, end: Slot) -> Option<u64> {
+        let age_ms = self.policy.max_age_ms?;
+        // A suspended policy cuts nothing, so its checks would only take slots.
+        if self.is_suspended() {
+            return None;
+        }
+        // The first check is due at once: it ends the rule of 0.4.0, and begins the measurement.
+        let Some(last) = self.last_check() else { return Some(0) };
+        // An empty history has nothing to age, and the log of an idle cluster should not grow.
+        if end <= self.first {
+            return None;
+        }
+        Some(last.time_ms.saturating_add(aging::check_interval_ms(age_ms)))
     }
 
     /// Applies a time check, before which log time was `log_ms`. Returns the measured time.
     pub(crate) fn check_time(&mut self, check: &TimeCheck, at: Slot, log_ms: u64) -> u64 {
         let aging = self.aging.get_or_insert_default();
         let measured_ms = aging.check(check, at, log_ms, self.policy.max_age_ms);
-        aging.forget_steps_before(self.dates.front().map_or(u64::MAX, |(_, date_ms)| *date_ms));
+        // Without a date, no step matters: every later entry is dated after all of them.
+        let oldest_ms = self.dates.front().map_or(u64::MAX, |date| date.time_ms);
+        aging.forget_steps_before(oldest_ms);
         measured_ms
     }
 
@@ -171,33 +216,53 @@ impl Retention {
         archive: &Archive,
     ) -> Causes {
         let extent = archive.extent();
-        let mut ordered = Slot(0);
+        let mut first_by_order = Slot(0);
         match order {
             Some(Retain::Policy(policy, dates)) => self.set_policy(*policy, dates),
-            Some(Retain::Before(slot)) => ordered = at.min(*slot),
-            Some(Retain::Resume) => self.aging.iter_mut().for_each(Aging::resume),
+            // A first slot beyond this one would hide entries that are yet to be appended.
+            Some(Retain::Before(slot)) => first_by_order = at.min(*slot),
+            Some(Retain::Resume) => self.resume(),
+            // The order for a snapshot concerns the node, and changes no state.
             Some(Retain::Snapshot) | None => (),
         }
         self.follow_time(now);
         self.date(extent.end, now);
+
+        let mut first_by_age = Slot(0);
+        let mut cut_size = 0;
         if self.is_suspended() {
+            // A restore must give back all of its backup, so only an admin's order cuts. No date
+            // leaves by age then, and their number needs another bound.
             self.merge_old_dates(now.time_ms);
+        } else {
+            first_by_age = self.pop_old_dates(now.time_ms);
+            cut_size = self.size_to_cut(extent);
         }
-        let (aged, size) = match self.is_suspended() {
-            true => (Slot(0), 0),
-            false => (self.pop_old_dates(now.time_ms), self.size_to_cut(extent)),
+        let causes = Causes {
+            order: first_by_order > self.first,
+            age: first_by_age > self.first,
+            size: cut_size > 0,
         };
-        let causes = Causes { order: ordered > self.first, age: aged > self.first, size: size > 0 };
-        if causes == Causes::default() {
-            return causes;
+        // A cut reads the archive, which is too slow to do after every slot.
+        if causes != Causes::default() {
+            self.cut(first_by_order.max(first_by_age), cut_size, archive);
         }
-        let first = self.first.max(ordered).max(aged);
-        self.base = archive.prefix(self.base, &|before, slot| {
-            before.entries + 1 < extent.entries && (slot < first || before.size() < size)
-        });
-        self.first = first.max(self.base.end);
-        self.dates.retain(|(slot, _)| *slot > self.first);
         causes
+    }
+
+    /// Cuts the entries below a slot, and those that begin in the archive's first `size` bytes.
+    fn cut(&mut self, below: Slot, size: u64, archive: &Archive) {
+        // Stores may have removed what is cut already, so the first slot never goes back.
+        let first = self.first.max(below);
+        let entries = archive.extent().entries;
+        self.base = archive.prefix(self.base, &|before, slot| {
+            // The newest entry stays in the store, which checks a snapshot's extent against it.
+            let is_newest = before.entries + 1 >= entries;
+            !is_newest && (slot < first || before.size() < size)
+        });
+        // A cut by size names no slot: only the new base shows how far it went.
+        self.first = first.max(self.base.end);
+        self.dates.retain(|date| date.end > self.first);
     }
 
     fn set_policy(&mut self, policy: RetentionPolicy, dates: &[(Slot, u64)]) {
@@ -205,50 +270,85 @@ impl Retention {
         // A policy ends a suspension, but no grace period: a deployment script may set it again at
         // any time, and knows nothing of the clocks.
         if self.is_suspended() {
-            self.aging.iter_mut().for_each(Aging::resume);
+            self.resume();
         }
         if policy.max_age_ms.is_none() {
+            // Only a limit on the age keeps dates up to date, and uses them.
             self.dates.clear();
         } else if self.dates.is_empty() {
-            self.dates.extend(dates.iter().filter(|(slot, _)| *slot > self.first));
+            // The order dates the history from before the limit. Dates that were recorded under an
+            // earlier limit are better, and stay.
+            let dates = dates.iter().map(|&(end, time_ms)| Date { end, time_ms });
+            self.dates.extend(dates.filter(|date| date.end > self.first));
         }
+    }
+
+    /// Ends a suspension and all grace periods. The rule of 0.4.0 has neither.
+    fn resume(&mut self) {
+        if let Some(aging) = &mut self.aging {
+            aging.resume();
+        }
+    }
+
+    /// Begins a restored cluster: suspends its policy, and records whether the members should
+    /// compare log time with their clocks.
+    pub(super) fn mark_restored(&mut self, may_be_ahead: bool) {
+        let mut aging = Aging::default();
+        // The policy would cut an old backup at once, before anyone has read it.
+        aging.is_suspended = !self.policy.is_off();
+        aging.may_be_ahead = may_be_ahead;
+        // With nothing to record, the snapshot keeps a layout that earlier releases can read.
+        self.aging = if aging == Aging::default() { None } else { Some(aging) };
     }
 
     /// Moves all that lies after log time back to it, since an admin may have set log time back.
     fn follow_time(&mut self, now: LogTime) {
-        let ahead = self.dates.iter_mut().rev().take_while(|(_, time_ms)| *time_ms > now.time_ms);
-        ahead.for_each(|(_, time_ms)| *time_ms = now.time_ms);
+        // A date in the future would keep its entries until log time is there again.
+        for date in self.dates.iter_mut().rev().take_while(|date| date.time_ms > now.time_ms) {
+            date.time_ms = now.time_ms;
+        }
         if let Some(aging) = &mut self.aging {
             aging.follow_set_back(now.time_ms);
-            aging.may_be_ahead &= !now.is_current;
+            // The clocks of this cluster have now given log time, so it is no longer the backup's.
+            if now.is_current {
+                aging.may_be_ahead = false;
+            }
         }
     }
 
     /// Records the time of the entries below `end` that have none yet.
     fn date(&mut self, end: Slot, now: LogTime) {
         let Some(age_ms) = self.policy.max_age_ms else { return };
-        // A stale log time would make new entries old. The next timestamp dates them instead.
+        // A stale log time would make new entries old. The next timestamp dates them instead. The
+        // rule of 0.4.0 lacks this exception, and must stay as it is.
         if self.is_aging() && !now.is_current {
             return;
         }
-        if end > self.dates.back().map_or(self.first, |(slot, _)| *slot) {
-            let count = if self.is_aging() { DATES_PER_AGE_CHECKED } else { DATES_PER_AGE };
-            let width_ms = (age_ms / count).max(DATE_WIDTH_MS_MIN);
-            self.dates.pop_back_if(|(_, time_ms)| *time_ms / width_ms == now.time_ms / width_ms);
-            self.dates.push_back((end, now.time_ms));
+        // Without a new entry, the last date must keep its time, or its entries would never age.
+        let dated_end = self.dates.back().map_or(self.first, |date| date.end);
+        if end <= dated_end {
+            return;
         }
+        let count = if self.is_aging() { DATES_PER_AGE_CHECKED } else { DATES_PER_AGE };
+        let width_ms = (age_ms / count).max(DATE_WIDTH_MS_MIN);
+        // One date for each interval bounds their number. It takes the time of its newest entry,
+        // so that no entry goes early.
+        self.dates.pop_back_if(|last| last.time_ms / width_ms == now.time_ms / width_ms);
+        self.dates.push_back(Date { end, time_ms: now.time_ms });
     }
 
     /// Removes the dates that have reached the age limit, and returns the slot of the last.
     fn pop_old_dates(&mut self, now_ms: u64) -> Slot {
         let mut first = Slot(0);
         let Some(age_ms) = self.policy.max_age_ms else { return first };
-        let is_old = |(_, date_ms): &mut (Slot, u64)| match &self.aging {
-            Some(aging) => aging.is_old(*date_ms, age_ms),
-            None => date_ms.saturating_add(age_ms) <= now_ms,
+        let is_old = |date: &mut Date| match &self.aging {
+            // Log time may have stepped, and a wrong clock must not delete the history.
+            Some(aging) => aging.is_old(date.time_ms, age_ms),
+            // Members of release 0.4.0 may apply the same log, and must make the same cuts.
+            None => date.due_ms(age_ms) <= now_ms,
         };
-        while let Some((slot, _)) = self.dates.pop_front_if(is_old) {
-            first = first.max(slot);
+        while let Some(date) = self.dates.pop_front_if(is_old) {
+            first = first.max(date.end);
         }
         first
     }
@@ -256,26 +356,34 @@ impl Retention {
     /// Bounds the dates of a suspended policy: those that a resumption would cut need only one.
     fn merge_old_dates(&mut self, now_ms: u64) {
         let Some(age_ms) = self.policy.max_age_ms else { return };
-        let is_old = |(_, date_ms): &(Slot, u64)| date_ms.saturating_add(age_ms) <= now_ms;
-        while self.dates.len() > DATES_PER_AGE_CHECKED as usize && is_old(&self.dates[1]) {
+        // The second date covers the entries of the first. If it is old too, they go together.
+        while self.dates.len() > DATES_PER_AGE_CHECKED as usize
+            && self.dates[1].due_ms(age_ms) <= now_ms
+        {
             self.dates.pop_front();
         }
     }
 
     /// Returns the size of the prefix that the limit on the size cuts; 0 within the limit.
     fn size_to_cut(&self, extent: Extent) -> u64 {
-        let is_over = |max: &u64| {
-            extent.entries > self.base.entries + 1 && extent.size() - self.base.size() > *max
-        };
-        self.policy.max_bytes.filter(is_over).map_or(0, |max| {
-            let step = (max / SIZE_STEPS).max(SIZE_STEP_BYTES_MIN.min(max / 4));
-            extent.size() - (max - step)
-        })
+        let Some(max) = self.policy.max_bytes else { return 0 };
+        // The newest entry stays at any size. If it is the only one, a cut would free nothing, and
+        // be tried again after every slot.
+        if extent.entries <= self.base.entries + 1 {
+            return 0;
+        }
+        if extent.size() - self.base.size() <= max {
+            return 0;
+        }
+        // Cut to below the limit, or each new entry would need another cut.
+        let headroom = (max / SIZE_STEPS).max(SIZE_STEP_BYTES_MIN.min(max / 4));
+        extent.size() - (max - headroom)
     }
 }
 
 /// Hashes an order, for the executor's rolling hash.
 pub(super) fn hash(order: &Retain) -> u64 {
+    // Members of different releases compare the hash, so these numbers must never change.
     let numbers = match order {
         Retain::Policy(policy, _) => [policy.max_age_ms, policy.max_bytes, None],
         Retain::Before(slot) => [None, None, Some(slot.0)],
@@ -283,63 +391,10 @@ pub(super) fn hash(order: &Retain) -> u64 {
         Retain::Resume => [Some(0); 3],
     };
     let mut hash = Rolling::default();
-    numbers.iter().for_each(|number| hash.mix(&number.unwrap_or(u64::MAX).to_le_bytes()));
+    for number in numbers {
+        hash.mix(&number.unwrap_or(u64::MAX).to_le_bytes());
+    }
     hash.value()
-}
-
-impl Snapshot {
-    /// The first slot whose entry is kept.
-    pub(crate) fn first(&self) -> Slot {
-        self.sessions.extras.retention.first
-    }
-
-    /// Makes this the snapshot of a new archive that holds only the kept entries.
-    pub(crate) fn clear_base(&mut self) {
-        self.sessions.extras.retention.base = Extent::default();
-    }
-
-    /// Makes this the snapshot of a backup, which has no state of aging. The time until a restore
-    /// is never measured, and earlier releases can read such a snapshot.
-    pub(crate) fn clear_aging(&mut self) {
-        self.sessions.extras.retention.aging = None;
-    }
-
-    /// The policy of the history.
-    pub(crate) fn policy(&self) -> RetentionPolicy {
-        self.sessions.extras.retention.policy
-    }
-
-    /// Makes this the first snapshot of a restored cluster: suspends its policy, and records
-    /// whether the members should compare log time with their clocks.
-    pub(crate) fn mark_restored(&mut self, may_be_ahead: bool) {
-        let mut aging = Aging::default();
-        aging.is_suspended = !self.policy().is_off();
-        aging.may_be_ahead = may_be_ahead;
-        self.sessions.extras.retention.aging = (aging != Aging::default()).then_some(aging);
-    }
-
-    /// The extent of the entries that this snapshot does not need.
-    pub(crate) fn base(&self) -> Extent {
-        self.sessions.extras.retention.base
-    }
-}
-
-impl<M: StateMachine> Executor<M> {
-    pub(crate) fn retention(&self) -> &Retention {
-        &self.sessions().extras.retention
-    }
-
-    /// The log time at which the history needs its next time check; `None` if it needs none.
-    pub(crate) fn next_history_check_ms(&self) -> Option<u64> {
-        let retention = self.retention();
-        let age_ms = retention.policy.max_age_ms?;
-        if retention.is_suspended() {
-            return None;
-        }
-        let Some(last) = retention.last_check() else { return Some(0) };
-        let has_entries = self.archive().extent().end > retention.first;
-        has_entries.then(|| last.time_ms.saturating_add(aging::check_interval_ms(age_ms)))
-    }
 }
 
 #[cfg(test)]

@@ -71,6 +71,26 @@ fn retention_has_a_fixed_layout() {
     assert_eq!(fixture("snapshot.aging", &executor), executor.snapshot());
 }
 
+/// Fails if the released type `Sessions`, or its encoding, leaves out the activations, the
+/// retention or an ended session. A program may build a snapshot from it.
+#[test]
+fn the_public_sessions_carry_the_whole_state_of_the_executor() {
+    let mut executor = after(2, true);
+    let client = ClientId(2);
+    let number = RequestNumber(1);
+    let body = Bytes::new();
+    let leased = Request { client, number, low_water: number, ttl_ms: 5, time_ms: 0, body };
+    let cut = Command::Retain(Retain::Before(Slot(2)));
+    for command in [Command::Request(leased), Command::End(client), cut] {
+        executor.apply(executor.applied(), &command);
+    }
+    let sessions = codec::decode(&codec::encode(executor.sessions())).expect("readable");
+    let mut restored = Executor::new(Counter::knowing(2));
+    restored.restore(&Snapshot { sessions, ..executor.snapshot() });
+    assert_eq!((restored.version(), restored.archive().first()), (2, Slot(2)));
+    assert!(restored.sessions().has_ended(client));
+}
+
 /// Reads a stored snapshot, which `UPDATE_GOLDENFILES` first replaces with that of the executor.
 fn fixture(name: &str, executor: &Executor<Counter>) -> Snapshot {
     let path = format!("{}/tests/fixtures/{name}", env!("CARGO_MANIFEST_DIR"));

@@ -5,7 +5,7 @@ use fastrand::Rng;
 
 use super::*;
 use crate::paxos::{ClientId, Command, Request, RequestNumber};
-use crate::rsm::Context;
+use crate::rsm::{Context, Executor, StateMachine};
 
 /// A service that archives every command.
 struct Journal;
@@ -96,7 +96,7 @@ fn exactly_what_the_limits_name_is_cut() {
 fn dated_history_goes_at_once_and_a_snapshot_keeps_the_state() {
     let mut executor = Executor::new(Journal);
     (0..5).for_each(|slot| drop(executor.apply(Slot(slot), &line(slot, 1000 * slot, 1))));
-    assert!(!executor.sessions().is_extended());
+    assert!(!executor.is_extended());
     let dates = vec![(Slot(2), 1000), (Slot(4), 3000)];
     let order = Retain::Policy(RetentionPolicy::new(Some(2500), None), dates);
     executor.apply(Slot(5), &Command::Retain(order));

@@ -9,7 +9,6 @@ use super::Error;
 use super::file::{ArchivePage, Header};
 use crate::cluster::{Cluster, Service};
 use crate::paxos::Slot;
-use crate::rsm::versions::Activations;
 use crate::rsm::{Extent, Snapshot};
 use crate::services::all::ChatImport;
 use crate::services::chat::Message;
@@ -50,7 +49,7 @@ impl Conversion {
             return Err(foreign());
         }
         // Each service numbers its own versions, and the import makes a state of the first.
-        snapshot.sessions.activations = Activations::default();
+        snapshot.clear_activations();
         snapshot.clear_base();
         Ok(Snapshot { archive: self.archive, machine: self.import.snapshot().into(), ..snapshot })
     }

@@ -148,7 +148,7 @@ struct Eraser {
 impl Eraser {
     /// Reads the state in a snapshot, or says why it is unreadable.
     fn new(snapshot: &Snapshot) -> Result<Eraser, String> {
-        let (mut all, version) = (All::default(), snapshot.sessions.activations.active());
+        let (mut all, version) = (All::default(), snapshot.version());
         versions::advance(&mut all, versions::FIRST_VERSION, version)?;
         all.try_restore(&snapshot.machine)?;
         let first = snapshot.first();

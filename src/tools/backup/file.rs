@@ -465,7 +465,7 @@ pub(super) mod tests {
     fn a_backup_with_an_activation_is_as_it_was() {
         let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/backup.v2");
         let reader = Reader::open(&fixture).expect("a backup");
-        assert_eq!(reader.header().snapshot.sessions.activations.active(), 2);
+        assert_eq!(reader.header().snapshot.version(), 2);
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("backup");
         let mut file = Writer::create(&path).expect("created");

@@ -184,7 +184,7 @@ fn check_name(header: &Header, cluster: &Cluster) -> Result<(), Error> {
 fn check_state(header: &Header, reader: &mut Reader, spec: &ServiceSpec) -> Result<(), Error> {
     let (mut machine, snapshot) = ((spec.machine)(), &header.snapshot);
     let restored = read_state(reader, |state| {
-        let version = snapshot.sessions.activations.active();
+        let version = snapshot.version();
         versions::advance(&mut machine, versions::FIRST_VERSION, version)?;
         machine.restore_from(&mut snapshot.machine[..].chain(state))
     });

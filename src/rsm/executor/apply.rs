@@ -1,0 +1,196 @@
+//! Applies one decided command, and adds it with its results to the rolling hash.
+//!
+//! Invariant: the bytes that a command adds to the hash, and their order, never change. Members of
+//! different releases compare their hashes, and one that differs stops.
+
+use bytes::Bytes;
+
+use super::{Applied, Executor, SlotEffect};
+use crate::paxos::{Command, Request, Slot};
+use crate::rsm::call::Call;
+use crate::rsm::hash::Rolling;
+use crate::rsm::limits::Shortage;
+use crate::rsm::machine::{Context, Notice, StateMachine};
+use crate::rsm::retention::{self, LogTime};
+use crate::rsm::sessions::Outcome;
+use crate::rsm::state::ExecutorState;
+
+/// The parts of an executor that the command of one slot may change.
+struct Execution<'a, M> {
+    machine: &'a mut M,
+    state: &'a mut ExecutorState,
+    /// The log time.
+    time_ms: &'a mut u64,
+    context: Context<'a>,
+}
+
+impl<M: StateMachine> Executor<M> {
+    /// Applies the command of the next slot and returns the result.
+    ///
+    /// # Panics
+    ///
+    /// If `slot` is out of order, if the command activates a version that the state machine does
+    /// not know, or if the state machine panics. The executor is then unusable.
+    pub fn apply(&mut self, slot: Slot, command: &Command) -> Applied {
+        assert_eq!(slot, self.applied, "R2: commands are applied in slot order, without a gap");
+        let Executor { machine, archive, state, time_ms, hash, .. } = self;
+        hash_head(hash, slot, command);
+        let body = command.request().map(|request| request.body.clone()).unwrap_or_default();
+        // The archive hashes the body, because it can do so in one pass with the slot's entry.
+        let applied = archive.hashing(hash, body, |archive| {
+            let context = Context::new(slot, archive);
+            Execution { machine, state, time_ms, context }.run(command)
+        });
+        // Any command may have added an entry or advanced log time, and so have exceeded a limit.
+        self.retain(slot, command);
+        self.applied = slot.next();
+        hash_result(&mut self.hash, &applied);
+        if self.is_checkpoint() {
+            self.pass_checkpoint(self.archive.extent());
+        }
+        applied
+    }
+
+    /// Cuts the history as far as the command or the policy demands.
+    fn retain(&mut self, slot: Slot, command: &Command) {
+        let retention = &mut self.state.retention;
+        let now = LogTime::after(command, self.time_ms);
+        self.cut_causes.add(retention.step(command.retain_order(), slot, now, &self.archive));
+        let first = retention.first();
+        if first != self.archive.first() {
+            // The service goes first, so that it can still read the entries that it loses.
+            Call::of("cut").at(slot).run(|| self.machine.cut(first, &self.archive));
+            self.archive.set_first(first);
+            // A cut does not change the archive's extent, so no other hash would show a replica
+            // that cuts elsewhere.
+            self.hash.mix(&first.0.to_le_bytes());
+        }
+    }
+}
+
+impl<M: StateMachine> Execution<'_, M> {
+    fn run(mut self, command: &Command) -> Applied {
+        let slot = self.context.at;
+        let effect = match command {
+            // The consensus core follows the members, and `retain` follows the orders.
+            Command::Noop | Command::Members(_) | Command::Retain(_) => SlotEffect::Nothing,
+            Command::Activate(version) => {
+                self.state.activations.apply(self.machine, slot, *version);
+                SlotEffect::Nothing
+            }
+            Command::Request(request) => self.apply_request(request),
+            // Departures travel with another client's request, and so need no slot of their own.
+            Command::RequestAfter(left, request) => {
+                self.state.sessions.forget(slot, left);
+                self.apply_request(request)
+            }
+            Command::End(client) => {
+                // An end may be decided twice, but the service frees a session's resources once.
+                if let Some(ttl_ms) = self.state.sessions.end(slot, *client) {
+                    self.context.session = *client;
+                    self.context.ttl_ms = ttl_ms;
+                    self.context.time_ms = *self.time_ms;
+                    let call = Call::of("end").at(slot).by(*client);
+                    call.run(|| self.machine.end(&mut self.context));
+                }
+                SlotEffect::Ended(*client)
+            }
+            Command::SetTime(to_ms) => {
+                self.set_time_back(*to_ms);
+                SlotEffect::Nothing
+            }
+            Command::TimeCheck(check) => {
+                // Retention needs the log time from before the check, so that advances afterwards.
+                let measured_ms = self.state.retention.check_time(check, slot, *self.time_ms);
+                self.advance_time(check.time_ms);
+                Call::of("elapse").at(slot).run(|| self.machine.elapse(measured_ms));
+                SlotEffect::Nothing
+            }
+            Command::Wake(at_ms) => {
+                self.advance_time(*at_ms);
+                Call::of("wake").at(slot).run(|| self.machine.wake(&mut self.context));
+                SlotEffect::Nothing
+            }
+        };
+        Applied { fate: effect, notices: self.context.into_notices() }
+    }
+
+    fn apply_request(&mut self, request: &Request) -> SlotEffect {
+        let Request { client, number, .. } = *request;
+        let slot = self.context.at;
+        self.advance_time(request.time_ms);
+        self.context.session = client;
+        // The table runs the closure only for the next request of the session, never for a retry.
+        let outcome = self.state.sessions.apply(slot, request, |ttl_ms| {
+            self.context.ttl_ms = ttl_ms;
+            // The leader had no room for this request. The service must not see the stand-in, or
+            // the client would take an ordinary reply for an acknowledgement.
+            if let Some(shortage) = Shortage::of_stand_in(&request.body) {
+                return shortage.stand_in();
+            }
+            let call = Call::of("apply").at(slot).by(client);
+            Bytes::from(call.run(|| self.machine.apply(&mut self.context, &request.body)))
+        });
+        SlotEffect::Request { client, number, outcome }
+    }
+
+    /// Advances log time to the timestamp of the command.
+    fn advance_time(&mut self, timestamp_ms: u64) {
+        // A timestamp may be older than the last, as after a change of the leader. Services rely on
+        // a log time that never goes back unannounced.
+        *self.time_ms = timestamp_ms.max(*self.time_ms);
+        self.context.time_ms = *self.time_ms;
+    }
+
+    /// Sets log time back to `to_ms`, unless that is later.
+    fn set_time_back(&mut self, to_ms: u64) {
+        let from_ms = *self.time_ms;
+        // Another order may have set log time back already. The service subtracts the two times,
+        // and relies on a positive difference.
+        if to_ms < from_ms {
+            Call::of("set_time_back").run(|| self.machine.set_time_back(from_ms, to_ms));
+            *self.time_ms = to_ms;
+        }
+    }
+}
+
+/// Hashes a slot number and its command, except for the body of a request.
+fn hash_head(hash: &mut Rolling, slot: Slot, command: &Command) {
+    hash.mix(&slot.0.to_le_bytes());
+    match command {
+        // A no-op has no content, and both kinds of request are hashed below.
+        Command::Noop | Command::Request(_) => (),
+        Command::End(client) => hash.mix(&client.0.to_le_bytes()),
+        Command::Wake(at_ms) | Command::SetTime(at_ms) => hash.mix(&at_ms.to_le_bytes()),
+        Command::Members(members) => hash.mix(&members.number.to_le_bytes()),
+        Command::Activate(version) => hash.mix(&version.to_le_bytes()),
+        Command::Retain(order) => hash.mix(&retention::hash(order).to_le_bytes()),
+        Command::TimeCheck(check) => {
+            let order = check.order.as_ref().map_or(0, retention::hash);
+            for number in [check.time_ms, check.elapsed_ms, order] {
+                hash.mix(&number.to_le_bytes());
+            }
+        }
+        Command::RequestAfter(left, _) => {
+            for client in left {
+                hash.mix(&client.0.to_le_bytes());
+            }
+        }
+    }
+    if let Some(request) = command.request() {
+        hash.mix(&request.client.0.to_le_bytes());
+        hash.mix(&request.number.0.to_le_bytes());
+    }
+}
+
+/// Hashes the reply and the notices of a slot. They depend on the service's state, so a replica
+/// that has diverged often shows here before the next checkpoint.
+fn hash_result(hash: &mut Rolling, applied: &Applied) {
+    if let SlotEffect::Request { outcome: Outcome::Applied(_, reply), .. } = &applied.fate {
+        hash.mix(reply);
+    }
+    for Notice { session, body } in &applied.notices {
+        hash.mix(&session.0.to_le_bytes());
+        hash.mix(body);
+    }
+}
