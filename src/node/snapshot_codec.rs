@@ -33,6 +33,7 @@ const HEAD_BYTES_GUESS: usize = 64 << 10;
 /// Encodes a snapshot whose field `machine` continues for `more` bytes.
 pub(crate) fn encode_head(snapshot: &Snapshot, more: u64) -> Vec<u8> {
     let mut head = codec::encode(snapshot);
+    // The field's length stands right before its bytes, and must count those that follow too.
     let machine = head.len() - snapshot.machine.len();
     let length = snapshot.machine.len() as u64 + more;
     head[machine - size_of::<u64>()..machine].copy_from_slice(&length.to_le_bytes());
@@ -47,10 +48,11 @@ pub(crate) fn decode_head(bytes: &SnapshotBytes) -> Result<Option<(Snapshot, u64
         let prefix = bytes.read(0, guess)?;
         if let Some((head, length)) = decode_head_prefix(&prefix) {
             let offset = codec::length(&head) as u64;
-            return Ok(
-                (bytes.length().checked_sub(length) == Some(offset)).then_some((head, offset))
-            );
+            // The service's state must fill the rest exactly, or bytes are missing or foreign.
+            let is_whole = bytes.length().checked_sub(length) == Some(offset);
+            return Ok(is_whole.then_some((head, offset)));
         }
+        // A short read has returned all bytes, so a longer guess cannot complete the head.
         if prefix.len() < guess {
             return Ok(None);
         }
@@ -71,6 +73,7 @@ impl Opened {
     ) -> Result<(), ArchiveError> {
         let mut state = self.bytes.reader(self.state_offset);
         let restored = executor.restore_state(&self.head, &mut state);
+        // A read error comes first: the service would call an intact snapshot unreadable.
         state.finish()?;
         restored.map_err(|why| ArchiveError::unreadable(self.head.applied, &why))
     }
@@ -102,14 +105,23 @@ impl Encoder {
     pub(crate) fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self.head)?;
         let Some(state) = &self.state else { return Ok(()) };
-        let (mut written, mut fault) = (0, None);
+        let mut written = 0;
+        let mut fault = None;
         let mut counter = Pieces(|piece: &[u8]| {
             written += piece.len() as u64;
-            fault = fault.take().or_else(|| out.write_all(piece).err());
-            fault.as_ref().map_or(Ok(()), |_| Err(io::Error::other("the stream has failed")))
+            // The view may ignore an error and go on, but the stream must not continue after a gap.
+            if fault.is_none() {
+                fault = out.write_all(piece).err();
+            }
+            if fault.is_some() { Err(io::Error::other("the stream has failed")) } else { Ok(()) }
         });
         let outcome = frozen::write(&**state, &mut counter);
-        fault.map_or(outcome, Err)?;
+        // The stream's own error names the cause, whatever the view has made of it.
+        if let Some(fault) = fault {
+            return Err(fault);
+        }
+        outcome?;
+        // The head has announced the measured length, and could not be decoded with another.
         if written != self.state_bytes {
             let what = format!("wrote {} bytes, and then {written}", self.state_bytes);
             return Err(frozen::faulty(&format!("{what}. A view must never change")));

@@ -90,6 +90,8 @@ impl Aging {
     ) -> u64 {
         let time_ms = log_ms.max(check.time_ms);
         let last = self.last_check.replace(Check { slot, time_ms });
+        // The advance counts from the last check, because requests in between may have carried a
+        // step. The first check has only the log time before it.
         let advance_ms = time_ms - last.map_or(log_ms, |last| last.time_ms);
         // If another check came in between, it has counted some of the same time already.
         let follows_last = check.previous == last.map(|last| last.slot);
@@ -98,10 +100,13 @@ impl Aging {
         let measured_ms = if follows_last { check.elapsed_ms.min(advance_ms) } else { 0 };
         match age_ms {
             Some(age_ms) => {
+                // An entry may date from the very end of this time, and `is_old` allows only for so
+                // much. The rest of a late check waits like a step.
                 let counted_ms = measured_ms.min(counted_ms_max(age_ms));
                 self.measured_ms += counted_ms;
                 self.add_step(advance_ms - counted_ms, time_ms, grace_ms(age_ms));
             }
+            // Without a limit on the age, no cut waits for a step.
             None => self.steps.clear(),
         }
         measured_ms
@@ -110,7 +115,9 @@ impl Aging {
     /// Ends the grace periods that have passed, and begins one for this step.
     fn add_step(&mut self, size_ms: u64, to_ms: u64, grace_ms: u64) {
         let since_ms = self.measured_ms;
+        // A step that has waited long enough leaves the list, and from then on counts as age.
         self.steps.retain(|step| since_ms - step.since_ms < grace_ms);
+        // Most checks have no step. An empty one would merge, and so prolong the last grace period.
         if size_ms == 0 {
             return;
         }
@@ -133,11 +140,15 @@ impl Aging {
     /// Follows log time, which an admin may have set back to `log_ms`. That undoes the steps to a
     /// later time, but only by as much as log time has gone back: the new time may be wrong, too.
     pub(super) fn follow_set_back(&mut self, log_ms: u64) {
-        let Some(last) = self.last_check.as_mut().filter(|last| last.time_ms > log_ms) else {
+        let Some(last) = &mut self.last_check else { return };
+        // This runs after every slot. Log time is below the last check only if it went back.
+        if last.time_ms <= log_ms {
             return;
-        };
+        }
         let mut back_ms = last.time_ms - log_ms;
+        // The next check subtracts this time from its own, which must not be smaller.
         last.time_ms = log_ms;
+        // The newest step is undone first, because log time goes back through it first.
         for step in self.steps.iter_mut().rev().take_while(|step| step.to_ms > log_ms) {
             let undone_ms = back_ms.min(step.size_ms);
             back_ms -= undone_ms;
@@ -155,11 +166,13 @@ impl Aging {
     /// Whether the entries with this date have reached the age, without the waiting steps.
     pub(super) fn is_old(&self, date_ms: u64, age_ms: u64) -> bool {
         let waiting_ms = self.waiting_ms(date_ms);
+        // A later date takes the waiting steps out of the age.
         self.is_old_by_log_time(date_ms.saturating_add(waiting_ms), age_ms)
     }
 
     /// Whether the entries with this date have reached the age, if all steps count.
     pub(super) fn is_old_by_log_time(&self, date_ms: u64, age_ms: u64) -> bool {
+        // The extra time covers entries from the very end of what one check has counted.
         let due_ms = date_ms.saturating_add(age_ms).saturating_add(counted_ms_max(age_ms));
         // Only checked time counts: the timestamp of a request may hide a step.
         self.last_check.is_some_and(|last| due_ms <= last.time_ms)
@@ -181,6 +194,7 @@ impl Aging {
 impl Step {
     /// The part of this step that lies after a date.
     fn after(&self, date_ms: u64) -> u64 {
+        // Log time that had passed before an entry was appended is no part of its age.
         self.size_ms.min(self.to_ms.saturating_sub(date_ms))
     }
 }

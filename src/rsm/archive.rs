@@ -33,8 +33,15 @@ pub struct Archive {
     /// Whether a page was requested from below `first`, since the flag was last taken.
     has_missed: Cell<bool>,
     fault: RefCell<Option<Arc<ArchiveError>>>,
-    /// The executor's hash and its pending input, which `append` hashes in one pass with the entry.
-    beside: (Rolling, Bytes),
+    beside: Beside,
+}
+
+/// The executor's hash and its pending input, which `append` hashes in one pass with the entry.
+#[derive(Clone, Debug, Default)]
+struct Beside {
+    hash: Rolling,
+    /// The body of the command that is being applied, until it is hashed.
+    command: Bytes,
 }
 
 /// The number of bytes that an entry needs in a message in addition to its body.
@@ -76,9 +83,16 @@ impl Archive {
     /// An archive on top of a store, with all entries that the store holds.
     #[must_use]
     pub fn on(store: Box<dyn ArchiveStore>) -> Archive {
-        let extent = store.extent();
-        let (first, has_missed, fault, beside) = Default::default();
-        Archive { store, tail: Vec::new(), extent, regains: true, first, has_missed, fault, beside }
+        Archive {
+            extent: store.extent(),
+            store,
+            tail: Vec::new(),
+            regains: true,
+            first: Slot(0),
+            has_missed: Cell::new(false),
+            fault: RefCell::new(None),
+            beside: Beside::default(),
+        }
     }
 
     /// Adds the entry of a slot. Adding the last entry again changes nothing.
@@ -87,19 +101,26 @@ impl Archive {
     ///
     /// If a later slot already has an entry, because commands are applied in slot order.
     pub fn append(&mut self, slot: Slot, body: Bytes) {
+        // A slot has one entry. A service that appends a second must not stop every replica.
         if self.extent.entries > 0 && slot.next() == self.extent.end {
             return;
         }
         assert!(slot >= self.extent.end, "the archive grows in slot order");
-        let (other, others) = (&mut self.beside.0, std::mem::take(&mut self.beside.1));
-        self.extent = self.extent.then_beside(slot, &body, other, &others);
+        // Taking the command tells `hashing` that it is hashed already.
+        let command = std::mem::take(&mut self.beside.command);
+        self.extent = self.extent.then_beside(slot, &body, &mut self.beside.hash, &command);
         self.tail.push((slot, body));
     }
 
     /// Like [`append`](Archive::append), without a copy if `body` is the command being applied.
     pub(crate) fn append_command(&mut self, slot: Slot, body: &[u8]) {
-        let command = Some(&self.beside.1).filter(|command| std::ptr::eq(&command[..], body));
-        self.append(slot, command.cloned().unwrap_or_else(|| Bytes::copy_from_slice(body)));
+        // The same address and length prove that these are the command's bytes, without a scan.
+        let body = if std::ptr::eq(&self.beside.command[..], body) {
+            self.beside.command.clone()
+        } else {
+            Bytes::copy_from_slice(body)
+        };
+        self.append(slot, body);
     }
 
     /// Runs `act`, and adds `bytes` to `hash`. If `act` appends an entry, the bytes are hashed in
@@ -110,11 +131,12 @@ impl Archive {
         bytes: Bytes,
         act: impl FnOnce(&mut Archive) -> T,
     ) -> T {
-        self.beside = (*hash, bytes);
+        self.beside = Beside { hash: *hash, command: bytes };
         let result = act(self);
-        let (mixed, rest) = std::mem::take(&mut self.beside);
-        *hash = mixed;
-        hash.mix(&rest);
+        let beside = std::mem::take(&mut self.beside);
+        *hash = beside.hash;
+        // The bytes are left only if `act` appended nothing, so they are hashed exactly once.
+        hash.mix(&beside.command);
         result
     }
 
@@ -124,7 +146,11 @@ impl Archive {
     /// the client gets an error in place of the answer, so that it skips nothing unawares.
     #[must_use]
     pub fn page(&self, from: Slot, bytes_max: usize) -> Vec<(Slot, Bytes)> {
-        self.has_missed.set(self.has_missed.get() || from < self.first);
+        // A service's query cannot return an error, so `unless_cut` reports the gap for it.
+        if from < self.first {
+            self.has_missed.set(true);
+        }
+        // Stores remove cut entries at different times, but all replicas must read the same.
         self.stored_page(from.max(self.first), bytes_max)
     }
 
@@ -140,6 +166,7 @@ impl Archive {
 
     /// Runs a query. Returns the first slot as the error if the query has asked for cut entries.
     pub(crate) fn unless_cut<T>(&self, query: impl FnOnce() -> T) -> Result<T, Slot> {
+        // A read outside a query may have left the flag set.
         self.has_missed.set(false);
         let answer = query();
         if self.has_missed.take() { Err(self.first) } else { Ok(answer) }
@@ -149,10 +176,13 @@ impl Archive {
     /// A read error is left for the next [`check`](Archive::check).
     pub(crate) fn prefix(&self, from: Extent, test: PrefixTest<'_>) -> Extent {
         let stored = self.store.extent();
-        let found = match from.entries < stored.entries {
-            true => self.or_fault(self.store.prefix(from, test)).unwrap_or(from),
-            false => from,
+        let found = if from.entries < stored.entries {
+            self.or_fault(self.store.prefix(from, test)).unwrap_or(from)
+        } else {
+            // The prefix covers the store already, and may reach into the tail.
+            from
         };
+        // The test or a read has failed within the store, so the tail does not continue the prefix.
         if found.entries < stored.entries {
             return found;
         }
@@ -163,9 +193,15 @@ impl Archive {
     /// Continues the archive after the later extent `base`, without the entries up to there. An
     /// error is left for the next [`check`](Archive::check).
     pub(crate) fn skip_to(&mut self, base: Extent) -> Option<()> {
+        // The tail lies below the base, and could not be appended after the skip.
         let skipped = self.flush().and_then(|()| Ok(self.store.skip_to(base)?));
-        skipped.map_err(|error| *self.fault.get_mut() = Some(error)).ok()?;
-        (self.extent, self.regains) = (base, false);
+        if let Err(error) = skipped {
+            *self.fault.get_mut() = Some(error);
+            return None;
+        }
+        self.extent = base;
+        // Truncated entries continue the old end, and not the base.
+        self.regains = false;
         Some(())
     }
 
@@ -195,6 +231,8 @@ impl Archive {
             return Vec::new();
         };
         let end = page.last().map(|(slot, _)| slot.next());
+        // The tail may follow only a page that reaches the store's end, or entries would be
+        // skipped.
         if end.is_none_or(|end| end == self.store.extent().end) {
             let start = self.tail.partition_point(|(slot, _)| *slot < from);
             page.extend(self.tail[start..].iter().cloned());
@@ -204,6 +242,7 @@ impl Archive {
             bytes += body.len() + ENTRY_BYTES;
             bytes <= bytes_max
         });
+        // An entry above the limit goes alone, or a reader would never get past it.
         let fits = fits.count().max(1);
         page.truncate(fits);
         page
@@ -253,11 +292,14 @@ impl Archive {
     ///
     /// If the store fails; such an error is final.
     pub fn flush(&mut self) -> Result<(), Arc<ArchiveError>> {
+        // A replay of the log appends entries that the store may still have. Writing them again
+        // would discard all after them, such as the progress of a long transfer.
         while self.regains && !self.tail.is_empty() && self.regain_matching()? {}
         if !self.tail.is_empty() {
             debug_assert_eq!(self.extent, self.store.extent().and_all(&self.tail));
             self.store.append_up_to(&self.tail, self.extent)?;
             self.tail.clear();
+            // The append has replaced whatever lay beyond the end.
             self.regains = false;
         }
         Ok(())
@@ -274,12 +316,16 @@ impl Archive {
         let regained = usize::try_from(held.entries - from.entries).unwrap_or(usize::MAX);
         let count = self.tail.len().min(regained);
         let to = from.and_all(&self.tail[..count]);
-        match if to == held { Ok(()) } else { self.store.cut(to) } {
+        // The batch may be longer than the tail, or come from another history. A cut drops the
+        // excess, and fails if the hashes differ.
+        let matched = if to == held { Ok(()) } else { self.store.cut(to) };
+        match matched {
             Ok(()) => {
                 self.tail.drain(..count);
                 Ok(true)
             }
-            // The store holds other entries than the tail.
+            // The store holds other entries than the tail. That is no damage: the tail comes from
+            // the log, and replaces them.
             Err(ArchiveError::Damaged { .. }) => {
                 self.store.cut(from)?;
                 Ok(false)
@@ -301,6 +347,8 @@ impl Archive {
     /// If the store fails; such an error is final.
     pub fn regain(&mut self) -> Result<(), Arc<ArchiveError>> {
         self.flush()?;
+        // Once the flag is off, the store is not asked: it may still hold entries that were given
+        // up.
         self.regains = self.regains && self.store.regain()?;
         self.extent = self.store.extent();
         Ok(())
@@ -312,6 +360,7 @@ impl Archive {
     ///
     /// If the store fails; such an error is final.
     pub fn cut(&mut self, to: Extent) -> Result<(), Arc<ArchiveError>> {
+        // The extent may end within the tail, and only the store can check and truncate it.
         self.flush()?;
         self.store.cut(to)?;
         self.extent = to;
@@ -324,6 +373,8 @@ impl Archive {
     ///
     /// If the store fails; such an error is final.
     pub fn give_up(&mut self, to: Extent) -> Result<(), Arc<ArchiveError>> {
+        // The entries may be the reason why a transfer failed, so the next one must fetch them
+        // anew.
         self.cut(to)?;
         self.regains = false;
         Ok(())

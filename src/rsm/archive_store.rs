@@ -160,6 +160,8 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
         loop {
             let page = self.page(found.end, 1 << 20)?;
             found = found.and_while(&page, test);
+            // An empty page is the end of the archive. A page that was not taken whole has an entry
+            // that fails the test.
             if page.last().is_none_or(|(slot, _)| slot.next() != found.end) {
                 return Ok(found);
             }
@@ -388,6 +390,7 @@ impl ArchiveError {
 
 /// Returns the message for an IO error, with its remedy.
 fn explain(error: &io::Error, has_remedy: bool) -> String {
+    // An unreadable snapshot is no fault of the disk, so the usual advice would mislead.
     if has_remedy {
         return error.to_string();
     }
@@ -426,6 +429,7 @@ impl Extent {
         assert!(self.end <= slot, "the archive grows in slot order");
         let length = body.len() as u64;
         let mut hash = Rolling::from_value(self.hash);
+        // With the slot and the length, the same bytes in other entries give another hash.
         hash.mix(&slot.0.to_le_bytes());
         hash.mix(&length.to_le_bytes());
         hash.mix_beside(body, other, others);
@@ -470,6 +474,7 @@ impl std::fmt::Display for Extent {
 impl SnapshotToken {
     /// Returns the token of the older one among the result of [`SnapshotStore::stored`].
     pub(crate) fn of_older(stored: &[(Slot, SnapshotBytes)]) -> Option<SnapshotToken> {
+        // The newest snapshot may turn out damaged, and the older one then needs the log after it.
         stored.get(1).map(|(slot, _)| SnapshotToken { slot: *slot })
     }
 

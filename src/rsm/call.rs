@@ -60,6 +60,7 @@ impl fmt::Display for Call {
 
 /// Returns the message in the payload of a panic.
 pub(crate) fn panic_message(payload: &(dyn Any + Send)) -> &str {
+    // `panic!` gives a `String` if it formats values, and a `&str` for a literal.
     let text = payload.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }

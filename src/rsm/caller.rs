@@ -43,6 +43,7 @@ impl Caller<'_> {
     ///
     /// Returns the reason for a refusal.
     pub fn may_speak_as(&self, name: &[u8]) -> Result<(), String> {
+        // The certificate proves the caller's own name, so that one needs no further right.
         if name == self.name.as_bytes() {
             return Ok(());
         }

@@ -119,12 +119,14 @@ fn replay<M: StateMachine>(
     log: &[Step],
     rng: &mut Rng,
 ) -> Result<(), CheckError> {
+    // A machine that reads a clock must see another time than the first replica did.
     std::thread::sleep(PAUSE);
     let mut replica = Executor::new(make());
     for step in log {
         let shown = step.input.catch(|| step.input.apply(&mut replica))?;
         step.compare(&shown, None)?;
     }
+    // A large state should not stay in memory beside the next replica.
     drop(replica);
     replay_with_restores(&make, log, rng)?;
     check_views(make(), log)?;
@@ -153,6 +155,12 @@ struct Step {
 /// A compared value with its name.
 type Value = (&'static str, Bytes);
 
+/// A frozen view, and the snapshot that it must write.
+struct ExpectedView {
+    view: Box<dyn FrozenState>,
+    snapshot: Vec<u8>,
+}
+
 const SNAPSHOT: &str = "the snapshot";
 const CHECKSUM: &str = "the length and checksum of the snapshot";
 const STATE_HASH: &str = "the state hash";
@@ -166,33 +174,48 @@ fn record<M: StateMachine>(
     commands: &[Bytes],
     rng: &mut Rng,
 ) -> Result<Vec<Step>, CheckError> {
+    let bodies = bodies(commands, rng);
+    let mut replica = Executor::new(machine);
+    let mut recorder = Recorder::default();
+    let mut generator = Generator { rng, time_ms: START_MS, sessions: [1, 2, 3] };
+    for version in 1..=replica.newest_version() {
+        for (at, sent) in bodies.iter().enumerate() {
+            let event = if version > replica.version() {
+                Some(Command::Activate(version))
+            } else if at >= commands.len() {
+                generator.event(&replica)
+            } else {
+                // The author's commands first run undisturbed, so that they reach the states that
+                // they were written for.
+                None
+            };
+            if let Some(command) = event {
+                recorder.apply(recorder.input(command, Bytes::new()), &mut replica)?;
+            }
+            let request = generator.request(&replica, sent.clone());
+            let mut input = recorder.input(Command::Request(request.clone()), sent.clone());
+            // Even a large state is compared at the end of each version, so no flaw goes unseen
+            // because it came after the last snapshot.
+            input.has_snapshot |= at + 1 == bodies.len();
+            // The log holds what a node would propose. An error still shows what the client sent.
+            input.command = Command::Request(input.catch(|| admit(&replica, request))?);
+            recorder.apply(input, &mut replica)?;
+        }
+    }
+    Ok(recorder.log)
+}
+
+/// Returns the commands, an empty one, and then the commands again, each with a fuzzed copy.
+fn bodies(commands: &[Bytes], rng: &mut Rng) -> Vec<Bytes> {
     let mut bodies = commands.to_vec();
     bodies.push(Bytes::new());
     for at in 0..commands.len().max(FUZZED_MIN) {
+        // Without any command there is no model, and only random bytes are sent.
         let model = commands.get(at % commands.len().max(1));
         bodies.extend(model.cloned());
         bodies.push(fuzz(model.map_or(&[], |model| model), rng));
     }
-    let (mut replica, mut recorder) = (Executor::new(machine), Recorder::default());
-    let mut generator = Generator { rng, time_ms: START_MS, sessions: [1, 2, 3] };
-    let versions = 1..=replica.newest_version();
-    let rounds =
-        versions.flat_map(|version| (0..).zip(bodies.clone()).map(move |it| (version, it)));
-    for (version, (at, sent)) in rounds {
-        let event = match version > replica.version() {
-            true => Some(Command::Activate(version)),
-            false => (at >= commands.len()).then(|| generator.event(&replica)).flatten(),
-        };
-        if let Some(command) = event {
-            recorder.apply(recorder.input(command, Bytes::new()), &mut replica)?;
-        }
-        let request = generator.request(&replica, sent.clone());
-        let mut input = recorder.input(Command::Request(request.clone()), sent);
-        input.has_snapshot |= at + 1 == bodies.len();
-        input.command = Command::Request(input.catch(|| admit(&replica, request))?);
-        recorder.apply(input, &mut replica)?;
-    }
-    Ok(recorder.log)
+    bodies
 }
 
 /// Records the log, and selects the slots after which snapshots are compared.
@@ -226,6 +249,8 @@ impl Recorder {
         let step = Step { shown: input.catch(|| input.apply(replica))?, input };
         if step.input.has_snapshot {
             self.snapshot_bytes += step.input.snapshot_bytes.get();
+            // A snapshot after each slot would take too long for a large state. With growing
+            // intervals, their number is logarithmic in the length of the log.
             let is_spent = self.snapshot_bytes > SNAPSHOT_BUDGET_BYTES;
             self.interval = if is_spent { self.interval.max(1) * INTERVAL_FACTOR } else { 1 };
             self.next = step.input.slot.plus(self.interval);
@@ -250,7 +275,8 @@ impl Generator<'_> {
         let client = self.session(at);
         let number = RequestNumber(replica.sessions().last(client).map_or(1, |last| last.0 + 1));
         self.time_ms += self.rng.u64(..100);
-        let (ttl_ms, time_ms) = (TTL_MS[at], self.time_ms);
+        let ttl_ms = TTL_MS[at];
+        let time_ms = self.time_ms;
         Request { client, number, low_water: number, ttl_ms, time_ms, body }
     }
 
@@ -258,12 +284,17 @@ impl Generator<'_> {
     fn event<M: StateMachine>(&mut self, replica: &Executor<M>) -> Option<Command> {
         match self.rng.u8(..16) {
             0 => {
+                // The first session has no time to live, and so cannot end.
                 let at = self.rng.usize(1..TTL_MS.len());
                 let ended = self.session(at);
+                // An ended session accepts no request, so a new one with an unused number replaces
+                // it.
                 self.sessions[at] += TTL_MS.len() as u32;
                 Some(Command::End(ended))
             }
             1 | 2 => {
+                // As in a cluster, a wake-up comes only for a deadline. One that stands for "never"
+                // would push log time to the end of its range.
                 let deadline = replica.deadline().filter(|it| *it < self.time_ms + JUMP_MS_MAX)?;
                 self.time_ms = self.time_ms.max(deadline);
                 Some(Command::Wake(self.time_ms))
@@ -284,6 +315,7 @@ fn fuzz(model: &[u8], rng: &mut Rng) -> Bytes {
     match rng.u8(..4) {
         0 => bytes.truncate(rng.usize(..=model.len())),
         1 => bytes.push(rng.u8(..)),
+        // An empty model has no byte to change. The mask is never 0, so the byte does change.
         2 if !model.is_empty() => bytes[rng.usize(..model.len())] ^= rng.u8(1..),
         _ => bytes = (0..rng.usize(..32)).map(|_| rng.u8(..)).collect(),
     }
@@ -306,18 +338,28 @@ fn replay_with_restores<M: StateMachine>(
     rng: &mut Rng,
 ) -> Result<(), CheckError> {
     let mut replica = Executor::new(make());
-    let (mut earlier, mut restored_at) = (None, None);
+    let mut earlier = None;
+    let mut restored_at = None;
     for (at, step) in log.iter().enumerate() {
         let Step { input, .. } = step;
         step.compare(&input.catch(|| input.apply(&mut replica))?, restored_at)?;
+        // A restore is checked against the recorded snapshot, so it needs a slot that has one.
+        if !input.has_snapshot {
+            continue;
+        }
+        // Where snapshots are rare, each is used. Otherwise one in four is, so that a restored
+        // replica also runs for some slots, in which a lost field can show.
         let is_rare = log.get(at + 1).is_none_or(|next| !next.input.has_snapshot);
-        if !input.has_snapshot || !is_rare && rng.u8(..4) > 0 {
+        if !is_rare && rng.u8(..4) > 0 {
             continue;
         }
         let snapshot = input.catch(|| replica.snapshot())?;
         replica = Executor::on(make(), replica.archive().clone());
         // A restart restores into a new machine, and a transfer into one with an earlier state.
-        let lagging = earlier.replace(snapshot.clone()).filter(|_| rng.bool());
+        let mut lagging = earlier.replace(snapshot.clone());
+        if lagging.is_some() && !rng.bool() {
+            lagging = None;
+        }
         for snapshot in lagging.iter().chain([&snapshot]) {
             let mut stream = Trickle(&snapshot.machine);
             if let Err(why) = input.catch(|| replica.restore_state(snapshot, &mut stream))? {
@@ -336,6 +378,7 @@ struct Trickle<'a>(&'a [u8]);
 
 impl Read for Trickle<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        // Short reads expose a `restore_from` that expects one `read` to fill its buffer.
         let length = buffer.len().min(1 + self.0.len() / 2);
         self.0.read(&mut buffer[..length])
     }
@@ -344,25 +387,38 @@ impl Read for Trickle<'_> {
 /// Checks that a frozen view writes the snapshot of its slot: at once, and after the next command.
 fn check_views<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckError> {
     let mut replica = Executor::new(machine);
-    let mut earlier: Option<(Box<dyn FrozenState>, Vec<u8>)> = None;
+    let mut last_view: Option<ExpectedView> = None;
     for Step { input, .. } in log {
         input.catch(|| replica.apply(input.slot, &input.command))?;
-        let compare = |(view, expected): &(Box<dyn FrozenState>, Vec<u8>), flaw: &str| {
-            let mut written = Vec::new();
-            match frozen::write(&**view, &mut written) {
-                Ok(()) if written == *expected => Ok(()),
-                Ok(()) => Err(input.error(Flaw::Snapshot, flaw)),
-                Err(error) => Err(input.error(Flaw::Snapshot, &error.to_string())),
+        // A node writes a view while it applies later commands, which must not show in the view.
+        if let Some(earlier) = &last_view {
+            earlier.check(input, "an earlier frozen view has changed")?;
+        }
+        last_view = input.catch(|| {
+            let view = replica.frozen_state()?;
+            // The comparison costs a snapshot, which a large state gets only after some slots.
+            if !input.has_snapshot {
+                return None;
             }
-        };
-        earlier.iter().try_for_each(|it| compare(it, "an earlier frozen view has changed"))?;
-        let view = || replica.frozen_state().filter(|_| input.has_snapshot);
-        earlier = input.catch(|| Some((view()?, replica.machine().snapshot())))?;
-        earlier
-            .iter()
-            .try_for_each(|it| compare(it, "the frozen view differs from the snapshot"))?;
+            Some(ExpectedView { view, snapshot: replica.machine().snapshot() })
+        })?;
+        if let Some(current) = &last_view {
+            current.check(input, "the frozen view differs from the snapshot")?;
+        }
     }
     Ok(())
+}
+
+impl ExpectedView {
+    /// Writes the view after the slot of `input`. `flaw` describes a difference from the snapshot.
+    fn check(&self, input: &Input, flaw: &str) -> Result<(), CheckError> {
+        let mut written = Vec::new();
+        match frozen::write(&*self.view, &mut written) {
+            Ok(()) if written == self.snapshot => Ok(()),
+            Ok(()) => Err(input.error(Flaw::Snapshot, flaw)),
+            Err(error) => Err(input.error(Flaw::Snapshot, &error.to_string())),
+        }
+    }
 }
 
 /// Checks that the state hash changes whenever the snapshot does.
@@ -372,6 +428,8 @@ fn check_hash_changes(log: &[Step]) -> Result<(), CheckError> {
         let stays = |name| before.value(name) == after.value(name);
         // An activation may change the layout of the snapshot alone.
         let is_changed = !stays(CHECKSUM) && !matches!(after.input.command, Command::Activate(_));
+        // Nodes compare only the hash, and would miss a divergence in what it leaves out. A machine
+        // without a hash always shows "None".
         if is_changed && stays(STATE_HASH) && after.value(STATE_HASH) != "None" {
             let what = "the snapshot has changed, but the state hash has not";
             return Err(after.input.error(Flaw::StateHash, what));
@@ -409,6 +467,7 @@ impl Input {
             let bytes = replica.snapshot().machine;
             self.snapshot_bytes.set(bytes.len());
             let checksum = format!("{} {:08x}", bytes.len(), crc32fast::hash(&bytes));
+            // The log keeps this for each slot. A slice would keep the whole snapshot in memory.
             let start = Bytes::copy_from_slice(&bytes[..bytes.len().min(SNAPSHOT_BYTES_MAX)]);
             [(SNAPSHOT, start), (CHECKSUM, checksum.into())]
         });
@@ -446,11 +505,14 @@ impl Step {
 
     /// Compares another replica's values with this step's. `restored_at` is its last restore.
     fn compare(&self, shown: &[Value], restored_at: Option<Slot>) -> Result<(), CheckError> {
+        // The replica without restores has passed already, so a difference after one is its fault.
         let (flaw, whom) = match restored_at {
             None => (Flaw::Nondeterminism, "a second replica with the same log".to_owned()),
             Some(slot) => (Flaw::Snapshot, format!("a replica restored after slot {slot}")),
         };
         let Some((name, what)) = self.difference(shown, &whom) else { return Ok(()) };
+        // The hash is compared last. If it alone differs, the states are equal and the hash is
+        // wrong.
         Err(self.input.error(if name == STATE_HASH { Flaw::StateHash } else { flaw }, &what))
     }
 

@@ -33,9 +33,11 @@ impl<M: StateMachine> StateMachine for Flipped<M> {
     forward_state_machine!(to machine, except [apply]);
 
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
+        // One command is changed, so the fault has a known slot at which nodes must find it.
         let Some(flip) = self.flip.filter(|flip| flip.at == context.at) else {
             return self.machine.apply(context, command);
         };
+        // The flip hits a copy: the decided command must stay correct.
         let mut command = command.to_vec();
         if let Some(last) = command.last_mut() {
             *last ^= 1 << (flip.bit % 8);

@@ -67,6 +67,8 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// Returns the error of the view, or its panic.
 pub(crate) fn write(state: &dyn FrozenState, out: &mut dyn io::Write) -> io::Result<()> {
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
+    // Views are written on other threads. As an error, a panic reaches the node and names its
+    // cause.
     catch_unwind(AssertUnwindSafe(|| state.write_to(&mut out))).unwrap_or_else(|payload| {
         Err(faulty(&format!("panicked: {}", panic_message(&*payload))))
     })?;
@@ -86,7 +88,9 @@ pub(crate) fn length(state: &dyn FrozenState) -> io::Result<u64> {
     });
     match write(state, &mut counter) {
         Ok(()) => Ok(length),
+        // This kind comes from `faulty`, whose message names the view already.
         Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(error),
+        // The counter never fails, so the error is that of the view, and not of a disk.
         Err(error) => Err(faulty(&format!("failed: {error}"))),
     }
 }
@@ -118,12 +122,12 @@ impl FrozenCheckpoint {
 
     /// Makes a checkpoint whose hash is already known.
     pub(super) fn done(digest: Digest) -> FrozenCheckpoint {
-        let (hash, archive, state) = Default::default();
+        // Without a view, `run` does nothing, and never reads the hash or the extent.
         FrozenCheckpoint {
             slot: digest.slot,
-            hash,
-            archive,
-            state,
+            hash: Rolling::default(),
+            archive: Extent::default(),
+            state: Arc::default(),
             digest: Arc::new(digest.into()),
         }
     }
@@ -136,8 +140,10 @@ impl FrozenCheckpoint {
     /// Returns the error of the view, or its panic.
     pub(crate) fn run(&self) -> io::Result<()> {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner).take();
+        // A clone has taken the view, or the hash was known from the start.
         let Some(state) = state else { return Ok(()) };
         let mut hash = self.hash;
+        // The hash of a snapshot begins with its length, which for a view takes a pass of its own.
         hash.mix(&length(&*state)?.to_le_bytes());
         let mut hasher = Pieces(|piece: &[u8]| {
             hash.mix(piece);
@@ -156,7 +162,8 @@ impl FrozenCheckpoint {
 
 impl<F: FnMut(&[u8]) -> io::Result<()>> io::Write for Pieces<F> {
     fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
-        self.0(piece).map(|()| piece.len())
+        let Pieces(consume) = self;
+        consume(piece).map(|()| piece.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -40,6 +40,7 @@ impl Rolling {
             two = (two ^ u64::from(*second)).wrapping_mul(PRIME);
         }
         (self.0, other.0) = (one, two);
+        // The loop has ended with the shorter input, so the longer one has a rest.
         let both = bytes.len().min(others.len());
         self.mix(&bytes[both..]);
         other.mix(&others[both..]);

@@ -70,6 +70,7 @@ impl SnapshotBytes {
     /// Reads `bytes_max` bytes from `offset` on, or fewer at the end.
     pub(crate) fn read(&self, offset: u64, bytes_max: usize) -> Result<Bytes, ArchiveError> {
         match self.length.saturating_sub(offset).min(bytes_max as u64) {
+            // The offset may lie beyond the end, where the source must not be read.
             0 => Ok(Bytes::new()),
             length => self.source.read_at(offset, length as usize),
         }
@@ -107,9 +108,12 @@ impl Reader<'_> {
 impl io::Read for Reader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.piece.is_empty() {
-            let piece = self.bytes.read(self.offset, PIECE_BYTES);
-            self.piece =
-                piece.map_err(|error| io::Error::other(self.fault.insert(error).to_string()))?;
+            match self.bytes.read(self.offset, PIECE_BYTES) {
+                Ok(piece) => self.piece = piece,
+                // The service would report this as an unreadable snapshot. The original is kept for
+                // `finish`, so that the node blames the disk.
+                Err(error) => return Err(io::Error::other(self.fault.insert(error).to_string())),
+            }
             self.offset += self.piece.len() as u64;
         }
         let length = buffer.len().min(self.piece.len());
@@ -136,7 +140,11 @@ impl Spool {
 
     /// Hashes the next piece of the inherited bytes, if any are left.
     pub(crate) fn resume(&mut self) -> Result<(), ArchiveError> {
-        if let Some(file) = self.file.as_ref().filter(|_| self.is_resuming()) {
+        if self.is_resuming()
+            && let Some(file) = &self.file
+        {
+            // The file was never synced, so its bytes are read back for the hash that checks the
+            // whole snapshot. One piece for each call keeps a large file from blocking the node.
             let length = (self.inherited - self.length).min(PIECE_BYTES as u64);
             self.hash.mix(&file.read_at(self.length, length as usize)?);
             self.length += length;
@@ -146,6 +154,8 @@ impl Spool {
 
     /// Discards all bytes, also on disk.
     pub(crate) fn clear(&mut self) -> Result<(), ArchiveError> {
+        // The file stays open for the next bytes. It is emptied, so that no restart inherits the
+        // old ones.
         *self = Spool { file: self.file.take(), ..Spool::default() };
         self.file.as_ref().map_or(Ok(()), |file| file.clear())
     }
@@ -160,6 +170,7 @@ impl Spool {
     }
 
     pub(crate) fn append(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
+        // The hash depends on the order, and the write would overwrite inherited bytes.
         assert!(!self.is_resuming(), "new bytes follow the inherited ones");
         self.hash.mix(bytes);
         match &self.file {

@@ -18,8 +18,15 @@ pub struct MemoryArchive {
     bases: Vec<Extent>,
     /// The truncated entries, which stay recoverable until the next append.
     above: Vec<(Slot, Bytes)>,
-    /// The snapshots, oldest first, each with its slot and the extent of its archive.
-    snapshots: Vec<(Slot, Extent, Bytes)>,
+    /// The snapshots, oldest first.
+    snapshots: Vec<StoredSnapshot>,
+}
+
+#[derive(Clone, Debug)]
+struct StoredSnapshot {
+    slot: Slot,
+    archive: Extent,
+    bytes: Bytes,
 }
 
 /// The number of entries that one call of `regain` recovers.
@@ -27,6 +34,7 @@ const REGAIN_BATCH: usize = 7;
 
 impl ArchiveStore for MemoryArchive {
     fn append(&mut self, entries: &[(Slot, Bytes)]) -> Result<(), ArchiveError> {
+        // New entries take the place of the truncated ones, which no longer continue the archive.
         if !entries.is_empty() {
             self.above.clear();
         }
@@ -47,26 +55,33 @@ impl ArchiveStore for MemoryArchive {
             bytes += body.len();
             bytes <= bytes_max
         };
+        // An entry above the limit goes alone, or a reader would never get past it.
         let count = rest.iter().take_while(fits).count().max(1).min(rest.len());
         Ok(rest[..count].to_vec())
     }
 
     fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
         let length = self.entries.partition_point(|(slot, _)| *slot < to.end);
+        // The entries before a skip are incomplete, so the hash starts from the last base up to
+        // `to`.
         let bases = self.bases.partition_point(|base| base.end <= to.end);
         let base = self.bases[..bases].last().copied().unwrap_or_default();
         let start = self.entries.partition_point(|(slot, _)| *slot < base.end);
         let held = extent(base, &self.entries[start..length]);
+        // Equal slots are not enough: the entries may belong to another history.
         if held != to {
             return Err(ArchiveError::damaged(Path::new("memory"), format!("{held}, not {to}")));
         }
         let cut = self.entries.split_off(length);
+        // These entries precede those of an earlier cut.
         self.above.splice(0..0, cut);
+        // The cut has undone a skip, so the truncated entries have a gap and cannot be recovered.
         if !self.bases.split_off(bases).is_empty() {
             self.above.clear();
         }
         self.extent = to;
-        self.snapshots.retain(|(_, archive, _)| archive.entries <= to.entries);
+        // A snapshot cannot be restored without the entries that it covers.
+        self.snapshots.retain(|stored| stored.archive.entries <= to.entries);
         Ok(())
     }
 
@@ -106,14 +121,19 @@ impl MemoryArchive {
 impl SnapshotStore for MemoryArchive {
     fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ArchiveError> {
         assert!(archive.entries <= self.extent.entries, "what a snapshot names is appended before");
-        self.snapshots.retain(|(other, ..)| *other < slot);
+        // One earlier snapshot stays, as a fallback for the new one.
+        self.snapshots.retain(|stored| stored.slot < slot);
         self.snapshots.drain(..self.snapshots.len().saturating_sub(1));
-        self.snapshots.push((slot, archive, Bytes::copy_from_slice(snapshot)));
+        self.snapshots.push(StoredSnapshot {
+            slot,
+            archive,
+            bytes: Bytes::copy_from_slice(snapshot),
+        });
         Ok(())
     }
 
     fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         let newest_first = self.snapshots.iter().rev();
-        Ok(newest_first.map(|(slot, _, snapshot)| (*slot, snapshot.clone())).collect())
+        Ok(newest_first.map(|stored| (stored.slot, stored.bytes.clone())).collect())
     }
 }

@@ -39,10 +39,12 @@ pub fn check_upgrade<Old: StateMachine, New: StateMachine>(
 fn compare_old<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckError> {
     let mut replica = Executor::new(machine);
     for step in log {
+        // In a cluster, the old program is gone before this activation.
         if replica.check_version(&step.input.command).is_err() {
             break;
         }
         let mut shown = step.input.catch(|| step.input.apply(&mut replica))?;
+        // Neither is replicated: a new program may answer new queries, and may gain a frozen view.
         shown.retain(|(name, _)| ![ANSWER, VIEW_SIZE].contains(name));
         if let Some((_, what)) = step.difference(&shown, "the old program") {
             let what = format!("under version {}, {what}", replica.version());
@@ -62,6 +64,7 @@ fn check_refused_commands<M: StateMachine>(machine: M, log: &[Step]) -> Result<(
             let request = command.request()?;
             Some((request, replica.missing_version(*slot, &request.body)?))
         })?;
+        // Any other command is applied as recorded, to keep this replica level with the first.
         let Some((request, version)) = refused else {
             step.input.catch(|| replica.apply(*slot, command))?;
             continue;
@@ -69,6 +72,7 @@ fn check_refused_commands<M: StateMachine>(machine: M, log: &[Step]) -> Result<(
         let command = Command::Request(Request { body: Bytes::new(), ..request.clone() });
         let empty = Input { command, ..step.input.clone() };
         let mut shown = empty.catch(|| empty.apply(&mut replica))?;
+        // Only the state must agree. The client gets a refusal in place of either reply.
         shown.retain(|(name, _)| [SNAPSHOT, CHECKSUM, EXTENT].contains(name));
         if let Some((_, what)) = step.difference(&shown, "a replica with an empty command instead")
         {
