@@ -30,22 +30,27 @@ use serde::{Deserialize, Serialize};
 use crate::paxos::NodeId;
 use crate::text;
 
+#[doc(hidden)]
 pub use access::{Access, is_name};
+#[doc(hidden)]
 pub use revision::revise;
 
 use access::Permissions;
 
 /// The maximum number of members of a cluster.
+#[doc(hidden)]
 pub const MEMBERS_MAX: usize = 63;
 
 /// The maximum size of a cluster file in MiB.
 const FILE_MIB_MAX: u64 = 1;
 
 /// The default election timeout of the chat and lock services.
+#[doc(hidden)]
 pub const ELECTION_DEFAULT: Duration = Duration::from_millis(400);
 
 /// The default election timeout of the poll service. This timeout gives a heartbeat every second,
 /// and a node that misses five heartbeats has failed.
+#[doc(hidden)]
 pub const ELECTION_POLLS: Duration = Duration::from_secs(8);
 
 /// The election timeouts that a cluster may have.
@@ -454,6 +459,7 @@ fn read_as<T>(path: &Path, parse: impl Fn(&str) -> Result<T, String>) -> Result<
 
 /// Returns whether the text has the form of an address: a host, a colon and a port.
 #[must_use]
+#[doc(hidden)]
 pub fn is_address(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let is_plain = host.chars().all(|char| char.is_ascii_graphic());

@@ -93,7 +93,9 @@ pub(crate) mod local {
 }
 
 pub(crate) mod lock {
+    #[doc(hidden)]
     pub use crate::services::lock::NOTIFIED_MAX as TOLD_MAX;
+    #[doc(hidden)]
     pub use crate::wire::service_message::ServiceMessage as Word;
 
     pub mod words {
@@ -139,7 +141,9 @@ pub(crate) mod paxos {
 }
 
 pub(crate) mod poll {
+    #[doc(hidden)]
     pub use crate::services::poll::roles as office;
+    #[doc(hidden)]
     pub use crate::wire::service_message::ServiceMessage as Word;
 
     pub mod words {
@@ -149,6 +153,7 @@ pub(crate) mod poll {
 }
 
 pub(crate) mod poll_client {
+    #[doc(hidden)]
     pub use crate::services::poll::client::{PollClient as Poller, StoredResult as Kept};
 }
 
@@ -162,10 +167,13 @@ pub(crate) mod replay {
 }
 
 pub(crate) mod rsm {
+    #[doc(hidden)]
     pub use crate::rsm::{
         ArchiveError as ShelfError, ArchiveStore as Shelf, MemoryArchive as MemoryShelf,
     };
+    #[doc(hidden)]
     pub use crate::rsm::{Context as Turn, SlotEffect as Fate};
+    #[doc(hidden)]
     pub use crate::rsm::{SnapshotStore as Keep, SnapshotToken as Kept};
 
     pub mod shelf {

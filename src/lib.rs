@@ -57,59 +57,31 @@
 //! # }
 //! ```
 //!
-//! `examples/kv.rs` is a whole program, a key-value store; `docs/service.md` explains it. These are
-//! the types that a service and its clients need:
+//! `examples/kv.rs` is a whole program, a key-value store; `docs/service.md` explains it.
 //!
-//! | type | use |
+//! # Where to begin
+//!
+//! | to | use |
 //! |---|---|
-//! | [`StateMachine`] | the trait of a service: commands in, replies out |
-//! | [`Context`] | the context of a command: its slot, its session, the time in the log |
-//! | [`Archive`] | the entries that a service keeps permanently, on disk |
-//! | [`Cluster`] | the name of the cluster, and its members with their addresses |
-//! | [`NodeId`] | the number of a member, from 0 |
-//! | [`Storage`] | the store of a member: created once, opened at each start |
-//! | [`Server`] | a member with other settings than [`server::run_member`] gives it |
-//! | [`Client`] | a session: sends commands and queries, and finds the leader |
-//! | [`Reply`] | the answer to a command |
-//! | [`Slot`] | a position in the log |
+//! | write a service | [`StateMachine`], with [`Context`] and [`Archive`] |
+//! | test it | [`rsm::check()`], [`rsm::check_upgrade`] |
+//! | name the members | [`Cluster`], [`NodeId`] |
+//! | run a member | [`Storage`], and [`server::run_member`] or [`Server`] |
+//! | add or replace a member | [`server::join`], [`server::format_replacement`] |
+//! | send commands and queries | [`Client`], [`Reply`], [`client::Error`] |
+//! | encrypt connections | [`net::tls`] |
+//! | recover from a lost majority | [`tools::backup::Stores`] |
+//! | take locks | [`LockClient`](services::lock::client::LockClient) |
+//! | open polls and vote | [`PollClient`](services::poll::client::PollClient) |
 //!
-//! # The map
+//! A member's storage has the type `Storage<storage::wal::Store, storage::archive::DiskArchive>`.
+//! A program only passes these two parts on, so they have no pages.
 //!
-//! A module imports only from the layers below its own, and modules of one layer do not import each
-//! other; `tests/tidy` checks this. `docs/architecture.md` follows one request through them.
+//! The other public items serve the program `indelible`, its tests, and code that was written for
+//! earlier releases. They are documented in their sources; `docs/architecture.md` has the map.
 //!
-//! | layer | module | content |
-//! |---:|---|---|
-//! | | **engine** | |
-//! | 0 | [`paxos`] | the consensus protocol, without IO |
-//! | 0 | `text` | encodings of text files, and escapes for printing |
-//! | 1 | [`rsm`] | replicated state machines: the trait, client sessions, archive and snapshots |
-//! | 1 | `wire` | the codec, frames, and the messages of clients |
-//! | 1 | [`cluster`] | the cluster file |
-//! | 2 | [`storage`] | the write-ahead log on sled, the archive on disk, syncs and file locks |
-//! | 2 | [`net`] | name resolution, mutual TLS, and the HTTP server with its limits |
-//! | 3 | [`node`] | protocol, log and state machine together, without sockets or a clock |
-//! | 3 | [`client`] | a session that outlives connections and leaders |
-//! | 4 | [`server`] | threads, sockets, the real clock and monitoring around a node |
-//! | | **services** | |
-//! | 4 | [`services`] | chat, locks, polls, and `all` of them on one log: machines and clients |
-//! | | **tools** | |
-//! | 5 | [`tools`] | audit, backup, comparison of logs, load, and local clusters |
-//! | 6 | `sim` | deterministic simulation and model checking |
-//! | | **applications** | |
-//! | 7 | `apps` | the master program, protocol replay, web pages, the HTTP API, demonstrations |
-//! | 8 | `cli` | the command line: parses and prints |
-//!
-//! Rustdoc shows what the author of a service needs. The modules without a link serve the program
-//! and its tests, and are documented in their sources. `compat.rs` keeps the paths of earlier
-//! releases.
-//!
-//! `apps`, `cli`, `server::monitoring` and `tools::load` need the feature `cli`, and `sim` needs
-//! `sim`. Both are default features: `default-features = false` leaves the library.
-//!
-//! To read the engine, begin with the head of [`paxos`]. Then `paxos/durable.rs` enforces "persist
-//! before send", `paxos/replica.rs` dispatches messages, `node/mod.rs` handles each event, and
-//! `storage/wal/store.rs` describes what is on the disk.
+//! The default features `cli` and `sim` add the program and the simulator. With
+//! `default-features = false`, only the library is built.
 
 #[cfg(feature = "cli")]
 #[doc(hidden)]
@@ -121,7 +93,10 @@ pub mod client;
 pub mod cluster;
 mod compat;
 pub mod net;
+#[doc(hidden)]
 pub mod node;
+#[doc(hidden)]
+#[allow(unfulfilled_lint_expectations, reason = "clippy checks no docs of a hidden module")]
 pub mod paxos;
 pub mod rsm;
 pub mod server;
@@ -139,18 +114,21 @@ pub mod tools;
 #[doc(hidden)]
 pub mod wire;
 
-#[doc(inline)]
+// An item of a visible module has its page there. One of a hidden module has its page here.
+#[doc(no_inline)]
 pub use client::{Client, Reply};
-#[doc(inline)]
+#[doc(no_inline)]
 pub use cluster::Cluster;
 #[doc(inline)]
-pub use node::Storage;
+pub use node::{Error as NodeError, Pace, Storage};
 #[doc(inline)]
-pub use paxos::{NodeId, Slot};
-#[doc(inline)]
+pub use paxos::{ClientId, NodeId, Slot};
+#[doc(no_inline)]
 pub use rsm::{Archive, Context, StateMachine};
-#[doc(inline)]
+#[doc(no_inline)]
 pub use server::Server;
+#[doc(inline)]
+pub use wire::client::{Entry, NodeStatus, Role};
 
 #[doc(hidden)]
 pub use crate::compat::root::*;

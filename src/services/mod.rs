@@ -16,6 +16,7 @@
 //! `supervisor` run outside the state machine, and may use sockets, files and clocks.
 
 pub(crate) mod all;
+#[doc(hidden)]
 pub mod chat;
 #[doc(hidden)]
 pub mod hosted;

@@ -1,5 +1,6 @@
 //! Operations on whole clusters and on stores. Each returns values, which `cli` prints.
 
+#[doc(hidden)]
 pub mod audit;
 pub mod backup;
 #[cfg(feature = "cli")]

@@ -41,6 +41,7 @@ use crate::wire::reason::Reason;
 use credentials::Credentials;
 use reload::{Reload, Source};
 
+#[doc(hidden)]
 pub use certificate::{Certificate, date};
 #[doc(hidden)]
 pub use handshake::{Failed, alert, connect};
@@ -58,6 +59,7 @@ pub(crate) use peer::Peer;
 const HANDSHAKES_MAX: usize = 64;
 
 /// How long before its certificate expires a node begins to warn.
+#[doc(hidden)]
 pub const NOTICE: Duration = Duration::from_hours(30 * 24);
 
 /// Whether connections without TLS are allowed, for a process that has a certificate.
@@ -239,6 +241,7 @@ pub fn install(cluster: &Cluster, tls: Tls) {
 
 /// Returns the certificate for clients of the cluster with this identity.
 #[must_use]
+#[doc(hidden)]
 pub fn installed(cluster: &str) -> Option<Tls> {
     INSTALLED.read().unwrap_or_else(PoisonError::into_inner).get(cluster).cloned()
 }
@@ -247,6 +250,7 @@ pub fn installed(cluster: &str) -> Option<Tls> {
 /// such an id is a hash of the client's name, so that no other client can continue the session.
 /// Without a certificate, the id stays as it is.
 #[must_use]
+#[doc(hidden)]
 pub fn session_id(cluster: &str, id: ClientId) -> ClientId {
     match installed(cluster) {
         Some(tls) => ClientId(u128::from(owner(&tls.name())) << 64 | u128::from(id.0 as u64)),

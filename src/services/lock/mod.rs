@@ -52,16 +52,17 @@
 
 pub mod client;
 mod machine;
+#[doc(hidden)]
 pub mod messages;
 #[doc(hidden)]
 pub mod names;
 
+#[doc(hidden)]
 pub use machine::{Locks, NOTIFIED_MAX};
 pub(crate) use messages::logged;
-pub use messages::{
-    Answer, Ask, Broken, By, Edge, Hold, Line, Mode, Question, Refusal, Said, ServiceMessage, Told,
-    Wait, Waiter,
-};
+pub use messages::{Answer, Ask, By, Edge, Hold, Question, Refusal, Said, Told, Waiter};
+#[doc(hidden)]
+pub use messages::{Broken, Line, Mode, ServiceMessage, Wait};
 
 #[doc(hidden)]
 pub use crate::compat::lock::*;

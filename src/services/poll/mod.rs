@@ -90,6 +90,7 @@
 
 pub mod client;
 mod machine;
+#[doc(hidden)]
 pub mod messages;
 mod record;
 #[doc(hidden)]
@@ -97,10 +98,16 @@ pub mod roles;
 #[doc(hidden)]
 pub mod supervisor;
 
+#[doc(hidden)]
 pub use machine::Polls;
-pub use messages::{Answer, Ask, Question, Refusal, Said, ServiceMessage, Told};
+#[doc(hidden)]
+pub use messages::{Answer, Question, ServiceMessage};
+pub use messages::{Ask, Refusal, Said, Told};
 pub(crate) use record::logged;
-pub use record::{Closed, Member, Poll, PollId, Row, Settled, Tally, Why};
+#[doc(hidden)]
+pub use record::{Closed, Member, Settled, Why};
+pub use record::{Poll, PollId, Row, Tally};
+#[doc(hidden)]
 pub use roles::{Backup, Office, Server};
 
 #[doc(hidden)]

@@ -34,16 +34,23 @@ mod service;
 #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "`make sabotage` runs it"))]
 pub(crate) mod sim;
 mod sled_log;
+#[doc(hidden)]
 pub mod store;
 mod tail;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
 pub use contents::Contents;
 pub use error::Error;
+#[doc(hidden)]
 pub use format::ClusterFacts;
+#[doc(hidden)]
 pub use identity::Identity;
+#[doc(hidden)]
 pub use memory::MemoryWal;
 #[doc(hidden)]
 pub use sled_log::fatal_line;
-pub use store::{CommitMode, Options, Recovery, Store};
+pub use store::Options;
+#[doc(hidden)]
+pub use store::{CommitMode, Recovery, Store};

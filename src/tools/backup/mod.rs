@@ -1,8 +1,8 @@
 //! Backs up a cluster to a file, and restores a new cluster from that file.
 //!
-//! A backup holds a snapshot of one replica and the archive up to that snapshot. [`fetch`] gets
+//! A backup holds a snapshot of one replica and the archive up to that snapshot. `fetch` gets
 //! both over ordinary client connections, while the cluster runs. [`Stores`] makes a backup from
-//! stopped stores, after a majority is lost. [`restore`] creates the store of one member of a new
+//! stopped stores, after a majority is lost. `restore` creates the store of one member of a new
 //! cluster, whose log begins where the snapshot ends.
 //!
 //! A restore must prevent two dangers:
@@ -37,10 +37,13 @@ use crate::services::table::{self, ServiceSpec};
 use crate::storage::disk::verdict::Verdict;
 use crate::storage::wal;
 
+#[doc(hidden)]
 pub use fetch::{Fetched, fetch};
+#[doc(hidden)]
 pub use file::{Header, Reader};
 #[cfg(feature = "sim")]
 pub(crate) use logs::Log;
+#[doc(hidden)]
 pub use restore::restore;
 #[cfg(feature = "cli")]
 pub(crate) use restore::restore_store;
@@ -50,6 +53,7 @@ pub(crate) use {erasure::Erased, fetch::fetch_erasing};
 
 /// The reason why a backup or a restore has failed.
 #[derive(Debug, thiserror::Error)]
+#[doc(hidden)]
 pub enum Error {
     /// The file of the backup cannot be read or written.
     #[error("{}", line(path, error))]

@@ -26,9 +26,11 @@ pub use acquire::{Outcome, Want};
 pub use crate::compat::lock_client::*;
 
 /// The default time to live of a session.
+#[doc(hidden)]
 pub const TTL_DEFAULT: Duration = Duration::from_secs(10);
 
 /// The default time limit for an answer.
+#[doc(hidden)]
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
 /// The settings of a session with the lock service.
@@ -180,6 +182,7 @@ impl LockClient {
 
 /// A handle for read-only queries to the lock service.
 #[derive(Clone, Debug)]
+#[doc(hidden)]
 pub struct Questions(Session);
 
 impl Questions {

@@ -21,6 +21,7 @@ use crate::services::poll::{
 use crate::wire::drop::Loss;
 
 pub use crate::client::leased::Error;
+#[doc(hidden)]
 pub use results::{ResultError, Results, StoredResult};
 
 #[doc(hidden)]
