@@ -71,10 +71,13 @@ pub(crate) use diagnosis::Diagnosis;
 #[cfg(feature = "cli")]
 pub(crate) use directory::{current, pin_members};
 pub(crate) use discovery::MemberAnswer;
+#[doc(hidden)]
 pub use discovery::{Present, View};
 pub use error::{Error, ErrorKind};
 pub use lease::Lease;
+#[doc(hidden)]
 pub use link::LinkError;
+#[doc(hidden)]
 pub use probe::Probe;
 #[doc(hidden)]
 pub use relay::Way;
@@ -91,6 +94,7 @@ use tagging::Tagging;
 pub use crate::compat::client::*;
 
 /// The maximum number of unanswered requests of a client. Further requests wait.
+#[doc(hidden)]
 pub const IN_FLIGHT_MAX: usize = 256;
 
 /// The maximum number of unread pages of a subscription. The stream pauses at this limit.

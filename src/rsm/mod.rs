@@ -27,6 +27,7 @@ pub(crate) mod frozen;
 #[doc(hidden)]
 pub mod hash;
 mod limits;
+#[doc(hidden)]
 pub mod machine;
 pub(crate) mod retention;
 #[doc(hidden)]
@@ -38,11 +39,13 @@ mod state;
 pub(crate) mod versions;
 
 pub use archive::Archive;
+#[doc(hidden)]
 pub use archive_store::{
     ArchiveError, ArchiveStore, Extent, MemoryArchive, SnapshotStore, SnapshotToken,
 };
 pub use caller::{Caller, Guard};
 pub use check::{CheckError, Flaw, check, check_upgrade};
+#[doc(hidden)]
 pub use executor::Executor;
 #[doc(hidden)]
 pub use executor::{Applied, SlotEffect};
@@ -57,7 +60,9 @@ pub use hash::Rolling;
 #[doc(hidden)]
 pub use limits::Shortage;
 pub use limits::TableUsage;
-pub use machine::{Context, Notice, StateMachine};
+#[doc(hidden)]
+pub use machine::Notice;
+pub use machine::{Context, StateMachine};
 #[doc(hidden)]
 pub use sessions::{Outcome, Sessions};
 #[doc(hidden)]

@@ -32,6 +32,7 @@ mod disk_space;
 mod event_loop;
 pub(crate) mod membership;
 #[cfg(feature = "cli")]
+#[doc(hidden)]
 pub mod monitoring;
 mod node_thread;
 mod options;
@@ -82,23 +83,33 @@ use transport::address_book::AddressBook;
 use transport::incoming::Identity;
 use transport::listener;
 
+#[doc(hidden)]
 pub use crate::net::limits::raise_file_limit;
-pub use membership::joining::{ChangeError, JoinError, Newcomer, change_members, join};
+#[doc(hidden)]
+pub use membership::joining::{ChangeError, change_members};
+pub use membership::joining::{JoinError, Newcomer, join};
 pub use membership::replacement::format_replacement;
-pub use options::{CLIENTS_PER_ADDRESS, Options, Server};
+#[doc(hidden)]
+pub use options::CLIENTS_PER_ADDRESS;
+pub use options::{Options, Server};
 #[cfg(feature = "cli")]
 pub(crate) use output::log_file::may_be_log;
+#[doc(hidden)]
 pub use output::log_file::{Error as LogFileError, LineOf};
-pub use stats::{Callers, Commits, Counts, Histogram, Meter, Stats};
+#[doc(hidden)]
+pub use stats::{Callers, Commits, Counts, Histogram};
+pub use stats::{Meter, Stats};
 
 #[doc(hidden)]
 pub use crate::compat::server::*;
 
 /// The maximum number of client connections at a time. Peers need no limit: each has only one.
+#[doc(hidden)]
 pub const CLIENTS_MAX: usize = 4096;
 
 /// The maximum number of connections that have not completed their handshake. The limit is separate
 /// from that of clients, so that neither kind can starve the other.
+#[doc(hidden)]
 pub const STRANGERS_MAX: usize = 512;
 
 /// The bounds of the TCP user timeout for connections to members. Within these bounds, the user
@@ -188,6 +199,7 @@ where
 /// # Errors
 ///
 /// If the node cannot listen or is not a member, or if its log fails.
+#[doc(hidden)]
 pub async fn run<W, S, M>(
     cluster: &Cluster,
     options: Options,
