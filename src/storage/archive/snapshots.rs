@@ -179,7 +179,8 @@ impl Snapshots {
     ) -> Result<(), ArchiveError> {
         // The log is trimmed only below this snapshot, so a start can fall back to it.
         let older = self.valid()?.into_iter().map(|older| older.slot).find(|older| *older < slot);
-        let (files, path) = (&self.folder.files, SNAPSHOT.path(&self.folder.path, slot));
+        let files = &self.folder.files;
+        let path = SNAPSHOT.path(&self.folder.path, slot);
         let failed = |error| ArchiveError::io(&path, error);
         match prepared {
             Prepared::Small(sealed) => {
