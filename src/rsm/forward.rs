@@ -38,10 +38,10 @@ pub use bytes::Bytes;
 #[macro_export]
 macro_rules! __forward_state_machine {
     (to $get:ident() and $get_mut:ident() $(, except [$($own:ident),* $(,)?])?) => {
-        $crate::__forward_methods!(self, self.$get(), self.$get_mut(), [$($($own)*)?]);
+        $crate::rsm::forward::methods!(self, self.$get(), self.$get_mut(), [$($($own)*)?]);
     };
     (to $field:tt $(, except [$($own:ident),* $(,)?])?) => {
-        $crate::__forward_methods!(self, &self.$field, &mut self.$field, [$($($own)*)?]);
+        $crate::rsm::forward::methods!(self, &self.$field, &mut self.$field, [$($($own)*)?]);
     };
 }
 
@@ -54,7 +54,7 @@ pub use __forward_state_machine as forward_state_machine;
 #[macro_export]
 macro_rules! __forward_methods {
     ($self:ident, $inner:expr, $inner_mut:expr, $own:tt) => {
-        $crate::__unless_listed! { apply $own {
+        $crate::rsm::forward::unless_listed! { apply $own {
             fn apply(
                 &mut $self,
                 context: &mut $crate::rsm::Context<'_>,
@@ -63,12 +63,12 @@ macro_rules! __forward_methods {
                 $crate::rsm::StateMachine::apply($inner_mut, context, command)
             }
         }}
-        $crate::__unless_listed! { query $own {
+        $crate::rsm::forward::unless_listed! { query $own {
             fn query(&$self, query: &[u8], archive: &$crate::rsm::Archive) -> Vec<u8> {
                 $crate::rsm::StateMachine::query($inner, query, archive)
             }
         }}
-        $crate::__unless_listed! { snapshot $own {
+        $crate::rsm::forward::unless_listed! { snapshot $own {
             fn snapshot(&$self) -> Vec<u8> {
                 $crate::rsm::StateMachine::snapshot($inner)
             }
@@ -91,67 +91,67 @@ macro_rules! __forward_methods {
                 $crate::rsm::StateMachine::state_hash($inner)
             }
         }}
-        $crate::__unless_listed! { service $own {
+        $crate::rsm::forward::unless_listed! { service $own {
             fn service(&$self) -> &'static str {
                 $crate::rsm::StateMachine::service($inner)
             }
         }}
-        $crate::__unless_listed! { admit $own {
+        $crate::rsm::forward::unless_listed! { admit $own {
             fn admit(&$self, command: &$crate::rsm::forward::Bytes) -> $crate::rsm::forward::Bytes {
                 $crate::rsm::StateMachine::admit($inner, command)
             }
         }}
-        $crate::__unless_listed! { guard $own {
+        $crate::rsm::forward::unless_listed! { guard $own {
             fn guard(&$self) -> $crate::rsm::Guard {
                 $crate::rsm::StateMachine::guard($inner)
             }
         }}
-        $crate::__unless_listed! { end $own {
+        $crate::rsm::forward::unless_listed! { end $own {
             fn end(&mut $self, context: &mut $crate::rsm::Context<'_>) {
                 $crate::rsm::StateMachine::end($inner_mut, context);
             }
         }}
-        $crate::__unless_listed! { is_owner $own {
+        $crate::rsm::forward::unless_listed! { is_owner $own {
             fn is_owner(&$self, session: $crate::paxos::ClientId) -> bool {
                 $crate::rsm::StateMachine::is_owner($inner, session)
             }
         }}
-        $crate::__unless_listed! { deadline $own {
+        $crate::rsm::forward::unless_listed! { deadline $own {
             fn deadline(&$self) -> Option<u64> {
                 $crate::rsm::StateMachine::deadline($inner)
             }
         }}
-        $crate::__unless_listed! { wake $own {
+        $crate::rsm::forward::unless_listed! { wake $own {
             fn wake(&mut $self, context: &mut $crate::rsm::Context<'_>) {
                 $crate::rsm::StateMachine::wake($inner_mut, context);
             }
         }}
-        $crate::__unless_listed! { set_time_back $own {
+        $crate::rsm::forward::unless_listed! { set_time_back $own {
             fn set_time_back(&mut $self, from_ms: u64, to_ms: u64) {
                 $crate::rsm::StateMachine::set_time_back($inner_mut, from_ms, to_ms);
             }
         }}
-        $crate::__unless_listed! { newest_version $own {
+        $crate::rsm::forward::unless_listed! { newest_version $own {
             fn newest_version(&$self) -> u32 {
                 $crate::rsm::StateMachine::newest_version($inner)
             }
         }}
-        $crate::__unless_listed! { required_version $own {
+        $crate::rsm::forward::unless_listed! { required_version $own {
             fn required_version(&$self, command: &[u8]) -> u32 {
                 $crate::rsm::StateMachine::required_version($inner, command)
             }
         }}
-        $crate::__unless_listed! { activate $own {
+        $crate::rsm::forward::unless_listed! { activate $own {
             fn activate(&mut $self, version: u32) {
                 $crate::rsm::StateMachine::activate($inner_mut, version);
             }
         }}
-        $crate::__unless_listed! { refusal $own {
+        $crate::rsm::forward::unless_listed! { refusal $own {
             fn refusal(&$self, command: &[u8], why: &str) -> Vec<u8> {
                 $crate::rsm::StateMachine::refusal($inner, command, why)
             }
         }}
-        $crate::__unless_listed! { shown $own {
+        $crate::rsm::forward::unless_listed! { shown $own {
             fn shown(
                 &$self,
                 slot: $crate::paxos::Slot,
@@ -160,32 +160,32 @@ macro_rules! __forward_methods {
                 $crate::rsm::StateMachine::shown($inner, slot, entry)
             }
         }}
-        $crate::__unless_listed! { check_cut $own {
+        $crate::rsm::forward::unless_listed! { check_cut $own {
             fn check_cut(&$self) -> ::std::result::Result<(), String> {
                 $crate::rsm::StateMachine::check_cut($inner)
             }
         }}
-        $crate::__unless_listed! { cut $own {
+        $crate::rsm::forward::unless_listed! { cut $own {
             fn cut(&mut $self, first: $crate::paxos::Slot, archive: &$crate::rsm::Archive) {
                 $crate::rsm::StateMachine::cut($inner_mut, first, archive);
             }
         }}
-        $crate::__unless_listed! { entry_time_ms $own {
+        $crate::rsm::forward::unless_listed! { entry_time_ms $own {
             fn entry_time_ms(&$self, entry: &[u8]) -> Option<u64> {
                 $crate::rsm::StateMachine::entry_time_ms($inner, entry)
             }
         }}
-        $crate::__unless_listed! { adds_history $own {
+        $crate::rsm::forward::unless_listed! { adds_history $own {
             fn adds_history(&$self, command: &[u8]) -> bool {
                 $crate::rsm::StateMachine::adds_history($inner, command)
             }
         }}
-        $crate::__unless_listed! { tables $own {
+        $crate::rsm::forward::unless_listed! { tables $own {
             fn tables(&$self) -> Vec<$crate::rsm::TableUsage> {
                 $crate::rsm::StateMachine::tables($inner)
             }
         }}
-        $crate::__unless_listed! { shortage $own {
+        $crate::rsm::forward::unless_listed! { shortage $own {
             fn shortage(
                 &$self,
                 session: $crate::paxos::ClientId,
@@ -194,17 +194,17 @@ macro_rules! __forward_methods {
                 $crate::rsm::StateMachine::shortage($inner, session, command)
             }
         }}
-        $crate::__unless_listed! { elapses_from $own {
+        $crate::rsm::forward::unless_listed! { elapses_from $own {
             fn elapses_from(&$self) -> Option<u32> {
                 $crate::rsm::StateMachine::elapses_from($inner)
             }
         }}
-        $crate::__unless_listed! { expiring_rows $own {
+        $crate::rsm::forward::unless_listed! { expiring_rows $own {
             fn expiring_rows(&$self) -> usize {
                 $crate::rsm::StateMachine::expiring_rows($inner)
             }
         }}
-        $crate::__unless_listed! { elapse $own {
+        $crate::rsm::forward::unless_listed! { elapse $own {
             fn elapse(&mut $self, measured_ms: u64) {
                 $crate::rsm::StateMachine::elapse($inner_mut, measured_ms);
             }
@@ -243,10 +243,12 @@ macro_rules! __unless_listed {
     (expiring_rows [expiring_rows $($rest:ident)*] $methods:tt) => {};
     (elapse [elapse $($rest:ident)*] $methods:tt) => {};
     ($name:ident [$other:ident $($rest:ident)*] $methods:tt) => {
-        $crate::__unless_listed! { $name [$($rest)*] $methods }
+        $crate::rsm::forward::unless_listed! { $name [$($rest)*] $methods }
     };
     ($name:ident [] { $($methods:tt)* }) => { $($methods)* };
 }
+
+pub use {__forward_methods as methods, __unless_listed as unless_listed};
 
 #[cfg(test)]
 mod tests {
