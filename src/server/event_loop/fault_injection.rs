@@ -5,11 +5,9 @@ use tokio::sync::oneshot;
 use super::EventLoop;
 use super::jobs::Job;
 use crate::node::Event;
-use crate::paxos::Wal;
-use crate::rsm::StateMachine;
 use crate::wire::client::{Order, Role};
 
-impl<W: Wal, M: StateMachine> EventLoop<W, M> {
+impl EventLoop {
     /// Defers a fault order to the end of this loop iteration. On a leader, a skip or heal also
     /// joins the client batch, which orders it with the requests.
     pub(super) fn queue_fault(&mut self, order: Order, done: oneshot::Sender<Result<(), String>>) {

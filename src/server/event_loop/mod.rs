@@ -1,4 +1,4 @@
-//! The event loop: waits for jobs, passes them to the [`Node`], and sends the node's outputs.
+//! The event loop: waits for jobs, passes them to the node, and sends the node's outputs.
 //!
 //! A *turn* is one iteration of the loop. It handles peer messages before client requests, so that
 //! replies to earlier requests are sent before the next commit begins. The loop returns to
@@ -36,6 +36,7 @@ use tokio::sync::mpsc;
 use super::connection::bulk_sender::BulkSender;
 use super::connection::registry::Connections;
 use super::connection::reply_queue::ReplyQueue;
+use super::erased::{AnyWal, NodeError, ServerNode};
 use super::membership::leadership_transfer::LeadershipTransfers;
 use super::membership::reconfiguration::Reconfigurations;
 use super::output::clock_log::ClockLog;
@@ -43,11 +44,8 @@ use super::output::recovery_log::RecoveryLog;
 use super::output::retention_log::RetentionLog;
 use super::output::status_log::{self, StatusLog};
 use super::stats::recorder::StatsRecorder;
-use crate::node::{self, Event, Node, Output};
-use crate::paxos::{
-    ClientId, Commit, Incarnation, Members, NodeId, Request, RequestNumber, Slot, Wal,
-};
-use crate::rsm::StateMachine;
+use crate::node::{self, Event, Output};
+use crate::paxos::{ClientId, Commit, Incarnation, Members, NodeId, Request, RequestNumber, Slot};
 use crate::server::transport::address_book::AddressBook;
 use crate::wire::client::FromNode;
 use crate::wire::protocol;
@@ -80,8 +78,6 @@ const QUEUED_NOTICE_DELAY: Duration = Duration::from_millis(100);
 /// The size of one archive page in bytes.
 pub(super) const PAGE_BYTES: usize = 256 << 10;
 
-type Outcome<T, W> = Result<T, node::Error<<W as Wal>::Error>>;
-
 /// The phases of one loop iteration. A commit may run between any two phases.
 #[derive(Clone, Copy, Debug)]
 enum Phase {
@@ -92,10 +88,10 @@ enum Phase {
 }
 
 /// The event loop's state: the node, its clock, and its input and output queues.
-pub(super) struct EventLoop<W: Wal, M> {
+pub(super) struct EventLoop {
     /// This field is dropped first, so that the writer ends before the node unlocks the store.
     snapshot_writer: SnapshotWriter,
-    node: Node<W, M>,
+    node: ServerNode,
     phase: Phase,
     inbox: Inbox,
     /// A reusable buffer for the jobs of one loop iteration.
@@ -105,7 +101,8 @@ pub(super) struct EventLoop<W: Wal, M> {
     /// Whether the loop stops after this iteration.
     is_stopping: bool,
     /// The channel on which the other `node` thread delivers the result of a slow commit.
-    ended: (Sender<FinishedCommit<W>>, Receiver<FinishedCommit<W>>),
+    finished_commits: Receiver<FinishedCommit>,
+    commit_sender: Sender<FinishedCommit>,
     network: PeerNetwork,
     peers: Arc<Peers>,
     publisher: Publisher,
@@ -137,20 +134,33 @@ pub(super) struct EventLoop<W: Wal, M> {
     connections: Connections,
 }
 
-impl<W: Wal, M: StateMachine> EventLoop<W, M> {
-    pub(super) fn new(
-        (mut node, snapshot_writer): (Node<W, M>, SnapshotWriter),
-        inbox: mpsc::UnboundedReceiver<QueuedJob>,
-        peers: Arc<Peers>,
-        publisher: Publisher,
-        book: Arc<AddressBook>,
-        election: Duration,
-        bulk_sender: BulkSender,
-    ) -> EventLoop<W, M> {
+/// The node of a new event loop, and its handles of the other threads and tasks.
+pub(super) struct LoopParts {
+    /// This field is dropped before `node`, as in [`EventLoop`].
+    pub(super) snapshot_writer: SnapshotWriter,
+    pub(super) node: ServerNode,
+    pub(super) inbox: mpsc::UnboundedReceiver<QueuedJob>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) publisher: Publisher,
+    pub(super) book: Arc<AddressBook>,
+    pub(super) election: Duration,
+    pub(super) bulk_sender: BulkSender,
+    /// The connected clients, whose sessions are never evicted.
+    pub(super) connections: Connections,
+    pub(super) recorder: StatsRecorder,
+}
+
+impl EventLoop {
+    /// Creates the loop, and publishes the first statistics.
+    pub(super) fn new(parts: LoopParts) -> EventLoop {
+        let LoopParts { mut node, peers, election, mut recorder, .. } = parts;
         let stores = node.replica().config().peers().map(|peer| (peer, None)).collect();
         node.start_reports(now_ms());
-        let inbox = Inbox::new(inbox);
+        let inbox = Inbox::new(parts.inbox);
         peers.reading_runtime.set(inbox.runtime()).expect("a node has one event loop");
+        let network = PeerNetwork::new(Arc::clone(&peers));
+        recorder.publish(&node, &network);
+        let (commit_sender, finished_commits) = channel();
         EventLoop {
             empty_slots: EmptySlots::new(node.replica()),
             retention_log: RetentionLog::new(node.executor().archive().first()),
@@ -160,17 +170,18 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             turn: Vec::with_capacity(TURN_JOBS_MAX),
             deferred: Vec::new(),
             is_stopping: false,
-            ended: channel(),
-            snapshot_writer,
-            network: PeerNetwork::new(Arc::clone(&peers)),
+            finished_commits,
+            commit_sender,
+            snapshot_writer: parts.snapshot_writer,
+            network,
             peers,
-            publisher,
-            book,
+            publisher: parts.publisher,
+            book: parts.book,
             stores,
             recovery_log: RecoveryLog::default(),
             routes: BTreeMap::new(),
             unflushed: Vec::new(),
-            bulk_sender,
+            bulk_sender: parts.bulk_sender,
             batcher: Batcher::new(),
             queued: VecDeque::new(),
             queries: BTreeMap::new(),
@@ -183,27 +194,18 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
             clock_log: ClockLog::default(),
             leadership_transfers: LeadershipTransfers::default(),
             reconfigurations: Reconfigurations::default(),
-            recorder: StatsRecorder::default(),
+            recorder,
             refusals: Refusals::default(),
-            connections: Connections::default(),
+            connections: parts.connections,
         }
-    }
-
-    /// Installs the list of connected clients, whose sessions are never evicted.
-    pub(super) fn with_connections(self, connections: Connections) -> EventLoop<W, M> {
-        EventLoop { connections, ..self }
-    }
-
-    /// Installs the statistics recorder, and publishes the first statistics.
-    pub(super) fn with_recorder(mut self, recorder: StatsRecorder) -> EventLoop<W, M> {
-        self.recorder = recorder;
-        self.recorder.publish(&self.node, &self.network);
-        self
     }
 
     /// Runs the loop until the next commit is due, and returns that commit; `None` on shutdown.
     /// `ended` is the result of the previous commit, or `None` if that commit is still running.
-    fn resume(&mut self, ended: Option<FinishedCommit<W>>) -> Outcome<Option<Commit<W>>, W> {
+    fn resume(
+        &mut self,
+        ended: Option<FinishedCommit>,
+    ) -> Result<Option<Commit<AnyWal>>, NodeError> {
         if let Some(ended) = ended {
             self.finish(ended)?;
         } else if self.node.is_committing() {
@@ -241,21 +243,23 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     }
 
     /// Returns the running commit's result if it is ready. Waits if the node is blocked or stops.
-    fn poll_commit(&mut self) -> Option<FinishedCommit<W>> {
+    fn poll_commit(&mut self) -> Option<FinishedCommit> {
         if !self.node.is_committing() {
             return None;
         }
         if !self.node.is_blocked() && !self.is_stopping {
-            return self.ended.1.try_recv().ok();
+            return self.finished_commits.try_recv().ok();
         }
         // Publish the leader before blocking, so that clients are redirected after a handover.
         self.publisher.publish(self.node.readable(), self.leader(), false);
-        self.ended.1.recv().ok()
+        self.finished_commits.recv().ok()
     }
 
-    fn finish(&mut self, (committed, took): FinishedCommit<W>) -> Outcome<(), W> {
-        let committed = committed.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        took.into_iter().for_each(|took| self.batcher.record_commit(took));
+    fn finish(&mut self, commit: FinishedCommit) -> Result<(), NodeError> {
+        let committed = commit.result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        if let Some(duration) = commit.duration {
+            self.batcher.record_commit(duration);
+        }
         let outputs = self.node.finish(committed, &mut self.network)?;
         self.deliver(outputs);
         Ok(())
@@ -275,7 +279,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     }
 
     /// Collects the next jobs, and handles the events of the peers.
-    fn handle_peer_events(&mut self) -> Outcome<(), W> {
+    fn handle_peer_events(&mut self) -> Result<(), NodeError> {
         let mut turn = std::mem::take(&mut self.turn);
         if !self.collect(&mut turn) && !self.is_settled && !self.node.is_committing() {
             self.node.stage_settle();
@@ -332,7 +336,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     }
 
     /// Passes the batched client events to the node, unless the batch should wait for more.
-    fn handle_client_events(&mut self) -> Outcome<(), W> {
+    fn handle_client_events(&mut self) -> Result<(), NodeError> {
         let batch = match self.is_stopping {
             true => self.batcher.take_all(),
             false => self.batcher.take(self.node.replica().is_deciding()),
@@ -355,7 +359,7 @@ impl<W: Wal, M: StateMachine> EventLoop<W, M> {
     }
 
     /// Passes events to the node. The log records that they produce share one commit.
-    fn handle(&mut self, events: Vec<Event>) -> Outcome<(), W> {
+    fn handle(&mut self, events: Vec<Event>) -> Result<(), NodeError> {
         if !events.is_empty() {
             let outputs = self.node.begin(events, &mut self.network)?;
             self.deliver(outputs);

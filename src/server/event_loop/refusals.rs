@@ -3,9 +3,9 @@
 
 use std::collections::VecDeque;
 
-use crate::node::Node;
-use crate::paxos::{ClientId, Wal};
-use crate::rsm::{Shortage, StateMachine};
+use crate::paxos::ClientId;
+use crate::rsm::Shortage;
+use crate::server::erased::ServerNode;
 use crate::wire::client::{FromNode, Outcome, Refusal};
 use crate::wire::protocol::{DENYING, SHORTAGES};
 
@@ -50,7 +50,7 @@ impl Refusals {
     }
 
     /// Logs when the node begins and ends to refuse new history.
-    pub(super) fn log<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
+    pub(super) fn log(&mut self, node: &ServerNode) {
         let is_refusing = node.refuses_history();
         if std::mem::replace(&mut self.is_logged, is_refusing) == is_refusing {
             return;

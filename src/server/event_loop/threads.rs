@@ -16,9 +16,8 @@ use std::time::{Duration, Instant};
 
 use super::EventLoop;
 use super::jobs::{Job, JobQueue};
-use crate::node;
-use crate::paxos::{Committed, Wal};
-use crate::rsm::StateMachine;
+use crate::paxos::Committed;
+use crate::server::erased::{AnyWal, NodeError};
 
 /// The commit duration after which the standby thread may take over the loop.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(2);
@@ -26,28 +25,32 @@ const TAKEOVER_DELAY: Duration = Duration::from_millis(2);
 /// The interval at which the standby thread checks for a slow commit, unless the node is idle.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The result or panic of a finished commit, and its duration if it wrote records.
-pub(super) type FinishedCommit<W> = (thread::Result<Committed<W>>, Option<Duration>);
+/// A commit that has returned or panicked.
+pub(super) struct FinishedCommit {
+    pub(super) result: thread::Result<Committed<AnyWal>>,
+    /// The duration of the commit, if it wrote records.
+    pub(super) duration: Option<Duration>,
+}
 
-type Outcome<W> = Result<(), node::Error<<W as Wal>::Error>>;
+type Outcome = Result<(), NodeError>;
 
-struct Threads<W: Wal, M> {
-    state: Mutex<State<W, M>>,
+struct Threads {
+    state: Mutex<State>,
     wake: Condvar,
     /// Sends a commit's result to the loop after the other thread has taken the loop over.
-    ended: Sender<FinishedCommit<W>>,
+    ended: Sender<FinishedCommit>,
     jobs: JobQueue,
 }
 
-struct State<W: Wal, M> {
+struct State {
     /// The loop while a commit runs, and the time after which the standby thread may take it.
-    parked: Option<(Box<EventLoop<W, M>>, Instant)>,
+    parked: Option<(Box<EventLoop>, Instant)>,
     /// Whether a commit has begun since the standby thread last checked.
     has_committed: bool,
     /// Whether the standby waits without a timeout.
     is_asleep: bool,
     /// The result or panic with which the loop has ended.
-    outcome: Option<thread::Result<Outcome<W>>>,
+    outcome: Option<thread::Result<Outcome>>,
 }
 
 /// Runs the event loop on this thread and a standby thread until it ends. `jobs` is its queue.
@@ -55,13 +58,9 @@ struct State<W: Wal, M> {
 /// # Errors
 ///
 /// The outer error means that the standby thread cannot be started.
-pub(crate) fn run<W, M>(event_loop: EventLoop<W, M>, jobs: JobQueue) -> std::io::Result<Outcome<W>>
-where
-    W: Wal + Send,
-    M: StateMachine + Send,
-{
+pub(crate) fn run(event_loop: EventLoop, jobs: JobQueue) -> std::io::Result<Outcome> {
     let state = State { parked: None, has_committed: false, is_asleep: false, outcome: None };
-    let ended = event_loop.ended.0.clone();
+    let ended = event_loop.commit_sender.clone();
     let threads = Threads { state: Mutex::new(state), wake: Condvar::new(), ended, jobs };
     thread::scope(|scope| {
         let second = thread::Builder::new().name("node".to_owned());
@@ -73,9 +72,9 @@ where
     Ok(outcome.unwrap_or_else(|panic| resume_unwind(panic)))
 }
 
-impl<W: Wal, M: StateMachine> Threads<W, M> {
+impl Threads {
     /// Alternates between running the loop and standing by, until the loop ends on either thread.
-    fn work(&self, mut first: Option<Box<EventLoop<W, M>>>) {
+    fn work(&self, mut first: Option<Box<EventLoop>>) {
         let is_second = first.is_none();
         while let Some(event_loop) = first.take().or_else(|| self.stand_by()) {
             let outcome = catch_unwind(AssertUnwindSafe(|| self.drive(event_loop, is_second)));
@@ -87,7 +86,7 @@ impl<W: Wal, M: StateMachine> Threads<W, M> {
     }
 
     /// Runs the loop and its commits. Returns `None` if the other thread has taken over.
-    fn drive(&self, mut event_loop: Box<EventLoop<W, M>>, is_second: bool) -> Option<Outcome<W>> {
+    fn drive(&self, mut event_loop: Box<EventLoop>, is_second: bool) -> Option<Outcome> {
         let mut ended = None;
         loop {
             let commit = match event_loop.resume(ended.take()) {
@@ -95,11 +94,12 @@ impl<W: Wal, M: StateMachine> Threads<W, M> {
                 Ok(None) => return Some(Ok(())),
                 Err(error) => return Some(Err(error)),
             };
-            let (began, has_records) = (Instant::now(), commit.has_records());
+            let began = Instant::now();
+            let has_records = commit.has_records();
             let is_slow = event_loop.batcher.commit_time() >= TAKEOVER_DELAY;
             self.park(event_loop, began, is_slow || is_second);
-            let committed = catch_unwind(AssertUnwindSafe(|| commit.run()));
-            let end = (committed, has_records.then(|| began.elapsed()));
+            let result = catch_unwind(AssertUnwindSafe(|| commit.run()));
+            let end = FinishedCommit { result, duration: has_records.then(|| began.elapsed()) };
             let parked = self.state().parked.take();
             let Some((parked, _)) = parked else {
                 // Send errors are ignored: they mean that the loop has ended.
@@ -107,12 +107,13 @@ impl<W: Wal, M: StateMachine> Threads<W, M> {
                 let _ = self.jobs.push_now(Job::Committed);
                 return None;
             };
-            (event_loop, ended) = (parked, Some(end));
+            event_loop = parked;
+            ended = Some(end);
         }
     }
 
     /// Offers the loop to the standby thread: at once if this thread `yields`, or after a delay.
-    fn park(&self, event_loop: Box<EventLoop<W, M>>, now: Instant, yields: bool) {
+    fn park(&self, event_loop: Box<EventLoop>, now: Instant, yields: bool) {
         let mut state = self.state();
         state.parked = Some((event_loop, if yields { now } else { now + TAKEOVER_DELAY }));
         state.has_committed = true;
@@ -124,7 +125,7 @@ impl<W: Wal, M: StateMachine> Threads<W, M> {
     }
 
     /// Waits for a slow commit, and takes the loop. Returns `None` if the loop has ended.
-    fn stand_by(&self) -> Option<Box<EventLoop<W, M>>> {
+    fn stand_by(&self) -> Option<Box<EventLoop>> {
         let mut state = self.state();
         while state.outcome.is_none() {
             if let Some((event_loop, _)) = state.parked.take_if(|(_, due)| *due <= Instant::now()) {
@@ -143,7 +144,7 @@ impl<W: Wal, M: StateMachine> Threads<W, M> {
         None
     }
 
-    fn state(&self) -> MutexGuard<'_, State<W, M>> {
+    fn state(&self) -> MutexGuard<'_, State> {
         // No code panics while it holds this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::node::{Event, Node};
-use crate::paxos::{NodeId, Wal};
-use crate::rsm::StateMachine;
+use crate::node::Event;
+use crate::paxos::NodeId;
 use crate::server::Shared;
+use crate::server::erased::ServerNode;
 use crate::server::event_loop::jobs::Job;
 
 const LOG_TARGET: &str = "indelible::server::handover";
@@ -29,9 +29,9 @@ pub(crate) struct LeadershipTransfers(Vec<(NodeId, Done)>);
 
 impl LeadershipTransfers {
     /// Returns the event that begins a leadership transfer, or sends the refusal to `done`.
-    pub(crate) fn begin<W: Wal, M: StateMachine>(
+    pub(crate) fn begin(
         &mut self,
-        node: &Node<W, M>,
+        node: &ServerNode,
         to: Option<NodeId>,
         done: Done,
     ) -> Option<Event> {
@@ -49,7 +49,7 @@ impl LeadershipTransfers {
     }
 
     /// Answers all waiting requests if the leadership transfer has ended.
-    pub(crate) fn answer<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
+    pub(crate) fn answer(&mut self, node: &ServerNode) {
         let replica = node.replica();
         if self.0.is_empty() || replica.is_handing_over() {
             return;

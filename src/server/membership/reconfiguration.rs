@@ -3,9 +3,9 @@
 use tokio::sync::oneshot;
 
 use crate::cluster::is_address;
-use crate::node::{Event, Node, Unchanged};
-use crate::paxos::{Change, Members, Slot, Wal};
-use crate::rsm::StateMachine;
+use crate::node::{Event, Unchanged};
+use crate::paxos::{Change, Members, Slot};
+use crate::server::erased::ServerNode;
 use crate::server::transport::address_book::AddressBook;
 use crate::wire::client::NoChange;
 
@@ -18,9 +18,9 @@ pub(crate) struct Reconfigurations(Option<(Members, Done)>);
 
 impl Reconfigurations {
     /// Returns the event that begins a membership change, or sends the refusal to `done`.
-    pub(crate) fn begin<W: Wal, M: StateMachine>(
+    pub(crate) fn begin(
         &mut self,
-        node: &Node<W, M>,
+        node: &ServerNode,
         book: &AddressBook,
         seen: u32,
         change: &Change,
@@ -50,7 +50,7 @@ impl Reconfigurations {
 
     /// Answers the waiting request once the change is decided, or once this node stops leading and
     /// can no longer know the outcome.
-    pub(crate) fn answer<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
+    pub(crate) fn answer(&mut self, node: &ServerNode) {
         let (replica, config) = (node.replica(), node.replica().config());
         let Some((members, _)) = &self.0 else { return };
         let result = if config.configuration() >= members.number {

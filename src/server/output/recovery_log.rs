@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use crate::cluster::LOST_MAJORITY;
-use crate::node::{Event, Node};
-use crate::paxos::{Config, Message, NodeId, Slot, Wal};
-use crate::rsm::StateMachine;
+use crate::node::Event;
+use crate::paxos::{Config, Message, NodeId, Slot};
+use crate::server::erased::ServerNode;
 use crate::server::transport::address_book::AddressBook;
 
 const LOG_TARGET: &str = "indelible::server::recovery_log";
@@ -58,7 +58,7 @@ impl RecoveryLog {
     }
 
     /// Logs the progress of a node that cannot vote yet, after a change or at regular intervals.
-    pub(crate) fn log<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>, book: &AddressBook) {
+    pub(crate) fn log(&mut self, node: &ServerNode, book: &AddressBook) {
         let config = node.replica().config();
         if let Some(awaited) = node.replica().awaited_founders() {
             return self.log_founding(config.node, awaited, book);
@@ -98,7 +98,7 @@ impl RecoveryLog {
         );
     }
 
-    fn line<W: Wal, M: StateMachine>(&self, node: &Node<W, M>, book: &AddressBook) -> String {
+    fn line(&self, node: &ServerNode, book: &AddressBook) -> String {
         let config = node.replica().config();
         let (status, own) = (node.status(), book.address(config.node).unwrap_or_default());
         let (seconds, is_alone) = (status.leaderless.unwrap_or(0) / 1000, book.links.get().0 == 0);
@@ -153,7 +153,7 @@ impl RecoveryLog {
 }
 
 /// Describes how the node catches up: by a snapshot, or by fetching slots.
-fn fetching<W: Wal, M: StateMachine>(node: &Node<W, M>) -> String {
+fn fetching(node: &ServerNode) -> String {
     match node.status().transfer {
         Some(it) => format!(
             "node {} sends a snapshot, with {} of {} entries of the archive so far",

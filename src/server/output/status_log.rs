@@ -3,10 +3,9 @@
 mod step_down;
 
 use crate::client::View;
-use crate::node::Node;
-use crate::paxos::{Ballot, Config, Difference, Incarnation, NodeId, Replica, Tenure, Wal};
-use crate::rsm::StateMachine;
+use crate::paxos::{Ballot, Config, Difference, Incarnation, NodeId, Replica, Tenure};
 use crate::rsm::versions::FIRST_VERSION;
+use crate::server::erased::ServerNode;
 use step_down::Evidence;
 
 const LOG_TARGET: &str = "indelible::server::status_log";
@@ -30,7 +29,7 @@ pub(crate) struct StatusLog {
 
 impl StatusLog {
     /// Logs all changes since the last call.
-    pub(crate) fn log<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
+    pub(crate) fn log(&mut self, node: &ServerNode) {
         let replica = node.replica();
         self.log_view(replica.view(), replica.config());
         if std::mem::replace(&mut self.handovers, node.slow_disk_handovers()) < self.handovers {
@@ -99,7 +98,7 @@ impl StatusLog {
     }
 
     /// Logs that a snapshot transfer from another node begins or ends.
-    fn log_transfer<W: Wal, M: StateMachine>(&mut self, node: &Node<W, M>) {
+    fn log_transfer(&mut self, node: &ServerNode) {
         let source = node.transfer().map(|transfer| transfer.from);
         if source == self.transfer {
             return;

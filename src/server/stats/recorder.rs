@@ -7,17 +7,14 @@ use std::time::Instant;
 
 use super::{Commits, Counts, Meter, Stats};
 use crate::client::View;
-use crate::node::{Event, Node, Output};
-use crate::paxos::{
-    ClientId, Command, NodeId, Observed, Observer, Record, RequestNumber, Slot, Wal,
-};
-use crate::rsm::StateMachine;
+use crate::node::{Event, Output};
+use crate::paxos::{ClientId, Command, NodeId, Observed, Observer, Record, RequestNumber, Slot};
+use crate::server::erased::ServerNode;
 use crate::server::event_loop::jobs::{Job, QueuedJob};
 use crate::server::event_loop::peer_network::PeerNetwork;
 use crate::wire::client::{Outcome, Refusal, Role};
 
 /// The event loop's counters, or nothing if the server has no meter.
-#[derive(Default)]
 pub(crate) struct StatsRecorder(Option<Box<Counters>>);
 
 struct Counters {
@@ -34,11 +31,7 @@ struct Counters {
 
 impl StatsRecorder {
     /// Starts counting for this meter, if there is one. Call it before the node's first event.
-    pub(crate) fn start<W, M>(meter: Option<&Meter>, node: &mut Node<W, M>) -> StatsRecorder
-    where
-        W: Wal,
-        M: StateMachine,
-    {
+    pub(crate) fn start(meter: Option<&Meter>, node: &mut ServerNode) -> StatsRecorder {
         let Some(meter) = meter.cloned() else { return StatsRecorder(None) };
         let commits = Arc::default();
         node.listen(Box::new(CommitObserver {
@@ -114,11 +107,7 @@ impl StatsRecorder {
     }
 
     /// Publishes all statistics.
-    pub(crate) fn publish<W, M>(&mut self, node: &Node<W, M>, network: &PeerNetwork)
-    where
-        W: Wal,
-        M: StateMachine,
-    {
+    pub(crate) fn publish(&mut self, node: &ServerNode, network: &PeerNetwork) {
         let Some(counters) = &mut self.0 else { return };
         let (status, replica) = (node.status(), node.replica());
         if let Some(leader) = status.leader {
