@@ -61,7 +61,7 @@ pub(super) struct Running {
     log_writer: LogWriter,
     /// Receives the result of the event loop.
     loop_result: oneshot::Receiver<Result<(), NodeError>>,
-    /// Whether the store is neither a replacement nor a learner's.
+    /// False if the store had to recover at the start, so that peers may know an earlier one.
     is_first_store: bool,
     election: Duration,
     _vote_request: Option<AbortOnDropHandle<()>>,

@@ -1,5 +1,5 @@
-//! The connection of one client: it reads requests, and sends new archive entries (`subscription`).
-//! The event loop and the bulk sender write the replies (`reply_queue`).
+//! The connection of one client: it reads messages for `requests`, and sends new archive entries
+//! (`subscription`). The event loop and the bulk sender write the replies (`reply_queue`).
 //!
 //! Pings are sent only while the event loop runs, so that clients leave a node whose disk hangs.
 
@@ -9,24 +9,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use tokio::io::{AsyncReadExt, Chain};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 use super::authentication::Principal;
-use super::download::{self, Download};
+use super::download::Download;
 use super::reply_queue::ReplyQueue;
+use super::requests::RequestHandler;
 use super::subscription::Subscription;
 use crate::net::dns::limit_unsent;
 use crate::net::tls::{ReadHalf, Stream as Connection};
-use crate::node::Event;
-use crate::paxos::{ClientId, Digest, NodeId, Slot};
-use crate::rsm::call::Call;
+use crate::paxos::{ClientId, NodeId, Slot};
 use crate::server::Shared;
-
 use crate::server::event_loop::jobs::{Job, PageFilter};
 use crate::server::event_loop::progress::Liveness;
+use crate::server::membership::reconfiguration::current_members;
 use crate::server::transport::Frames;
-use crate::wire::client::{FromNode, NoChange, Order, Refusal, SnapshotPart, ToNode};
+use crate::wire::client::{FromNode, ToNode};
 use crate::wire::frame;
 
 /// The maximum number of bytes that wait unsent in the socket of a client. By default, the kernel
@@ -70,11 +69,11 @@ pub(crate) async fn serve(
     };
     let denied = Principal::denied(principal.clone());
     let download = Download::default();
-    let reader =
-        Reader { client, principal, shared, replies: replies.clone(), subscribe, download };
+    let handler =
+        RequestHandler { client, principal, shared, replies: replies.clone(), subscribe, download };
     let outcome = tokio::select! {
         why = denied => Err(why),
-        outcome = reader.run(stream) => outcome,
+        outcome = read_requests(stream, handler) => outcome,
         () = updates.run() => Ok(()),
         outcome = replies.write_rest() => outcome,
     };
@@ -86,237 +85,35 @@ pub(crate) async fn serve(
 
 type Stream = FramedRead<Chain<Cursor<Bytes>, ReadHalf>, LengthDelimitedCodec>;
 
-struct Reader {
-    client: ClientId,
-    principal: Option<Principal>,
-    shared: Shared,
-    replies: ReplyQueue,
-    subscribe: mpsc::Sender<(Slot, PageFilter)>,
-    /// The snapshot or the long entry that the client is reading.
-    download: Download,
-}
-
-impl Reader {
-    async fn run(mut self, mut stream: Stream) -> Result<(), String> {
-        while let Some(bytes) = stream.next().await {
-            self.replies.wait_for_window().await;
-            let bytes = match bytes {
-                Ok(bytes) => bytes,
-                Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-                    return Err(error.to_string());
-                }
-                Err(_) => return Ok(()),
-            };
-            let message = frame::open_known::<ToNode>(&bytes).map_err(|error| error.to_string())?;
-            let Some(message) = message else { continue };
-            if message.request().is_some_and(|request| request.client != self.client) {
-                return Err("it speaks for another client".to_owned());
+/// Passes the client's messages to `handler`, one at a time, until the connection ends.
+///
+/// # Errors
+///
+/// Describes the client's protocol violation.
+async fn read_requests(mut stream: Stream, mut handler: RequestHandler) -> Result<(), String> {
+    while let Some(bytes) = stream.next().await {
+        // A client that does not read its answers must not fill the node's memory with them.
+        handler.replies.wait_for_window().await;
+        let bytes = match bytes {
+            Ok(bytes) => bytes,
+            // The frame exceeds the limit. Other errors only mean that the connection has ended.
+            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                return Err(error.to_string());
             }
-            if let (Some(principal), Some(request)) = (&self.principal, message.request())
-                && let call = Call::of("guard").by(self.client)
-                && let Err(why) = call.run(|| principal.may_send(self.shared.guard, &request.body))
-            {
-                let (number, why) = (request.number, Refusal::Denied(why));
-                if !self.replies.send(&FromNode::Rejected { number, why }) {
-                    return Ok(());
-                }
-                continue;
-            }
-            if self.take(message, bytes.len()).await.is_none() {
-                return Ok(());
-            }
-        }
-        Ok(())
-    }
-
-    /// Handles one message. Returns `None` if the connection must end: the node is stopping, lacks
-    /// the requested data, or cannot write to the client any more.
-    async fn take(&mut self, message: ToNode, bytes: usize) -> Option<()> {
-        let client = self.client;
-        let event = match message {
-            ToNode::Request(request) => Event::Request(request),
-            ToNode::Post(request) => Event::Post(request),
-            ToNode::KeepAlive { id } => Event::KeepAlive { client, id },
-            ToNode::End => Event::End(client),
-            ToNode::Leave => Event::Leave(client),
-            ToNode::Lease { id, session } => Event::Lease { id, session },
-            ToNode::Query { id, body } => {
-                self.replies.expect_answer();
-                Event::Query { id, body }
-            }
-            // A witness has no archive. The client then calls another node.
-            ToNode::Subscribe { .. } | ToNode::SubscribeRaw { .. } if self.shared.is_witness => {
-                return None;
-            }
-            ToNode::Subscribe { from } => {
-                return self.subscribe.send((from, PageFilter::Filtered)).await.ok();
-            }
-            ToNode::SubscribeRaw { from } => {
-                return match self.must_be_admin_to("read the archive with its hidden lines") {
-                    Ok(()) => self.subscribe.send((from, PageFilter::Raw)).await.ok(),
-                    result => self.replies.send(&FromNode::Done { id: 0, result }).then_some(()),
-                };
-            }
-            ToNode::Pulse => return Some(()),
-            ToNode::Status { id } => {
-                let (answer, status) = oneshot::channel();
-                self.shared.jobs.push(Job::Status(answer), bytes).await?;
-                let status = status.await.ok()?;
-                return self.replies.send(&FromNode::Status { id, status }).then_some(());
-            }
-            ToNode::StateHashes { id } => {
-                let result = match self.must_be_admin_to("compare the states") {
-                    Ok(()) => self.state_hashes().await?,
-                    Err(why) => Err(why),
-                };
-                return self.replies.send(&FromNode::StateHashes { id, result }).then_some(());
-            }
-            ToNode::Clocks { id } => {
-                let (answer, status) = oneshot::channel();
-                self.shared.jobs.push(Job::Clocks(answer), bytes).await?;
-                let status = status.await.ok()?;
-                return self.replies.send(&FromNode::Clocks { id, status }).then_some(());
-            }
-            ToNode::SetTimeBack { id } => {
-                let mut result = self.must_be_admin_to("set log time back");
-                if result.is_ok() {
-                    let (answer, proposed) = oneshot::channel();
-                    self.shared.jobs.push(Job::SetTimeBack(answer), bytes).await?;
-                    result = proposed.await.ok()?;
-                }
-                return self.replies.send(&FromNode::Done { id, result }).then_some(());
-            }
-            ToNode::Guests { id } => {
-                let sessions = self.shared.connections.all();
-                return self.replies.send(&FromNode::Guests { id, sessions }).then_some(());
-            }
-            ToNode::Snapshot { id, from } => {
-                let can_read = self.shared.book.check_release(self.replies.protocol());
-                let result = match self.must_be_admin_to("make a backup").and(can_read) {
-                    Ok(()) => self.snapshot_part(from).await?,
-                    Err(why) => Err(Refusal::Denied(why)),
-                };
-                return self.replies.send(&FromNode::Snapshot { id, result }).then_some(());
-            }
-            ToNode::Entry { id, slot, from } => {
-                let result = match self.must_be_admin_to("make a backup") {
-                    Ok(()) => Ok(self.entry_part(slot, from).await?),
-                    Err(why) => Err(Refusal::Denied(why)),
-                };
-                return self.replies.send(&FromNode::Snapshot { id, result }).then_some(());
-            }
-            ToNode::Handover { id, to } => {
-                let result = match self.must_be_admin_to("hand over") {
-                    Ok(()) => self.shared.hand_over(to).await?,
-                    Err(why) => Err(why),
-                };
-                return self.replies.send(&FromNode::Done { id, result }).then_some(());
-            }
-            ToNode::Members { id } => {
-                let (answer, members) = oneshot::channel();
-                self.shared.jobs.push(Job::Members(answer), bytes).await?;
-                let result = Ok(members.await.ok()?);
-                return self.replies.send(&FromNode::Members { id, result }).then_some(());
-            }
-            ToNode::Change { id, seen, change } => {
-                let may = self.principal.as_ref().map_or(Ok(()), |it| it.may_change(&change));
-                let result = match may {
-                    Ok(()) => {
-                        let (answer, result) = oneshot::channel();
-                        self.shared.jobs.push(Job::Change(seen, change, answer), bytes).await?;
-                        result.await.ok()?
-                    }
-                    Err(why) => Err(NoChange { why, passes: false }),
-                };
-                return self.replies.send(&FromNode::Members { id, result }).then_some(());
-            }
-            ToNode::Retention { id, order, is_preview } => {
-                let result = match self.must_be_admin_to("see or change the retention") {
-                    Ok(()) => {
-                        let (answer, report) = oneshot::channel();
-                        self.shared.jobs.push(Job::Retention(order, is_preview, answer), 0).await?;
-                        report.await.ok()?
-                    }
-                    Err(why) => Err(NoChange { why, passes: false }),
-                };
-                return self.replies.send(&FromNode::Retention { id, result }).then_some(());
-            }
-            ToNode::RetentionHold { id } => {
-                let (answer, hold) = oneshot::channel();
-                self.shared.jobs.push(Job::RetentionHold(answer), bytes).await?;
-                let hold = hold.await.ok()?;
-                return self.replies.send(&FromNode::RetentionHold { id, hold }).then_some(());
-            }
-            ToNode::Order { id, order } => {
-                let result = self.order(order).await?;
-                return self.replies.send(&FromNode::Done { id, result }).then_some(());
-            }
+            Err(_) => return Ok(()),
         };
-        self.shared.jobs.push(Job::Client(event, self.replies.clone()), bytes).await
-    }
-
-    /// Checks that the client is an admin. A client without a certificate always passes.
-    fn must_be_admin_to(&self, what: &str) -> Result<(), String> {
-        self.principal.as_ref().map_or(Ok(()), |principal| principal.must_be_admin_to(what))
-    }
-
-    /// Returns the part of a snapshot from this byte on. Byte 0 begins a new snapshot. The outer
-    /// `None` means that the node is stopping.
-    async fn snapshot_part(&mut self, from: u64) -> Option<Result<SnapshotPart, Refusal>> {
-        if from == 0 {
-            let (answer, snapshot) = oneshot::channel();
-            self.shared.jobs.push(Job::Snapshot(answer), 0).await?;
-            self.download = match snapshot.await.ok()? {
-                Ok(snapshot) => {
-                    if let Err(why) = download::check_readable(&snapshot, self.replies.protocol()) {
-                        return Some(Err(Refusal::Denied(why)));
-                    }
-                    Download::of_snapshot(snapshot)
-                }
-                Err(why) => return Some(Err(why)),
-            };
+        let message = frame::open_known::<ToNode>(&bytes).map_err(|error| error.to_string())?;
+        // A message of a later release is skipped.
+        let Some(message) = message else { continue };
+        // The handshake has checked only the session of the hello against the certificate.
+        if message.request().is_some_and(|request| request.client != handler.client) {
+            return Err("it speaks for another client".to_owned());
         }
-        Some(Ok(self.download.part(from).await))
-    }
-
-    /// Returns the part of an archive entry from this byte on. Returns `None` if the node is
-    /// stopping, or has no such entry.
-    async fn entry_part(&mut self, slot: Slot, from: u64) -> Option<SnapshotPart> {
-        if from == 0 {
-            let (_, entries) = self.shared.jobs.page(slot, PageFilter::Raw).await?.ok()?;
-            self.download = Download::Whole(entries.into_iter().find(|it| it.slot == slot)?.body);
+        if handler.handle(message, bytes.len()).await.is_none() {
+            return Ok(());
         }
-        Some(self.download.part(from).await)
     }
-
-    /// Returns the hashes of the recent checkpoints and of the current state, which another thread
-    /// hashes if it is large. The outer `None` means that the node is stopping.
-    async fn state_hashes(&self) -> Option<Result<Vec<Digest>, String>> {
-        let (answer, hashes) = oneshot::channel();
-        self.shared.jobs.push(Job::StateHashes(answer), 0).await?;
-        let Some((mut hashes, current)) = hashes.await.ok()? else {
-            return Some(Err("it has no state to compare now".to_owned()));
-        };
-        let hashing = tokio::task::spawn_blocking(move || {
-            current.run().map_err(|error| error.to_string())?;
-            hashes.extend(current.digest());
-            Ok(hashes)
-        });
-        hashing.await.ok()
-    }
-
-    async fn order(&self, order: Order) -> Option<Result<(), String>> {
-        if let Err(why) = self.must_be_admin_to("give orders") {
-            return Some(Err(why));
-        }
-        if !self.shared.allow_faults {
-            let node = self.shared.identity.node.0;
-            return Some(Err(format!("node {node} was not started with --allow-faults")));
-        }
-        let (answer, result) = oneshot::channel();
-        self.shared.jobs.push(Job::Order(order, answer), 0).await?;
-        result.await.ok()
-    }
+    Ok(())
 }
 
 /// Pushes updates to a client: new archive entries, members and leaders, and pings.
@@ -369,9 +166,7 @@ impl UpdateSender {
             return Some(());
         }
         self.configuration = liveness.configuration;
-        let (answer, members) = oneshot::channel();
-        self.shared.jobs.push(Job::Members(answer), 0).await?;
-        let result = Ok(members.await.ok()?);
+        let result = Ok(self.shared.jobs.call(0, |node| current_members(node)).await?);
         self.replies.send(&FromNode::Members { id: 0, result }).then_some(())
     }
 

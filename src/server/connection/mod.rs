@@ -1,8 +1,9 @@
 //! Incoming connections: accepts and authenticates them, enforces their limits, and serves clients.
 //!
 //! `accept` takes each connection within the `limits`, and `authentication` checks its certificate.
-//! `refusals` counts and logs refused connections. `client` serves one client, and `registry` lists
-//! all clients. Replies go through a `reply_queue`; the `bulk_sender` writes large batches.
+//! `refusals` counts and logs refused connections. `client` serves one client, `requests` handles
+//! each of its messages, and `registry` lists all clients. Replies go through a `reply_queue`; the
+//! `bulk_sender` writes large batches.
 //! `subscription` streams the archive to one client, and `shared_pages` caches pages for all.
 //! `download` serves a snapshot or a long entry in parts.
 
@@ -15,5 +16,6 @@ pub(super) mod limits;
 pub(super) mod refusals;
 pub(super) mod registry;
 pub(super) mod reply_queue;
+mod requests;
 pub(super) mod shared_pages;
 pub(super) mod subscription;

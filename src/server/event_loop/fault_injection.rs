@@ -3,7 +3,6 @@
 use tokio::sync::oneshot;
 
 use super::EventLoop;
-use super::jobs::Job;
 use crate::node::Event;
 use crate::wire::client::{Order, Role};
 
@@ -14,13 +13,16 @@ impl EventLoop {
         match order {
             Order::Skip(count) if self.is_leader() => self.batcher.add(Event::Skip(count), 0),
             Order::Heal if self.is_leader() => self.batcher.add(Event::Heal, 0),
-            _ => (),
+            Order::Skip(_) | Order::Heal | Order::Bomb(_) | Order::Lose { .. } => (),
         }
-        self.deferred.push(Job::Order(order, done));
+        self.defer(move |this| {
+            // A send error means that the requester is gone.
+            let _ = done.send(this.inject_fault(&order));
+        });
     }
 
     /// Injects message loss or a crash. Refuses a crash or a skip unless this node leads.
-    pub(super) fn inject_fault(&mut self, order: &Order) -> Result<(), String> {
+    fn inject_fault(&mut self, order: &Order) -> Result<(), String> {
         match order {
             Order::Heal => Ok(()),
             Order::Bomb(_) | Order::Skip(_) if !self.is_leader() => {

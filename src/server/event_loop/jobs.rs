@@ -4,20 +4,19 @@
 //! clients cannot block the peers. While a budget is used up, the server stops reading the sockets
 //! that use it, which slows down the senders.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::node::{Event, Page};
-use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Retain, Slot};
+use crate::paxos::{Change, ClientId, Members, NodeId, Slot};
 use crate::rsm::ArchiveError;
-use crate::rsm::frozen::FrozenCheckpoint;
-use crate::rsm::frozen::FrozenSnapshot;
 use crate::server::connection::reply_queue::ReplyQueue;
+use crate::server::erased::ServerNode;
 use crate::server::transport::incoming::Sink;
-use crate::wire::client::{ClockStatus, NoChange, NodeStatus, Order, Refusal};
-use crate::wire::retention::{RetentionHold, RetentionReport};
+use crate::wire::client::{NoChange, Order};
 
 /// The maximum size of waiting client jobs in bytes.
 const CLIENTS_BYTES_MAX: usize = 8 << 20;
@@ -43,30 +42,16 @@ pub(crate) enum Job {
     Client(Event, ReplyQueue),
     /// A request for a page of the archive from this slot on.
     Page(Slot, PageFilter, oneshot::Sender<Page>),
-    /// A request for the node's status.
-    Status(oneshot::Sender<NodeStatus>),
-    /// A request for a snapshot of everything that is applied, for a backup.
-    Snapshot(oneshot::Sender<Result<FrozenSnapshot, Refusal>>),
-    /// A request for the hashes of the recent checkpoints, and for the state to hash.
-    StateHashes(oneshot::Sender<Option<(Vec<Digest>, FrozenCheckpoint)>>),
-    /// A request for the comparison of the members' clocks.
-    Clocks(oneshot::Sender<Option<ClockStatus>>),
-    /// A request to propose that log time is set back.
-    SetTimeBack(oneshot::Sender<Result<(), String>>),
+    /// A call of the node, for a request that is answered within one turn of the loop.
+    Call(NodeCall),
     /// An order to inject a fault. The connection has already checked `--allow-faults`.
     Order(Order, oneshot::Sender<Result<(), String>>),
     /// A request to transfer leadership to the given member, or by default to the next eligible
     /// one. The result is sent when the transfer has ended.
     Handover(Option<NodeId>, oneshot::Sender<Result<(), String>>),
-    /// A request for the current members, and the first slot of their configuration.
-    Members(oneshot::Sender<(Slot, Members)>),
     /// A reconfiguration request, with the configuration number that the requester last saw. The
     /// result is sent when the change is decided or has failed.
     Change(u32, Change, oneshot::Sender<Result<(Slot, Members), NoChange>>),
-    /// A request for the retention of history, with an order and whether that is only a preview.
-    Retention(Option<Retain>, bool, oneshot::Sender<Result<RetentionReport, NoChange>>),
-    /// A request for the reason why cuts of the history wait.
-    RetentionHold(oneshot::Sender<Option<RetentionHold>>),
     /// This client's connection ended.
     Disconnected(ClientId),
     /// The snapshot writer failed. The node must stop.
@@ -75,6 +60,34 @@ pub(crate) enum Job {
     Committed,
     /// A request to settle the log and stop the event loop.
     Stop,
+}
+
+/// A closure that the event loop runs at the end of a turn, after the node has handled the turn's
+/// events. The loop does nothing else meanwhile, so the closure must be brief.
+pub(crate) struct NodeCall(Box<dyn FnOnce(&mut ServerNode) + Send>);
+
+impl NodeCall {
+    /// Returns the job that runs `call`, and the receiver of its result.
+    fn job<T: Send + 'static>(
+        call: impl FnOnce(&mut ServerNode) -> T + Send + 'static,
+    ) -> (Job, oneshot::Receiver<T>) {
+        let (answer, result) = oneshot::channel();
+        let call = NodeCall(Box::new(move |node| {
+            // A send error means that the requester is gone.
+            let _ = answer.send(call(node));
+        }));
+        (Job::Call(call), result)
+    }
+
+    pub(super) fn run(self, node: &mut ServerNode) {
+        (self.0)(node);
+    }
+}
+
+impl fmt::Debug for NodeCall {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("NodeCall")
+    }
 }
 
 /// Selects which entries an archive page contains.
@@ -126,6 +139,28 @@ impl JobQueue {
         let share = bytes.clamp(JOB_BYTES, self.bytes_max) as u32;
         let budget = Arc::clone(&self.budget).acquire_many_owned(share).await.ok()?;
         self.queue.send(QueuedJob { job, bytes, arrived, _permit: Some(budget) }).ok()
+    }
+
+    /// Runs `call` in the event loop, as a job of this size, and returns its result. Returns `None`
+    /// if the node has stopped.
+    pub(crate) async fn call<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        call: impl FnOnce(&mut ServerNode) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (job, result) = NodeCall::job(call);
+        self.push(job, bytes).await?;
+        result.await.ok()
+    }
+
+    /// Like [`call`](JobQueue::call), without waiting for the budget.
+    pub(crate) async fn call_now<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&mut ServerNode) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (job, result) = NodeCall::job(call);
+        self.push_now(job)?;
+        result.await.ok()
     }
 
     /// Fetches a page of the archive from this slot on. Returns `None` if the node has stopped.

@@ -78,6 +78,9 @@ const QUEUED_NOTICE_DELAY: Duration = Duration::from_millis(100);
 /// The size of one archive page in bytes.
 pub(super) const PAGE_BYTES: usize = 256 << 10;
 
+/// The rest of a job, which runs after the node has handled the events of the turn.
+type Deferred = Box<dyn FnOnce(&mut EventLoop) + Send>;
+
 /// The phases of one loop iteration. A commit may run between any two phases.
 #[derive(Clone, Copy, Debug)]
 enum Phase {
@@ -96,8 +99,8 @@ pub(super) struct EventLoop {
     inbox: Inbox,
     /// A reusable buffer for the jobs of one loop iteration.
     turn: Vec<QueuedJob>,
-    /// The jobs that are deferred to the end of this loop iteration.
-    deferred: Vec<Job>,
+    /// The work that is deferred to the end of this loop iteration, in the order of its jobs.
+    deferred: Vec<Deferred>,
     /// Whether the loop stops after this iteration.
     is_stopping: bool,
     /// The channel on which the other `node` thread delivers the result of a slow commit.
@@ -153,15 +156,15 @@ pub(super) struct LoopParts {
 impl EventLoop {
     /// Creates the loop, and publishes the first statistics.
     pub(super) fn new(parts: LoopParts) -> EventLoop {
-        let LoopParts { mut node, peers, election, mut recorder, .. } = parts;
+        let LoopParts { mut node, peers, election, .. } = parts;
+        // Bound after `node`, so that a panic below ends the writer before the store is unlocked.
+        let snapshot_writer = parts.snapshot_writer;
         let stores = node.replica().config().peers().map(|peer| (peer, None)).collect();
         node.start_reports(now_ms());
         let inbox = Inbox::new(parts.inbox);
         peers.reading_runtime.set(inbox.runtime()).expect("a node has one event loop");
-        let network = PeerNetwork::new(Arc::clone(&peers));
-        recorder.publish(&node, &network);
         let (commit_sender, finished_commits) = channel();
-        EventLoop {
+        let mut event_loop = EventLoop {
             empty_slots: EmptySlots::new(node.replica()),
             retention_log: RetentionLog::new(node.executor().archive().first()),
             node,
@@ -172,8 +175,8 @@ impl EventLoop {
             is_stopping: false,
             finished_commits,
             commit_sender,
-            snapshot_writer: parts.snapshot_writer,
-            network,
+            snapshot_writer,
+            network: PeerNetwork::new(Arc::clone(&peers)),
             peers,
             publisher: parts.publisher,
             book: parts.book,
@@ -194,10 +197,12 @@ impl EventLoop {
             clock_log: ClockLog::default(),
             leadership_transfers: LeadershipTransfers::default(),
             reconfigurations: Reconfigurations::default(),
-            recorder,
+            recorder: parts.recorder,
             refusals: Refusals::default(),
             connections: parts.connections,
-        }
+        };
+        event_loop.recorder.publish(&event_loop.node, &event_loop.network);
+        event_loop
     }
 
     /// Runs the loop until the next commit is due, and returns that commit; `None` on shutdown.
@@ -274,6 +279,7 @@ impl EventLoop {
         let is_waiting = self.network.has_delayed_decide() || !self.batcher.is_empty();
         let timeout = if is_waiting { DECIDE_DELAY } else { self.tick };
         let waited = self.inbox.wait(turn, timeout);
+        // No jobs without a timeout mean that the queue is closed.
         self.is_stopping |= waited == Some(0);
         is_waiting || waited.is_some()
     }
@@ -281,52 +287,22 @@ impl EventLoop {
     /// Collects the next jobs, and handles the events of the peers.
     fn handle_peer_events(&mut self) -> Result<(), NodeError> {
         let mut turn = std::mem::take(&mut self.turn);
-        if !self.collect(&mut turn) && !self.is_settled && !self.node.is_committing() {
+        let is_idle = !self.collect(&mut turn);
+        // The records of a settle let a restart detect the loss of the last commits. One settle is
+        // enough until the node has other events than the passing of time.
+        if is_idle && !self.is_settled && !self.node.is_committing() {
             self.node.stage_settle();
             self.is_settled = true;
         }
         let mut events = Vec::with_capacity(turn.len() + 1);
+        // The time comes first, so that the timeouts of a stall fire before new messages are seen.
         events.extend(self.tick());
         if !events.is_empty() {
             events.push(Event::Clock(now_ms()));
         }
         for waiting in turn.drain(..) {
             self.recorder.take(&waiting);
-            match waiting.job {
-                Job::Event(event) => {
-                    self.recovery_log.record_response(&event, self.node.replica().config());
-                    events.push(event);
-                }
-                Job::Receiving(from) => self.node.on_partial_message(from),
-                Job::Knows(peer, newest) => self.node.record_version(peer, newest),
-                Job::Space { is_short } => self.node.set_short_of_space(is_short),
-                Job::Client(event, reply) => {
-                    let event = self.route(event, reply);
-                    self.batcher.add(event, waiting.bytes);
-                }
-                Job::Order(order, done) => self.queue_fault(order, done),
-                Job::Fail(error) => return Err(error.into()),
-                Job::Handover(to, done) => {
-                    events.extend(self.leadership_transfers.begin(&self.node, to, done))
-                }
-                Job::Change(seen, change, done) => {
-                    let begun =
-                        self.reconfigurations.begin(&self.node, &self.book, seen, &change, done);
-                    events.extend(begun);
-                }
-                Job::Stop => self.is_stopping = true,
-                Job::Committed => (),
-                job @ (Job::Page(..)
-                | Job::Status(_)
-                | Job::StateHashes(_)
-                | Job::Clocks(_)
-                | Job::SetTimeBack(_)
-                | Job::Snapshot(_)
-                | Job::Members(_)
-                | Job::Retention(..)
-                | Job::RetentionHold(_)
-                | Job::Disconnected(_)) => self.deferred.push(job),
-            }
+            self.take_job(waiting.job, waiting.bytes, &mut events)?;
         }
         self.turn = turn;
         self.is_settled &= self.batcher.is_empty() && events.iter().all(is_time_event);
@@ -335,11 +311,70 @@ impl EventLoop {
         Ok(())
     }
 
+    /// Handles or defers a job of this size. Adds the events that the node gets in this phase to
+    /// `events`.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+    fn take_job(
+        &mut self,
+        job: Job,
+        bytes: usize,
+        events: &mut Vec<Event>,
+    ) -> Result<(), NodeError> {
+        match job {
+            Job::Event(event) => {
+                self.recovery_log.record_response(&event, self.node.replica().config());
+                events.push(event);
+            }
+            Job::Receiving(from) => self.node.on_partial_message(from),
+            Job::Knows(peer, newest) => self.node.record_version(peer, newest),
+            Job::Space { is_short } => self.node.set_short_of_space(is_short),
+            Job::Client(event, reply) => {
+                let event = self.route(event, reply);
+                self.batcher.add(event, bytes);
+            }
+            Job::Page(from, filter, answer) => self.defer(move |this| {
+                let page = match filter {
+                    PageFilter::Filtered => this.node.shown_entries(from, PAGE_BYTES),
+                    PageFilter::Raw => this.node.raw_entries(from, PAGE_BYTES),
+                };
+                // A send error means that the requester is gone.
+                let _ = answer.send(page);
+            }),
+            Job::Call(call) => self.defer(|this| call.run(&mut this.node)),
+            Job::Order(order, done) => self.queue_fault(order, done),
+            Job::Handover(to, done) => {
+                events.extend(self.leadership_transfers.begin(&self.node, to, done));
+            }
+            Job::Change(seen, change, done) => {
+                let begun =
+                    self.reconfigurations.begin(&self.node, &self.book, seen, &change, done);
+                events.extend(begun);
+            }
+            Job::Disconnected(client) => self.defer(move |this| {
+                // If the client has reconnected, the route belongs to its new connection.
+                if this.routes.get(&client).is_some_and(ReplyQueue::is_closed) {
+                    this.routes.remove(&client);
+                }
+            }),
+            Job::Fail(error) => return Err(error.into()),
+            Job::Committed => (),
+            Job::Stop => self.is_stopping = true,
+        }
+        Ok(())
+    }
+
+    /// Runs `work` at the end of this turn, so that it sees the effects of the turn's events.
+    fn defer(&mut self, work: impl FnOnce(&mut EventLoop) + Send + 'static) {
+        self.deferred.push(Box::new(work));
+    }
+
     /// Passes the batched client events to the node, unless the batch should wait for more.
     fn handle_client_events(&mut self) -> Result<(), NodeError> {
-        let batch = match self.is_stopping {
-            true => self.batcher.take_all(),
-            false => self.batcher.take(self.node.replica().is_deciding()),
+        // A stopping loop has no later turn for which the batch could wait.
+        let batch = if self.is_stopping {
+            self.batcher.take_all()
+        } else {
+            self.batcher.take(self.node.replica().is_deciding())
         };
         self.handle(batch)
     }
@@ -351,8 +386,8 @@ impl EventLoop {
         self.publish();
         self.leadership_transfers.answer(&self.node);
         self.reconfigurations.answer(&self.node);
-        for job in std::mem::take(&mut self.deferred) {
-            self.run_deferred_job(job);
+        for work in std::mem::take(&mut self.deferred) {
+            work(self);
         }
         let delay = if self.is_stopping { Duration::ZERO } else { DECIDE_DELAY };
         self.network.send_delayed_decides(delay);
@@ -424,51 +459,6 @@ impl EventLoop {
         let elapsed = self.last_tick.elapsed().as_millis() as u64;
         self.last_tick += Duration::from_millis(elapsed);
         (elapsed > 0).then_some(Event::Tick { elapsed })
-    }
-
-    /// Runs a job that was deferred until the node had handled this iteration's events.
-    fn run_deferred_job(&mut self, job: Job) {
-        // Send errors are ignored: they mean that the requester is gone.
-        match job {
-            Job::Page(from, PageFilter::Filtered, page) => {
-                let _ = page.send(self.node.shown_entries(from, PAGE_BYTES));
-            }
-            Job::Page(from, PageFilter::Raw, page) => {
-                let _ = page.send(self.node.raw_entries(from, PAGE_BYTES));
-            }
-            Job::Status(status) => {
-                let _ = status.send(self.node.status());
-            }
-            Job::StateHashes(hashes) => {
-                let _ = hashes.send(self.node.state_hashes());
-            }
-            Job::Clocks(status) => {
-                let _ = status.send(self.node.clock_status());
-            }
-            Job::SetTimeBack(done) => {
-                let _ = done.send(self.node.set_time_back());
-            }
-            Job::Members(members) => {
-                let config = self.node.replica().config();
-                let _ = members.send((config.since(), config.present()));
-            }
-            Job::Retention(order, is_preview, report) => {
-                let _ = report.send(self.node.retain(order, is_preview));
-            }
-            Job::RetentionHold(hold) => {
-                let _ = hold.send(self.node.retention_hold());
-            }
-            Job::Snapshot(snapshot) => {
-                let _ = snapshot.send(self.node.freeze());
-            }
-            Job::Order(order, done) => {
-                let _ = done.send(self.inject_fault(&order));
-            }
-            Job::Disconnected(id) if self.routes.get(&id).is_some_and(ReplyQueue::is_closed) => {
-                self.routes.remove(&id);
-            }
-            _ => (),
-        }
     }
 
     fn answer(&mut self, outputs: Vec<Output>) {

@@ -37,8 +37,13 @@ impl Refusals {
         let FromNode::Reply { number, slot, outcome: Outcome::Applied(reply) } = answer else {
             return None;
         };
-        let shortage = Shortage::of_stand_in(reply).filter(|_| protocol < SHORTAGES)?;
-        let (number, slot) = (*number, *slot);
+        // Later clients recognise a refusal in the reply.
+        if protocol >= SHORTAGES {
+            return None;
+        }
+        let shortage = Shortage::of_stand_in(reply)?;
+        let number = *number;
+        let slot = *slot;
         if protocol < DENYING || self.denied.contains(&client) {
             return Some(FromNode::Reply { number, slot, outcome: Outcome::UnknownSession });
         }

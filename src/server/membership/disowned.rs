@@ -4,12 +4,9 @@
 //! failed handshake prevents that. The handshake fails if the empty store lacks the initial state
 //! of a restored cluster, or if its clock-based incarnation is below that of the lost store.
 
-use tokio::sync::oneshot;
-
 use crate::node;
 use crate::paxos::Slot;
 use crate::server::Shared;
-use crate::server::event_loop::jobs::Job;
 
 /// Waits until a peer reports another store of this node, and returns the fatal error. `is_first`
 /// is false for a replacement or a learner, because peers may rightly know an earlier store then.
@@ -25,8 +22,6 @@ pub(in crate::server) async fn error<E>(shared: &Shared, is_first: bool) -> node
 
 /// Returns the number of members if this node has neither promised nor decided anything.
 async fn members_if_empty(shared: &Shared) -> Option<u16> {
-    let (answer, status) = oneshot::channel();
-    shared.peer_jobs.push_now(Job::Status(answer))?;
-    let status = status.await.ok()?;
+    let status = shared.peer_jobs.call_now(|node| node.status()).await?;
     (status.ballot.is_none() && status.decided == Slot(0)).then_some(status.members)
 }

@@ -17,16 +17,15 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use super::reconfiguration::current_members;
 use super::replacement::above;
 use crate::client::{MemberAnswer, Present, Probe};
 use crate::cluster::Cluster;
 use crate::node::open_log;
 use crate::paxos::{Change, Incarnation, MemberEntry, Members, NodeId, Slot};
 use crate::server::Shared;
-use crate::server::event_loop::jobs::Job;
 use crate::storage::wal::{self, ClusterFacts, Identity, Store};
 
 const LOG_TARGET: &str = "indelible::server::joining";
@@ -268,7 +267,7 @@ async fn query_members(cluster: &Cluster) -> Result<Answer, ChangeError> {
 pub(in crate::server) async fn ask_for_vote(shared: Shared, cluster: Cluster) {
     let me = shared.identity.node;
     let (mut pause, mut logged) = (RETRY_DELAY.0, None);
-    while let Some((since, members)) = shared.members().await {
+    while let Some((since, members)) = shared.jobs.call_now(|node| current_members(node)).await {
         if members.member(me).is_none_or(|member| member.votes) {
             return;
         }
@@ -284,16 +283,6 @@ pub(in crate::server) async fn ask_for_vote(shared: Shared, cluster: Cluster) {
         }
         sleep(pause).await;
         pause = (pause * 3 / 2).min(RETRY_DELAY.1);
-    }
-}
-
-impl Shared {
-    /// Returns the members that this node knows, and the first slot of their configuration. Returns
-    /// `None` if the node has stopped.
-    async fn members(&self) -> Option<(Slot, Members)> {
-        let (answer, members) = oneshot::channel();
-        self.jobs.push_now(Job::Members(answer))?;
-        members.await.ok()
     }
 }
 

@@ -54,7 +54,8 @@ impl LeadershipTransfers {
         if self.0.is_empty() || replica.is_handing_over() {
             return;
         }
-        let (me, leads) = (replica.config().node.0, replica.is_leading());
+        let me = replica.config().node.0;
+        let leads = replica.is_leading();
         for (NodeId(target), done) in self.0.drain(..) {
             let failed = || format!("node {target} has not taken over, so node {me} leads on");
             let _ = done.send(if leads { Err(failed()) } else { Ok(()) });

@@ -51,7 +51,8 @@ impl Reconfigurations {
     /// Answers the waiting request once the change is decided, or once this node stops leading and
     /// can no longer know the outcome.
     pub(crate) fn answer(&mut self, node: &ServerNode) {
-        let (replica, config) = (node.replica(), node.replica().config());
+        let replica = node.replica();
+        let config = replica.config();
         let Some((members, _)) = &self.0 else { return };
         let result = if config.configuration() >= members.number {
             let is_same = config.present() == *members;
@@ -65,6 +66,12 @@ impl Reconfigurations {
             let _ = done.send(result.map_err(|why| transient_error(why.to_owned())));
         }
     }
+}
+
+/// Returns the first slot of the node's newest configuration, and its members.
+pub(crate) fn current_members(node: &ServerNode) -> (Slot, Members) {
+    let config = node.replica().config();
+    (config.since(), config.present())
 }
 
 fn transient_error(why: String) -> NoChange {

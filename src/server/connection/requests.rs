@@ -1,0 +1,258 @@
+//! Handles the messages of one client. Each kind has one arm in [`RequestHandler::dispatch`], which
+//! checks the client's right, does the work, and builds the answer.
+//!
+//! An admin request reaches the node as a closure, through
+//! [`JobQueue::call`](crate::server::event_loop::jobs::JobQueue::call). It needs a [`Job`] of its
+//! own only if it uses other state of the event loop, as a change of the members does to wait for
+//! its decision.
+//!
+//! The next message is read only after an admin request is answered, so these answers keep the
+//! order of their requests. A client relies on that order to detect a lost answer.
+
+// A new request must not compile until it has an arm.
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+
+use tokio::sync::{mpsc, oneshot};
+
+use super::authentication::Principal;
+use super::download::{self, Download};
+use super::reply_queue::ReplyQueue;
+use crate::node::Event;
+use crate::paxos::{Change, ClientId, Digest, Members, Request, Slot};
+use crate::rsm::call::Call;
+use crate::server::Shared;
+use crate::server::event_loop::jobs::{Job, PageFilter};
+use crate::server::membership::reconfiguration::current_members;
+use crate::wire::client::{FromNode, NoChange, Order, Refusal, SnapshotPart, ToNode};
+
+/// The state of one connection that its requests use. The methods return `None` if the connection
+/// must end: the node is stopping, lacks the requested data, or cannot write to the client.
+pub(super) struct RequestHandler {
+    pub(super) client: ClientId,
+    /// The owner of the client's certificate. A client without one has all rights.
+    pub(super) principal: Option<Principal>,
+    pub(super) shared: Shared,
+    pub(super) replies: ReplyQueue,
+    pub(super) subscribe: mpsc::Sender<(Slot, PageFilter)>,
+    /// The snapshot or the long entry that the client is reading.
+    pub(super) download: Download,
+}
+
+/// The last step in the handling of a message.
+enum Action {
+    /// Queues this event for the node. The event loop sends the replies.
+    Forward(Event),
+    /// Sends this answer to the client.
+    Answer(FromNode),
+    /// Streams the archive from this slot on.
+    Subscribe(Slot, PageFilter),
+    Ignore,
+}
+
+impl RequestHandler {
+    /// Handles one message, which arrived in a frame of this size.
+    pub(super) async fn handle(&mut self, message: ToNode, bytes: usize) -> Option<()> {
+        match self.dispatch(message, bytes).await? {
+            Action::Forward(event) => {
+                self.shared.jobs.push(Job::Client(event, self.replies.clone()), bytes).await
+            }
+            Action::Answer(answer) => self.replies.send(&answer).then_some(()),
+            Action::Subscribe(from, filter) => self.subscribe.send((from, filter)).await.ok(),
+            Action::Ignore => Some(()),
+        }
+    }
+
+    /// Checks the right for a message, and does its work. An arm without a check is open to every
+    /// client.
+    async fn dispatch(&mut self, message: ToNode, bytes: usize) -> Option<Action> {
+        let client = self.client;
+        let jobs = &self.shared.jobs;
+        let action = match message {
+            ToNode::Request(request) => self.guard(request, Event::Request),
+            ToNode::Post(request) => self.guard(request, Event::Post),
+            ToNode::KeepAlive { id } => Action::Forward(Event::KeepAlive { client, id }),
+            ToNode::End => Action::Forward(Event::End(client)),
+            ToNode::Leave => Action::Forward(Event::Leave(client)),
+            ToNode::Lease { id, session } => Action::Forward(Event::Lease { id, session }),
+            ToNode::Query { id, body } => {
+                // A short query may have a long answer, so it counts towards the window already.
+                self.replies.expect_answer();
+                Action::Forward(Event::Query { id, body })
+            }
+            ToNode::Pulse => Action::Ignore,
+            // A witness has no archive. The client then calls another node.
+            ToNode::Subscribe { .. } | ToNode::SubscribeRaw { .. } if self.shared.is_witness => {
+                return None;
+            }
+            ToNode::Subscribe { from } => Action::Subscribe(from, PageFilter::Filtered),
+            ToNode::SubscribeRaw { from } => {
+                match self.must_be_admin_to("read the archive with its hidden lines") {
+                    Ok(()) => Action::Subscribe(from, PageFilter::Raw),
+                    Err(why) => Action::Answer(FromNode::Done { id: 0, result: Err(why) }),
+                }
+            }
+            ToNode::Status { id } => {
+                let status = jobs.call(bytes, |node| node.status()).await?;
+                Action::Answer(FromNode::Status { id, status })
+            }
+            ToNode::StateHashes { id } => {
+                let result = match self.must_be_admin_to("compare the states") {
+                    Ok(()) => self.state_hashes().await?,
+                    Err(why) => Err(why),
+                };
+                Action::Answer(FromNode::StateHashes { id, result })
+            }
+            ToNode::Clocks { id } => {
+                let status = jobs.call(bytes, |node| node.clock_status()).await?;
+                Action::Answer(FromNode::Clocks { id, status })
+            }
+            ToNode::SetTimeBack { id } => {
+                let result = match self.must_be_admin_to("set log time back") {
+                    Ok(()) => jobs.call(bytes, |node| node.set_time_back()).await?,
+                    Err(why) => Err(why),
+                };
+                Action::Answer(FromNode::Done { id, result })
+            }
+            ToNode::Guests { id } => {
+                let sessions = self.shared.connections.all();
+                Action::Answer(FromNode::Guests { id, sessions })
+            }
+            ToNode::Snapshot { id, from } => {
+                let can_read = self.shared.book.check_release(self.replies.protocol());
+                let result = match self.must_be_admin_to("make a backup").and(can_read) {
+                    Ok(()) => self.snapshot_part(from).await?,
+                    Err(why) => Err(Refusal::Denied(why)),
+                };
+                Action::Answer(FromNode::Snapshot { id, result })
+            }
+            ToNode::Entry { id, slot, from } => {
+                let result = match self.must_be_admin_to("make a backup") {
+                    Ok(()) => Ok(self.entry_part(slot, from).await?),
+                    Err(why) => Err(Refusal::Denied(why)),
+                };
+                Action::Answer(FromNode::Snapshot { id, result })
+            }
+            ToNode::Handover { id, to } => {
+                let result = match self.must_be_admin_to("hand over") {
+                    Ok(()) => self.shared.hand_over(to).await?,
+                    Err(why) => Err(why),
+                };
+                Action::Answer(FromNode::Done { id, result })
+            }
+            ToNode::Members { id } => {
+                let members = jobs.call(bytes, |node| current_members(node)).await?;
+                Action::Answer(FromNode::Members { id, result: Ok(members) })
+            }
+            ToNode::Change { id, seen, change } => {
+                let result = match self.may_change(&change) {
+                    Ok(()) => self.change_members(seen, change, bytes).await?,
+                    Err(why) => Err(NoChange { why, passes: false }),
+                };
+                Action::Answer(FromNode::Members { id, result })
+            }
+            ToNode::Retention { id, order, is_preview } => {
+                let result = match self.must_be_admin_to("see or change the retention") {
+                    Ok(()) => jobs.call(0, move |node| node.retain(order, is_preview)).await?,
+                    Err(why) => Err(NoChange { why, passes: false }),
+                };
+                Action::Answer(FromNode::Retention { id, result })
+            }
+            ToNode::RetentionHold { id } => {
+                let hold = jobs.call(bytes, |node| node.retention_hold()).await?;
+                Action::Answer(FromNode::RetentionHold { id, hold })
+            }
+            ToNode::Order { id, order } => {
+                let result = match self.must_be_admin_to("give orders") {
+                    Ok(()) => self.inject_fault(order).await?,
+                    Err(why) => Err(why),
+                };
+                Action::Answer(FromNode::Done { id, result })
+            }
+        };
+        Some(action)
+    }
+
+    /// Forwards a request as `event`, unless the service's guard denies this client the command.
+    fn guard(&self, request: Request, event: impl FnOnce(Request) -> Event) -> Action {
+        if let Some(principal) = &self.principal {
+            let call = Call::of("guard").by(self.client);
+            if let Err(why) = call.run(|| principal.may_send(self.shared.guard, &request.body)) {
+                let why = Refusal::Denied(why);
+                return Action::Answer(FromNode::Rejected { number: request.number, why });
+            }
+        }
+        Action::Forward(event(request))
+    }
+
+    /// Checks that the client is an admin. `what` names the operation in the error.
+    fn must_be_admin_to(&self, what: &str) -> Result<(), String> {
+        self.principal.as_ref().map_or(Ok(()), |principal| principal.must_be_admin_to(what))
+    }
+
+    fn may_change(&self, change: &Change) -> Result<(), String> {
+        self.principal.as_ref().map_or(Ok(()), |principal| principal.may_change(change))
+    }
+
+    /// Returns the part of a snapshot from this byte on. Byte 0 begins a new snapshot.
+    async fn snapshot_part(&mut self, from: u64) -> Option<Result<SnapshotPart, Refusal>> {
+        if from == 0 {
+            let snapshot = match self.shared.jobs.call(0, |node| node.freeze()).await? {
+                Ok(snapshot) => snapshot,
+                Err(why) => return Some(Err(why)),
+            };
+            if let Err(why) = download::check_readable(&snapshot, self.replies.protocol()) {
+                return Some(Err(Refusal::Denied(why)));
+            }
+            self.download = Download::of_snapshot(snapshot);
+        }
+        Some(Ok(self.download.part(from).await))
+    }
+
+    /// Returns the part of an archive entry from this byte on. Byte 0 reads the entry, and ends the
+    /// connection if there is none.
+    async fn entry_part(&mut self, slot: Slot, from: u64) -> Option<SnapshotPart> {
+        if from == 0 {
+            let (_, entries) = self.shared.jobs.page(slot, PageFilter::Raw).await?.ok()?;
+            let entry = entries.into_iter().find(|entry| entry.slot == slot)?;
+            self.download = Download::Whole(entry.body);
+        }
+        Some(self.download.part(from).await)
+    }
+
+    /// Returns the hashes of the recent checkpoints and of the current state.
+    async fn state_hashes(&self) -> Option<Result<Vec<Digest>, String>> {
+        let state = self.shared.jobs.call(0, |node| node.state_hashes()).await?;
+        let Some((mut hashes, current)) = state else {
+            return Some(Err("it has no state to compare now".to_owned()));
+        };
+        // The state may be large, and hashing it here would stall the runtime's other connections.
+        let hashing = tokio::task::spawn_blocking(move || {
+            current.run().map_err(|error| error.to_string())?;
+            hashes.extend(current.digest());
+            Ok(hashes)
+        });
+        hashing.await.ok()
+    }
+
+    /// Begins a change of the members, and waits until it is decided or has failed.
+    async fn change_members(
+        &self,
+        seen: u32,
+        change: Change,
+        bytes: usize,
+    ) -> Option<Result<(Slot, Members), NoChange>> {
+        let (answer, result) = oneshot::channel();
+        self.shared.jobs.push(Job::Change(seen, change, answer), bytes).await?;
+        result.await.ok()
+    }
+
+    async fn inject_fault(&self, order: Order) -> Option<Result<(), String>> {
+        if !self.shared.allow_faults {
+            let node = self.shared.identity.node.0;
+            return Some(Err(format!("node {node} was not started with --allow-faults")));
+        }
+        let (answer, result) = oneshot::channel();
+        self.shared.jobs.push(Job::Order(order, answer), 0).await?;
+        result.await.ok()
+    }
+}
