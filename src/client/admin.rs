@@ -54,7 +54,8 @@ pub(crate) async fn discover(cluster: &Cluster) -> Result<Present, LinkError> {
 /// of the voting members that do not answer.
 pub(crate) async fn update_addresses(present: &mut Present) -> Vec<LinkError> {
     let Present { cluster, learners, .. } = present;
-    let (all, voters) = ([&cluster.nodes[..], learners].concat(), cluster.nodes.len());
+    let all = [&cluster.nodes[..], learners].concat();
+    let voters = cluster.nodes.len();
     let found = ask_all(cluster, &all, TIMEOUT, async |probe| Ok(probe.address().to_owned())).await;
     for (member, found) in cluster.nodes.iter_mut().chain(learners).zip(&found) {
         if let Ok(address) = found {
@@ -108,43 +109,50 @@ pub(crate) async fn reports(cluster: &Cluster, timeout: Duration) -> (Cluster, V
     // The two queries run concurrently: each takes the whole timeout if a member is down.
     let listed = reports_of(cluster, &cluster.nodes, timeout);
     let (present, mut reports) = tokio::join!(Present::ask(cluster, timeout), listed);
-    let mut all = present.all();
-    reports.retain(|report| all.iter().any(|member| member.id == report.member.id));
-    all.retain(|member| cluster.member(member.id).is_none());
-    reports.extend(reports_of(&present.cluster, &all, timeout).await);
+    // The cluster file may list members that have left, and lack those that have joined.
+    let mut members = present.all();
+    reports.retain(|report| members.iter().any(|member| member.id == report.member.id));
+    members.retain(|member| cluster.member(member.id).is_none());
+    reports.extend(reports_of(&present.cluster, &members, timeout).await);
     reports.sort_by_key(|report| report.member.id);
     (present.cluster, reports)
 }
 
 async fn reports_of(cluster: &Cluster, members: &[Member], timeout: Duration) -> Vec<MemberReport> {
-    let query = async |mut probe: Probe| {
-        let status = probe.status().await;
-        let view = if let Ok(status) = &status { probe.view(status).await } else { None };
-        let clocks = if status.is_ok() { probe.clocks().await.ok().flatten() } else { None };
-        let hold = if status.is_ok() { probe.retention_hold().await.ok().flatten() } else { None };
-        Ok((probe, status, view, clocks, hold))
-    };
-    let plain = Connections { links: (u32::from(cluster.members()) - 1, 0), ..Default::default() };
-    let report = |(mut member, answer): (Member, Result<(Probe, _, _, _, _), _>)| match answer {
-        Ok((probe, status, view, clocks, retention_hold)) => {
-            probe.address().clone_into(&mut member.address);
-            let connections = probe.connections().unwrap_or(plain);
-            let introduction = Some(probe.introduction().clone());
-            MemberReport { member, status, view, clocks, retention_hold, connections, introduction }
-        }
+    join_all(members.iter().map(|member| report_of(cluster, member, timeout))).await
+}
+
+async fn report_of(cluster: &Cluster, member: &Member, timeout: Duration) -> MemberReport {
+    let mut probe = match Probe::find(cluster, member, timeout).await {
+        Ok(probe) => probe,
         Err(error) => {
-            let connections = Connections::default();
-            MemberReport {
-                member,
+            return MemberReport {
+                member: member.clone(),
                 status: Err(error),
                 view: None,
                 clocks: None,
                 retention_hold: None,
-                connections,
+                connections: Connections::default(),
                 introduction: None,
-            }
+            };
         }
     };
-    let answers = ask_all(cluster, members, timeout, query).await;
-    members.iter().cloned().zip(answers).map(report).collect()
+    let unencrypted =
+        Connections { links: (u32::from(cluster.members()) - 1, 0), ..Default::default() };
+    let mut report = MemberReport {
+        member: Member { address: probe.address().to_owned(), ..member.clone() },
+        status: probe.status().await,
+        view: None,
+        clocks: None,
+        retention_hold: None,
+        connections: probe.connections().unwrap_or(unencrypted),
+        introduction: Some(probe.introduction().clone()),
+    };
+    // A member that has not answered would cost another timeout for each further question.
+    if let Ok(status) = &report.status {
+        report.view = probe.view(status).await;
+        report.clocks = probe.clocks().await.ok().flatten();
+        report.retention_hold = probe.retention_hold().await.ok().flatten();
+    }
+    report
 }

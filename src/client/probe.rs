@@ -1,7 +1,12 @@
 //! A connection to one specific node, for the status queries and admin commands of tools and tests.
+//!
+//! Each request is one method, here or in the file of its subject. The method checks that the
+//! node's release knows the request, and passes it to `exchange`, with a closure that recognises
+//! the answer.
 
 mod clocks;
 pub(crate) mod download;
+mod exchange;
 mod retention;
 
 use std::collections::BTreeSet;
@@ -11,7 +16,6 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{self, Instant};
 
 use super::directory::{Directory, current};
 use super::link::{Link, LinkError};
@@ -24,6 +28,7 @@ use crate::wire::introduction::{self, Connections};
 use crate::wire::protocol::{CHANGING, HANDOVER, RETENTION, STATE_HASHES};
 use crate::wire::retention::gone;
 use download::Download;
+use exchange::Resend;
 
 /// A connection to one specific node, for queries and admin commands.
 #[derive(Debug)]
@@ -33,13 +38,27 @@ pub struct Probe {
     /// The members' current addresses, as the node reports them.
     found: Vec<(NodeId, String)>,
     timeout: Duration,
-    asked: u64,
+    /// The id of the last question.
+    last_id: u64,
     /// The first slot of the next archive page that the node will send without a request.
     due: Option<Slot>,
     /// The first slot of the history, once the node has refused an earlier page.
     first_slot: Slot,
     /// The last configuration that the node reported. Nodes announce each reconfiguration.
     log: Option<(Slot, Members)>,
+}
+
+/// A node's answer to the request for an archive page.
+enum PageAnswer {
+    Page(Page),
+    /// The page's first entry does not fit into a frame.
+    EntryTooLong,
+    /// The client may not read the raw archive, for this reason.
+    Denied(String),
+    /// The page is cut, and the history begins at this slot.
+    Gone {
+        first: Slot,
+    },
 }
 
 /// The timeout for each member's handshake in [`Probe::check_admission`].
@@ -67,6 +86,7 @@ impl Probe {
         while let Some(dialled) = dialling.next().await {
             match dialled {
                 Ok(_) => return Ok(()),
+                // Another member may still accept, so a refusal counts only at the end.
                 Err(error) if error.is_lasting() => outcome = Err(error),
                 Err(_) => (),
             }
@@ -82,13 +102,13 @@ impl Probe {
     pub async fn dial(address: &str, cluster: &str, timeout: Duration) -> Result<Probe, LinkError> {
         let client = tls::session_id(cluster, super::new_id());
         let link = Link::dial(address, cluster, client, timeout).await?;
-        let (address, found) = (address.to_owned(), link.found.clone());
+        let found = link.found.clone();
         Ok(Probe {
             link,
-            address,
+            address: address.to_owned(),
             found,
             timeout,
-            asked: 0,
+            last_id: 0,
             due: None,
             first_slot: Slot(0),
             log: None,
@@ -109,12 +129,14 @@ impl Probe {
         let name = &cluster.identity();
         let error = match Probe::dial(&member.address, name, timeout).await {
             Ok(probe) if probe.link.node == member.id => return Ok(probe),
+            // The address may have passed to another member, which must not get the commands.
             Ok(probe) => {
                 let why = format!("{} answers there", probe.link.node);
                 LinkError::Unreachable(member.address.clone(), why)
             }
             Err(error) => error,
         };
+        // The member may have moved since the cluster file was written.
         let others = cluster.nodes.iter().filter(|other| other.id != member.id);
         let asking = others.map(|other| Probe::dial(&other.address, name, timeout));
         let reported = join_all(asking).await.into_iter().flatten().flat_map(|probe| probe.found);
@@ -148,8 +170,8 @@ impl Probe {
         match present.all().iter().find(|member| member.id == node) {
             Some(member) => Probe::find(&present.cluster, member, timeout).await,
             None => {
-                let (node, why) = (format!("node {}", node.0), "it is no member".to_owned());
-                Err(LinkError::Unreachable(node, why))
+                let why = "it is no member".to_owned();
+                Err(LinkError::Unreachable(format!("node {}", node.0), why))
             }
         }
     }
@@ -213,16 +235,16 @@ impl Probe {
     /// Fails like [`Probe::status`].
     pub async fn frontier(&mut self) -> Result<Option<Slot>, LinkError> {
         let status = self.status_after_read().await?;
+        // A follower can answer a read, too, by forwarding it to the leader.
         Ok(status.filter(|status| status.role == Role::Leader).map(|status| status.applied))
     }
 
     /// Returns the node's status after a linearizable read, or `None` if the node refuses the read.
     pub(crate) async fn status_after_read(&mut self) -> Result<Option<NodeStatus>, LinkError> {
-        self.asked += 1;
-        let asked = self.asked;
+        let asked = self.next_id();
         // Any linearizable read would do. The answer of the service does not matter.
         let question = ToNode::Query { id: asked, body: Bytes::new() };
-        let answer = self.ask(question, Some(self.timeout / 10), |answer| match answer {
+        let answer = self.ask(question, Resend::Periodically, |answer| match answer {
             FromNode::Answer { id, result } if id == asked => Some(result.is_ok()),
             FromNode::AnswerTooLong { id } if id == asked => Some(true),
             _ => None,
@@ -247,10 +269,8 @@ impl Probe {
     ///
     /// Fails if the node does not answer in time. The probe cannot be used afterwards.
     pub async fn status(&mut self) -> Result<NodeStatus, LinkError> {
-        self.asked += 1;
-        let asked = self.asked;
-        // The query is retried periodically, because fault injection may drop messages.
-        self.ask(ToNode::Status { id: asked }, Some(self.timeout / 10), |answer| {
+        let asked = self.next_id();
+        self.ask(ToNode::Status { id: asked }, Resend::Periodically, |answer| {
             let FromNode::Status { id, status } = answer else { return None };
             (id == asked).then_some(status)
         })
@@ -267,7 +287,7 @@ impl Probe {
         // A node that hangs is noticed before the long wait begins.
         self.status().await?;
         self.timeout = self.timeout.max(HASH_TIMEOUT);
-        let answer = self.ask(ToNode::StateHashes { id: 0 }, None, |answer| {
+        let answer = self.ask(ToNode::StateHashes { id: 0 }, Resend::Never, |answer| {
             if let FromNode::StateHashes { result, .. } = answer { Some(result) } else { None }
         });
         answer.await?.map_err(|why| LinkError::Refused(self.address, why))
@@ -279,9 +299,8 @@ impl Probe {
     ///
     /// Fails like [`Probe::status`].
     pub async fn guests(&mut self) -> Result<Vec<ClientId>, LinkError> {
-        self.asked += 1;
-        let asked = self.asked;
-        self.ask(ToNode::Guests { id: asked }, Some(self.timeout / 10), |answer| {
+        let asked = self.next_id();
+        self.ask(ToNode::Guests { id: asked }, Resend::Periodically, |answer| {
             let FromNode::Guests { id, sessions } = answer else { return None };
             (id == asked).then_some(sessions)
         })
@@ -294,9 +313,8 @@ impl Probe {
     ///
     /// Fails if the node does not answer in time. A node never answers a command to crash.
     pub async fn order(&mut self, order: Order) -> Result<Result<(), String>, LinkError> {
-        self.asked += 1;
-        let asked = self.asked;
-        self.ask(ToNode::Order { id: asked, order }, None, |answer| {
+        let asked = self.next_id();
+        self.ask(ToNode::Order { id: asked, order }, Resend::Never, |answer| {
             let FromNode::Done { id, result } = answer else { return None };
             (id == asked).then_some(result)
         })
@@ -313,9 +331,8 @@ impl Probe {
         if self.link.protocol() < HANDOVER {
             return Ok(Err(format!("node {} runs an earlier release", self.link.node.0)));
         }
-        self.asked += 1;
-        let asked = self.asked;
-        self.ask(ToNode::Handover { id: asked, to }, None, |answer| {
+        let asked = self.next_id();
+        self.ask(ToNode::Handover { id: asked, to }, Resend::Never, |answer| {
             let FromNode::Done { id, result } = answer else { return None };
             (id == asked).then_some(result)
         })
@@ -329,8 +346,7 @@ impl Probe {
     ///
     /// Fails like [`Probe::status`].
     pub async fn members(&mut self) -> Result<Result<(Slot, Members), NoChange>, LinkError> {
-        let repeat = Some(self.timeout / 10);
-        self.ask_for_members(|id| ToNode::Members { id }, repeat).await
+        self.ask_for_members(|id| ToNode::Members { id }, Resend::Periodically).await
     }
 
     /// Returns the current members according to this node, without asking other nodes.
@@ -354,6 +370,7 @@ impl Probe {
     /// if the node has not entered the ballot's configuration.
     pub async fn view(&mut self, status: &NodeStatus) -> Option<View> {
         let ballot = status.ballot?;
+        // The status is enough for the founding members, and release 0.1.0 reports no others.
         if ballot.configuration() == 0 {
             return Some(View::first(ballot, status.members));
         }
@@ -373,21 +390,20 @@ impl Probe {
         seen: u32,
         change: Change,
     ) -> Result<Result<(Slot, Members), NoChange>, LinkError> {
-        self.ask_for_members(|id| ToNode::Change { id, seen, change }, None).await
+        self.ask_for_members(|id| ToNode::Change { id, seen, change }, Resend::Never).await
     }
 
     async fn ask_for_members(
         &mut self,
         question: impl FnOnce(u64) -> ToNode,
-        repeat: Option<Duration>,
+        resend: Resend,
     ) -> Result<Result<(Slot, Members), NoChange>, LinkError> {
         if self.link.protocol() < CHANGING {
             let why = format!("node {} runs an earlier release", self.link.node.0);
             return Ok(Err(NoChange { why, passes: false }));
         }
-        self.asked += 1;
-        let asked = self.asked;
-        self.ask(question(asked), repeat, |answer| {
+        let asked = self.next_id();
+        self.ask(question(asked), resend, |answer| {
             let FromNode::Members { id, result } = answer else { return None };
             (id == asked).then_some(result)
         })
@@ -413,28 +429,44 @@ impl Probe {
     /// Like [`Probe::page`], but returns `None` if the entry of that slot exceeds a frame. An
     /// admin also gets the cut entries that the node still stores.
     async fn framed_page(&mut self, from: Slot, is_admin: bool) -> Result<Option<Page>, LinkError> {
-        let is_raw = self.service() == Some(ALL) || is_admin && self.link.protocol() >= RETENTION;
+        // Only a raw subscription has the hidden lines of `all`, and the entries that are cut.
+        let wants_cut_entries = is_admin && self.link.protocol() >= RETENTION;
+        let is_raw = self.service() == Some(ALL) || wants_cut_entries;
         let question =
             if is_raw { ToNode::SubscribeRaw { from } } else { ToNode::Subscribe { from } };
+        // The node streams the following pages. Another subscription would duplicate them.
         if self.due != Some(from) {
             self.link.writer.enqueue(&question);
         }
-        let receiving =
-            self.wait_for_answer(question, Some(self.timeout / 10), |message| match message {
-                FromNode::Entries { first, next, entries } if first == from && next > first => {
-                    Some(Ok(Some(Page { first, next, entries })))
-                }
-                FromNode::EntryTooLong { slot } if slot == from => Some(Ok(None)),
-                FromNode::Done { id: 0, result: Err(why) } => Some(Err((why, Slot(0)))),
-                FromNode::Gone { first } if first > from => Some(Err((gone(first), first))),
-                _ => None,
-            });
-        let page = receiving.await?.map_err(|(why, first)| {
-            self.first_slot = first;
-            self.broken(&why)
-        })?;
-        self.due = page.as_ref().map(|page| page.next);
-        Ok(page)
+        // Pages of an earlier subscription may still arrive, so the slots must match.
+        let as_answer = |message| match message {
+            FromNode::Entries { first, next, entries } if first == from && next > first => {
+                Some(PageAnswer::Page(Page { first, next, entries }))
+            }
+            FromNode::EntryTooLong { slot } if slot == from => Some(PageAnswer::EntryTooLong),
+            FromNode::Done { id: 0, result: Err(why) } => Some(PageAnswer::Denied(why)),
+            FromNode::Gone { first } if first > from => Some(PageAnswer::Gone { first }),
+            _ => None,
+        };
+        match self.wait_for_answer(question, Resend::Periodically, as_answer).await? {
+            PageAnswer::Page(page) => {
+                self.due = Some(page.next);
+                Ok(Some(page))
+            }
+            PageAnswer::EntryTooLong => {
+                // The node has ended the subscription.
+                self.due = None;
+                Ok(None)
+            }
+            PageAnswer::Denied(why) => {
+                self.first_slot = Slot(0);
+                Err(self.broken(&why))
+            }
+            PageAnswer::Gone { first } => {
+                self.first_slot = first;
+                Err(self.broken(&gone(first)))
+            }
+        }
     }
 
     fn entry_too_long(&self, slot: Slot) -> LinkError {
@@ -443,72 +475,5 @@ impl Probe {
 
     fn broken(&self, why: &str) -> LinkError {
         LinkError::Broken(self.address.clone(), why.to_owned())
-    }
-
-    async fn ask<T>(
-        &mut self,
-        question: ToNode,
-        repeat: Option<Duration>,
-        is_answer: impl Fn(FromNode) -> Option<T>,
-    ) -> Result<T, LinkError> {
-        self.link.writer.enqueue(&question);
-        self.wait_for_answer(question, repeat, is_answer).await
-    }
-
-    /// Flushes the connection and waits for the answer to `question`. The timeout restarts whenever
-    /// a part of a long message arrives.
-    ///
-    /// The question is resent after `repeat` without progress. Resubscribing would duplicate all
-    /// pages in flight, so a subscription is preceded by a status query, as a barrier. A page is
-    /// lost if it has not arrived before the answer to that query.
-    async fn wait_for_answer<T>(
-        &mut self,
-        question: ToNode,
-        repeat: Option<Duration>,
-        is_answer: impl Fn(FromNode) -> Option<T>,
-    ) -> Result<T, LinkError> {
-        let repeat = repeat.map_or(self.timeout, |repeat| repeat.max(self.link.round_trip * 2));
-        let start = Instant::now();
-        let (mut asked_at, mut barrier) = (start, None);
-        loop {
-            let progress_at = self.link.reader.part_at().max(start);
-            let (waited, quiet) = (progress_at.elapsed(), progress_at.max(asked_at).elapsed());
-            if waited >= self.timeout {
-                let why = "no answer in time".to_owned();
-                return Err(LinkError::Unreachable(self.address.clone(), why));
-            }
-            if quiet >= repeat {
-                asked_at = Instant::now();
-                if matches!(question, ToNode::Subscribe { .. } | ToNode::SubscribeRaw { .. }) {
-                    self.asked += 1;
-                    self.link
-                        .writer
-                        .enqueue(&ToNode::Status { id: *barrier.get_or_insert(self.asked) });
-                } else {
-                    self.link.writer.enqueue(&question);
-                }
-                continue;
-            }
-            let Link { reader, writer, .. } = &mut self.link;
-            let receiving = async {
-                writer.flush().await?;
-                reader.next().await
-            };
-            let Ok(message) =
-                time::timeout((self.timeout - waited).min(repeat - quiet), receiving).await
-            else {
-                continue;
-            };
-            let message = message?;
-            if let FromNode::Members { result: Ok(log), .. } = &message {
-                self.log = Some(log.clone());
-            }
-            if matches!(message, FromNode::Status { id, .. } if barrier == Some(id)) {
-                (asked_at, barrier) = (Instant::now(), None);
-                self.link.writer.enqueue(&question);
-            } else if let Some(answer) = is_answer(message) {
-                return Ok(answer);
-            }
-        }
     }
 }

@@ -2,6 +2,7 @@
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "they serve `clock` and `status`"))]
 
+use super::exchange::Resend;
 use super::{LinkError, Probe};
 use crate::wire::client::{ClockStatus, FromNode, ToNode};
 use crate::wire::protocol::REPORTS;
@@ -13,9 +14,8 @@ impl Probe {
         if self.link.protocol() < REPORTS {
             return Ok(None);
         }
-        self.asked += 1;
-        let asked = self.asked;
-        self.ask(ToNode::Clocks { id: asked }, Some(self.timeout / 10), |answer| {
+        let asked = self.next_id();
+        self.ask(ToNode::Clocks { id: asked }, Resend::Periodically, |answer| {
             let FromNode::Clocks { id, status } = answer else { return None };
             (id == asked).then_some(status)
         })
@@ -24,9 +24,8 @@ impl Probe {
 
     /// Asks the leader to propose that log time is set back. The inner error is its refusal.
     pub(crate) async fn set_time_back(&mut self) -> Result<Result<(), String>, LinkError> {
-        self.asked += 1;
-        let asked = self.asked;
-        self.ask(ToNode::SetTimeBack { id: asked }, None, |answer| {
+        let asked = self.next_id();
+        self.ask(ToNode::SetTimeBack { id: asked }, Resend::Never, |answer| {
             let FromNode::Done { id, result } = answer else { return None };
             (id == asked).then_some(result)
         })

@@ -28,9 +28,17 @@ pub(crate) struct Download {
     entry: Option<Slot>,
     /// The time for which the node may be silent before the first part.
     first_timeout: Duration,
-    /// The length of the value and that of a part, once the first part has arrived.
-    lengths: Option<(u64, u64)>,
+    /// The lengths, once the first part has arrived.
+    lengths: Option<Lengths>,
     received: u64,
+}
+
+/// The lengths of a value and of its parts, in bytes.
+#[derive(Clone, Copy, Debug)]
+struct Lengths {
+    total: u64,
+    /// The length of each part except the last.
+    part: u64,
 }
 
 impl Download {
@@ -42,7 +50,7 @@ impl Download {
 
     /// The length of the value, or 0 before the first part.
     pub(crate) fn total(&self) -> u64 {
-        self.lengths.map_or(0, |(total, _)| total)
+        self.lengths.map_or(0, |lengths| lengths.total)
     }
 
     pub(crate) fn is_complete(&self) -> bool {
@@ -64,28 +72,30 @@ impl Probe {
         if self.link.protocol() < BACKUP {
             return Err(self.broken("an earlier release gives no snapshots"));
         }
-        let (total, part_bytes) = download.lengths.unwrap_or((1, 1));
+        // The first part is requested alone, because the offsets of the others depend on it.
+        let lengths = download.lengths.unwrap_or(Lengths { total: 1, part: 1 });
         let timeout = if download.received == 0 { download.first_timeout } else { self.timeout };
-        let offsets = (download.received..total).step_by(part_bytes as usize);
-        let first = self.asked + 1;
+        let offsets = (download.received..lengths.total).step_by(lengths.part as usize);
+        let first = self.last_id + 1;
         for from in offsets.take(BATCH_PARTS as usize) {
-            self.asked += 1;
-            let id = self.asked;
+            let id = self.next_id();
             self.link.writer.enqueue(&match download.entry {
                 Some(slot) => ToNode::Entry { id, slot, from },
                 None => ToNode::Snapshot { id, from },
             });
         }
-        self.asked += 1;
-        let (barrier, mut parts) = (self.asked, Vec::new());
+        let barrier = self.next_id();
+        let mut parts = Vec::new();
         for id in first..barrier {
             let SnapshotPart { total, bytes } = match self.part(id, barrier, timeout).await? {
                 Ok(part) => part,
                 Err(why) => return Ok(Err(why)),
             };
             let length = bytes.len() as u64;
-            let (total, part_bytes) = *download.lengths.get_or_insert((total, length));
-            if length == 0 || length != part_bytes.min(total - download.received) {
+            let lengths = *download.lengths.get_or_insert(Lengths { total, part: length });
+            // An empty part means that the node's snapshot has failed. A part of another length
+            // would not end at the offset of the next request.
+            if length == 0 || length != lengths.part.min(lengths.total - download.received) {
                 return Err(self.broken("the node has not sent all of its data"));
             }
             download.received += length;
@@ -137,16 +147,13 @@ impl Probe {
         loop {
             let progress_at = self.link.reader.part_at().max(start);
             let silent_at = progress_at.max(message_at) + timeout;
+            // Pings extend the wait, but a node that only pings must not hold the client for ever.
             let deadline = silent_at.min(progress_at + timeout * BUSY_TIMEOUTS);
             if deadline <= Instant::now() {
                 let why = format!("no snapshot or entry within {} s", start.elapsed().as_secs());
                 return Err(LinkError::Unreachable(self.address.clone(), why));
             }
-            let receiving = async {
-                self.link.writer.flush().await?;
-                self.link.reader.next().await
-            };
-            let Ok(message) = time::timeout_at(deadline, receiving).await else { continue };
+            let Ok(message) = time::timeout_at(deadline, self.receive()).await else { continue };
             message_at = Instant::now();
             match message? {
                 FromNode::Snapshot { id, result } if id == wanted => return Ok(result),

@@ -1,6 +1,7 @@
 //! Reads and changes the retention of history, over one connection to the leader.
 
 use super::Probe;
+use super::exchange::Resend;
 use crate::client::LinkError;
 use crate::paxos::{Retain, Slot};
 use crate::wire::client::{FromNode, NoChange, ToNode};
@@ -27,13 +28,13 @@ impl Probe {
             );
             return Ok(Err(NoChange { why, passes: false }));
         }
+        // The link drops a message that the node cannot decode, which would end in a timeout.
         if order.as_ref().is_some_and(|order| !order.is_known_to(self.link.protocol())) {
             let why = format!("no cut waits: node {} runs release 0.4.0", self.link.node.0);
             return Ok(Err(NoChange { why, passes: false }));
         }
-        self.asked += 1;
-        let asked = self.asked;
-        self.ask(ToNode::Retention { id: asked, order, is_preview }, None, |answer| {
+        let asked = self.next_id();
+        self.ask(ToNode::Retention { id: asked, order, is_preview }, Resend::Never, |answer| {
             let FromNode::Retention { id, result } = answer else { return None };
             (id == asked).then_some(result)
         })
@@ -46,9 +47,8 @@ impl Probe {
         if self.link.protocol() < TIME_CHECKS {
             return Ok(None);
         }
-        self.asked += 1;
-        let asked = self.asked;
-        self.ask(ToNode::RetentionHold { id: asked }, Some(self.timeout / 10), |answer| {
+        let asked = self.next_id();
+        self.ask(ToNode::RetentionHold { id: asked }, Resend::Periodically, |answer| {
             let FromNode::RetentionHold { id, hold } = answer else { return None };
             (id == asked).then_some(hold)
         })
