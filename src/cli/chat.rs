@@ -29,6 +29,7 @@ use crate::net::tls;
 use crate::paxos::Slot;
 use crate::services::all::Refusal;
 use crate::services::chat::Message;
+use crate::tools::blocking::Blocking;
 use crate::tools::local::{driver, tied};
 use awaited::Awaited;
 use lines::{Delivery, Format};
@@ -135,7 +136,7 @@ pub(super) fn run(mut args: ChatArgs) -> Result<(), Failure> {
     }
     let is_person = io::stdin().is_terminal() && io::stdout().is_terminal();
     let runtime = super::runtime()?;
-    let done = runtime.block_on(async {
+    let done = runtime.wait_for(async {
         if let Some(count) = args.batch.count() {
             return batch::run(&args, count, &cluster).await;
         }

@@ -4,6 +4,8 @@
 pub mod audit;
 pub mod backup;
 #[cfg(feature = "cli")]
+pub(crate) mod blocking;
+#[cfg(feature = "cli")]
 pub(crate) mod certs;
 #[cfg(feature = "cli")]
 pub(crate) mod cluster_file;

@@ -29,6 +29,7 @@ use crate::apps::web::site;
 use crate::net::http;
 use crate::node::trace::{Line, Written};
 use crate::paxos::{NodeId, Slot};
+use crate::tools::blocking::Blocking;
 use crate::tools::load::storm::Storm;
 use crate::tools::local::{self, LocalCluster};
 use crate::wire::client::Order;
@@ -152,7 +153,7 @@ fn serve(
     let address = listener.local_addr()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     thread::Builder::new().name("site".to_owned()).spawn(move || {
-        let served = runtime.block_on(async {
+        let served = runtime.wait_for(async {
             let listener = tokio::net::TcpListener::from_std(listener)?;
             let routes = live::routes(Arc::clone(&feed));
             let on_tab = move |tab: site::Tab, headers| {

@@ -18,6 +18,7 @@ use crate::services::table::ServiceSpec;
 use crate::storage::wal;
 use crate::text::{self, terminal::harmless};
 use crate::tools::backup::{self, Erased, Fetched, Reader, Stores, StoresError, stream};
+use crate::tools::blocking::Blocking;
 
 /// Back up a cluster to a file.
 ///
@@ -126,7 +127,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
     let start = Instant::now();
     let (fetched, erased) =
-        crate::cli::runtime()?.block_on(fetch(&cluster, target, args.erase_hidden))?;
+        crate::cli::runtime()?.wait_for(fetch(&cluster, target, args.erase_hidden))?;
     report(
         target,
         &format!(

@@ -10,6 +10,7 @@ use crate::client::Probe;
 use crate::client::admin::{self, wait_for_leader};
 use crate::cluster::Cluster;
 use crate::text;
+use crate::tools::blocking::Blocking;
 use crate::wire::clocks::{ClockStatus, WRONG_MS, span};
 
 /// The maximum time to wait for the reports of a majority, and for the command to be applied.
@@ -44,7 +45,7 @@ pub(crate) struct ClockArgs {
 
 pub(crate) fn run(args: &ClockArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    crate::cli::runtime()?.block_on(async {
+    crate::cli::runtime()?.wait_for(async {
         match execute(&cluster, args.set_back).await {
             Ok(text) => crate::cli::write_line(&text),
             Err(failure) => Err(unanswered::diagnosed(&cluster, failure).await),

@@ -9,6 +9,7 @@ use crate::cli::node::member;
 use crate::client::Probe;
 use crate::client::admin::{self, wait_for_leader};
 use crate::cluster::Cluster;
+use crate::tools::blocking::Blocking;
 use crate::wire::client::NodeStatus;
 
 /// Transfer the leadership to another member.
@@ -35,7 +36,7 @@ pub(crate) struct HandoverArgs {
 
 pub(crate) fn run(args: &HandoverArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    crate::cli::runtime()?.block_on(async {
+    crate::cli::runtime()?.wait_for(async {
         match transfer_leadership(&cluster, args.to).await {
             Ok(line) => crate::cli::write_line(&line),
             Err(failure) => Err(unanswered::diagnosed(&cluster, failure).await),

@@ -11,6 +11,7 @@ use crate::cli::common::unanswered;
 use crate::client::{Present, admin};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::Members;
+use crate::tools::blocking::Blocking;
 use crate::tools::cluster_file;
 
 /// Show the current members of a cluster, and update its cluster file.
@@ -45,8 +46,8 @@ pub(crate) struct MembersArgs {
 pub(crate) fn run(args: &MembersArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
     let runtime = crate::cli::runtime()?;
-    let mut present = runtime.block_on(admin::discover(&cluster)).map_err(unanswered::by_link)?;
-    let silent = runtime.block_on(admin::update_addresses(&mut present));
+    let mut present = runtime.wait_for(admin::discover(&cluster)).map_err(unanswered::by_link)?;
+    let silent = runtime.wait_for(admin::update_addresses(&mut present));
     let (members, answered) =
         (present.cluster.nodes.len(), present.cluster.nodes.len() - silent.len());
     let failure = (answered < present.cluster.quorum()).then(|| {

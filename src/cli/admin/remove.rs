@@ -13,6 +13,7 @@ use crate::cli::write_line;
 use crate::client::admin;
 use crate::cluster::Cluster;
 use crate::paxos::{Ballot, Change, Members, NodeId, Slot};
+use crate::tools::blocking::Blocking;
 
 /// Remove a member from a cluster permanently.
 ///
@@ -52,7 +53,7 @@ pub(crate) fn run(args: &RemoveArgs, matches: &ArgMatches) -> Result<(), Failure
         let line = "nothing has changed. To name a member, type `indelible remove ID`";
         return Err(Failure::new(Status::Failed, line));
     }
-    crate::cli::runtime()?.block_on(remove(&cluster, NodeId(args.id)))
+    crate::cli::runtime()?.wait_for(remove(&cluster, NodeId(args.id)))
 }
 
 async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {

@@ -12,6 +12,7 @@ use crate::client::{LinkError, Probe, admin};
 use crate::cluster::Cluster;
 use crate::paxos::{Retain, RetentionPolicy, Slot};
 use crate::text::terminal::harmless;
+use crate::tools::blocking::Blocking;
 use crate::wire::client::NoChange;
 use crate::wire::clocks::span;
 use crate::wire::reason::Reason;
@@ -102,7 +103,7 @@ impl RetentionArgs {
 
 pub(crate) fn run(args: &RetentionArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    crate::cli::runtime()?.block_on(async {
+    crate::cli::runtime()?.wait_for(async {
         match retain(&cluster, args.order()).await {
             Ok(kept) => write_line(&describe(&kept)),
             Err(failure) => Err(unanswered::diagnosed(&cluster, failure).await),

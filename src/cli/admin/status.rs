@@ -13,6 +13,7 @@ use crate::client::admin::{self, MemberReport};
 use crate::cluster::{Cluster, Member};
 use crate::net::tls::{NOTICE, date};
 use crate::paxos::Slot;
+use crate::tools::blocking::Blocking;
 use crate::wire::client::{NodeStatus, Role};
 use crate::wire::introduction::{Connections, Introduction, ServiceVersions};
 
@@ -63,7 +64,7 @@ pub(crate) struct StatusArgs {
 pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
     let (cluster, reports) =
-        crate::cli::runtime()?.block_on(admin::reports(&cluster, *args.timeout));
+        crate::cli::runtime()?.wait_for(admin::reports(&cluster, *args.timeout));
     let is_voter = |report: &&MemberReport| cluster.member(report.member.id).is_some();
     let answers: Vec<&NodeStatus> =
         reports.iter().filter(is_voter).filter_map(|report| report.status.as_ref().ok()).collect();

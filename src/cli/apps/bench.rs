@@ -13,6 +13,7 @@ use crate::cli::common::remote::RemoteArgs;
 use crate::client::{self, Client, IN_FLIGHT_MAX, Options};
 use crate::cluster::{ALL, Cluster, MEMBERS_MAX, Service};
 use crate::net::tls;
+use crate::tools::blocking::Blocking;
 use crate::tools::load::{Amount, Load, Tally, Work};
 use crate::tools::local::{self, LocalCluster};
 
@@ -84,7 +85,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
         let line = "--depth is for messages: a client must have its lock before it releases it";
         return Err(Failure::new(Status::Usage, line));
     }
-    let tally = crate::cli::runtime()?.block_on(async {
+    let tally = crate::cli::runtime()?.wait_for(async {
         match args.local {
             Some(nodes) => measure_here(nodes, args).await,
             None => measure(&args.cluster.cluster_of(args.service())?, args).await,

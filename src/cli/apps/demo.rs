@@ -10,6 +10,7 @@ use super::program;
 use crate::apps::demo::{self, kill, live, locks, lost_disk, polls, views};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::volume;
+use crate::tools::blocking::Blocking;
 
 /// Watch servers fail and recover on this machine.
 #[derive(clap::Args, Clone, Debug)]
@@ -173,7 +174,7 @@ pub(crate) fn run(args: DemoArgs) -> Result<(), Failure> {
     }
     let (runtime, program) = (crate::cli::runtime()?, program()?);
     let tasks = tokio::task::LocalSet::new();
-    runtime.block_on(tasks.run_until(play(args.play, program))).map_err(|error| match error {
+    runtime.wait_for(tasks.run_until(play(args.play, program))).map_err(|error| match error {
         demo::Error::Rig(error) => Failure::from(error),
         demo::Error::System(error) => Failure::system(&error),
         demo::Error::Refuted(_) => Failure::new(Status::Internal, error),

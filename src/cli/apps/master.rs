@@ -10,6 +10,7 @@ use super::program;
 use crate::apps::master;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::{logging, volume};
+use crate::tools::blocking::Blocking;
 
 /// Drive a test cluster on this machine by commands on standard input.
 ///
@@ -53,7 +54,7 @@ pub(crate) fn run(args: MasterArgs, log: String) -> Result<(), Failure> {
         logging::print(&format!("indelible: warning: {warning}"));
     }
     let options = master::Options { data: args.data, keep: args.keep, program: program()?, log };
-    let done = crate::cli::runtime()?.block_on(master::run_with(&options, is_verbose));
+    let done = crate::cli::runtime()?.wait_for(master::run_with(&options, is_verbose));
     done.map_err(|error| match error {
         master::Error::Rig(error) => Failure::from(error),
         master::Error::System(error) if error.kind() == io::ErrorKind::InvalidData => {

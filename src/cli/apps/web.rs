@@ -22,6 +22,7 @@ use crate::net::limits::raise_file_limit;
 use crate::net::tls::{self, Mode, Tls};
 use crate::server::monitoring::systemd;
 use crate::services::table::{self, ServiceSpec};
+use crate::tools::blocking::Blocking;
 pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
 
 /// Serve the chat room to browsers, and the HTTP API to programs.
@@ -87,7 +88,7 @@ pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
     if let Some(clusters) = &behind_page {
         args.page.check_service(clusters.chat.runs_all())?;
     }
-    crate::cli::runtime()?.block_on(async {
+    crate::cli::runtime()?.wait_for(async {
         let interrupted = ended_by(&[Signal::INT, Signal::TERM])?;
         let certificates: Vec<Tls> =
             clusters.iter().filter_map(|it| tls::installed(&it.identity())).collect();

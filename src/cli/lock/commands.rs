@@ -17,6 +17,7 @@ use crate::paxos::{ClientId, Slot};
 use crate::services::lock::client::{Error, LockClient};
 use crate::services::lock::{Answer, Ask, By, Hold, Question, Said, names};
 use crate::text::terminal::harmless;
+use crate::tools::blocking::Blocking;
 
 /// Release a lock that `lock` without a command has taken.
 ///
@@ -291,8 +292,8 @@ fn with_session(
 ) -> Result<(), Failure> {
     let cluster = args.cluster()?;
     let runtime = crate::cli::runtime()?;
-    let done = runtime.block_on(async { run(args.open(&cluster)?, args.output()).await });
-    let done = done.map_err(|failure| runtime.block_on(diagnosed(&cluster, failure)));
+    let done = runtime.wait_for(async { run(args.open(&cluster)?, args.output()).await });
+    let done = done.map_err(|failure| runtime.wait_for(diagnosed(&cluster, failure)));
     runtime.shutdown_background();
     done
 }

@@ -37,6 +37,7 @@ use crate::cluster::{Cluster, Service};
 use crate::paxos::{NodeId, Slot};
 use crate::services::lock::client::{Error, LockClient, Outcome, Terms, Want};
 use crate::services::lock::{Ask, ServiceMessage, names};
+use crate::tools::blocking::Blocking;
 use crate::wire::service_tag;
 
 pub(super) use commands::{
@@ -276,13 +277,13 @@ pub(super) fn run(args: LockArgs) -> Result<(), Failure> {
         return front::run();
     }
     let runtime = super::runtime()?;
-    let done = runtime.block_on(async {
+    let done = runtime.wait_for(async {
         if let Some(script) = &args.script {
             return script::run(&args.session, &cluster, script).await;
         }
         hold(&args, &cluster, front).await
     });
-    let done = done.map_err(|failure| runtime.block_on(unanswered::diagnosed(&cluster, failure)));
+    let done = done.map_err(|failure| runtime.wait_for(unanswered::diagnosed(&cluster, failure)));
     runtime.shutdown_background();
     done
 }

@@ -16,6 +16,7 @@ use crate::paxos::{Change, Incarnation, MemberEntry, NodeId, Slot};
 use crate::server::membership::joining::callback;
 use crate::server::{self, Newcomer};
 use crate::storage::wal::Store;
+use crate::tools::blocking::Blocking;
 
 /// Add a member to a running cluster, and run it.
 ///
@@ -71,7 +72,7 @@ pub(crate) fn run(args: JoinArgs) -> Result<(), Failure> {
             return Err(Failure::new(Status::Usage, line));
         };
         let newcomer = Newcomer { node, address, is_witness: args.witness };
-        crate::cli::runtime()?.block_on(async {
+        crate::cli::runtime()?.wait_for(async {
             // Check first, so that a member that cannot run is never added as a learner.
             let listener = args.run.preflight(&own, &newcomer.address).await?;
             let present = check(&cluster, &newcomer).await?;

@@ -25,6 +25,7 @@ use crate::paxos::NodeId;
 use crate::server::transport::listener;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::wal::{Identity, Options, Store};
+use crate::tools::blocking::Blocking;
 use crate::tools::local::process::{Output, Process};
 
 /// Run a whole cluster on this machine.
@@ -102,7 +103,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
-    crate::cli::runtime()?.block_on(async {
+    crate::cli::runtime()?.wait_for(async {
         let file = args.dir.join("cluster.toml");
         let is_new = !file.exists();
         let cluster = if is_new { describe(args)? } else { reopen(args, &file)? };

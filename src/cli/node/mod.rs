@@ -32,6 +32,7 @@ use crate::server::{self, Meter, Server};
 use crate::services::poll::supervisor;
 use crate::services::table;
 use crate::storage::wal::{CommitMode, Identity, Options, Store};
+use crate::tools::blocking::Blocking;
 use crate::tools::local::tied;
 use crate::wire::reason::Reason;
 use faults::FaultArgs;
@@ -387,7 +388,7 @@ pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result
         .listen(args.listen)
         .dns_timeout(DNS_TIMEOUT)
         .tls(tls.clone());
-    runtime.block_on(async {
+    runtime.wait_for(async {
         if let Some(tls) = tls {
             signals::on_hangup(move || tls.renew()).map_err(|error| Failure::system(&error))?;
         }

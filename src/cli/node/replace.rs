@@ -20,6 +20,7 @@ use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::NodeId;
 use crate::server::membership::replacement;
 use crate::storage::wal::Store;
+use crate::tools::blocking::Blocking;
 
 /// Maximum wait for a member to report its status or the current members.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -76,7 +77,7 @@ pub(crate) fn run(args: ReplaceArgs) -> Result<(), Failure> {
     }
     let runtime = crate::cli::runtime()?;
     // The members may have changed since the cluster file was written.
-    let present = runtime.block_on(async { Present::ask(&cluster, ASK_TIMEOUT).await });
+    let present = runtime.wait_for(async { Present::ask(&cluster, ASK_TIMEOUT).await });
     check_voter(&present, args.id)?;
     let (others, needed) = (present.cluster.nodes.len() - 1, present.cluster.quorum());
     if others < needed {
@@ -95,14 +96,14 @@ pub(crate) fn run(args: ReplaceArgs) -> Result<(), Failure> {
         && (!Store::exists(&args.store) || Store::founding_identity(&args.store).is_some())
     {
         let address = args.run.address.as_ref().unwrap_or(&member.address);
-        runtime.block_on(async { args.run.preflight(&own, address).await.map(drop) })?;
-        if io::stdin().is_terminal() && runtime.block_on(answers(&present.cluster, member)) {
+        runtime.wait_for(async { args.run.preflight(&own, address).await.map(drop) })?;
+        if io::stdin().is_terminal() && runtime.wait_for(answers(&present.cluster, member)) {
             confirm(member)?;
         }
     }
     let check = |replica: &Probe| check_service(&cluster, replica);
     let made = replacement::format_checked(&args.store, &cluster, node, options, check);
-    let made = runtime.block_on(made)?;
+    let made = runtime.wait_for(made)?;
     drop(runtime);
     serve(&own, Some(made), args.run)
 }

@@ -30,6 +30,7 @@ use crate::services::poll::client::{
 };
 use crate::services::poll::{Office, PollId, Row, Told};
 use crate::text::terminal::harmless;
+use crate::tools::blocking::Blocking;
 
 /// Join under a name, answer polls, and keep the results in a file.
 ///
@@ -80,7 +81,7 @@ pub(super) fn run(args: &ClientArgs) -> Result<(), Failure> {
     let (cluster, terms) = (args.session.cluster()?, args.session.terms()?);
     let results = Results::open(&args.results)?;
     let runtime = crate::cli::runtime()?;
-    let done = runtime.block_on(async {
+    let done = runtime.wait_for(async {
         let mut voter = Voter::new(args, cluster, terms, results);
         tokio::select! {
             done = voter.run() => done,

@@ -23,6 +23,7 @@ use super::lock::SESSION;
 use crate::cluster::{Cluster, Service};
 use crate::services::poll::client::{Error, PollClient, Terms};
 use crate::text::terminal::harmless;
+use crate::tools::blocking::Blocking;
 
 /// Open a poll, answer polls, and show results.
 ///
@@ -100,7 +101,7 @@ impl SessionArgs {
     ) -> Result<(), Failure> {
         let (cluster, terms) = (self.cluster()?, self.terms()?);
         let runtime = super::runtime()?;
-        let done = runtime.block_on(async {
+        let done = runtime.wait_for(async {
             let poll_client = PollClient::open(&cluster, terms);
             let done = run(&poll_client).await;
             match done {

@@ -24,6 +24,7 @@ use tokio::runtime::Runtime;
 
 use crate::client::{LinkError, Present};
 use crate::cluster::Cluster;
+use crate::tools::blocking::Blocking;
 use source::{File, Live, Source};
 
 #[cfg(test)]
@@ -70,18 +71,18 @@ pub(crate) fn verify(
         let file = File::open(path).map_err(|error| Error::Open { path: path.clone(), error })?;
         sources.push(Source::File(file));
     }
-    let cluster = cluster.map(|cluster| runtime.block_on(Present::ask(cluster, timeout)).cluster);
+    let cluster = cluster.map(|cluster| runtime.wait_for(Present::ask(cluster, timeout)).cluster);
     if let Some(cluster) = &cluster {
-        if runtime.block_on(states::is_needed(cluster, timeout)) {
+        if runtime.wait_for(states::is_needed(cluster, timeout)) {
             if !files.is_empty() {
                 return Err(Error::FilesBesideStates);
             }
-            let (states, incomplete) = runtime.block_on(states::compare(cluster, timeout));
+            let (states, incomplete) = runtime.wait_for(states::compare(cluster, timeout));
             let verdict = states::verdict(&states);
             return Ok((Found::States(states, verdict), incomplete));
         }
         let dial = |member| Live::dial(runtime, member, cluster, timeout);
-        let live = runtime.block_on(join_all(cluster.nodes.iter().map(dial)));
+        let live = runtime.wait_for(join_all(cluster.nodes.iter().map(dial)));
         let live = live.into_iter().filter(|live| !live.is_witness());
         sources.extend(live.map(|live| Source::Live(Box::new(live))));
     }

@@ -14,6 +14,7 @@ use crate::paxos::Slot;
 use crate::services::chat::LOGGED_BYTES_MAX;
 use crate::services::table;
 use crate::text::{ReadError, Reader};
+use crate::tools::blocking::Blocking;
 use crate::wire::client::{Entry, Role};
 
 /// A log to compare.
@@ -174,7 +175,7 @@ impl<'a> Live<'a> {
             if self.next >= self.end {
                 return Ok(false);
             }
-            let page = self.runtime.block_on(self.fetch())?;
+            let page = self.runtime.wait_for(self.fetch())?;
             self.next = page.next;
             self.page = page.entries.into_iter();
         }
