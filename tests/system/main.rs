@@ -35,7 +35,7 @@ use std::process::{Command, ExitCode};
 
 use libtest_mimic::{Arguments, Trial};
 
-use crate::support::{need, processes, scale};
+use crate::support::{durations, need, processes, scale};
 
 /// The main function of this binary as a child process.
 type Role = fn(&[String]) -> ExitCode;
@@ -86,9 +86,13 @@ fn main() -> ExitCode {
         tests.sort_by_key(start_order);
     }
     let conclusion = libtest_mimic::run(&arguments, tests);
-    if !arguments.list
-        && let Err(error) = report_skipped()
-    {
+    if arguments.list {
+        return conclusion.exit_code();
+    }
+    if !arguments.bench {
+        durations::print_slowest(scale::count(10, usize::MAX));
+    }
+    if let Err(error) = report_skipped() {
         eprintln!("cannot write the file in INDELIBLE_SKIPPED: {error}");
         return ExitCode::FAILURE;
     }

@@ -31,12 +31,14 @@ use rustix::process::Signal;
 use crate::support::need::Need;
 use crate::support::processes::Process;
 use crate::support::strace::{self, Call};
-use crate::support::{Child, PROGRAM, Run, TIMEOUT, TestCluster, command, history, test_if, until};
+use crate::support::{
+    Child, PROGRAM, Run, TIMEOUT, TestCluster, command, durations, history, test_if, until,
+};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let needs = &[Need::Program("strace")];
     vec![
-        Trial::test("storage::sync_order::the_strace_parser_works", || {
+        durations::test("storage::sync_order::the_strace_parser_works", || {
             strace::self_test();
             Ok(())
         }),

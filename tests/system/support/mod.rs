@@ -9,6 +9,7 @@ pub(crate) mod authority;
 pub(crate) mod browser;
 pub(crate) mod checkers;
 mod cluster;
+pub(crate) mod durations;
 pub(crate) mod faults;
 pub(crate) mod final_checks;
 pub(crate) mod gateway;

@@ -12,7 +12,7 @@ use std::sync::{LazyLock, Mutex};
 use libtest_mimic::{Completion, Failed, Trial};
 
 use super::released::{self, Release};
-use super::{Run, command, scale};
+use super::{Run, command, durations, scale};
 
 /// Flags for Chromium. The resolver rule restricts the browser to the loopback address. File access
 /// lets a test page inspect the page under test.
@@ -153,10 +153,11 @@ pub(crate) fn test(
     runner: impl FnOnce() -> Result<(), Failed> + Send + 'static,
 ) -> Trial {
     let needs = needs.to_vec();
-    Trial::ignorable_test(name, move || {
+    let name = name.to_owned();
+    Trial::ignorable_test(name.clone(), move || {
         let all = std::env::var_os("INDELIBLE_TESTS").is_some_and(|tests| tests == "all");
         let Some(need) = reason_to_skip(&needs, all)? else {
-            return runner().map(|()| Completion::Completed);
+            return durations::record(name, runner).map(|()| Completion::Completed);
         };
         SKIPPED.lock().expect("no holder panics").push(need);
         Ok(Completion::ignored_with(format!("needs {}", need.description())))
@@ -199,11 +200,11 @@ fn on_path(program: &str) -> bool {
 pub(crate) fn tests() -> Vec<Trial> {
     const ABSENT: Need = Need::Program("no-such-program");
     vec![
-        Trial::test("support::need::a_missing_tool_is_noticed", || {
+        durations::test("support::need::a_missing_tool_is_noticed", || {
             assert!(Need::Program("sh").is_met() && !ABSENT.is_met());
             Ok(())
         }),
-        Trial::test("support::need::a_skip_is_a_failure_where_all_is_asked", || {
+        durations::test("support::need::a_skip_is_a_failure_where_all_is_asked", || {
             let present = Need::Program("sh");
             let unbuilt = Release { program: "/no/such/program", ..*released::newest() };
             let optional = Need::Released(Box::leak(Box::new(unbuilt)));
@@ -213,7 +214,7 @@ pub(crate) fn tests() -> Vec<Trial> {
             assert_eq!(reason_to_skip(&[optional], true)?, Some(optional));
             Ok(())
         }),
-        Trial::test("support::need::skips_are_counted_by_reason", || {
+        durations::test("support::need::skips_are_counted_by_reason", || {
             let expected = "skipped tests: 3
    2 need root (run the tests as root)
    1 needs xz (on Debian, run `.ci/deps` as root)

@@ -15,6 +15,8 @@ use std::time::Duration;
 
 use libtest_mimic::{Failed, Measurement, Trial};
 
+use super::durations;
+
 /// Returns `quick` by default, and `full` at the levels full and soak.
 pub(crate) fn count<T>(quick: T, full: T) -> T {
     if is_full() { full } else { quick }
@@ -154,7 +156,7 @@ pub(crate) fn benchmark(
     measure: impl FnOnce() -> Result<(Duration, Duration), Failed> + Send + 'static,
 ) -> Trial {
     Trial::bench(name, move |is_test| {
-        let (took, goal) = measure()?;
+        let (took, goal) = durations::record(name.to_owned(), measure)?;
         if !is_test {
             report(name, took, goal);
         }

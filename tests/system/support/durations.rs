@@ -1,0 +1,44 @@
+//! The durations of the tests, which the run prints at its end.
+
+use std::cmp::Reverse;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use libtest_mimic::{Failed, Trial};
+
+/// A test that has returned.
+struct Finished {
+    name: String,
+    took: Duration,
+}
+
+static FINISHED: Mutex<Vec<Finished>> = Mutex::new(Vec::new());
+
+/// Returns a test without requirements, whose duration is recorded.
+pub(crate) fn test(
+    name: impl Into<String>,
+    runner: impl FnOnce() -> Result<(), Failed> + Send + 'static,
+) -> Trial {
+    let name = name.into();
+    Trial::test(name.clone(), move || record(name, runner))
+}
+
+/// Runs the body of the test with this name, and records its duration.
+pub(super) fn record<T>(name: String, body: impl FnOnce() -> T) -> T {
+    let start = Instant::now();
+    let outcome = body();
+    let took = start.elapsed();
+    FINISHED.lock().expect("no holder panics").push(Finished { name, took });
+    outcome
+}
+
+/// Prints the durations of up to `limit` tests, the slowest first.
+pub(crate) fn print_slowest(limit: usize) {
+    let mut finished = FINISHED.lock().expect("no holder panics");
+    finished.sort_by_key(|test| Reverse(test.took));
+    let total: Duration = finished.iter().map(|test| test.took).sum();
+    eprintln!("{:>7.1} s in all, the slowest tests first:", total.as_secs_f64());
+    for test in finished.iter().take(limit) {
+        eprintln!("{:>7.1} s {}", test.took.as_secs_f64(), test.name);
+    }
+}
