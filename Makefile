@@ -17,8 +17,8 @@ VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := indelible-$(VERSION)
 RELEASES := tests/released/releases.txt
 
-.PHONY: build run demo test all-tests test-build seeds cases lint lint-scripts tools quick check \
-	licenses soak sim api-schema bench-api bench-room bench-retention bench-topics \
+.PHONY: build run demo test all-tests test-build test-subject seeds cases lint lint-scripts tools \
+	quick check licenses soak sim api-schema bench-api bench-room bench-retention bench-topics \
 	sabotage bench bench-growth bench-transfer bench-state bench-waits bench-peers \
 	bench-check rivals man released released-all dist clean help
 
@@ -47,21 +47,45 @@ test: build
 	@$(MAKE) --no-print-directory --jobs=2 --keep-going --assume-old=build all-tests seeds
 	@cat $(SKIPPED)
 
-TEST = MAKEFLAGS= INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) INDELIBLE_COUNTS=$(COUNTS) \
-	$(if $(filter quick,$(COUNTS)),PROPTEST_CASES=32 RUST_TEST_THREADS=4) $(CARGO) test --locked
+TEST_ENV = MAKEFLAGS= INDELIBLE_COUNTS=$(COUNTS) \
+	$(if $(filter quick,$(COUNTS)),PROPTEST_CASES=32 RUST_TEST_THREADS=4 NEXTEST_TEST_THREADS=4)
+TEST = $(TEST_ENV) INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) $(CARGO) test --locked
+# cargo-nextest prints the duration of each test. With the full counts, optimisation saves the unit
+# tests more time than it costs; assertions and overflow checks stay on.
+UNIT_TESTS = $(TEST_ENV) $(CARGO) $(if $(shell command -v cargo-nextest),nextest run,test) \
+	--locked --lib $(if $(filter full,$(COUNTS)),--config profile.dev.package.indelible.opt-level=1)
+OTHER_TESTS = $(TEST) --test '*' --examples
+
 ## Runs the tests of cargo: the first half of `make test`.
 all-tests: build
-	INDELIBLE_SKIPPED=$(SKIPPED) $(TEST) --no-fail-fast
+	status=0; \
+	$(UNIT_TESTS) --no-fail-fast || status=1; \
+	INDELIBLE_SKIPPED=$(SKIPPED) $(OTHER_TESTS) --no-fail-fast || status=1; \
+	$(TEST) --doc || status=1; \
+	exit $$status
+
+SUBJECT_FOLDER = $(firstword $(subst ::, ,$(SUBJECT)))
+IN_SRC = $(wildcard src/$(SUBJECT_FOLDER) src/$(SUBJECT_FOLDER).rs)
+IN_SYSTEM = $(wildcard tests/system/$(SUBJECT_FOLDER))
+## Runs the tests of one subject, without a release build: SUBJECT=node.
+# A subject is a module of src, a folder of tests/system, or a path such as node::transfer.
+test-subject:
+	$(if $(and $(SUBJECT),$(IN_SRC)$(IN_SYSTEM)),,$(error SUBJECT is "$(SUBJECT)"; expected a \
+		module of src or a folder of tests/system, such as node or backups))
+	$(TEST_ENV) $(CARGO) test --locked --no-fail-fast $(if $(IN_SRC),--lib) \
+		$(if $(IN_SYSTEM),--test system) -- $(SUBJECT)$(if $(findstring ::,$(SUBJECT)),,::)
 
 ## Builds the tests, and runs none.
 # `released` takes the program out of the folder in which the tests are built, so it comes first.
 test-build: | $(filter released released-all,$(MAKECMDGOALS))
-	$(TEST) --no-run
+	$(UNIT_TESTS) --no-run
+	$(OTHER_TESTS) --no-run
 
 ## Runs many seeds of the simulator: the second half of `make test`.
 # At the lowest priority, the simulator uses only the time in which the other tests wait.
+# `make soak` runs a million seeds, which begin with these.
 seeds: build
-	nice -n 19 $(BINARY) sim --count $(if $(filter full,$(COUNTS)),20000,1000)
+	nice -n 19 $(BINARY) sim --count $(if $(filter full,$(COUNTS)),2000,1000)
 	nice -n 19 $(BINARY) sim --wal --count $(if $(filter full,$(COUNTS)),5000,500)
 
 ## Runs every case of the master program in DIR, as the grader does.
