@@ -25,7 +25,9 @@ impl Pair {
         let idle = Transfers::new(CHUNK_BYTES, Timing::from_election(ELECTION_TICKS));
         let mut receiver = idle.clone();
         receiver.fetch_from(SOURCE, LocalState { reached: Slot(0), archive: Extent::default() }, 0);
-        let received = Archive::default();
+        let mut received = Archive::default();
+        // A new archive first looks for entries from before a restart.
+        assert!(!receiver.resume(&mut received, 0).expect("in memory"));
         Pair { source: idle, snapshot, entries, first_served: Slot(0), receiver, received }
     }
 
@@ -39,6 +41,7 @@ impl Pair {
             first_served: self.first_served,
             operations: 0,
         };
+        assert!(self.receiver.resume(&mut self.received, 0).expect("in memory"));
         let requests = self.receiver.requests(&self.received, &versions, 0);
         let serve = |(_, request)| self.source.serve(RECEIVER, &request, supply, 0);
         requests.into_iter().filter_map(serve).map(|(_, answer)| answer).collect()
