@@ -96,7 +96,6 @@ pub mod net;
 #[doc(hidden)]
 pub mod node;
 #[doc(hidden)]
-#[allow(unfulfilled_lint_expectations, reason = "clippy checks no docs of a hidden module")]
 pub mod paxos;
 pub mod rsm;
 pub mod server;
@@ -129,6 +128,8 @@ pub use rsm::{Archive, Context, StateMachine};
 pub use server::Server;
 #[doc(inline)]
 pub use wire::client::{Entry, NodeStatus, Role};
+#[doc(inline)]
+pub use wire::cluster_id::ClusterId;
 
 #[doc(hidden)]
 pub use crate::compat::root::*;

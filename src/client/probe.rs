@@ -24,6 +24,7 @@ use crate::cluster::{ALL, Cluster, Member};
 use crate::net::tls;
 use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Slot};
 use crate::wire::client::{FromNode, NoChange, NodeStatus, Order, Refusal, Role, ToNode};
+use crate::wire::cluster_id::Affiliation;
 use crate::wire::introduction::{self, Connections};
 use crate::wire::protocol::{CHANGING, HANDOVER, RETENTION, STATE_HASHES};
 use crate::wire::retention::gone;
@@ -219,6 +220,11 @@ impl Probe {
     pub(crate) fn service(&self) -> Option<&str> {
         let introduction = &self.link.introduction;
         introduction.members.is_some().then_some(&introduction.service)
+    }
+
+    /// Returns the node's evidence of its cluster.
+    pub(crate) fn affiliation(&self) -> Affiliation {
+        self.link.introduction.evidence()
     }
 
     /// Returns the digest of the backup from which the cluster was restored, if any.

@@ -114,4 +114,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             self.limits.evict(connected, &self.replica, &self.executor, &self.peers.versions);
         self.pending_inputs.extend(idle.into_iter().map(Input::Left));
     }
+
+    /// Makes an empty store wait for all members, because a node of another cluster has answered
+    /// for one of them. See [`strangers`](super::strangers).
+    pub(crate) fn require_confirmation(&mut self) {
+        self.replica.require_confirmation();
+    }
 }

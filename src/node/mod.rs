@@ -33,6 +33,11 @@
 //! | `disk_watch` | detection of a slow or hanging disk |
 //! | `peer_versions`, `last_contact`, `reports` | each peer's protocol, last message and report |
 //!
+//! | owned by the server or the simulator | subject |
+//! |---|---|
+//! | `cluster_id` | the agreement on the id of the cluster |
+//! | `strangers` | what nodes of another cluster mean for an empty store |
+//!
 //! | without state | subject |
 //! |---|---|
 //! | `event`, `node_message`, [`trace`] | inputs and outputs of a node |
@@ -46,6 +51,7 @@ mod admin;
 mod apply;
 mod clients;
 mod clocks;
+pub(crate) mod cluster_id;
 mod commits;
 mod compaction;
 mod deadlines;
@@ -68,6 +74,7 @@ pub(crate) mod snapshot_codec;
 mod snapshots;
 mod status;
 mod storage;
+pub(crate) mod strangers;
 mod time_checks;
 #[doc(hidden)]
 pub mod trace;

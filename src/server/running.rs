@@ -21,6 +21,7 @@ use super::event_loop::jobs::{Job, JobQueue};
 use super::event_loop::peers::Peers;
 use super::event_loop::snapshot_writer::SnapshotWriter;
 use super::event_loop::{self, EventLoop, LoopParts};
+use super::membership::cluster_id::{self, IdFile};
 use super::membership::{disowned, joining, leadership_transfer};
 use super::node_thread::NodeThread;
 use super::output::log_file::LogFile;
@@ -29,12 +30,14 @@ use super::output::slow_snapshots::SlowSnapshots;
 use super::output::trace_file::{self, TraceFile};
 use super::stats::recorder::StatsRecorder;
 use super::transport::address_book::AddressBook;
+use super::transport::affiliation::OwnStore;
 use super::transport::incoming::Identity;
 use super::{Error, LogFileError, Options, Server, Shared, disk_space, own_address, panicked};
 use crate::cluster::Cluster;
 use crate::node::{Node, StoredFiles};
 use crate::paxos::{Config, Timing, Wal};
 use crate::rsm::call::Call;
+use crate::wire::cluster_id::StoreOrigin;
 use crate::wire::introduction::Members;
 
 const LOG_TARGET: &str = "indelible::server";
@@ -61,9 +64,10 @@ pub(super) struct Running {
     log_writer: LogWriter,
     /// Receives the result of the event loop.
     loop_result: oneshot::Receiver<Result<(), NodeError>>,
-    /// False if the store had to recover at the start, so that peers may know an earlier one.
-    is_first_store: bool,
     election: Duration,
+    /// These two fields are dropped before `thread`, so that no write follows the store's unlock.
+    _id_agreement: Option<AbortOnDropHandle<()>>,
+    _id_file: Option<IdFile>,
     _vote_request: Option<AbortOnDropHandle<()>>,
     shared: Shared,
     thread: NodeThread,
@@ -106,7 +110,6 @@ impl Running {
         }
         let trace = open_trace(options, server.trace_at_once, &mut node)?;
         let log_file = open_log_file(options, &node)?;
-        let is_first_store = node.replica().state().is_fit();
         let recorder = StatsRecorder::start(meter.as_ref(), &mut node);
         tracing::info!(
             target: LOG_TARGET,
@@ -117,6 +120,11 @@ impl Running {
         );
 
         let book = open_book(cluster, &identity, &node).of_service(service);
+        let id_file = folder.clone().map(|folder| {
+            let (file, stored) = IdFile::open(folder, identity.incarnation);
+            book.affiliation.set_stored(stored);
+            file
+        });
         let book = Arc::new(book.with_tls(server.tls.clone()).restored_with(node.wal().restored()));
         let (jobs, peer_jobs, inbox) = event_loop::jobs::queue(meter.is_some());
         let snapshot_writer = start_snapshot_writer(jobs.clone())?;
@@ -176,6 +184,11 @@ impl Running {
             let asking = joining::ask_for_vote(shared.clone(), Cluster::clone(cluster));
             AbortOnDropHandle::new(tokio::spawn(asking))
         });
+        // A log without a folder would forget the id at a restart, so it takes no part.
+        let id_agreement = id_file.as_ref().map(|file| {
+            let settling = cluster_id::settle(shared.clone(), file.writer());
+            AbortOnDropHandle::new(tokio::spawn(settling))
+        });
         if let Some(meter) = meter {
             meter.watch_callers(&shared.limits, &shared.refusals);
         }
@@ -183,8 +196,9 @@ impl Running {
             accepting: Box::pin(accept_all(listener, shared.clone())),
             log_writer,
             loop_result,
-            is_first_store,
             election,
+            _id_agreement: id_agreement,
+            _id_file: id_file,
             _vote_request: vote_request,
             shared,
             thread,
@@ -199,15 +213,9 @@ impl Running {
         stop: impl Future<Output = ()>,
     ) -> Result<(), Error<WalError>> {
         let stop = leadership_transfer::then_hand_over(stop, &self.shared, self.election);
-        let outcome = accept_until_end(
-            self.accepting,
-            &self.shared,
-            self.is_first_store,
-            self.log_writer,
-            self.loop_result,
-            stop,
-        )
-        .await;
+        let outcome =
+            accept_until_end(self.accepting, &self.shared, self.log_writer, self.loop_result, stop)
+                .await;
         self.thread.join()?;
         outcome
     }
@@ -218,7 +226,6 @@ impl Running {
 async fn accept_until_end(
     accepting: BoxFuture<'static, ()>,
     shared: &Shared,
-    is_first_store: bool,
     mut log_writer: LogWriter,
     mut loop_result: oneshot::Receiver<Result<(), NodeError>>,
     stop: impl Future<Output = ()>,
@@ -228,7 +235,7 @@ async fn accept_until_end(
         () = accepting => unreachable!("accepting never ends"),
         outcome = &mut loop_result => return Ok(outcome.unwrap_or(Ok(()))?),
         error = log_writer.wait_for_error() => Some(Error::LogFile(error)),
-        error = disowned::error(shared, is_first_store) => Some(Error::Node(error)),
+        error = disowned::error(shared) => Some(Error::Node(error)),
         () = stop => None,
     };
     // The writer fetches its last entries from the event loop, so it must finish first.
@@ -259,6 +266,8 @@ fn open_book(cluster: &Cluster, me: &Identity, node: &ServerNode) -> AddressBook
     if let Some((_, members)) = state.members() {
         book.enter(members);
     }
+    let origin = if state.is_fit() { StoreOrigin::Member } else { StoreOrigin::RunningCluster };
+    book.affiliation.set_store(OwnStore { node: me.node, incarnation: me.incarnation, origin });
     book.record_own_address(me.node, me.incarnation, &me.address);
     for (peer, store) in state.incarnations() {
         book.record(peer, store);

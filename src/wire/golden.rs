@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use super::client::{
     ClockStatus, Entry, FromNode, NodeStatus, Order, Outcome, Refusal, Role, SnapshotPart, ToNode,
 };
+use super::cluster_id::{Affiliation, ClusterId, IdState, StoreOrigin};
 use super::frame;
 use super::hello::{Caller, Greeting, Hello};
 use super::introduction::{Configuration, Introduction, Members, Place, ServiceVersions};
@@ -320,6 +321,10 @@ fn hellos(examples: &mut Examples) {
     examples.add("introduction after changes", &introduction);
     introduction.versions = Some(ServiceVersions { active: 2, newest: 3 });
     examples.add("introduction with versions", &introduction);
+    let (id, stores) = (IdState::Settled(ClusterId(5)), introduction.stores.clone());
+    let origin = StoreOrigin::Member;
+    introduction.affiliation = Some(Affiliation::new(id, stores.clone(), stores, origin));
+    examples.add("introduction with an affiliation", &introduction);
 }
 
 fn to_node(examples: &mut Examples) {

@@ -9,6 +9,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::cluster_id::{Affiliation, IdState};
 use super::codec::{self, Malformed};
 use super::protocol::{NEWEST, OF_RELEASE_0_3, OLDEST};
 use crate::paxos::{Config, Digest, Incarnation, NodeId};
@@ -36,6 +37,8 @@ pub struct Introduction {
     pub configuration: Option<Configuration>,
     /// The versions of the sender's service. Clients and earlier releases report none.
     pub(crate) versions: Option<ServiceVersions>,
+    /// The sender's evidence of its cluster. Earlier releases report none.
+    pub(crate) affiliation: Option<Affiliation>,
 }
 
 /// The versions of a node's service.
@@ -107,6 +110,7 @@ const CONNECTIONS: u16 = 5;
 const RESTORED: u16 = 6;
 const CONFIGURATION: u16 = 7;
 const VERSIONS: u16 = 8;
+const AFFILIATION: u16 = 9;
 
 impl Introduction {
     /// Creates this program's introduction. A node passes the cluster's initial members.
@@ -130,7 +134,18 @@ impl Introduction {
             restored: None,
             configuration: None,
             versions: None,
+            affiliation: None,
         }
+    }
+
+    /// The sender's evidence of its cluster. For an earlier release, that is only its stores.
+    pub(crate) fn evidence(&self) -> Affiliation {
+        self.affiliation.clone().unwrap_or_else(|| Affiliation {
+            id: IdState::Missing,
+            stores: self.stores.clone(),
+            inherited: Stores::default(),
+            is_incomplete: true,
+        })
     }
 
     /// The versions of the sender's service. An earlier release knows only the first.
@@ -207,6 +222,7 @@ impl From<Introduction> for Parts {
             restored,
             configuration,
             versions,
+            affiliation,
         } = introduction;
         let mut parts = vec![
             (PROTOCOL, codec::encode(&protocol)),
@@ -219,6 +235,7 @@ impl From<Introduction> for Parts {
         parts.extend(restored.map(|restored| (RESTORED, codec::encode(&restored))));
         parts.extend(configuration.map(|it| (CONFIGURATION, codec::encode(&it))));
         parts.extend(versions.map(|it| (VERSIONS, codec::encode(&it))));
+        parts.extend(affiliation.map(|it| (AFFILIATION, codec::encode(&it))));
         parts.into_iter().map(|(number, part)| (number, part.into())).collect()
     }
 }
@@ -239,6 +256,7 @@ impl TryFrom<Parts> for Introduction {
                 RESTORED => introduction.restored = Some(codec::decode(&part)?),
                 CONFIGURATION => introduction.configuration = Some(codec::decode(&part)?),
                 VERSIONS => introduction.versions = Some(codec::decode(&part)?),
+                AFFILIATION => introduction.affiliation = Some(codec::decode(&part)?),
                 _ => (),
             }
         }

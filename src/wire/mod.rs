@@ -7,6 +7,7 @@
 
 pub mod client;
 pub(crate) mod clocks;
+pub(crate) mod cluster_id;
 pub mod codec;
 pub mod drop;
 pub mod frame;

@@ -93,6 +93,9 @@ pub(crate) const REPORTS: u16 = 6;
 /// The first protocol with time checks, and with cuts that wait for a grace period or an admin.
 pub(crate) const TIME_CHECKS: u16 = 7;
 
+/// The first protocol in which both sides of a connection check that they are of one cluster.
+pub(crate) const AFFILIATIONS: u16 = 7;
+
 /// The newest protocol that this release supports. Protocols 3 to 6 are released and frozen.
 pub const NEWEST: u16 = 7;
 

@@ -320,7 +320,6 @@ impl<W: Wal> Persister<W> {
 
     /// The log, for inspection.
     #[must_use]
-    #[expect(clippy::missing_panics_doc, reason = "no public method leaves a commit in flight")]
     pub fn wal(&self) -> &W {
         self.wal.as_ref().expect("no commit is in flight")
     }

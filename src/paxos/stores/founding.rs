@@ -28,9 +28,10 @@
 use std::collections::BTreeSet;
 
 use super::voting::VotingState;
-use crate::paxos::ballot::{Incarnation, NodeId};
+use crate::paxos::ballot::{Incarnation, NodeId, Slot};
 use crate::paxos::durable::Effects;
 use crate::paxos::election::Election;
+use crate::paxos::leader::Leadership;
 use crate::paxos::message::{Message, Recall, RollbackReport};
 use crate::paxos::notice::Notice;
 use crate::paxos::replica::Replica;
@@ -50,6 +51,23 @@ impl Replica {
     /// Withholds the vote of a replica that has just started on a founding store.
     pub(crate) fn begin_founding(&mut self) {
         self.begin_round(Incarnation::NONE);
+    }
+
+    /// Treats an empty store like a founding one, because it may stand in place of a lost store.
+    /// Has no effect on any other store.
+    pub(crate) fn require_confirmation(&mut self) {
+        let is_checked_by_timeout =
+            matches!(self.voting, VotingState::RollbackCheck(_) | VotingState::Full);
+        let is_idle = matches!(self.leadership, Leadership::None);
+        if self.is_empty_first_store() && is_checked_by_timeout && is_idle {
+            self.begin_founding();
+        }
+    }
+
+    /// Whether the store was made as a member's first, and has neither promised nor learned.
+    pub(crate) fn is_empty_first_store(&self) -> bool {
+        let state = &self.acceptor.state;
+        state.is_fit() && state.promised().is_none() && self.decided() == Slot(0)
     }
 
     /// The members for which a founding store waits; `None` for any other store. Once the set is
@@ -148,8 +166,7 @@ mod tests {
     use super::*;
     use crate::paxos::doubles::NullWal;
     use crate::paxos::{
-        AcceptorState, Change, Config, Envelope, Input, Members, Persister, PreVote, Record, Slot,
-        Timing,
+        AcceptorState, Change, Config, Envelope, Input, Members, Persister, PreVote, Record, Timing,
     };
 
     const OLD: Incarnation = Incarnation(1);

@@ -26,7 +26,9 @@ use crate::cluster::Cluster;
 use crate::node::open_log;
 use crate::paxos::{Change, Incarnation, MemberEntry, Members, NodeId, Slot};
 use crate::server::Shared;
+use crate::storage::wal::cluster_id::StoredId;
 use crate::storage::wal::{self, ClusterFacts, Identity, Store};
+use crate::wire::cluster_id::Affiliation;
 
 const LOG_TARGET: &str = "indelible::server::joining";
 
@@ -162,7 +164,10 @@ pub async fn join(
     }
     check_address(&newcomer.address).map_err(ChangeError::Refused)?;
     folder::check(path, options)?;
-    let mut facts = facts(cluster, JOIN_TIMEOUT).await?;
+    let answer = first_answer(cluster, JOIN_TIMEOUT).await?;
+    let mut facts = answer.facts();
+    let cluster_id = StoredId::inherited_from(&[answer.probe.affiliation()], id);
+    drop(answer);
     let earlier = facts.present.as_ref().and_then(|(_, members)| members.member(id));
     let first = Identity::of_first_store(&name, id).incarnation;
     let incarnation = first.max(above(earlier.map_or(Incarnation::NONE, |member| member.store)));
@@ -175,7 +180,8 @@ pub async fn join(
     };
     let (since, members) = change_members(cluster, &Change::Learn(member), JOIN_TIMEOUT).await?;
     facts.present = Some((since, members));
-    let store = Store::format_into(&facts, path, &Identity::new(&name, id, incarnation), options);
+    let identity = Identity::new(&name, id, incarnation);
+    let store = Store::format_joining(&facts, &cluster_id, path, &identity, options);
     let store = store.inspect_err(|_| {
         tracing::error!(
             target: LOG_TARGET,
@@ -201,26 +207,36 @@ pub(crate) fn check_address(address: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns everything that a new store must know about a running cluster.
-async fn facts(cluster: &Cluster, timeout: Duration) -> Result<ClusterFacts, ChangeError> {
+/// Asks for the members until a member answers.
+async fn first_answer(cluster: &Cluster, timeout: Duration) -> Result<Answer, ChangeError> {
     let until = Instant::now() + timeout;
     loop {
         match query_members(cluster).await {
-            Ok(answer) => return Ok(answer.facts()),
+            Ok(answer) => return Ok(answer),
             Err(error) if Instant::now() >= until => return Err(error),
             Err(_) => sleep(RETRY_DELAY.1).await,
         }
     }
 }
 
-/// Returns the cluster with its current members, and the facts for a new store. If no member
-/// answers, returns the members of the cluster file.
-pub(crate) async fn present(cluster: &Cluster) -> (Cluster, ClusterFacts) {
-    let facts = match query_members(cluster).await {
-        Ok(answer) => answer.facts(),
-        Err(_) => ClusterFacts::default(),
-    };
-    (Present::in_log(cluster, facts.present.clone()).cluster, facts)
+/// One member's view of a running cluster.
+pub(super) struct Description {
+    /// The cluster with its current members.
+    pub(super) cluster: Cluster,
+    pub(super) facts: ClusterFacts,
+    /// The affiliation of the member that has answered, if any has.
+    pub(super) source: Option<Affiliation>,
+}
+
+/// Asks for a description of the cluster. Without an answer, it has the members of the file.
+pub(super) async fn describe(cluster: &Cluster) -> Description {
+    let answer = query_members(cluster).await.ok();
+    let facts = answer.as_ref().map(Answer::facts).unwrap_or_default();
+    Description {
+        cluster: Present::in_log(cluster, facts.present.clone()).cluster,
+        facts,
+        source: answer.map(|answer| answer.probe.affiliation()),
+    }
 }
 
 impl Answer {

@@ -3,12 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::joining;
+use super::joining::{self, Description};
 use crate::client::{Probe, admin};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::{Incarnation, NodeId};
+use crate::storage::wal::cluster_id::StoredId;
 use crate::storage::wal::{self, ClusterFacts, Identity, Store};
 use crate::wire::client::NodeStatus;
+use crate::wire::cluster_id::{Affiliation, Relation};
 
 const LOG_TARGET: &str = "indelible::server::replacement";
 
@@ -54,11 +56,11 @@ pub(crate) async fn format_checked<E: From<wal::Error>>(
     if Store::exists(path) && founding.is_none() {
         return Err(wal::Error::Exists(path.to_owned()).into());
     }
-    let (newest, facts) = newest(cluster, node, check).await?;
+    let Succession { newest, facts, id } = ask_majority(cluster, node, check).await?;
     // Exceed the empty store's incarnation too: peers use the address of the highest incarnation.
     let newest = founding.map_or(newest, |it| it.incarnation.max(newest));
     let identity = Identity::new(&cluster.identity(), node, above(newest));
-    Ok(Store::format_in_place_of_lost(&facts, path, &identity, options)?)
+    Ok(Store::format_in_place_of_lost(&facts, &id, path, &identity, options)?)
 }
 
 /// Returns a random incarnation above `known`. A new machine's clock cannot be trusted.
@@ -66,37 +68,56 @@ pub(crate) fn above(known: Incarnation) -> Incarnation {
     Incarnation(known.0 + 1 + fastrand::u64(0..INCREMENT_RANGE))
 }
 
-/// Returns a member's newest known incarnation, and the facts for its next store, once a majority
-/// of other voters has answered. Every earlier replacement is known to a majority, so at least one
-/// answer includes it.
-async fn newest<E>(
+/// The information that the next store of a member gets from the others.
+struct Succession {
+    /// The newest known store of the member.
+    newest: Incarnation,
+    facts: ClusterFacts,
+    id: StoredId,
+}
+
+/// Waits for the answers of a majority of other voters. Every earlier replacement is known to a
+/// majority, so at least one answer includes it.
+async fn ask_majority<E>(
     listed: &Cluster,
     node: NodeId,
     check: impl Fn(&Probe) -> Result<(), E>,
-) -> Result<(Incarnation, ClusterFacts), E> {
+) -> Result<Succession, E> {
     let mut reported = None;
     loop {
         // The members may have changed since the cluster file was written.
-        let (cluster, facts) = joining::present(listed).await;
+        let Description { cluster, facts, source } = joining::describe(listed).await;
         let others: Vec<_> = cluster.nodes.iter().filter(|it| it.id != node).cloned().collect();
         let needed = cluster.quorum();
         let answers = admin::ask_all(&cluster, &others, STATUS_TIMEOUT, admin::status).await;
-        let answers: Vec<_> = answers.into_iter().flatten().collect();
+        let mut answers: Vec<_> = answers.into_iter().flatten().collect();
+        // The majority must be one of the cluster that has supplied the facts. A stale address may
+        // lead to a node of another.
+        let source = source.or_else(|| answers.first().map(|(probe, _)| probe.affiliation()));
+        answers.retain(|(probe, _)| {
+            let relation = |it: &Affiliation| it.relation(&probe.affiliation(), cluster.members());
+            source.as_ref().map(relation) != Some(Relation::OtherCluster)
+        });
         let witnesses = cluster.witnesses();
         if !witnesses.contains(&node) {
             let mut replicas = answers.iter().filter(|(_, it)| !witnesses.contains(&it.node));
             replicas.try_for_each(|(probe, _)| check(probe))?;
         }
         let voters = answers.into_iter().filter(|(_, status)| status.votes);
-        let voters = voters.map(|(probe, status)| (status, probe.restored()));
-        let (voters, restored): (Vec<NodeStatus>, Vec<_>) = voters.unzip();
+        let (probes, voters): (Vec<Probe>, Vec<NodeStatus>) = voters.unzip();
         if voters.len() >= needed {
             let stores = voters.into_iter().flat_map(|status| status.stores);
             let known = stores.filter(|(of, _)| *of == node).map(|(_, store)| store).max();
             // All voters report the same initial state: otherwise they would refuse each other.
-            let restored = restored.into_iter().flatten().next();
-            return Ok((known.unwrap_or(Incarnation::NONE), ClusterFacts { restored, ..facts }));
+            let restored = probes.iter().find_map(Probe::restored);
+            let affiliations: Vec<Affiliation> = probes.iter().map(Probe::affiliation).collect();
+            return Ok(Succession {
+                newest: known.unwrap_or(Incarnation::NONE),
+                facts: ClusterFacts { restored, ..facts },
+                id: StoredId::inherited_from(&affiliations, node),
+            });
         }
+        drop(probes);
         if reported.replace(voters.len()) != Some(voters.len()) {
             let is_silent = |other: &&Member| voters.iter().all(|it| it.node != other.id);
             let place = |other: &Member| format!("node {} at {}", other.id.0, other.address);

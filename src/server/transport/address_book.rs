@@ -24,6 +24,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
+use super::affiliation::OwnAffiliation;
 use super::incoming::Identity;
 use super::tally::Tally;
 use crate::cluster::Member;
@@ -59,6 +60,8 @@ pub struct AddressBook {
     restored: Option<Digest>,
     /// The certificate of this node, if it has one.
     tls: Option<Tls>,
+    /// This node's evidence of its cluster, and the reports of its peers.
+    pub(crate) affiliation: OwnAffiliation,
     /// The connections from other members.
     pub(crate) links: Tally,
     /// The connections from clients.
@@ -121,6 +124,7 @@ impl AddressBook {
             needs_time_checks: watch::Sender::new(false),
             restored: None,
             tls: None,
+            affiliation: OwnAffiliation::default(),
             links: Tally::default(),
             clients: Tally::default(),
         }
@@ -310,6 +314,9 @@ impl AddressBook {
         introduction.service = self.service.to_owned();
         introduction.stores = Stores(stores.collect());
         introduction.restored = self.restored;
+        // A store that has only called is no evidence: it may be emptied before it is recorded.
+        let recorded = entries.iter().filter_map(|(node, entry)| Some((*node, entry.newest?)));
+        introduction.affiliation = Some(self.affiliation.with_stores(Stores(recorded.collect())));
         introduction.versions = Some(*self.versions.borrow());
         let ends = self.tls.as_ref().map(|tls| tls.ends().duration_since(UNIX_EPOCH));
         introduction.connections = Some(Connections {

@@ -17,15 +17,17 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 use super::address_book::AddressBook;
+use super::affiliation::describe_stranger;
 use super::{Frames, HELLO_TIMEOUT};
 use crate::cluster::describe_identity;
 use crate::cluster::is_address;
 use crate::node::Event;
 use crate::paxos::{ClientId, Envelope, Incarnation, NodeId};
+use crate::wire::cluster_id::Relation;
 use crate::wire::frame;
 use crate::wire::hello::{Caller, Greeting, Hello, MAGIC};
 use crate::wire::introduction::Introduction;
-use crate::wire::protocol::{INTRODUCED, NEWEST, OLDEST};
+use crate::wire::protocol::{AFFILIATIONS, INTRODUCED, NEWEST, OLDEST};
 use crate::wire::reason::Reason;
 
 #[doc(hidden)]
@@ -140,8 +142,9 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
     let validated = identify(&hello.caller).and_then(|()| validate(&hello, me, book));
     let admitted = validated.and_then(|()| admit(&hello.caller, book, acquire_permit));
     let answer = match &admitted {
-        Ok(Admitted::Replaced(_, by)) => Greeting::Replaced(*by),
-        Ok(Admitted::Peer(..) | Admitted::Client(..)) => {
+        // A newer caller may be of another cluster. It finds its successor in the introduction.
+        Ok(Admitted::Replaced(_, by)) if hello.protocol < AFFILIATIONS => Greeting::Replaced(*by),
+        Ok(Admitted::Peer(..) | Admitted::Client(..) | Admitted::Replaced(..)) => {
             Greeting::Welcome { node: me.node, leader, found: book.found() }
         }
         Err(reason) => Greeting::Refused(reason.clone()),
@@ -168,6 +171,8 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
     } else {
         Introduction::missing()
     };
+    // Nothing that the caller has said may be recorded before this check.
+    check_cluster(&hello.caller, &introduction, me, book).map_err(Refused::Unwelcome)?;
     let incoming = match admitted {
         Admitted::Peer(from, store, address) => {
             if let Some(conflict) = book.conflict(me, from, &introduction) {
@@ -176,6 +181,7 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
             if !book.is_listed(from) && !introduction.explains(from, &mine) {
                 return Err(Refused::Unwelcome(is_no_member(from, me)));
             }
+            book.affiliation.on_accepted(from, &introduction, &book.introduction(), me.members);
             book.record_own_address(from, store, &address);
             book.raise_protocol(from, hello.protocol);
             frames.codec_mut().set_max_frame_length(frame::PEER_BYTES_MAX);
@@ -188,6 +194,37 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
         }
     };
     Ok((incoming, introduction))
+}
+
+/// Refuses a caller that belongs to another cluster of the same name.
+fn check_cluster(
+    caller: &Caller,
+    theirs: &Introduction,
+    me: &Identity,
+    book: &AddressBook,
+) -> Result<(), String> {
+    let mine = book.introduction();
+    match caller {
+        Caller::Client { .. } => {
+            // A client knows no store of its own, so only a settled id tells.
+            let expected = theirs.evidence().id.settled();
+            match expected.zip(mine.evidence().id.settled()) {
+                Some((expected, own)) if expected != own => Err(format!(
+                    "a client of the cluster with id {expected} calls, and this one has id {own}"
+                )),
+                Some(_) | None => Ok(()),
+            }
+        }
+        Caller::Peer { from, .. } => {
+            if mine.evidence().relation(&theirs.evidence(), me.members) != Relation::OtherCluster {
+                return Ok(());
+            }
+            if !book.is_listed(*from) {
+                book.affiliation.on_stranger(*from, me.members);
+            }
+            Err(format!("node {} calls, but {}", from.0, describe_stranger(theirs, &mine)))
+        }
+    }
 }
 
 /// Reads the next frame of a caller that is not accepted yet.

@@ -12,6 +12,7 @@
 //! time that a caller may take to identify itself.
 
 pub mod address_book;
+pub(crate) mod affiliation;
 pub(crate) mod frame_queue;
 pub mod incoming;
 pub mod listener;

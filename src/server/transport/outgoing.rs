@@ -10,18 +10,22 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::{SinkExt, StreamExt};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{sleep, timeout};
 
 use super::address_book::AddressBook;
+use super::affiliation::describe_stranger;
 use super::frame_queue::FrameQueue;
 use super::incoming::Identity;
 use super::{Frames, HELLO_TIMEOUT, prepare};
+use crate::client::new_id;
 use crate::cluster::Member;
 use crate::net::tls::{self, Peer, Stream, WriteHalf, alert};
 use crate::paxos::{Envelope, Incarnation, NodeId};
+use crate::wire::cluster_id::Relation;
 use crate::wire::drop::{Dropper, Loss};
 use crate::wire::frame;
 use crate::wire::hello::{Caller, Greeting, Hello, speaks_only};
@@ -103,6 +107,7 @@ impl Outgoing {
             end,
             shared: Arc::clone(&shared),
             logged: None,
+            stranger: None,
         };
         tokio::spawn(dialler.run());
         Outgoing { shared, _held: held }
@@ -235,6 +240,8 @@ struct Dialler {
     shared: Arc<Shared>,
     /// The last logged connection error, so that the same error is not logged twice.
     logged: Option<String>,
+    /// The last logged reason why a node of another cluster was refused.
+    stranger: Option<String>,
 }
 
 impl Dialler {
@@ -246,6 +253,7 @@ impl Dialler {
                 Some(Ok(Answer::Welcome(stream, protocol, found))) => {
                     wait = BACKOFF.0;
                     self.logged = None;
+                    self.stranger = None;
                     self.book.record_connection(self.peer.id, stream.socket());
                     for (node, address) in found {
                         self.book.record_address(node, &address);
@@ -264,6 +272,11 @@ impl Dialler {
                 Some(Ok(Answer::Conflict(conflict))) => {
                     self.log_failure(format!("node {} is refused: {conflict}", self.peer.id.0));
                     wait = CONFLICT_RETRY_DELAY;
+                }
+                Some(Ok(Answer::Stranger(why))) => {
+                    self.warn_of_stranger(why);
+                    self.book.affiliation.on_stranger(self.peer.id, self.me.members);
+                    self.is_missed = !self.is_missed;
                 }
                 Some(Err(reason)) => {
                     self.log_failure(reason);
@@ -297,6 +310,18 @@ impl Dialler {
                 peer = self.peer.id.0, address = %self.peer.address, "{reason}"
             );
             self.logged = Some(reason);
+        }
+    }
+
+    /// Warns once of each stranger, also if attempts at another address come in between.
+    fn warn_of_stranger(&mut self, why: String) {
+        if self.stranger.as_ref() != Some(&why) {
+            tracing::warn!(
+                target: LOG_TARGET,
+                peer = self.peer.id.0, address = %self.peer.address,
+                "node {} is refused: {why}", self.peer.id.0
+            );
+            self.stranger = Some(why);
         }
     }
 
@@ -354,6 +379,8 @@ pub(crate) enum Answer {
     Replaced(Incarnation),
     /// The peer has other founding members or another initial state, so its votes must not count.
     Conflict(String),
+    /// A node of another cluster of the same name has answered.
+    Stranger(String),
 }
 
 /// Connects to a peer. If the peer refuses our protocol version, retries with the peer's version.
@@ -364,7 +391,14 @@ pub(crate) async fn dial(
 ) -> Result<Answer, String> {
     let mut protocol = book.protocol(peer.id);
     loop {
-        let (frames, greeting) = call(&peer, &me, &book, protocol).await?;
+        let caller = Caller::Peer {
+            from: me.node,
+            to: peer.id,
+            incarnation: me.incarnation,
+            address: me.address.clone(),
+        };
+        let hello = Hello::new(&me.cluster, caller).speaking(protocol);
+        let (mut frames, greeting) = call(&peer, &hello, &book).await?;
         match greeting {
             Greeting::Welcome { node, .. } if node != peer.id => {
                 return Err(format!("node {} answered there", node.0));
@@ -377,15 +411,24 @@ pub(crate) async fn dial(
                 });
             }
             Greeting::Welcome { found, .. } => {
+                let theirs: Introduction = read(&mut frames).await?;
                 let mine = book.introduction();
-                let (stream, theirs) = introduce(frames, &mine).await?;
-                return Ok(match book.conflict(&me, peer.id, &theirs) {
-                    Some(conflict) => Answer::Conflict(conflict),
-                    None => {
-                        book.set_protocol(peer.id, theirs.protocol);
-                        Answer::Welcome(stream, theirs.protocol.min(NEWEST), found)
-                    }
-                });
+                let refusal = refusal(&theirs, &mine, &me);
+                // An earlier release of another cluster would record this node's address as soon as
+                // it has the introduction. A newer one needs it to refuse this node in turn.
+                if refusal.is_none() || theirs.affiliation.is_some() {
+                    send(&mut frames, &mine).await?;
+                }
+                if let Some(refusal) = refusal {
+                    return Ok(refusal);
+                }
+                if let Some(conflict) = book.conflict(&me, peer.id, &theirs) {
+                    return Ok(Answer::Conflict(conflict));
+                }
+                book.affiliation.on_accepted(peer.id, &theirs, &mine, me.members);
+                book.set_protocol(peer.id, theirs.protocol);
+                let protocol = theirs.protocol.min(NEWEST);
+                return Ok(Answer::Welcome(frames.into_inner(), protocol, found));
             }
             Greeting::Refused(reason) => match speaks_only(&reason) {
                 Some(older) if older < protocol => {
@@ -394,17 +437,55 @@ pub(crate) async fn dial(
                 }
                 _ => return Err(format!("{BY_PEER}{reason}")),
             },
-            Greeting::Replaced(by) => return Ok(Answer::Replaced(by)),
+            // This greeting stops the node, but does not say which cluster it comes from.
+            Greeting::Replaced(by) => {
+                let theirs = ask_for_introduction(&peer, &me, &book).await?;
+                return Ok(match refusal(&theirs, &book.introduction(), &me) {
+                    Some(refusal) => refusal,
+                    None => Answer::Replaced(by),
+                });
+            }
         }
     }
 }
 
-/// Opens a connection, sends a hello with this protocol, and waits for the greeting.
-async fn call(
+/// Returns the answer for a peer that is of another cluster, or knows a successor of this store.
+fn refusal(theirs: &Introduction, mine: &Introduction, me: &Identity) -> Option<Answer> {
+    // This comes first, because the stores of another cluster say nothing about this node.
+    if mine.evidence().relation(&theirs.evidence(), me.members) == Relation::OtherCluster {
+        return Some(Answer::Stranger(describe_stranger(theirs, mine)));
+    }
+    // An earlier release also lists stores that have only called. It sends its own greeting.
+    let newest = *theirs.affiliation.as_ref()?.stores.0.get(&me.node)?;
+    (newest > me.incarnation).then_some(Answer::Replaced(newest))
+}
+
+/// Connects to a peer as a client, only to read its current introduction.
+pub(crate) async fn ask_for_introduction(
     peer: &Member,
     me: &Identity,
     book: &AddressBook,
-    protocol: u16,
+) -> Result<Introduction, String> {
+    let hello = Hello::new(&me.cluster, Caller::Client { client: new_id() }).speaking(NEWEST);
+    let (mut frames, greeting) = call(peer, &hello, book).await?;
+    match greeting {
+        Greeting::Welcome { node, .. } if node == peer.id => {
+            send(&mut frames, &Introduction::own(None)).await?;
+            read(&mut frames).await
+        }
+        Greeting::Refused(reason) if speaks_only(&reason).is_some() => Ok(Introduction::missing()),
+        Greeting::Refused(reason) => Err(format!("{BY_PEER}{reason}")),
+        Greeting::Welcome { .. } | Greeting::Replaced(_) => {
+            Err("another node answered there".to_owned())
+        }
+    }
+}
+
+/// Opens a connection, sends the hello, and waits for the greeting.
+async fn call(
+    peer: &Member,
+    hello: &Hello,
+    book: &AddressBook,
 ) -> Result<(Frames<Stream>, Greeting), String> {
     let connect = timeout(DIAL_TIMEOUT, tls::connect(&peer.address, book.tls())).await;
     let stream = match connect {
@@ -415,10 +496,7 @@ async fn call(
     prepare(stream.socket()).map_err(|error| error.to_string())?;
     authenticate(&stream, peer.id, book)?;
     let mut frames = Frames::new(stream, frame::codec(frame::ANSWER_BYTES_MAX));
-    let (from, to, incarnation) = (me.node, peer.id, me.incarnation);
-    let caller = Caller::Peer { from, to, incarnation, address: me.address.clone() };
-    let hello = Hello::new(&me.cluster, caller).speaking(protocol);
-    frames.send(frame::seal(&hello)).await.map_err(|error| error.to_string())?;
+    send(&mut frames, hello).await?;
     let greeting = read(&mut frames).await?;
     Ok((frames, greeting))
 }
@@ -429,13 +507,8 @@ fn authenticate(stream: &Stream, node: NodeId, book: &AddressBook) -> Result<Opt
     shown.map(|(tls, certificate)| tls.authenticate(certificate, Some(node))).transpose()
 }
 
-async fn introduce(
-    mut frames: Frames<Stream>,
-    mine: &Introduction,
-) -> Result<(Stream, Introduction), String> {
-    frames.send(frame::seal(mine)).await.map_err(|error| error.to_string())?;
-    let theirs = read(&mut frames).await?;
-    Ok((frames.into_inner(), theirs))
+async fn send(frames: &mut Frames<Stream>, value: &impl Serialize) -> Result<(), String> {
+    frames.send(frame::seal(value)).await.map_err(|error| error.to_string())
 }
 
 async fn read<T: DeserializeOwned>(frames: &mut Frames<Stream>) -> Result<T, String> {

@@ -21,6 +21,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use super::cluster_id::StoredId;
 use super::error::Error;
 use super::high_water::HighWater;
 use super::identity::{Identity, IdentityFormat};
@@ -207,17 +208,32 @@ impl Store {
         Store::format_without_vote(cluster, path, identity, options, || Ok(()))
     }
 
-    /// Like [`format_into`](Store::format_into), but marks the store as a replacement. A founding
-    /// store of the same member is overwritten.
+    /// Like [`format_into`](Store::format_into), and records to which cluster the store belongs.
+    pub(crate) fn format_joining(
+        cluster: &ClusterFacts,
+        id: &StoredId,
+        path: &Path,
+        identity: &Identity,
+        options: Options,
+    ) -> Result<Store, Error> {
+        let mark = || id.write(path, identity.incarnation);
+        Store::format_without_vote(cluster, path, identity, options, mark)
+    }
+
+    /// Like [`format_joining`](Store::format_joining), but marks the store as a replacement. A
+    /// founding store of the same member is overwritten.
     pub(crate) fn format_in_place_of_lost(
         cluster: &ClusterFacts,
+        id: &StoredId,
         path: &Path,
         identity: &Identity,
         options: Options,
     ) -> Result<Store, Error> {
         discard_founding(path, identity)?;
-        let io = |error| Error::io(path, error);
-        let mark = || File::create(path.join(REPLACEMENT)).map(drop).map_err(io);
+        let mark = || {
+            File::create(path.join(REPLACEMENT)).map_err(|error| Error::io(path, error))?;
+            id.write(path, identity.incarnation)
+        };
         Store::format_without_vote(cluster, path, identity, options, mark)
     }
 

@@ -9,6 +9,7 @@
 #![warn(clippy::wildcard_enum_match_arm)]
 
 mod checkpointer;
+pub(crate) mod cluster_id;
 mod contents;
 #[cfg(feature = "sim")]
 #[doc(hidden)]

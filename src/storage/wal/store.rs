@@ -11,6 +11,7 @@
 //! | `high-water` | a lower bound on the content of the log |
 //! | `members` | the members of the cluster; written at the first start |
 //! | `service-name` | the service, if the identity does not name it; written at the first start |
+//! | `cluster-id` | the id of the cluster, once the store knows one |
 //! | `restored` | the state with which the cluster began, if it was restored from a backup |
 //! | `replacement` | marks a store that `replace` has created, and so may resume |
 //! | `ballast`, `ballast-size` | reserved disk space, for removal on a full disk; its size |

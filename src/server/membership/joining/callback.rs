@@ -24,6 +24,7 @@ use crate::server::connection::authentication;
 use crate::server::transport::address_book::AddressBook;
 use crate::server::transport::incoming::{Identity, Incoming, meet};
 use crate::server::transport::outgoing::{Answer, dial};
+use crate::storage::wal::cluster_id::StoredId;
 use crate::wire::hello::Caller;
 use crate::wire::reason::Reason;
 
@@ -92,6 +93,7 @@ pub(crate) async fn check(
     };
     let book = AddressBook::new(&cluster.nodes).began_with(facts.first_members);
     let book = Arc::new(book.restored_with(facts.restored).with_tls(tls::installed(&me.cluster)));
+    book.affiliation.set_stored(StoredId::inherited_from(&[answer.probe.affiliation()], *node));
     let awaited = cluster.nodes.iter().map(|member| (member.id, Contact::Awaited));
     let (contacts, mut seen) = watch::channel(awaited.collect());
     let check = Arc::new(Check { cluster, me, book, contacts });
@@ -166,7 +168,7 @@ impl Check {
                     let why = "another process joins with this id".to_owned();
                     self.record(member.id, Contact::Failed(why));
                 }
-                Ok(Answer::Conflict(why)) | Err(why) => {
+                Ok(Answer::Conflict(why) | Answer::Stranger(why)) | Err(why) => {
                     self.record(member.id, Contact::Failed(why))
                 }
             }

@@ -1,0 +1,82 @@
+//! Decides whether an empty store that meets nodes of another cluster is that cluster's lost store.
+//!
+//! An empty store cannot tell two cases apart: its volume was emptied, and the strangers are its
+//! own cluster; or its cluster is new, and a stale address leads to a twin. In both cases the store
+//! must not vote, so it waits for all members like a founding store. Stopping only informs the
+//! operator, and is therefore left to evidence that one stale address does not give.
+//!
+//! A store that holds anything is never stopped by a stranger.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::paxos::NodeId;
+
+/// The time for which a single stranger must stand in place of a member.
+pub(crate) const STRANGER_TIMEOUT_MS: u64 = 10_000;
+
+/// The nodes of other clusters that a node has met since its start.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Strangers {
+    /// The time of the first meeting with each stranger, by the node id that it claims.
+    since_ms: BTreeMap<NodeId, u64>,
+    /// The ids under which a node was accepted.
+    accepted: BTreeSet<NodeId>,
+}
+
+/// The meaning of a stranger for an empty store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Suspicion {
+    /// The real member is known, so the stranger has only taken its address.
+    None,
+    /// The store may have been emptied, and must not vote until all members have confirmed it.
+    Possible,
+    /// The store has been emptied, and its node stops.
+    Confirmed,
+}
+
+impl Strangers {
+    /// Records a handshake with a node that is not known to belong to another cluster.
+    pub(crate) fn on_accepted(&mut self, node: NodeId) {
+        self.since_ms.remove(&node);
+        self.accepted.insert(node);
+    }
+
+    /// Records a stranger that has answered at a member's address, or that calls as a member which
+    /// this node does not list. Callers with a listed id prove nothing: one stale address makes all
+    /// members of a twin call this node.
+    pub(crate) fn on_stranger(&mut self, node: NodeId, members: u16, now_ms: u64) -> Suspicion {
+        if self.accepted.contains(&node) {
+            return Suspicion::None;
+        }
+        let since_ms = *self.since_ms.entry(node).or_insert(now_ms);
+        let listed = self.since_ms.keys().filter(|node| node.0 < members).count();
+        let others = usize::from(members.saturating_sub(1));
+        let is_majority = listed >= 2 && listed > others / 2;
+        if is_majority || now_ms.saturating_sub(since_ms) >= STRANGER_TIMEOUT_MS {
+            Suspicion::Confirmed
+        } else {
+            Suspicion::Possible
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if one stale address stops a new store at once, or while the real member is known, or
+    /// if an emptied store is never stopped.
+    #[test]
+    fn only_a_majority_or_a_lasting_stranger_stops_an_empty_store() {
+        let mut strangers = Strangers::default();
+        let late = 5 + STRANGER_TIMEOUT_MS;
+        assert_eq!(strangers.on_stranger(NodeId(1), 3, 5), Suspicion::Possible);
+        assert_eq!(strangers.on_stranger(NodeId(1), 3, late - 1), Suspicion::Possible);
+        assert_eq!(strangers.clone().on_stranger(NodeId(2), 3, 6), Suspicion::Confirmed);
+        assert_eq!(strangers.clone().on_stranger(NodeId(2), 5, 6), Suspicion::Possible);
+        assert_eq!(strangers.clone().on_stranger(NodeId(1), 3, late), Suspicion::Confirmed);
+        strangers.on_accepted(NodeId(1));
+        assert_eq!(strangers.on_stranger(NodeId(1), 3, late), Suspicion::None);
+        assert_eq!(strangers.on_stranger(NodeId(2), 3, late), Suspicion::Possible);
+    }
+}

@@ -1,0 +1,215 @@
+//! The id of a cluster, and the rule that tells a member from a node of another cluster.
+//!
+//! Names and addresses do not identify a cluster: one configuration may run many times, and an
+//! address may be reused. Each side of a connection therefore sends its [`Affiliation`], and
+//! compares it with the other's before it believes anything else.
+//!
+//! The members need a moment to agree on an id (`node::cluster_id`), and earlier releases have
+//! none. Until then the stores serve as evidence: two clusters have no store in common, and the
+//! members of one cluster record each other's stores before they vote together.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use super::introduction::Stores;
+use crate::paxos::{Incarnation, NodeId};
+
+/// The random id of a cluster. It outlasts all changes of members, and a restore gets a new one.
+///
+/// As text, an id is 32 hexadecimal digits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ClusterId(pub(crate) u128);
+
+/// The progress of a store towards the id of its cluster. The order is that of the progress.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum IdState {
+    #[default]
+    Missing,
+    /// The highest id that this store has seen. A higher one may still take its place.
+    Proposed(ClusterId),
+    /// The id of the cluster, which never changes.
+    Settled(ClusterId),
+}
+
+/// The evidence that a node or a client has of its cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Affiliation {
+    pub(crate) id: IdState,
+    /// The node's own store, and the newest store of each other member that it has on disk.
+    pub(crate) stores: Stores,
+    /// The stores that the members reported when the node's store was made for them.
+    pub(crate) inherited: Stores,
+    /// Whether the node may belong to a cluster with which it has nothing in common. This holds for
+    /// an earlier release, and for a replacement store that was created without asking a member.
+    pub(crate) is_incomplete: bool,
+}
+
+/// The purpose for which a store was created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StoreOrigin {
+    /// The first store of a founding member, or any store that has gained its vote since.
+    Member,
+    /// A replacement or a learner that has no vote yet.
+    RunningCluster,
+}
+
+/// The result of comparing two affiliations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Relation {
+    SameCluster,
+    /// Nothing tells, as between two new stores that meet for the first time.
+    Unknown,
+    OtherCluster,
+}
+
+impl ClusterId {
+    pub(crate) fn random() -> ClusterId {
+        ClusterId(uuid::Uuid::new_v4().as_u128())
+    }
+}
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl FromStr for ClusterId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<ClusterId, String> {
+        match uuid::Uuid::try_parse(text.trim()) {
+            Ok(id) => Ok(ClusterId(id.as_u128())),
+            Err(_) => Err("expected 32 hexadecimal digits, as `status` prints them".to_owned()),
+        }
+    }
+}
+
+impl IdState {
+    /// The id, whether it is settled or only proposed.
+    pub(crate) fn any(self) -> Option<ClusterId> {
+        match self {
+            IdState::Missing => None,
+            IdState::Proposed(id) | IdState::Settled(id) => Some(id),
+        }
+    }
+
+    pub(crate) fn settled(self) -> Option<ClusterId> {
+        match self {
+            IdState::Settled(id) => Some(id),
+            IdState::Missing | IdState::Proposed(_) => None,
+        }
+    }
+}
+
+impl Affiliation {
+    /// The evidence of a store of this release.
+    pub(crate) fn new(
+        id: IdState,
+        stores: Stores,
+        inherited: Stores,
+        origin: StoreOrigin,
+    ) -> Affiliation {
+        let was_told_nothing = id == IdState::Missing && inherited.0.is_empty();
+        let is_incomplete = origin == StoreOrigin::RunningCluster && was_told_nothing;
+        Affiliation { id, stores, inherited, is_incomplete }
+    }
+
+    /// Compares two nodes of clusters with this number of members. Both get the same result.
+    pub(crate) fn relation(&self, other: &Affiliation, members: u16) -> Relation {
+        // A proposal counts too: a member may not have heard yet that its proposal is settled.
+        if self.id.any().is_some() && self.id.any() == other.id.any() {
+            return Relation::SameCluster;
+        }
+        let is_settled = [self.id, other.id].map(|id| id.settled().is_some());
+        if is_settled == [true, true] {
+            return Relation::OtherCluster;
+        }
+        if self.known_stores().any(|ours| other.known_stores().any(|theirs| ours == theirs)) {
+            return Relation::SameCluster;
+        }
+        let is_other = if self.is_incomplete || other.is_incomplete {
+            // A store that differs may be a replacement. Only a majority of them is never one.
+            self.stores.are_foreign_to(&other.stores, members)
+        } else {
+            // A replacement would know stores of the other members, and so would every member of a
+            // cluster that has settled its id. This is a foreign store, or an emptied one.
+            let is_contradicted = self.stores.0.keys().any(|it| other.stores.0.contains_key(it));
+            is_settled.contains(&true) || is_contradicted
+        };
+        if is_other { Relation::OtherCluster } else { Relation::Unknown }
+    }
+
+    fn known_stores(&self) -> impl Iterator<Item = (&NodeId, &Incarnation)> {
+        self.stores.0.iter().chain(&self.inherited.0)
+    }
+
+    /// Names the cluster for a message, such as `the cluster with id 4f..`.
+    pub(crate) fn describe(&self) -> String {
+        match self.id.settled() {
+            Some(id) => format!("the cluster with id {id}"),
+            None => "a cluster without an id".to_owned(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::IdState::{Missing, Proposed, Settled};
+    use super::Relation::{OtherCluster, SameCluster, Unknown};
+    use super::*;
+
+    const A: ClusterId = ClusterId(1);
+    const B: ClusterId = ClusterId(2);
+
+    /// A node that knows these stores of nodes 0, 1 and so on; 0 stands for none.
+    fn node(id: IdState, stores: &[u64]) -> Affiliation {
+        let stores = (0..).map(NodeId).zip(stores.iter().copied().map(Incarnation));
+        let stores = Stores(stores.filter(|(_, store)| *store != Incarnation::NONE).collect());
+        Affiliation::new(id, stores, Stores::default(), StoreOrigin::Member)
+    }
+
+    fn incomplete(stores: &[u64]) -> Affiliation {
+        Affiliation { is_incomplete: true, ..node(Missing, stores) }
+    }
+
+    /// Each row fails if one condition of the rule is dropped.
+    #[test]
+    fn members_and_strangers_are_told_apart() {
+        let settled = node(Settled(A), &[1, 2, 3]);
+        let upgraded = node(Proposed(A), &[1, 2, 3]);
+        let inherited = node(Missing, &[1, 0, 3]).stores;
+        let replacement = Affiliation { inherited, ..node(Missing, &[0, 5]) };
+        let cases = [
+            ("all stores replaced", &settled, node(Settled(A), &[4, 5, 6]), SameCluster),
+            ("not told yet", &settled, node(Proposed(A), &[0, 5]), SameCluster),
+            ("equal stores by chance", &settled, node(Settled(B), &[1, 2, 3]), OtherCluster),
+            ("a copy from before the id", &settled, node(Missing, &[1, 2, 3]), SameCluster),
+            ("a new store", &settled, node(Missing, &[0, 5]), OtherCluster),
+            ("a new store of a fourth", &settled, node(Missing, &[0, 0, 0, 5]), OtherCluster),
+            ("another proposal", &upgraded, node(Proposed(B), &[1, 2, 3]), SameCluster),
+            ("an upgraded twin", &upgraded, node(Proposed(B), &[4, 5, 6]), OtherCluster),
+            ("a twin is founded", &upgraded, node(Missing, &[0, 5]), OtherCluster),
+            ("a replacement", &upgraded, replacement, SameCluster),
+            ("a released replacement", &settled, incomplete(&[0, 5]), Unknown),
+            ("a released twin", &settled, incomplete(&[4, 5, 6]), OtherCluster),
+            ("founders", &node(Missing, &[1]), node(Missing, &[0, 2]), Unknown),
+        ];
+        for (case, one, other, expected) in cases {
+            assert_eq!(one.relation(&other, 3), expected, "{case}");
+            assert_eq!(other.relation(one, 3), expected, "{case}, from the other side");
+        }
+    }
+
+    #[test]
+    fn an_id_is_read_as_people_paste_it() {
+        let id = ClusterId(0xab);
+        assert_eq!(id.to_string(), "000000000000000000000000000000ab");
+        for text in [id.to_string(), format!(" {}\r\n", id.to_string().to_uppercase())] {
+            assert_eq!(text.parse(), Ok(id), "{text:?}");
+        }
+        assert!("ab".parse::<ClusterId>().is_err());
+    }
+}
