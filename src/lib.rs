@@ -71,14 +71,13 @@
 //! | send commands and queries | [`Client`], [`Reply`], [`client::Error`] |
 //! | encrypt connections | [`net::tls`] |
 //! | recover from a lost majority | [`tools::backup::Stores`] |
-//! | take locks | [`LockClient`](services::lock::client::LockClient) |
-//! | open polls and vote | [`PollClient`](services::poll::client::PollClient) |
 //!
 //! A member's storage has the type `Storage<storage::wal::Store, storage::archive::DiskArchive>`.
 //! A program only passes these two parts on, so they have no pages.
 //!
-//! The other public items serve the program `indelible`, its tests, and code that was written for
-//! earlier releases. They are documented in their sources; `docs/architecture.md` has the map.
+//! The other public items are documented in their sources; `docs/architecture.md` has the map. They
+//! include the clients of the built-in services, `services::lock::client::LockClient` and
+//! `services::poll::client::PollClient`, and the paths of earlier releases.
 //!
 //! The default features `cli` and `sim` add the program and the simulator. With
 //! `default-features = false`, only the library is built.
@@ -99,6 +98,7 @@ pub mod node;
 pub mod paxos;
 pub mod rsm;
 pub mod server;
+#[doc(hidden)]
 pub mod services;
 #[cfg(feature = "sim")]
 #[doc(hidden)]

@@ -38,6 +38,7 @@ mod feed;
 mod holdback;
 mod inquiry;
 mod lease;
+#[doc(hidden)]
 pub mod leased;
 mod link;
 pub(crate) mod probe;
