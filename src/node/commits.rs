@@ -191,7 +191,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         // The flush ends the batch, so that all its requests share one proposal.
         let steps = actions.into_iter().chain([Input::Flush.into()]).map(|action| match action {
             Action::Step(input) => self.replica.step(input),
-            Action::Send(to, message) => self.replica.step(Input::Transfer(to, message.encode())),
+            Action::Send(to, message) => self.replica.send_opaque(to, message.encode()),
         });
         let mut effects = steps.reduce(Effects::then).expect("a flush at least");
         let mut early = self.persister.release_early(&mut effects);

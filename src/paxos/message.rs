@@ -221,7 +221,7 @@ pub struct CatchUp {
     pub trimmed: Slot,
 }
 
-/// A message about snapshots or archives between two nodes, which the core does not read.
+/// A message between the layers above two replicas, which the core does not read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
     /// The content, encoded by the `Node`.

@@ -26,7 +26,7 @@ pub enum Notice {
     ReadRejected(ReadId, Rejection),
     /// The given peer has trimmed slots that this node lacks. This node needs a snapshot.
     Stranded(NodeId),
-    /// A peer's `Node` sent this state transfer message, which the core does not interpret.
+    /// A peer's `Node` sent this body, which the core does not interpret.
     Transfer(NodeId, Bytes),
     /// A peer's address differs from the cluster file.
     Moved(NodeId, Bytes),

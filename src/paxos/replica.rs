@@ -73,7 +73,7 @@ pub enum Input {
     /// A snapshot of all slots below this one is durable here, with its archive. A newer snapshot
     /// is durable too, so losing one of the two is harmless.
     Hold(Slot),
-    /// Sends a state transfer message, which the core does not interpret, to a peer's `Node`.
+    /// Sends a body that the core does not interpret to a peer. A `Node` needs no such input.
     Transfer(NodeId, Bytes),
     /// A client has disconnected for good. The leader ends the client's session together with the
     /// next request that it proposes. Every member must support [`Command::RequestAfter`].
@@ -196,6 +196,17 @@ impl Replica {
         }
         assert!(self.learner.decided() >= decided, "R4: decided slots only grow");
         assert!(self.leadership.ballot() <= self.acceptor.promised(), "own ballot is promised");
+        fx
+    }
+
+    /// Returns the effect of sending a message of the layer above, which changes nothing here. The
+    /// message keeps its place among those of the steps, and waits for the same commit.
+    pub(crate) fn send_opaque(&mut self, to: NodeId, body: Bytes) -> Effects {
+        let mut fx = Effects::of_step(self.config.node, self.steps);
+        self.steps += 1;
+        if !self.is_stopped() {
+            fx.send(to, Transfer { body });
+        }
         fx
     }
 
