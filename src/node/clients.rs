@@ -106,11 +106,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             return Some(Action::Send(leader, NodeMessage::End(client)));
         }
         // This node may lag, so only a confirmed read can say that the session is gone. Such a read
-        // also redirects the client if another node leads.
+        // also redirects the client if another node leads. If it finds the session alive, the
+        // client retries the end.
         if !is_known || self.replica.tenure().is_none() {
             return Some(self.route_read(PendingRead::Alive(client, 0)));
         }
-        // Without leases, the leader could not record the proposal, and might renew the session.
+        // A leader tracks leases only once a slot is decided in its ballot. Until then it could not
+        // record that the end is proposed, and might renew the session.
         if self.leasing.confirmed_ballot(&self.replica).is_none() {
             outputs.push(Output::Rejected(client, RequestNumber(0), Refusal::Busy));
             return None;

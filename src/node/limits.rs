@@ -147,10 +147,12 @@ impl Limits {
         if !opens_lease || !self.has_no_surplus {
             return false;
         }
+        // A session takes an entry and room for its replies, so either limit refuses it.
         if sessions.tables().iter().all(|table| table.used < table.limit) {
             return false;
         }
-        // Only a ready leader knows that no copy of the request is in its log or in its queue.
+        // Only a ready leader knows that no copy of the request is in its log or in its queue. One
+        // that campaigns again is ready too, but may yet adopt a copy from another's log.
         replica.is_leading() && replica.is_ready() && !replica.has_request_of(request.client)
     }
 

@@ -107,11 +107,13 @@ impl<M: StateMachine> Planner<'_, M> {
                 let end = self.executor.applied();
                 return Err(refusal(format!("the log ends at slot {end}, before slot {slot}")));
             }
+            // A cut by slot and a request for a snapshot do not depend on time.
             Retain::Before(_) | Retain::Snapshot => return Ok(Command::Retain(order)),
             // No cut can wait in such a cluster, and a member of 0.4.0 would not know the order.
             Retain::Resume if !self.executor.retention().is_aging() => {
                 return Err(refusal("no cut waits".to_owned()));
             }
+            // The cuts that wait are by age, so they need the check of the clocks.
             Retain::Resume => order,
         };
         self.check_clocks()?;
@@ -119,6 +121,7 @@ impl<M: StateMachine> Planner<'_, M> {
         if !time_checks::are_known(self.replica.config(), self.executor, self.versions) {
             return Ok(Command::Retain(order));
         }
+        // Inside a time check, the order cuts by the clocks' time, and not by log time alone.
         Ok(Command::TimeCheck(self.time_checks.check(self.time_ms, Some(order))))
     }
 

@@ -293,6 +293,7 @@ impl Retention {
     /// Begins a restored cluster: suspends its policy, and records whether the members should
     /// compare log time with their clocks.
     pub(super) fn mark_restored(&mut self, may_be_ahead: bool) {
+        // The backup's own measurements are dropped: they name checks of the old cluster.
         let mut aging = Aging::default();
         // The policy would cut an old backup at once, before anyone has read it.
         aging.is_suspended = !self.policy.is_off();

@@ -39,8 +39,8 @@ impl WitnessLog {
             self.from = Some(log.trimmed());
             self.bytes = weigh(log, log.trimmed(), decided);
         }
-        // The margin depends on the size of the slots below `held`, which a lagging witness is
-        // still learning.
+        // The log keeps a margin below `held` for lagging replicas. The margin depends on the size
+        // of those slots, which a lagging witness is still learning.
         if self.held != held.min(decided) {
             self.held = held.min(decided);
             self.below = limit.margin(log, held);

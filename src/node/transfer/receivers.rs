@@ -59,6 +59,8 @@ impl Receivers {
                 return pinned.clone();
             }
         }
+        // The receiver begins with the newest snapshot, so that and the log after it must stay. Its
+        // position in the archive belongs to an earlier transfer.
         if needs_retention_of(request, newest) {
             let receiver =
                 Receiver { snapshot: Some(newest.clone()), needs: newest.slot(), received_at: now };

@@ -164,7 +164,7 @@ impl<M: StateMachine> Executor<M> {
         self.checkpoints.pending = None;
         self.checkpoints.passed.clear();
         if self.is_checkpoint() {
-            // A fresh hash shows a faulty restore at once, which the stored hash would hide. The
+            // A fresh hash shows a faulty restore, which the stored hash would hide. The
             // extent is the snapshot's, since the archive may hold later entries too.
             self.pass_checkpoint(snapshot.archive);
         } else {
