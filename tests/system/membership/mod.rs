@@ -1,5 +1,6 @@
 //! Tests of reconfiguration, and of members that start on an empty, lost or damaged store.
 
+mod cluster_id;
 mod commands;
 mod init;
 mod joins;
@@ -13,6 +14,7 @@ use libtest_mimic::Trial;
 
 pub(crate) fn tests() -> Vec<Trial> {
     let parts = [
+        cluster_id::tests(),
         commands::tests(),
         init::tests(),
         joins::tests(),
