@@ -50,10 +50,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         // ended, or this leader is deposed and has not seen it yet. Only a quorum can tell which.
         let had_replies = request.low_water > RequestNumber(1);
         let is_open = last.is_some() || self.replica.has_request_of(client);
+        // A node that is not a ready leader may lack the session only because it lags. The core
+        // redirects or holds the request then.
         if had_replies && !is_open && self.replica.is_ready() {
             return Some(self.reads.start(PendingRead::Session(client, number)).into());
         }
         if self.limits.lacks_room_for_session(&request, &self.replica, sessions) {
+            // Proposing the request would open the session. Released clients know no outcome for
+            // this refusal, so it is sent as a reply that newer clients decode as an error.
             let outcome = client::Outcome::Applied(Shortage::Sessions.stand_in());
             outputs.push(Output::Reply { client, number, slot: self.applied(), outcome });
             return None;

@@ -161,7 +161,8 @@ fn check_majority(members: &Members, replica: &Replica) -> Result<(), Unchanged>
     if able.len() * 2 > all && (!has_witness || copies > may_fail) {
         return Ok(());
     }
-    // The rest picks the message. A cause that passes by itself is named before a silent member.
+    // The rest picks the message. A member that answers and is catching up is named before a silent
+    // one, because waiting for it may be all that the operator has to do.
     if let Some(node) = unable.iter().find(|node| replica.rejoins(**node)) {
         return Err(Unchanged::Rejoins(*node));
     }

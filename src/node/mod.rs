@@ -201,6 +201,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ) -> Result<Node<W, M>, Error<W::Error>> {
         let state = wal.load().map_err(Error::Log)?;
         wal.admit_members(&config, &state).map_err(Error::Log)?;
+        // The caller's list of members may be older than the last reconfiguration in the log.
         let config = config.with_members_of(&state);
         let pace = files.pace;
         let stored = files.snapshots.clone();
@@ -240,6 +241,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if wal.is_founding() {
             replica.begin_founding();
         }
+        // The core must know that this node has no state, and needs a snapshot from a peer.
         if lacks_state {
             replica.on_snapshots_dropped();
         }

@@ -140,6 +140,8 @@ impl Reads {
             return;
         }
         if let Some(forwarded) = self.forwarded.get_mut(&id.number) {
+            // Each response is valid. A duplicate may have a later read index, and would only
+            // prolong the wait.
             forwarded.response.get_or_insert(response);
         }
     }

@@ -151,6 +151,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     #[must_use]
     pub fn entries(&self, from: Slot, bytes_max: usize) -> (Slot, Vec<Entry>) {
         let is_cut = from < self.executor.archive().first();
+        // This method cannot return an error. A page from a later slot would hide the gap, and a
+        // page that makes no progress does not.
         if is_cut { (from, Vec::new()) } else { self.read_entries(from, bytes_max) }
     }
 

@@ -395,6 +395,7 @@ fn check_views<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckErr
             earlier.check(input, "an earlier frozen view has changed")?;
         }
         last_view = input.catch(|| {
+            // Freezing must not panic after any command. A machine without views has none to check.
             let view = replica.frozen_state()?;
             // The comparison costs a snapshot, which a large state gets only after some slots.
             if !input.has_snapshot {

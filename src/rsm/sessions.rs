@@ -147,7 +147,8 @@ impl SessionTable {
         }
         let mut evictable = Vec::new();
         for (&client, session) in &self.table {
-            // A leased session ends by itself, and its client relies on it until then.
+            // A leased session ends by itself, and its client relies on it until then. A session is
+            // in use while its client is connected or owns something, such as a lock.
             if session.ttl_ms == 0 && !is_in_use(client) {
                 let used_at = session.replies.last_key_value().map(|(_, (slot, _))| *slot);
                 evictable.push(Evictable { used_at, client, reply_bytes: session.reply_bytes() });

@@ -413,7 +413,7 @@ impl Compaction {
         self.reclaim.first_needed()
     }
 
-    /// The slot of the newest snapshot, if it follows a cut. An older one may need removed entries.
+    /// See [`Reclaim::newest_cut_snapshot`].
     pub(super) fn newest_cut_snapshot(&self) -> Slot {
         self.reclaim.newest_cut_snapshot()
     }

@@ -74,10 +74,12 @@ impl Reclaim {
         self.first_stored
     }
 
-    /// The slot of the newest snapshot, if it follows a cut. An older one may need removed entries.
+    /// The slot below which this node must not install a peer's snapshot. Once its own newest
+    /// snapshot follows a cut, it removes the cut entries, which an older snapshot may still need.
     pub(super) fn newest_cut_snapshot(&self) -> Slot {
         match self.bases.last_key_value() {
             Some((slot, base)) if *base > Slot(0) => *slot,
+            // Nothing has been removed, so any snapshot finds its entries.
             Some(_) | None => Slot(0),
         }
     }

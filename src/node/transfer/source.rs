@@ -108,8 +108,10 @@ impl Source<'_> {
                 };
                 TransferMessage::RangeChunk(*slot, *stream, range.start, bytes, self.load)
             }
-            // Another snapshot has replaced the requested one.
+            // Another snapshot has replaced the requested one, or the requested entries are cut.
+            // The offer lets the receiver begin again.
             TransferMessage::WantRange(..) => self.offer(),
+            // Receivers of releases before 0.4.0 send these two, one request at a time.
             TransferMessage::WantSnapshot(slot, offset) => {
                 single_requests::answer_for_snapshot(self, *slot, *offset)
             }
