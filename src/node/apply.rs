@@ -19,14 +19,17 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         command: Command,
         outputs: &mut Vec<Output>,
     ) -> Result<(), Arc<ArchiveError>> {
+        // A witness has no state machine. It only tracks the size of its log.
         if self.is_witness() {
             self.compaction.count_at_witness(&command);
-            // A witness that learns slots again needs a copy only to shorten its log.
+            // A witness that learns slots again needs the copy of a snapshot only to shorten its
+            // log, so it goes on fetching one only while the log exceeds its maximum size.
             if !self.is_pressed() {
                 self.transfers.abort(self.executor.archive_mut())?;
             }
             return Ok(());
         }
+        // The snapshot will replace the state. `install` then applies the commands that it lacks.
         let Some(command) = self.transfers.defer(slot, command) else { return Ok(()) };
         // A program that is older than the log must stop, not apply commands by old rules.
         self.executor.check_version(&command)?;
@@ -46,6 +49,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     fn apply_slot(&mut self, slot: Slot, command: &Command, outputs: &mut Vec<Output>) {
         self.observer.hear(Observed::Applied(slot));
         let applied = self.executor.apply(slot, command);
+        // A deadline may now recur, and would count as one whose wake-up is already proposed.
         if matches!(command, Command::SetTime(_)) {
             self.deadlines.on_time_set_back();
         }
@@ -72,6 +76,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                     }
                 });
             }
+            // This also answers a client that has asked for the end, or whose keep-alive waits.
             SlotEffect::Ended(client) => {
                 self.leasing.on_ended(client);
                 outputs.push(Output::Ended(client));
@@ -85,6 +90,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Returns the reply that a client gets for a command that was applied in `slot`: the stored
     /// `reply`, or a refusal if the command came before its version.
     pub(super) fn reply_to(&self, command: &[u8], slot: Slot, reply: Bytes) -> Bytes {
+        // The state machine has ignored such a command, as the old program does. The refusal names
+        // the members to upgrade as this node sees them, so it cannot be part of the state.
         let Some(version) = self.executor.missing_version(slot, command) else { return reply };
         let active = self.executor.version();
         let why =

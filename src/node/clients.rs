@@ -30,6 +30,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 Output::Reply { client, number, slot, outcome }
             }
             Outcome::Forgotten => {
+                // The table has dropped the slot along with the reply.
                 Output::Reply { client, number, slot: Slot(0), outcome: client::Outcome::Forgotten }
             }
             // A late copy of the first request must not start the session again.
@@ -49,6 +50,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         // The client has had replies in a session that this leader does not know. Either that has
         // ended, or this leader is deposed and has not seen it yet. Only a quorum can tell which.
         let had_replies = request.low_water > RequestNumber(1);
+        // A new leader may have adopted the session's first request, and not yet applied it.
         let is_open = last.is_some() || self.replica.has_request_of(client);
         // A node that is not a ready leader may lack the session only because it lags. The core
         // redirects or holds the request then.
@@ -88,6 +90,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 let request = self.clocks.with_corrected_time(request);
                 Some(Action::Send(leader, NodeMessage::Post(request)))
             }
+            // The table answers a settled request. The core queues any other, or refuses it.
             Some(_) | None => self.admit_request(request, outputs),
         }
     }
@@ -113,6 +116,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         // also redirects the client if another node leads. If it finds the session alive, the
         // client retries the end.
         if !is_known || self.replica.tenure().is_none() {
+            // A client numbers its keep-alives from 1, so it ignores an `Alive` with this id.
             return Some(self.route_read(PendingRead::Alive(client, 0)));
         }
         // A leader tracks leases only once a slot is decided in its ballot. Until then it could not
@@ -121,6 +125,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             outputs.push(Output::Rejected(client, RequestNumber(0), Refusal::Busy));
             return None;
         }
+        // `None` if the end is proposed already: the client is answered when that is applied. Also
+        // `None`, and no answer, for a session without a lease, which this command cannot end.
         self.leasing.end(client).map(Action::from)
     }
 
@@ -129,6 +135,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     pub(super) fn admit_leave(&self, client: ClientId) -> Option<Input> {
         // A leased session ends by its own command, because the service must free its resources.
         let has_no_lease = self.executor.sessions().ttl_ms(client) == Some(0);
+        // A member of an earlier release could not apply the command that removes the session.
         (has_no_lease && self.all_speak(LEAVING)).then_some(Input::Left(client))
     }
 }
@@ -152,6 +159,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         rejection: Option<Rejection>,
         outputs: &mut Vec<Output>,
     ) -> Option<Action> {
+        // Only a precaution: the core reports each read once, and nothing else removes it.
         let read = self.reads.take(id)?;
         match rejection {
             Some(why) => refuse_read(read, refusal(why), outputs),
@@ -172,6 +180,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 let why = if is_gone { Refusal::UnknownSession } else { Refusal::Busy };
                 outputs.push(Output::Rejected(client, number, why));
             }
+            // No answer while the session's end is proposed: the client is told once it is applied.
             PendingRead::Alive(client, id) => outputs.extend(self.keep_alive(client, id)),
             PendingRead::Lease(id, session) => {
                 outputs

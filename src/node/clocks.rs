@@ -186,7 +186,10 @@ impl Clocks {
         if !executor.retention().may_be_ahead() || !replica.is_ready() {
             return None;
         }
+        // A leader that campaigns again is ready too, but would drop the command when it wins.
         let ballot = replica.tenure()?.ballot;
+        // Log time goes back only on the word of a majority of prompt clocks that agree, and only
+        // if it is far enough ahead to count as wrong. Otherwise a later call looks again.
         let status = self.status(replica.config(), reports, executor.time_ms())?;
         if !status.is_agreed || status.log_ahead_ms <= WRONG_MS {
             return None;

@@ -59,6 +59,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         for event in events {
             self.admit(event, &mut actions, &mut outputs)?;
         }
+        // These go first: the core must know of an installed snapshot before it decides a slot.
         actions.splice(0..0, self.pending_inputs.drain(..).map(Action::from));
         self.stage(actions, network)?;
         // The caller starts a due commit first, so that the disk works while the node proceeds.
@@ -86,6 +87,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         committed: Committed<W>,
         network: &mut impl Network,
     ) -> Outputs<W> {
+        // Before `finish`, after which the votes of this commit are no longer pending.
         self.disk_watch.on_commit(self.persister.first_pending_vote().is_some());
         self.persister.finish(committed, &mut self.observer).map_err(Error::Log)?;
         self.proceed(network)
@@ -97,6 +99,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     /// Whether the node accepts no events until the commit in flight has completed.
     pub(crate) fn is_blocked(&self) -> bool {
+        // A node whose disk hangs falls silent, so that its peers and clients turn to another.
         self.persister.is_blocked() || self.disk_watch.hangs()
     }
 
@@ -121,8 +124,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if self.is_committing() {
             let vote = self.persister.first_pending_vote();
             let is_outrun = vote.is_some_and(|slot| slot < self.replica.decided());
+            // Only a leader's delay counts: decisions routinely outrun a follower's vote.
             self.disk_watch.tick_commit(elapsed, self.replica.is_leading() && is_outrun);
         }
+        // A second transfer would replace the one under way, which may be an admin's.
         if self.replica.is_handing_over() {
             return None;
         }
@@ -144,6 +149,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             return;
         }
         let versions = &self.peers.versions;
+        // If none of them can lead, this node leads on, and tries again at the next slow verdict.
         if let Ok(successor) = handover::next_in_ring(voters.clone(), &self.replica, versions) {
             self.replica.check_links(successor, &voters);
         }
@@ -155,6 +161,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         network: &mut impl Network,
         outputs: &mut Vec<Output>,
     ) -> Result<(), Error<W::Error>> {
+        // `None` while a promise or another barrier awaits its commit. `finish` then calls again.
         while let Some(mut released) = self.persister.release() {
             self.report(&mut released, network);
             let own = released.take_loopback(self.replica.config().node);
@@ -170,6 +177,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             let mut actions = self.on_notices(notices, outputs)?;
             // A node's messages to itself, such as its own vote, wait for the sync like any other.
             actions.extend(own.into_iter().map(|envelope| Input::Message(envelope).into()));
+            // Without a new step, each further release is empty, and the loop would never end.
             if actions.is_empty() {
                 return Ok(self.flush_archive()?);
             }

@@ -29,6 +29,7 @@ impl Deadlines {
         clock_ms: u64,
         ballot: Ballot,
     ) -> Option<Input> {
+        // The clock is 0 while too few members report theirs, and then nothing is due.
         if clock_ms < deadline_ms {
             return None;
         }

@@ -99,6 +99,7 @@ impl DiskWatch {
     pub(super) fn tick_commit(&mut self, elapsed: u64, is_outrun: bool) {
         self.age += elapsed;
         if is_outrun {
+            // Lateness adds up during the commit, so that a long one is noticed before it ends.
             let before = self.lateness();
             self.outrun += elapsed;
             self.late += self.lateness() - before;
@@ -113,7 +114,9 @@ impl DiskWatch {
     }
 
     pub(super) fn on_commit(&mut self, had_votes: bool) {
-        // A commit without votes cannot be outrun, so it says nothing in favour of the disk.
+        // A commit without votes cannot be outrun, so it says nothing in favour of the disk. It may
+        // even write nothing: as `previous`, it would reset the limit for a hang to its minimum,
+        // and the next vote on a disk that is always slow could count as hanging.
         if had_votes {
             self.previous = self.age;
             // One commit in time ends the run: a stall now and then is no reason for a transfer.
@@ -149,6 +152,8 @@ impl DiskWatch {
         self.late >= (self.election * SLOW_ELECTIONS) << self.handovers.min(BACKOFF_MAX)
     }
 
+    /// Whether the commit in flight takes far longer than the last. The minimum lets a fast disk
+    /// stall briefly, and the maximum keeps a disk that gets ever slower from hanging unnoticed.
     pub(super) fn hangs(&self) -> bool {
         let least = self.election * HANG_ELECTIONS;
         let most = self.election * HANG_ELECTIONS_MAX;

@@ -19,7 +19,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         outputs: &mut Vec<Output>,
     ) -> Result<(), Arc<ArchiveError>> {
         match event {
-            // Reports bypass the core.
+            // Reports bypass the core, so that they wait for no commit and do not count as contact.
             Event::Message(envelope) if self.record_report(&envelope) => (),
             Event::Message(envelope) => {
                 self.inspect_message(&envelope)?;
@@ -125,10 +125,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     fn inspect_message(&mut self, envelope: &Envelope) -> Result<(), ArchiveError> {
         let from = envelope.from;
         self.peers.contact.on_message(from);
+        // The peers' trims help a transfer to decide whether this node may drop its old state.
         if let Message::CatchUp(chunk) = &envelope.message {
             self.transfers.on_catch_up(from, chunk, self.replica.decided());
         }
         if let Message::CatchUpAsk(ask) = &envelope.message {
+            // A receiver of this node's snapshot shows that it runs, and which slots it needs.
             self.transfers.on_catch_up_ask(from, ask.from, self.now);
             // The core reads no files, so it gets any spilled commands ahead of the request.
             let archive = self.executor.archive();
@@ -214,6 +216,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             }
         }
         let passed = self.executor.take_checkpoints();
+        // Before the proposals: a new leader drops its own commands until it has applied enough.
         self.replica.record_applied(self.executor.applied(), passed);
         actions.extend(self.propose_due_commands().into_iter().map(Action::from));
         // Forwarded requests come last. The commands applied above may include them, and a request
@@ -240,6 +243,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         inputs.extend(self.clocks.set_back_after_restore(replica, executor, &peers.reports));
         // The first check ends the cuts by log time alone, so it precedes a wake-up for one.
         inputs.extend(self.time_checks.propose(time_ms, replica, executor, &peers.versions));
+        // Only a confirmed leader: one that is cut off would queue wake-ups that its successor has
+        // already decided.
         if let Some(deadline_ms) = executor.deadline()
             && let Some(ballot) = self.leasing.confirmed_ballot(replica)
         {

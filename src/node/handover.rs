@@ -45,6 +45,7 @@ pub(super) fn successor(
     replica: &Replica,
     versions: &PeerVersions,
 ) -> Result<NodeId, NoSuccessor> {
+    // Any other node knows no lags, and would call every member silent.
     if !replica.is_leading() {
         return Err(NoSuccessor::NotLeading(replica.config().node));
     }
@@ -85,6 +86,7 @@ fn obstacle(node: NodeId, replica: &Replica, versions: &PeerVersions) -> Option<
     }
     // The leader knows the lag only of members that echo its heartbeats.
     let Some(lag) = replica.lag_of(node) else { return Some(Obstacle::Silent) };
+    // After the test for silence: a member that has never connected supports no version either.
     if !versions.supports(node, HANDOVER) {
         return Some(Obstacle::EarlierRelease);
     }

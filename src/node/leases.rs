@@ -39,6 +39,7 @@ impl Leases {
         // A part of the time since the last tick lies before a renewal. It must not shorten the
         // lease, so a renewed session gets its full time from now on.
         for client in std::mem::take(&mut self.renewed) {
+            // The session may have ended since its renewal, or its end may be proposed.
             if let Some(Lease { ttl_ms, due: Some(_) }) = self.leases.get(&client).copied() {
                 self.extend(client, ttl_ms);
             }
@@ -94,13 +95,15 @@ impl Leases {
         self.order.insert((due, client));
     }
 
-    /// Records that the end of a session is proposed. Returns false if the end was proposed before.
+    /// Records that the end of a session is proposed. Returns false if the end was proposed before,
+    /// or if no lease is tracked for the session.
     pub(super) fn begin_end(&mut self, client: ClientId) -> bool {
         let due = self.leases.get_mut(&client).and_then(|lease| lease.due.take());
         due.is_some_and(|due| self.order.remove(&(due, client)))
     }
 
     pub(super) fn remove(&mut self, client: ClientId) {
+        // An expiry that stayed in `order` would hide all later ones from `overdue`.
         self.begin_end(client);
         self.leases.remove(&client);
     }
@@ -115,7 +118,8 @@ impl Leases {
         self.leases.get(&client).is_some_and(|lease| lease.due.is_none())
     }
 
-    /// The time until the lease of a session expires, in milliseconds.
+    /// The time until the lease of a session expires, in milliseconds: 0 once its end is proposed,
+    /// and `None` if no lease is tracked for it.
     pub(super) fn left(&self, client: ClientId) -> Option<u64> {
         let lease = self.leases.get(&client)?;
         Some(lease.due.map_or(0, |due| due.saturating_sub(self.ticked_at).min(lease.ttl_ms)))

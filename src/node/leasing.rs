@@ -51,6 +51,7 @@ impl Leasing {
         replica: &Replica,
         executor: &Executor<M>,
     ) -> Vec<Input> {
+        // Only the leader gets the keep-alives, so on any other node live sessions would expire.
         let Some(tenure) = replica.tenure() else {
             self.leases.leave();
             return Vec::new();
@@ -92,6 +93,7 @@ impl Leasing {
         if !has_leases && executor.deadline().is_none() {
             return Vec::new();
         }
+        // Until the leader is ready, the core would drop the no-op, which is not proposed twice.
         // Any command that is on its way confirms the leader as well, such as an earlier no-op.
         let is_idle = replica.is_ready() && replica.outstanding() == 0;
         if !is_idle || self.noop_ballot == Some(ballot) {
@@ -101,7 +103,8 @@ impl Leasing {
         vec![Input::Own(Command::Noop)]
     }
 
-    /// Proposes the end of a leased session at its client's request, unless it is proposed already.
+    /// Proposes the end of a session at its client's request. Returns `None` if the end is proposed
+    /// already, or if the session has no lease. The caller must be a confirmed leader.
     pub(super) fn end(&mut self, client: ClientId) -> Option<Input> {
         self.leases.begin_end(client).then_some(Input::Own(Command::End(client)))
     }

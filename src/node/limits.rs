@@ -143,7 +143,8 @@ impl Limits {
     ) -> bool {
         // Sessions without a lease are always admitted, since they can be evicted.
         let opens_lease = request.number.0 == 1 && request.ttl_ms > 0;
-        // While some sessions can be evicted, room is on its way.
+        // While some sessions can be evicted, room is on its way. Before its first scan, a node
+        // does not know, and admits the session.
         if !opens_lease || !self.has_no_surplus {
             return false;
         }
@@ -164,6 +165,7 @@ impl Limits {
         executor: &Executor<M>,
         versions: &PeerVersions,
     ) -> Request {
+        // While a member may not know stand-ins, nothing is refused despite the shortage.
         if let Some(shortage) = self.shortage(&request, executor.machine())
             && are_known(config, executor, versions)
         {
