@@ -34,7 +34,7 @@ pub(super) struct LogLimit {
     log_bytes: u64,
     /// The size of all commands since a snapshot was last due, in bytes.
     counted: u64,
-    /// The size of all commands since a snapshot was last taken, in bytes.
+    /// The size of all commands since a snapshot was last taken, or `u64::MAX` to force the next.
     uncovered: u64,
     /// The expected size of the next snapshot, or 0 if it is small.
     large_bytes: u64,
@@ -64,6 +64,7 @@ impl LogLimit {
     pub(super) fn count(&mut self, slot: Slot, command: &Command) -> bool {
         self.counted += command.weight() as u64;
         self.uncovered = self.uncovered.saturating_add(command.weight() as u64);
+        // An idle cluster reaches neither limit, but needs snapshots to remove cut history.
         let is_ordered = *command == Command::Retain(Retain::Snapshot);
         let is_due =
             is_ordered || slot.next().0.is_multiple_of(self.slots) || self.counted >= self.share();
@@ -82,6 +83,7 @@ impl LogLimit {
 
     /// Records the expected size of the next snapshot.
     pub(super) fn set_snapshot_bytes(&mut self, bytes: u64) {
+        // With 0, the log has always grown enough, so no small snapshot is skipped.
         self.large_bytes = if bytes > self.small_bytes { bytes } else { 0 };
     }
 
@@ -115,11 +117,14 @@ impl LogLimit {
 
     /// The maximum size of the commands in a witness' log, which follows the replicas' snapshots.
     pub(super) fn witness_bytes(&self) -> u64 {
+        // A witness trims below the older of two snapshots, so its log spans two intervals, and
+        // more while the next snapshot is written.
         self.log_bytes.saturating_add(3 * self.interval())
     }
 
     /// The number of slots that a witness' log may need, because the replicas skip snapshots.
     pub(super) fn witness_slots(&self) -> u64 {
+        // No command is smaller than a no-op, so this is the most that three intervals can have.
         3 * self.interval() / Command::Noop.weight() as u64
     }
 

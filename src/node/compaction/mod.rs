@@ -160,7 +160,8 @@ impl Compaction {
     /// snapshot would be due at another slot than on the replicas that have not restarted.
     pub(super) fn count_log(&mut self, log: &AcceptorState, archive: &Archive, applied: Slot) {
         self.log_limit.set_snapshot_bytes(self.newest_bytes());
-        // The slots between the snapshot and the write-ahead log are in the spilled log.
+        // The slots between the snapshot and the write-ahead log are in the spilled log. A file
+        // that cannot be read ends their count, which only shifts this node's next snapshots.
         let mut slot = self.snapshot_slot();
         while slot < log.trimmed()
             && let Ok(commands) = archive.read_spilled(slot)
@@ -172,6 +173,7 @@ impl Compaction {
             }
         }
         for (slot, vote) in log.votes(self.snapshot_slot()) {
+            // Later commands are counted when they are applied.
             if slot >= applied {
                 break;
             }
@@ -230,8 +232,11 @@ impl Compaction {
         if *command == Command::Retain(Retain::Snapshot) && self.holds_history_back(cut) {
             self.log_limit.force_next();
         }
-        // A node that cannot spill goes by the size of the last snapshot, which is all that a
-        // witness knows. The growth counts from the snapshot that is being written, if any.
+        // The expected size includes the growth of the state, except in three cases. Before the
+        // first snapshot it stays 0, so that nothing is spilled: a restart refuses a trimmed log
+        // without a snapshot. During a write, the growth counts from a snapshot of unknown size.
+        // And a node that cannot spill may have a witness, which limits its log by the size of a
+        // stored snapshot. Rarer snapshots could exceed that limit, and make it fetch copies.
         if self.newest.is_some() && !self.is_writing() && self.spill.is_possible(config) {
             self.log_limit.set_snapshot_bytes(self.newest_bytes().saturating_add(growth()));
         }
@@ -254,6 +259,7 @@ impl Compaction {
         &mut self,
         job: SnapshotJob,
     ) -> Result<PendingSnapshot, ArchiveError> {
+        // The caller of a streaming node runs the job. Any other caller stores the bytes itself.
         let bytes = if self.is_streaming { Bytes::new() } else { job.run_in_memory()? };
         let snapshot = PendingSnapshot { slot: job.slot(), archive: job.archive(), bytes };
         self.pending.push(job);
@@ -267,6 +273,7 @@ impl Compaction {
 
     /// Records that the snapshot at `slot` is durable. The store has kept only it and `older`.
     pub(super) fn on_durable(&mut self, slot: Slot, older: Option<SnapshotToken>, now: u64) {
+        // The slot comes from the node's caller. Only a pending snapshot has a job to offer.
         let Some(at) = self.pending.iter().position(|job| job.slot() == slot) else { return };
         let stored = self.pending.swap_remove(at).stored().expect("the job has run");
         self.log_limit.set_snapshot_bytes(stored.length());
@@ -304,6 +311,7 @@ impl Compaction {
     /// Whether the log can retain the slots from `first` on for the receiver of a transfer. Without
     /// a limit, one slow receiver could fill this node's memory.
     pub(super) fn can_retain(&self, first: Slot, replica: &Replica) -> bool {
+        // A receiver that holds no trim back costs no memory, however much it needs.
         first >= self.trim.allowed()
             || weigh(replica.state(), first, replica.decided()) <= self.log_limit.receiver_bytes()
     }
@@ -365,7 +373,8 @@ impl Compaction {
         // A transfer needs the configuration of its snapshot, which only the write-ahead log has.
         if spill::trim_drops_members(log, end, self.snapshot_slot()) {
             below = below.min(self.snapshot_slot());
-            // The log stays in memory until a snapshot follows the reconfiguration.
+            // The log stays in memory until a snapshot follows the reconfiguration. The one that is
+            // being written may do so; if not, the next spill comes here again.
             if !self.is_writing() {
                 self.log_limit.force_next();
             }
@@ -390,12 +399,13 @@ impl Compaction {
             return Ok(None);
         }
         let mut commands = archive.read_spilled(from)?;
-        // A file is damaged or missing. The newest snapshot is of no use without the slots after
-        // it, so the peer can get on only with a new one.
+        // A file is damaged or missing. Below the newest snapshot, the peer fetches that instead.
+        // But the snapshot is of no use without the slots after it, so a gap there needs a new one.
         if commands.is_empty() && from >= self.snapshot_slot() {
             self.spill.on_gap_below(trimmed);
             self.log_limit.force_next();
         }
+        // The core continues with the write-ahead log, and would end its chunk at a repeated slot.
         commands.truncate(trimmed.since(from) as usize);
         Ok(Some(commands))
     }
@@ -448,6 +458,7 @@ impl Compaction {
     /// Proposes a snapshot. Requests of several members within an election timeout share one.
     pub(super) fn propose_snapshot(&mut self, replica: &Replica, now: u64) -> Option<Input> {
         let election_ticks = replica.config().timing.election_ticks;
+        // The core drops the proposal of a node that is not ready, so that must not begin a pause.
         if !replica.is_ready() || !self.reclaim.may_propose(election_ticks, now) {
             return None;
         }

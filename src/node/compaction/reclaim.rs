@@ -41,6 +41,8 @@ impl Reclaim {
         archive: Extent,
     ) -> Result<(), ArchiveError> {
         for (slot, bytes) in stored {
+            // Only a failed read is an error. Bytes that are no whole snapshot give `None`, and the
+            // node has started without them.
             let base = match decode_head(bytes)? {
                 Some((head, _)) if head.archive.entries <= archive.entries => head.base().end,
                 // The snapshot cannot be decoded, or a witness has discarded the archive of this
@@ -48,6 +50,7 @@ impl Reclaim {
                 Some(_) | None => Slot(0),
             };
             self.bases.insert(*slot, base);
+            // The snapshot may be a received one, below whose base the archive may have a gap.
             self.first_stored = self.first_stored.max(base);
         }
         Ok(())
@@ -98,6 +101,7 @@ impl Reclaim {
     ) -> Result<(), Arc<ArchiveError>> {
         let for_snapshots = self.first_needed();
         let below = needed.map_or(for_snapshots, |needed| needed.min(for_snapshots));
+        // No entry lies below slot 0. The test only saves a call to the store at each tick.
         if below > Slot(0) {
             archive.remove_before(below)?;
         }

@@ -78,6 +78,7 @@ impl Spill {
     pub(in crate::node) fn on(files: &StoredFiles) -> Spill {
         let store = files.archive.can_spill().then(|| files.archive.clone_box());
         let older = SnapshotToken::of_older(&files.snapshots).map_or(Slot(0), SnapshotToken::slot);
+        // Files become obsolete only below an older snapshot, so without one no job is due.
         Spill { store, keep_from: older, older, is_due: older > Slot(0), ..Spill::default() }
     }
 
@@ -111,15 +112,18 @@ impl Spill {
         if self.running.is_some() || !std::mem::take(&mut self.is_due) {
             return None;
         }
+        // A snapshot makes a job due even on a node without files.
         let store = self.store.clone()?;
         // After a restart or a transfer, the write-ahead log begins above `end`.
         let first = self.end.max(log.trimmed());
+        // A file holds consecutive slots, so the job ends at the first one that the log lacks.
         let commands: Vec<Command> = (first.0..spill_below.unwrap_or(first).0)
             .map_while(|slot| Some(log.vote(Slot(slot))?.command.clone()))
             .collect();
         let mut end = self.end;
         if commands.is_empty() {
-            // No file has a slot from `first` on, so all files are obsolete.
+            // The job removes the files from `first` on. If no earlier slot must be retained
+            // either, all files are obsolete.
             self.is_empty |= first <= self.keep_from;
         } else {
             self.is_empty = false;
@@ -141,6 +145,7 @@ impl Spill {
         // A job removes only a few files, with a pause between jobs, to leave the disk to commits.
         let has_obsolete = result.get() == Some(&true);
         self.next_removal = has_obsolete.then_some(now + REMOVAL_PAUSE_TICKS);
+        // The job has only removed files, which allows no further trim.
         if end <= self.end {
             return None;
         }
@@ -157,7 +162,8 @@ impl Spill {
     /// members.
     pub(super) fn first_served(&self, replica: &Replica) -> Slot {
         let log = replica.state();
-        // Without files, only the write-ahead log can be served.
+        // Without files, only the write-ahead log can be served. A witness never spills, but
+        // `is_empty` may not show that: only a job sets it.
         if replica.config().is_witness() || self.store.is_none() || self.is_empty {
             return log.trimmed();
         }

@@ -42,6 +42,7 @@ impl Trim {
         now: u64,
     ) -> Option<Slot> {
         let below = needed.map_or(self.allowed, |needed| needed.min(self.allowed));
+        // With nothing to trim, all steps would be equal. The core ignores the one that is left.
         let count = if is_long && from < below { STEPS } else { 1 };
         let step_slots = below.0.saturating_sub(from.0) / count;
         self.steps = (0..count).map(|left| Slot(below.0 - step_slots * left)).collect();

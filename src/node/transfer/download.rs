@@ -139,7 +139,8 @@ impl Download {
         }
     }
 
-    /// Whether the snapshot is complete, is wrong, and has bytes from before a restart.
+    /// Whether the snapshot is complete, is wrong, and has bytes from before a restart. Those were
+    /// never synced, so a power cut may explain the error. Without them, the source is at fault.
     pub(super) fn has_damaged_spool(&self) -> bool {
         let is_complete = self.spool.length() >= self.offer.bytes;
         is_complete && self.spool.hash() != self.offer.hash && self.spool.is_inherited()
@@ -156,6 +157,8 @@ impl Download {
         if self.spool.hash() != self.offer.hash {
             return Err(TransferFailed);
         }
+        // A read error is left with the archive, and stops the node. Bytes that encode no snapshot
+        // only fail the transfer.
         let opened = archive.or_fault(Opened::new(self.spool.bytes())).flatten();
         let opened = opened.ok_or(TransferFailed)?;
         // The receiver has judged the snapshot by the slot in the offer.

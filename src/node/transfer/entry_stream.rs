@@ -41,6 +41,7 @@ impl Encoder {
         }
         let wanted = range.end.saturating_sub(range.start) as usize;
         loop {
+            // Reads begin at an entry, and the range may begin several pages after that one.
             let skipped = range.start.saturating_sub(self.offset).min(self.buffer.len() as u64);
             self.buffer.advance(skipped as usize);
             self.offset += skipped;

@@ -181,8 +181,10 @@ impl Transfer {
 
     /// The cut in the arriving snapshot, unless the entries below it are removed already.
     pub(super) fn offered_cut(&self) -> Option<OfferedCut> {
+        // Nothing may be removed on the word of a snapshot that is not complete and verified.
         let head = self.phase.download()?.head()?;
         let cut = OfferedCut { snapshot_slot: head.applied, first: head.base().end };
+        // A snapshot without a cut has its base at slot 0, and fails this test too.
         (cut.first > self.gap.removed_below).then_some(cut)
     }
 
@@ -295,6 +297,7 @@ impl Transfer {
     ) -> Option<TransferMessage> {
         let is_idle = self.link.pending.is_none();
         let Phase::Downloading(download, flow) = &mut self.phase else {
+            // The request for an offer is repeated only when a probe has shown its loss.
             return is_idle.then_some(TransferMessage::WantOffer);
         };
         // The first missing byte is known only when all bytes from before a restart are hashed.
@@ -309,6 +312,7 @@ impl Transfer {
         }
         let (stream, missing) = download.missing(archive);
         let range = flow.window.next_range(missing)?;
+        // The pacer comes last, because it charges for each request that it admits.
         if !flow.pacer.admit(now) {
             return None;
         }
@@ -408,7 +412,8 @@ impl Transfer {
         if offer.slot < self.gap.snapshot_slot {
             return Err(TransferFailed);
         }
-        // An earlier source may have sent more entries than the new offer has.
+        // An earlier source may have sent more entries than the new offer has. The truncation fails
+        // if the remaining ones are not those of the offer.
         if offer.archive.entries < archive.extent().entries {
             archive.cut(offer.archive).map_err(|_| TransferFailed)?;
         }
@@ -431,6 +436,7 @@ impl Transfer {
         &mut self,
         archive: &mut Archive,
     ) -> Result<Option<ReceivedSnapshot>, TransferFailed> {
+        // This only unpacks the phase: each answer that was stored leaves it `Downloading`.
         let Phase::Downloading(download, _) = &mut self.phase else { return Ok(None) };
         // A power cut may have damaged the spool. That says nothing against the source or the
         // received entries, so only the snapshot is fetched again.
@@ -468,6 +474,7 @@ impl Flow {
         if chunk.stream.is_snapshot() != wanted.is_snapshot() {
             return Ok(false);
         }
+        // A duplicate, or the late answer to a request that counts as lost and will be repeated.
         let Some(length) = self.window.expected(chunk.offset) else { return Ok(false) };
         // A stream that ends early does not continue this node's archive.
         if chunk.bytes.len() as u64 != length {

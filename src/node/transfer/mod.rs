@@ -250,7 +250,8 @@ impl Transfers {
 
     /// Records where a peer's log begins, from its answer to a catch-up request.
     pub(super) fn on_catch_up(&mut self, from: NodeId, chunk: &CatchUp, decided: Slot) {
-        // The answer to another request says nothing about this slot: it may be in a spilled log.
+        // A peer reports its trim point only if its spilled log lacks the requested slot. The
+        // answer for another slot thus does not show that the peer lacks the one at `decided`.
         if let Some(fetching) = self.fetching_mut()
             && chunk.first == decided
         {
@@ -329,17 +330,23 @@ impl Transfers {
         let Some(Fetching { transfer, stale_state }) = self.fetching_mut() else {
             return Room::Unchanged;
         };
+        // No snapshot is verified yet, or it has no cut whose entries are still to be removed.
         let Some(cut) = transfer.offered_cut() else { return Room::Unchanged };
-        // A state without entries needs none. All that the archive holds has come by transfers.
+        // This node's state has no entries, or is dropped already. All that the archive holds has
+        // come by transfers, and no stored snapshot needs it. `plan` would keep those entries, or
+        // drop snapshots, for no gain.
         if transfer.own().entries == 0 {
             return Room::RemoveEntries(cut);
         }
+        // The stored snapshots may need the cut entries. They can go only if the cluster survives
+        // the loss of any minority without them.
         stale_state.plan(cut, replica, stored, now)
     }
 
     /// Records that the archive has removed the entries below a cut.
     pub(super) fn on_cut_removed(&mut self, cut: OfferedCut) {
         if let Some(fetching) = self.fetching_mut() {
+            // There is room now, so the requests no longer wait for the peers' answers.
             fetching.stale_state = StaleState::default();
             fetching.transfer.on_cut_removed(cut);
         }
@@ -348,6 +355,7 @@ impl Transfers {
     /// Ends a transfer that is still fetching, and discards its data. The archive is then that of
     /// the applied state again.
     pub(super) fn abort(&mut self, archive: &mut Archive) -> Result<(), Arc<ArchiveError>> {
+        // An installation cannot be stopped: the snapshot writer has its job already.
         let Some(Fetching { transfer, .. }) = self.fetching_mut() else { return Ok(()) };
         transfer.discard_snapshot()?;
         let own = transfer.own();

@@ -79,6 +79,7 @@ impl Receivers {
 
     /// Records that a peer has requested the log from `slot` on.
     pub(super) fn on_catch_up_ask(&mut self, from: NodeId, slot: Slot, now: u64) {
+        // Only a transfer makes this node retain slots. Other lagging peers have the log's margin.
         let Some(receiver) = self.retained.get_mut(&from) else { return };
         receiver.received_at = now;
         // A receiver asks for the slots after the snapshot only once it has installed that. A probe
@@ -98,6 +99,7 @@ impl Receivers {
             let install = snapshot.as_ref().map_or(0, Offered::length) / INSTALL_BYTES_PER_TICK;
             now < *received_at + timeout + install
         });
+        // Positions do not count: the caller wants to know whether it can trim more of the log.
         self.retained.len() < before
     }
 
@@ -108,6 +110,7 @@ impl Receivers {
 
     /// Returns the first slot of the archive that any receiver may need.
     pub(super) fn first_archived(&self) -> Option<Slot> {
+        // A receiver that has installed its snapshot has all entries.
         self.retained.values().filter_map(|it| Some(it.snapshot.as_ref()?.base().end)).min()
     }
 
@@ -137,6 +140,7 @@ fn needs_retention_of(request: &TransferMessage, newest: &Offered) -> bool {
         | TransferMessage::WantRange(_, Stream::Snapshot, _) => true,
         // The receiver has a snapshot already. It is offered another only if its entries are cut.
         TransferMessage::WantRange(slot, stream, _) => !newest.holds(*slot, *stream),
+        // The same for a single request. A probe names a slot beyond any base.
         TransferMessage::WantArchive(from) => *from < newest.base().end,
         TransferMessage::Offer(_)
         | TransferMessage::SnapshotChunk(..)

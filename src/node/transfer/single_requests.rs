@@ -60,6 +60,7 @@ pub(super) fn store(
         TransferMessage::ArchiveChunk(from, mut entries) if from == archive.extent().end => {
             // The source may have appended entries since its offer.
             entries.retain(|(slot, _)| *slot < offer.archive.end);
+            // An empty chunk is no progress, and an entry out of order would make `append` panic.
             if !continues_at(from, &entries) {
                 return Ok(false);
             }
@@ -83,6 +84,7 @@ pub(super) fn answer_for_snapshot(source: &Source<'_>, slot: Slot, offset: u64) 
     if slot != source.snapshot.slot() {
         return source.offer();
     }
+    // The offset comes from a peer, and must not make the sum below overflow.
     let offset = offset.min(source.snapshot.length());
     let bytes = source.read_snapshot(offset..offset + source.chunk_bytes as u64);
     TransferMessage::SnapshotChunk(slot, offset, bytes)
@@ -96,7 +98,8 @@ pub(super) fn answer_for_archive(source: &Source<'_>, from: Slot) -> TransferMes
     }
     let chunk_bytes = source.chunk_bytes;
     let mut entries = source.archive.stored_page(from, chunk_bytes);
-    // Add one more entry to a page of large entries, since each chunk costs a round trip.
+    // Add one more entry to a page of large entries, since each chunk costs a round trip. Not after
+    // an entry that fills a chunk alone: a frame need only hold a chunk and one entry.
     if let Some((last, body)) = entries.last()
         && (chunk_bytes / 4..chunk_bytes).contains(&body.len())
     {

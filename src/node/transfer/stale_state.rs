@@ -71,7 +71,8 @@ impl StaleState {
             return Room::Unchanged;
         }
         if self.is_dispensable(cut, replica, stored) {
-            // A snapshot that is being written would need the entries again, and a leader applies.
+            // A snapshot that is being written would need the entries again. A leader needs its
+            // state to apply what it decides, and a candidate may become one.
             let is_busy =
                 stored.is_writing_snapshot || replica.is_leading() || replica.is_campaigning();
             return if is_busy { Room::Unchanged } else { Room::DropState(cut) };

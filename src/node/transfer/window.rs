@@ -88,6 +88,7 @@ impl Window {
         if let Some(lost) = self.lost.front() {
             return Some(lost.clone());
         }
+        // Chunks behind a gap are no longer in flight, and would pile up in memory.
         if (self.in_flight.len() + self.arrived.len()) as u64 >= CHUNKS_MAX {
             return None;
         }
