@@ -140,6 +140,7 @@ impl Aging {
     /// Follows log time, which an admin may have set back to `log_ms`. That undoes the steps to a
     /// later time, but only by as much as log time has gone back: the new time may be wrong, too.
     pub(super) fn follow_set_back(&mut self, log_ms: u64) {
+        // Only checks record steps, so before the first one there is nothing to undo.
         let Some(last) = &mut self.last_check else { return };
         // This runs after every slot. Log time is below the last check only if it went back.
         if last.time_ms <= log_ms {
@@ -183,7 +184,8 @@ impl Aging {
         self.steps.iter().map(|step| step.after(date_ms)).fold(0, u64::saturating_add)
     }
 
-    /// The measured time until the largest step after this date counts.
+    /// The measured time until the largest step after this date counts. Only reports to an admin
+    /// use it: a cut waits for each step by itself.
     pub(super) fn grace_left_ms(&self, date_ms: u64, age_ms: u64) -> u64 {
         let largest = self.steps.iter().max_by_key(|step| step.after(date_ms));
         let waited_ms = largest.map_or(0, |step| self.measured_ms - step.since_ms);

@@ -227,12 +227,13 @@ impl Archive {
 
     /// Like [`page`](Archive::page), but includes the cut entries that the store still has.
     pub(crate) fn stored_page(&self, from: Slot, bytes_max: usize) -> Vec<(Slot, Bytes)> {
+        // After a read error, the tail alone would pass for a page without a gap.
         let Some(mut page) = self.or_fault(self.store.page(from, bytes_max)) else {
             return Vec::new();
         };
         let end = page.last().map(|(slot, _)| slot.next());
         // The tail may follow only a page that reaches the store's end, or entries would be
-        // skipped.
+        // skipped. An empty page has reached it: a store returns an entry if it has any.
         if end.is_none_or(|end| end == self.store.extent().end) {
             let start = self.tail.partition_point(|(slot, _)| *slot < from);
             page.extend(self.tail[start..].iter().cloned());
@@ -293,7 +294,8 @@ impl Archive {
     /// If the store fails; such an error is final.
     pub fn flush(&mut self) -> Result<(), Arc<ArchiveError>> {
         // A replay of the log appends entries that the store may still have. Writing them again
-        // would discard all after them, such as the progress of a long transfer.
+        // would discard all after them, such as the progress of a long transfer. With an empty
+        // tail, each round would recover a batch and cut it again, for ever.
         while self.regains && !self.tail.is_empty() && self.regain_matching()? {}
         if !self.tail.is_empty() {
             debug_assert_eq!(self.extent, self.store.extent().and_all(&self.tail));
@@ -309,6 +311,7 @@ impl Archive {
     /// Returns whether any entries were recovered.
     fn regain_matching(&mut self) -> Result<bool, Arc<ArchiveError>> {
         let from = self.store.extent();
+        // Nothing lies beyond the store's end, so the caller appends the rest of the tail.
         if !self.store.regain()? {
             return Ok(false);
         }
@@ -317,7 +320,8 @@ impl Archive {
         let count = self.tail.len().min(regained);
         let to = from.and_all(&self.tail[..count]);
         // The batch may be longer than the tail, or come from another history. A cut drops the
-        // excess, and fails if the hashes differ.
+        // excess, and fails if the hashes differ. A cut to the store's own extent would succeed, so
+        // skipping it only saves the store a read of the batch.
         let matched = if to == held { Ok(()) } else { self.store.cut(to) };
         match matched {
             Ok(()) => {
@@ -346,9 +350,9 @@ impl Archive {
     ///
     /// If the store fails; such an error is final.
     pub fn regain(&mut self) -> Result<(), Arc<ArchiveError>> {
+        // The recovered entries follow the store's end, which must therefore be the archive's end.
         self.flush()?;
-        // Once the flag is off, the store is not asked: it may still hold entries that were given
-        // up.
+        // With the flag off, the store is not asked: it may still hold entries that were given up.
         self.regains = self.regains && self.store.regain()?;
         self.extent = self.store.extent();
         Ok(())

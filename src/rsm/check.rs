@@ -180,6 +180,8 @@ fn record<M: StateMachine>(
     let mut generator = Generator { rng, time_ms: START_MS, sessions: [1, 2, 3] };
     for version in 1..=replica.newest_version() {
         for (at, sent) in bodies.iter().enumerate() {
+            // Each later version is activated before the first command of its round, so that all
+            // commands run under it.
             let event = if version > replica.version() {
                 Some(Command::Activate(version))
             } else if at >= commands.len() {
@@ -424,6 +426,7 @@ impl ExpectedView {
 
 /// Checks that the state hash changes whenever the snapshot does.
 fn check_hash_changes(log: &[Step]) -> Result<(), CheckError> {
+    // A step without a snapshot has no checksum to compare.
     let has_snapshots = |pair: &&[Step; 2]| pair.iter().all(|step| step.input.has_snapshot);
     for [before, after] in log.array_windows().filter(has_snapshots) {
         let stays = |name| before.value(name) == after.value(name);

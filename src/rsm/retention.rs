@@ -153,6 +153,7 @@ impl Retention {
 
     /// The steps of log time that do not count yet, if they matter to an admin.
     pub(crate) fn waiting(&self) -> Option<Waiting> {
+        // Only time checks record steps, and a step delays only the cut of dated entries by age.
         let aging = self.aging.as_ref()?;
         let age_ms = self.policy.max_age_ms?;
         // The oldest entries go first, and every step since their date delays them.
@@ -182,6 +183,7 @@ impl Retention {
     /// The log time at which a history that ends at `end` needs its next time check; `None` if it
     /// needs none.
     pub(super) fn next_check_ms(&self, end: Slot) -> Option<u64> {
+        // A limit on the size is checked after each slot, and needs no time.
         let age_ms = self.policy.max_age_ms?;
         // A suspended policy cuts nothing, so its checks would only take slots.
         if self.is_suspended() {
@@ -225,6 +227,8 @@ impl Retention {
             // The order for a snapshot concerns the node, and changes no state.
             Some(Retain::Snapshot) | None => (),
         }
+        // Dating comes last. A new date would make `set_policy` ignore the dates of its order, and
+        // would stop `follow_time` short of the dates that it must move back.
         self.follow_time(now);
         self.date(extent.end, now);
 
@@ -279,6 +283,8 @@ impl Retention {
             // The order dates the history from before the limit. Dates that were recorded under an
             // earlier limit are better, and stay.
             let dates = dates.iter().map(|&(end, time_ms)| Date { end, time_ms });
+            // A cut may have come since the leader read the dates. The first date must be that of a
+            // kept entry, because it sets the deadline.
             self.dates.extend(dates.filter(|date| date.end > self.first));
         }
     }
@@ -319,6 +325,8 @@ impl Retention {
 
     /// Records the time of the entries below `end` that have none yet.
     fn date(&mut self, end: Slot, now: LogTime) {
+        // Only a limit on the age uses dates. A cluster without retention must record none, or its
+        // snapshots would need a layout that releases before 0.4.0 cannot read.
         let Some(age_ms) = self.policy.max_age_ms else { return };
         // A stale log time would make new entries old. The next timestamp dates them instead. The
         // rule of 0.4.0 lacks this exception, and must stay as it is.
@@ -338,7 +346,8 @@ impl Retention {
         self.dates.push_back(Date { end, time_ms: now.time_ms });
     }
 
-    /// Removes the dates that have reached the age limit, and returns the slot of the last.
+    /// Removes the dates that have reached the age limit, and returns the slot of the last. Slot
+    /// 0, which cuts nothing, stands for none.
     fn pop_old_dates(&mut self, now_ms: u64) -> Slot {
         let mut first = Slot(0);
         let Some(age_ms) = self.policy.max_age_ms else { return first };
@@ -358,6 +367,7 @@ impl Retention {
     fn merge_old_dates(&mut self, now_ms: u64) {
         let Some(age_ms) = self.policy.max_age_ms else { return };
         // The second date covers the entries of the first. If it is old too, they go together.
+        // Only the excess is merged: a later policy with a longer age cuts closer with more dates.
         while self.dates.len() > DATES_PER_AGE_CHECKED as usize
             && self.dates[1].due_ms(age_ms) <= now_ms
         {
@@ -376,7 +386,8 @@ impl Retention {
         if extent.size() - self.base.size() <= max {
             return 0;
         }
-        // Cut to below the limit, or each new entry would need another cut.
+        // Cut to below the limit, or each new entry would need another cut. The minimum is
+        // capped at a quarter, or it would take all of a small limit, or more.
         let headroom = (max / SIZE_STEPS).max(SIZE_STEP_BYTES_MIN.min(max / 4));
         extent.size() - (max - headroom)
     }

@@ -78,7 +78,8 @@ pub enum Outcome {
     Applied(Slot, Bytes),
     /// The request was applied, but its reply is no longer kept.
     Forgotten,
-    /// The request was not applied: its session is unknown, or an earlier request is missing.
+    /// The table has no record of the request. In an open session, it is not applied yet. If the
+    /// session has ended or was forgotten, the request may have been applied before that.
     Unknown,
 }
 
@@ -150,6 +151,7 @@ impl SessionTable {
             // A leased session ends by itself, and its client relies on it until then. A session is
             // in use while its client is connected or owns something, such as a lock.
             if session.ttl_ms == 0 && !is_in_use(client) {
+                // The newest reply is always kept, so its slot is that of the last request.
                 let used_at = session.replies.last_key_value().map(|(_, (slot, _))| *slot);
                 evictable.push(Evictable { used_at, client, reply_bytes: session.reply_bytes() });
             }
@@ -170,10 +172,12 @@ impl SessionTable {
         match self.table.get(&client) {
             Some(session) if number.0 <= session.last => match session.replies.get(&number.0) {
                 Some((slot, reply)) => Outcome::Applied(*slot, reply.clone()),
-                // The reply was dropped. `Unknown` would wrongly say that the request had no
-                // effect.
+                // The reply was dropped. On `Unknown`, a node would take the request for a new one,
+                // or tell the client that its session is gone.
                 None => Outcome::Forgotten,
             },
+            // A session that is gone has no row, so even its applied requests are unknown. A node
+            // asks `has_ended` before it proposes one, and a client allows that it was applied.
             Some(_) | None => Outcome::Unknown,
         }
     }
@@ -229,10 +233,10 @@ impl SessionTable {
         Some(ttl_ms)
     }
 
-    /// Forgets the sessions of clients that have left, except leased sessions.
+    /// Forgets the sessions of clients that have left or were evicted, except leased sessions.
     ///
-    /// A client leaves only if none of its requests can still be in flight. As a precaution against
-    /// a late copy, the session is still remembered for a while, like an ended one.
+    /// Each is remembered for a while, like an ended one. A late copy or a retry of its request 1
+    /// would otherwise be applied again.
     pub(super) fn forget(&mut self, slot: Slot, left: &[ClientId]) {
         for client in left {
             // A leased session goes only through `end`, at which the service frees its resources.
@@ -249,7 +253,8 @@ impl SessionTable {
         }
     }
 
-    /// Returns the highest slot up to `slot` under which no ended session is remembered.
+    /// Returns the highest slot up to `slot` under which no ended session is remembered, or `None`
+    /// if all are taken down to slot 0.
     fn last_free_slot(&self, slot: Slot) -> Option<Slot> {
         let mut free = slot;
         for (taken, _) in self.ended.range(..=slot).rev() {

@@ -1,7 +1,8 @@
 //! A snapshot: the result of applying the log up to a slot, with the extent of the archive.
 //!
-//! All nodes take their snapshots at the same slots, and applying is deterministic. Snapshots at
-//! one slot are therefore identical, and one node can finish a transfer that another began.
+//! Snapshots are due at the same slots on all nodes, though a node may skip one. Applying is
+//! deterministic, so snapshots at one slot are identical, and one node can finish a transfer that
+//! another began.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -16,7 +17,8 @@ use crate::paxos::{Digest, RetentionPolicy, Slot};
 pub struct Snapshot {
     /// The first slot that the snapshot does not include.
     pub applied: Slot,
-    /// The log time: the highest timestamp of any command applied, in milliseconds since 1970.
+    /// The log time, in milliseconds since 1970: the highest timestamp applied since log time was
+    /// last set back.
     pub time_ms: u64,
     /// The rolling hash over all commands and replies.
     pub hash: u64,

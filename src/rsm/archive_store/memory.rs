@@ -93,6 +93,7 @@ impl ArchiveStore for MemoryArchive {
     }
 
     fn skip_to(&mut self, base: Extent) -> Result<(), ArchiveError> {
+        // The truncated entries continue the old end, and not the base.
         self.above.clear();
         self.bases.push(base);
         self.extent = base;
@@ -121,7 +122,8 @@ impl MemoryArchive {
 impl SnapshotStore for MemoryArchive {
     fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ArchiveError> {
         assert!(archive.entries <= self.extent.entries, "what a snapshot names is appended before");
-        // One earlier snapshot stays, as a fallback for the new one.
+        // One earlier snapshot stays, as a fallback for the new one. A later one must go, or a
+        // restart would take it for the newest.
         self.snapshots.retain(|stored| stored.slot < slot);
         self.snapshots.drain(..self.snapshots.len().saturating_sub(1));
         self.snapshots.push(StoredSnapshot {

@@ -57,6 +57,7 @@ impl<M: StateMachine> Executor<M> {
         let now = LogTime::after(command, self.time_ms);
         self.cut_causes.add(retention.step(command.retain_order(), slot, now, &self.archive));
         let first = retention.first();
+        // A slot without a cut must add nothing to the hash, as in releases without retention.
         if first != self.archive.first() {
             // The service goes first, so that it can still read the entries that it loses.
             Call::of("cut").at(slot).run(|| self.machine.cut(first, &self.archive));

@@ -60,6 +60,8 @@ impl Checkpoints {
     }
 
     fn begin_hashing(&mut self, checkpoint: FrozenCheckpoint) {
+        // No caller would run a pending checkpoint, so it is hashed here. An error of the view
+        // becomes a panic, because `apply` cannot fail.
         if !self.defers_hashes {
             checkpoint.run().unwrap_or_else(|error| panic!("{error}"));
             self.passed.extend(checkpoint.digest());
@@ -112,6 +114,7 @@ impl<M: StateMachine> Executor<M> {
     /// Returns a checkpoint for the caller to run, once. No other begins until it has run.
     pub(crate) fn take_frozen_checkpoint(&mut self) -> Option<FrozenCheckpoint> {
         let pending = self.checkpoints.pending.as_mut()?;
+        // The event loop asks at each turn, and would otherwise queue the same job again and again.
         if pending.is_taken {
             return None;
         }
@@ -199,6 +202,8 @@ impl<M: StateMachine> Executor<M> {
         let size = self.call("size").run(|| view.size());
         let bytes_per_checkpoint = self.checkpoints.interval.saturating_mul(HASHED_BYTES_PER_SLOT);
         let stride = size.div_ceil(bytes_per_checkpoint);
+        // Such a state is cheap enough to hash in its own slot, as one without a view is. Then no
+        // checkpoint is skipped, and snapshots store the hash.
         if stride <= 1 {
             return None;
         }

@@ -58,7 +58,8 @@ impl<M: StateMachine> Executor<M> {
     }
 
     /// The bytes by which a state with a frozen view has grown since the last restore or
-    /// [`reset_growth`](Executor::reset_growth).
+    /// [`reset_growth`](Executor::reset_growth). Without a view, the result is 0: only a snapshot
+    /// would show the size.
     pub(crate) fn growth(&self) -> u64 {
         self.view_size().unwrap_or(0).saturating_sub(self.base_size)
     }
