@@ -73,6 +73,7 @@ pub(super) fn members_after(
     now: u64,
 ) -> Result<Members, Unchanged> {
     let config = replica.config();
+    // First, because only a leader knows the lags, and the caller must retry at another node.
     if !replica.is_leading() {
         return Err(Unchanged::NotLeading(config.node));
     }
@@ -91,6 +92,7 @@ pub(super) fn members_after(
         // A learner does not vote, so the majority stays the same.
         Change::Learn(_) => return Ok(members),
         Change::Vote(node) if config.is_learner(*node) => check_learner(*node, replica)?,
+        // These add no voter: this `Vote` names a node that has its vote already.
         Change::Vote(_) | Change::Remove(_) => (),
     }
     check_majority(&members, replica)?;
@@ -148,12 +150,13 @@ pub(super) fn is_long_catch_up(replica: &Replica, lag: u64) -> bool {
 
 /// Checks that a majority of the new `members` is caught up, or can catch up quickly.
 fn check_majority(members: &Members, replica: &Replica) -> Result<(), Unchanged> {
+    // `lag_of` knows only peers, and returns `None` for one that does not answer.
     let lag = |node| if node == replica.config().node { Some(0) } else { replica.lag_of(node) };
     let is_able = |node: &NodeId| lag(*node).is_some_and(|lag| !is_long_catch_up(replica, lag));
     let (able, unable): (Vec<_>, Vec<_>) = members.voters().partition(is_able);
     let all = able.len() + unable.len();
     // A witness counts for the majority, but holds no copy of the state. With one, the replicas
-    // that are caught up must outnumber the members that may fail.
+    // that are caught up must outnumber the members that may fail. Without one, a majority does.
     let is_witness = |node: &NodeId| members.member(*node).is_some_and(|member| member.is_witness);
     let copies = able.iter().filter(|node| !is_witness(node)).count();
     let has_witness = members.voters().any(|node| is_witness(&node));
@@ -168,6 +171,7 @@ fn check_majority(members: &Members, replica: &Replica) -> Result<(), Unchanged>
     }
     let log_slots = replica.decided().since(replica.state().trimmed());
     match unable.iter().find_map(|node| Some((*node, lag(*node)?))) {
+        // The member's next slot is trimmed here, so it needs a snapshot.
         Some((node, lag)) if lag > log_slots => Err(Unchanged::Behind(node)),
         Some((node, lag)) => Err(Unchanged::NotReady(node, Obstacle::Lags(lag))),
         None => Err(Unchanged::NoMajority(members.voters().collect(), unable)),

@@ -279,6 +279,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     /// Adds an observer for all later actions of this node. Call it before the first event.
     pub fn listen(&mut self, mut observer: Box<dyn Observer + Send>) {
+        // A snapshot may be ahead of the decided slots. A witness applies nothing, so it continues
+        // from its decided slots.
         let next = self.reached().max(self.replica.decided());
         observer.hear(Observed::Started(self.replica.config(), self.replica.state(), next));
         self.observer.add(observer);

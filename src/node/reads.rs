@@ -122,6 +122,7 @@ impl Reads {
         };
         // At a follower, the core rejects the read and names the leader, so the client goes there.
         let Some(leader) = leader else { return self.start(read).into() };
+        // Started here, the read is rejected in the same way, which bounds a follower's memory.
         if self.forwarded.len() >= PENDING_MAX {
             return self.start(read).into();
         }
@@ -139,6 +140,7 @@ impl Reads {
         if id.seed != config.seed {
             return;
         }
+        // A late response finds no query: that has been answered or refused.
         if let Some(forwarded) = self.forwarded.get_mut(&id.number) {
             // Each response is valid. A duplicate may have a later read index, and would only
             // prolong the wait.
@@ -158,6 +160,7 @@ impl Reads {
             let has_outcome = match forwarded.response {
                 // A response stays valid under a new leader: a quorum has confirmed its sender.
                 Some(response) => response.is_usable(applied),
+                // The query may be lost with its leader. An early refusal saves the timeout.
                 None => leader != Some(forwarded.leader),
             };
             has_outcome || now >= forwarded.expires_at
@@ -185,8 +188,9 @@ pub(super) fn forwarding_target(replica: &Replica, versions: &PeerVersions) -> O
     if leader == config.node || config.is_witness() {
         return None;
     }
-    // Only a test reports a version for the node itself.
+    // Only a test reports a version for the node itself, to make it act as an earlier release.
     let is_older =
         versions.has_connected(config.node) && !versions.supports(config.node, FORWARDING);
+    // An earlier release cannot decode the query, so the client would wait for the timeout.
     (versions.supports(leader, FORWARDING) && !is_older).then_some(leader)
 }

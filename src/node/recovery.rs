@@ -187,6 +187,7 @@ impl StoredFiles {
     /// Returns the newest snapshot that can be decoded.
     pub(super) fn newest(&self) -> Result<Option<Opened>, Arc<ArchiveError>> {
         let mut opened = self.snapshots.iter().map(|(_, bytes)| Opened::new(bytes.clone()));
+        // Bytes that are no snapshot are skipped for the older one. A read error ends the search.
         Ok(opened.find_map(Result::transpose).transpose()?)
     }
 }
@@ -237,6 +238,8 @@ pub(crate) fn has_dropped_state<S>(
     archive: &dyn ArchiveStore,
     snapshots: &[S],
 ) -> Result<bool, Arc<ArchiveError>> {
+    // The store's marker is written before the old snapshots go, and removed after a new one is
+    // durable. A crash can thus leave it beside a snapshot, and then the snapshot counts.
     Ok(snapshots.is_empty() && state.trimmed() > Slot(0) && archive.has_dropped_snapshots()?)
 }
 
@@ -266,6 +269,7 @@ fn rebuild<M: StateMachine, E>(
             // The replay appends the later entries again. Those on the disk may be torn, or come
             // from a transfer that has not ended.
             executor.archive_mut().cut(snapshot.archive)?;
+            // A store may lack the cut entries below the snapshot's base, but no later ones.
             executor.archive().check_base(snapshot.base())?;
             opened.restore(&mut executor).map_err(Arc::new)?;
         }
@@ -299,17 +303,19 @@ fn rebuild<M: StateMachine, E>(
 ///
 /// # Errors
 ///
-/// Fails if slots are missing and this node is the only member.
+/// Fails if slots are missing and there is no other member or learner.
 pub(super) fn check_missing<E>(
     state: &AcceptorState,
     applied: Slot,
     config: &Config,
 ) -> Result<(), Error<E>> {
+    // A learner has a copy of the log too, and the core asks it if there is no other member.
     let is_alone = config.present().seats.iter().all(|member| member.id == config.node);
     if applied >= state.mark() || !is_alone {
         return Ok(());
     }
-    // The lost slots end where the log has a vote again.
+    // The lost slots end where the log has a vote again. Those from the mark on are not known to be
+    // decided, so they are no loss.
     let held = state.votes(applied).next().map_or(state.mark(), |(slot, _)| slot);
     Err(Error::LostSlots(applied..held.min(state.mark())))
 }

@@ -91,6 +91,8 @@ impl Reports {
 
     /// Makes a report to one peer due.
     pub(super) fn schedule(&mut self, peer: NodeId) {
+        // `take_due` always sends to urgent peers, and a node that has not started its
+        // reports may have no reading of its clock.
         if self.is_started {
             self.urgent.insert(peer);
         }
@@ -137,10 +139,11 @@ impl Reports {
             }
             return false;
         };
-        // The peer has no report of this node.
+        // The peer has no report of this node, and may need one for its majority time.
         if report.echo_ms.is_none() {
             self.schedule(envelope.from);
         }
+        // Without an echo the delay is unknown, so the report does not count as prompt.
         let is_prompt = report.echo_ms.is_some_and(|echo| echo.abs_diff(now) <= PROMPT_MS);
         self.received.insert(envelope.from, Received { report, age_ms: 0, is_prompt });
         true

@@ -26,6 +26,7 @@ fn refusal(why: String) -> NoChange {
 
 /// The reason why the policy does not make its cuts, if there is one.
 pub(super) fn hold(retention: &Retention) -> Option<RetentionHold> {
+    // A suspension comes first: that policy cuts nothing, even once the steps below have counted.
     if retention.is_suspended() {
         return Some(RetentionHold::Suspended);
     }
@@ -109,7 +110,8 @@ impl<M: StateMachine> Planner<'_, M> {
             }
             // A cut by slot and a request for a snapshot do not depend on time.
             Retain::Before(_) | Retain::Snapshot => return Ok(Command::Retain(order)),
-            // No cut can wait in such a cluster, and a member of 0.4.0 would not know the order.
+            // Only a time check or a restore can make a cut wait, and a member of 0.4.0
+            // would not know the order.
             Retain::Resume if !self.executor.retention().is_aging() => {
                 return Err(refusal("no cut waits".to_owned()));
             }
@@ -127,6 +129,7 @@ impl<M: StateMachine> Planner<'_, M> {
 
     /// Checks that log time can tell the age of the history: such an order cuts by it at once.
     fn check_clocks(&self) -> Result<(), NoChange> {
+        // Without the majority time, nothing shows whether log time is ahead.
         if self.time_ms == 0 {
             return Err(NoChange {
                 why: "too few members report their clocks".into(),
@@ -149,6 +152,7 @@ impl<M: StateMachine> Planner<'_, M> {
         let mut planned = self.executor.retention().clone();
         let at = self.executor.applied();
         let log_ms = self.executor.time_ms();
+        // As in the executor, the check comes before its order, which cuts by the checked time.
         if let Command::TimeCheck(check) = command {
             planned.check_time(check, at, log_ms);
         }
@@ -194,6 +198,7 @@ impl<M: StateMachine> Planner<'_, M> {
     fn history(&self, retention: &Retention) -> History {
         let archive = self.executor.archive();
         let first = retention.first();
+        // The base never includes the newest entry, so it may end below the first slot.
         let cut = archive.prefix(retention.base(), &|_, slot| slot < first);
         let all = archive.extent();
         History::new(retention.policy(), first, all.entries - cut.entries, all.size() - cut.size())

@@ -104,6 +104,7 @@ impl Encoder {
     /// the frozen state ignores it.
     pub(crate) fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self.head)?;
+        // Without a frozen view, the service's state is in `head`, and has just been written.
         let Some(state) = &self.state else { return Ok(()) };
         let mut written = 0;
         let mut fault = None;

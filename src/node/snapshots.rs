@@ -69,6 +69,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         outputs: &mut Vec<Output>,
     ) -> Result<(), Arc<ArchiveError>> {
         self.compaction.on_durable(slot, older, self.now);
+        // A snapshot of this node's own needs no installation: its slots are applied here.
         if let Some(received) = self.transfers.take_installed(slot) {
             self.install(received, outputs)?;
         }
@@ -114,6 +115,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     /// Trims the log as far as the snapshots and the receivers of transfers allow.
     fn trim(&mut self) {
+        // A receiver that needs too long a log is given up, or it could fill this node's memory.
         self.transfers.retain_receivers(|first| self.compaction.can_retain(first, &self.replica));
         let needed = self.transfers.first_needed();
         let step = self.compaction.begin_trim(needed, self.replica.state(), self.now);
@@ -158,6 +160,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.compaction.remove_cut(self.transfers.first_archived(), self.executor.archive_mut())?;
         let cut = self.executor.retention().base();
         Ok(match self.compaction.request_snapshot(cut, &self.replica, self.now) {
+            // Only the leader can order a snapshot, which all replicas then take at the same slot.
             Some(leader) if leader == self.replica.config().node => {
                 self.compaction.propose_snapshot(&self.replica, self.now).map(Action::from)
             }
@@ -182,7 +185,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Returns the applied slot or the newest durable snapshot's slot, whichever is higher. Only a
     /// snapshot above this slot is worth fetching.
     pub(super) fn reached(&self) -> Slot {
-        // The slots that were decided before the state was dropped are never reported again.
+        // The slots that were decided before the state was dropped are never reported again. A
+        // snapshot below them would leave a gap in the applied slots.
         if self.replica.lacks_state() {
             return self.replica.decided();
         }
@@ -211,7 +215,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         &mut self,
         actions: &mut Vec<Action>,
     ) -> Result<(), Arc<ArchiveError>> {
+        // False without a transfer, and while one recovers the entries from before a restart.
         if self.transfers.resume(self.executor.archive_mut(), self.now)? {
+            // First, because the requests may have to wait until the old entries can go.
             self.make_room()?;
             self.send_transfer_requests(actions);
         }
@@ -237,8 +243,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             actions.push(Action::Send(from, NodeMessage::TransferMessage(answer)));
             return Ok(());
         }
+        // A request that this node cannot serve continues here too, and is ignored as an answer.
         let (message, members) = message.without_members();
         match self.transfers.on_answer(from, message, self.executor.archive_mut(), self.now) {
+            // This node fetches nothing from the sender, or has sent it no request since the start.
             None => return Ok(()),
             Some(Progress::Partial) => {
                 self.flush_archive()?;
@@ -289,6 +297,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         };
         let cut = match self.transfers.plan_room(&self.replica, stored, self.now) {
             Room::Unchanged => return Ok(()),
+            // The state may go only if enough peers are beyond it, which their answers will show.
             Room::AskPeers => {
                 self.replica.ask_all_peers();
                 return Ok(());

@@ -200,6 +200,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Returns the hashes of the recent checkpoints, and the current state for hashing. Returns
     /// `None` on a witness, and while a transfer replaces the state.
     pub(crate) fn state_hashes(&self) -> Option<(Vec<Digest>, FrozenCheckpoint)> {
+        // A transfer changes the archive, whose extent is part of the hash.
         let has_state = self.check_has_state().is_ok();
         has_state.then(|| (self.replica.checkpoints(), self.executor.hash_state()))
     }
@@ -223,6 +224,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 }
 
+/// The states exclude each other, so the order of the tests does not matter: a witness neither
+/// leads nor runs for leader, and a pre-vote counts only at a node that neither leads nor
+/// campaigns.
 fn role(replica: &Replica) -> Role {
     if replica.config().is_witness() {
         Role::Witness

@@ -100,6 +100,7 @@ impl Storage<Store, DiskArchive> {
 /// otherwise keep the node from ever starting again.
 pub(crate) fn open_log(path: &Path, owner: Option<(&str, NodeId)>) -> Result<Store, wal::Error> {
     Store::open_prepared(path, owner, |identity| {
+        // If the free space is unknown, nothing is removed.
         let free = Space::of(path).map_or(u64::MAX, |space| space.free);
         let missing = wal::Options::BALLAST_LEAST.saturating_sub(free);
         if missing > 0 {

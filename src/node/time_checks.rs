@@ -48,13 +48,18 @@ impl TimeChecks {
         executor: &Executor<M>,
         versions: &PeerVersions,
     ) -> Option<Input> {
-        // A reconfiguration may add a member whose release this leader does not know yet.
+        // Unless this node is a ready leader, the core drops the check silently, and `proposed`
+        // would prevent another in this ballot. A reconfiguration may add a member whose release
+        // this leader does not know yet.
         if !replica.is_ready() || replica.is_changing() || !self.is_due(time_ms, executor) {
             return None;
         }
-        // A check stays due until it is applied. Only a new ballot may have lost it.
+        // A leader that campaigns again is ready, but has no tenure. The core would drop its check
+        // when the new ballot begins.
         let proposal =
             Proposal { ballot: replica.tenure()?.ballot, previous: last_check_slot(executor) };
+        // A check stays due until it is applied. Only a new ballot may have lost it. A member of
+        // release 0.4.0 could not accept a check, so none is proposed until all are upgraded.
         if self.proposed == Some(proposal) || !are_known(replica.config(), executor, versions) {
             return None;
         }
@@ -72,7 +77,8 @@ impl TimeChecks {
             return true;
         }
         // The time that a check takes to be decided is not measured. If that exceeds the interval,
-        // checks without a pause would measure nothing, and the history would never age.
+        // checks without a pause would measure nothing, and the history would never age. The first
+        // check does not wait: it begins the measurement, and ends the rule of 0.4.0.
         let has_measured =
             self.elapsed_ms >= CHECK_INTERVAL_MS_MIN || last_check_slot(executor).is_none();
         // The history goes by the wall clocks, so that a step is recorded and reported at once.

@@ -204,7 +204,8 @@ impl Sent {
     }
 }
 
-/// Returns the slot range of the commands in a message, if it carries any.
+/// Returns the slot range of the commands in an `Accept` or a `CatchUp`. The votes that other
+/// messages report, such as a `Promise`, are not traced.
 fn slots(envelope: &Envelope) -> Option<(Slot, Slot)> {
     match &envelope.message {
         Message::Accept(it) => Some((it.run.first, it.run.end())),
@@ -244,6 +245,7 @@ impl Written {
             }
             Record::Moved { node, incarnation, .. } => Written::Moved(*node, *incarnation),
             Record::Testified { node, incarnation } => Written::Testified(*node, *incarnation),
+            // This record only stands for a gap in a repaired log. The core never makes one.
             Record::Lost { .. } => unreachable!("it is never written"),
             Record::Members { at, members } => {
                 Written::Members { at: *at, promised: Ballot::lowest(members.number) }

@@ -59,10 +59,14 @@ impl Versions {
         peers: &Peers,
     ) -> Option<Input> {
         let ServiceVersions { active, newest } = own(replica.config(), executor);
-        // A reconfiguration may add a member whose version this leader does not know yet.
+        // The test of `newest` only saves the work below. A leader that is not ready may not have
+        // applied the last activation, and the core would drop its command silently. A
+        // reconfiguration may add a member whose version this leader does not know yet.
         if newest <= active || !replica.is_ready() || replica.is_changing() {
             return None;
         }
+        // A leader that campaigns again is ready, but has no tenure. The core would drop its
+        // command when the new ballot begins.
         let ballot = replica.tenure()?.ballot;
         let mut version = newest;
         for peer in others(replica.config()) {
@@ -98,6 +102,7 @@ impl Versions {
         // The version may have become active since the command's slot. Then nobody must act.
         if active < version {
             for peer in others(replica.config()) {
+                // A peer that is both older and down needs the upgrade: a start would not do.
                 if self.reported.get(&peer).is_some_and(|last| *last < version) {
                     older.push(peer);
                 } else if self.current_report(peer, replica, contact).is_none() {

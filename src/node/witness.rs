@@ -35,6 +35,7 @@ pub(super) fn recover_copy<M: StateMachine, E>(
     machine: M,
 ) -> Result<Recovered<M>, Error<E>> {
     let (archive, newest) = newest(state, files)?;
+    // A receiver needs the log from the copy's slot on, or it would be stranded again.
     let copy = newest.filter(|copy| copy.head.applied >= state.trimmed());
     let newest = copy.map(Offered::new).transpose().map_err(Arc::new)?;
     Ok(Recovered { executor: Executor::on(machine, archive), newest })
@@ -79,6 +80,7 @@ fn newest<E>(
 pub(super) fn must_fetch(replica: &Replica, now: u64) -> bool {
     // Right after a start, the witness knows of no snapshots, although they may cover the slots.
     let has_waited = now > replica.config().timing.election_ticks * STARTUP_WAIT_ELECTIONS;
+    // If snapshots cover slots beyond the decided ones, the witness skips to there instead.
     has_waited && replica.held() <= replica.decided()
 }
 
@@ -86,7 +88,8 @@ pub(super) fn must_fetch(replica: &Replica, now: u64) -> bool {
 /// source, so that another peer can replace a source that is permanently gone.
 pub(super) fn source(replica: &Replica, reached: Slot, current: Option<NodeId>) -> Option<NodeId> {
     let trimmed = replica.state().trimmed();
-    // Each peer reports the older of its two snapshots, so a newer snapshot exists.
+    // Each peer reports the older of its two snapshots, so a newer snapshot exists. Only a report
+    // beyond the start of the log shows that a copy of it would cover any slot of the log.
     let has_newer = |(_, below): &(NodeId, Slot)| *below >= reached && *below > trimmed;
     let others = replica.holders().filter(|(node, _)| Some(*node) != current);
     others.filter(has_newer).max_by_key(|(_, below)| *below).map(|(node, _)| node)
