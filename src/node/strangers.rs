@@ -3,7 +3,8 @@
 //! An empty store cannot tell two cases apart: its volume was emptied, and the strangers are its
 //! own cluster; or its cluster is new, and a stale address leads to a twin. In both cases the store
 //! must not vote, so it waits for all members like a founding store. Stopping only informs the
-//! operator, and is therefore left to evidence that one stale address does not give.
+//! operator. It needs strangers at most addresses, or one that lasts: an emptied store may meet
+//! only one member, and a new store that is stopped by mistake has lost nothing.
 //!
 //! A store that holds anything is never stopped by a stranger.
 

@@ -356,7 +356,8 @@ pub enum Outcome {
     Applied(Bytes),
     /// The request was applied earlier, and the client no longer needs the reply.
     Forgotten,
-    /// The request was never applied: its session is unknown, and the request is not the first.
+    /// The session is unknown or has ended, so this copy of the request is not applied. An earlier
+    /// copy may have been.
     UnknownSession,
 }
 
