@@ -106,7 +106,8 @@ impl Aging {
                 self.measured_ms += counted_ms;
                 self.add_step(advance_ms - counted_ms, time_ms, grace_ms(age_ms));
             }
-            // Without a limit on the age, no cut waits for a step.
+            // Without a limit on the age, no cut waits for a step. Clearing is only a precaution:
+            // there are no dates then, so the caller's `forget_steps_before` drops all steps too.
             None => self.steps.clear(),
         }
         measured_ms

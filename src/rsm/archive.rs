@@ -179,7 +179,8 @@ impl Archive {
         let found = if from.entries < stored.entries {
             self.or_fault(self.store.prefix(from, test)).unwrap_or(from)
         } else {
-            // The prefix covers the store already, and may reach into the tail.
+            // The prefix covers the store already, and may reach into the tail. The store would
+            // return `from` too, so this only saves a read of its last segment.
             from
         };
         // The test or a read has failed within the store, so the tail does not continue the prefix.
@@ -329,7 +330,7 @@ impl Archive {
                 Ok(true)
             }
             // The store holds other entries than the tail. That is no damage: the tail comes from
-            // the log, and replaces them.
+            // the log, and replaces them. The batch is cut again, or the tail would follow it.
             Err(ArchiveError::Damaged { .. }) => {
                 self.store.cut(from)?;
                 Ok(false)

@@ -359,6 +359,7 @@ fn replay_with_restores<M: StateMachine>(
         replica = Executor::on(make(), replica.archive().clone());
         // A restart restores into a new machine, and a transfer into one with an earlier state.
         let mut lagging = earlier.replace(snapshot.clone());
+        // Each case gets half of the restores. `is_some` only saves a random draw at the first.
         if lagging.is_some() && !rng.bool() {
             lagging = None;
         }

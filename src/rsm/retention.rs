@@ -281,7 +281,7 @@ impl Retention {
             self.dates.clear();
         } else if self.dates.is_empty() {
             // The order dates the history from before the limit. Dates that were recorded under an
-            // earlier limit are better, and stay.
+            // earlier limit stay: the order's are only samples, and would not ascend after them.
             let dates = dates.iter().map(|&(end, time_ms)| Date { end, time_ms });
             // A cut may have come since the leader read the dates. The first date must be that of a
             // kept entry, because it sets the deadline.
@@ -317,6 +317,7 @@ impl Retention {
         if let Some(aging) = &mut self.aging {
             aging.follow_set_back(now.time_ms);
             // The clocks of this cluster have now given log time, so it is no longer the backup's.
+            // With the flag still set, a leader could set log time back without an admin's order.
             if now.is_current {
                 aging.may_be_ahead = false;
             }

@@ -246,7 +246,8 @@ impl SessionTable {
             }
             self.remove(*client);
             // `ended` holds one session per slot, so use the nearest free slot. One always exists,
-            // because each departed session has used a slot for a request of its own.
+            // because each departed session has used a slot for a request of its own. The test for
+            // `None` is only a precaution.
             if let Some(free) = self.last_free_slot(slot) {
                 self.remember(free, *client);
             }

@@ -111,6 +111,7 @@ pub(crate) mod testing {
         }
 
         fn fields(&self) -> usize {
+            // The bug changes the snapshot's layout under version 1, which old programs still read.
             if self.version > 1 || self.bug == "early field" { 2 } else { 1 }
         }
     }
@@ -121,6 +122,8 @@ pub(crate) mod testing {
         }
 
         fn required_version(&self, command: &[u8]) -> u32 {
+            // The old program knows no new command. The suffix also covers `add tag`, a new command
+            // that begins like an old one.
             if self.newest > 1 && command.ends_with(b"tag") { 2 } else { 1 }
         }
 
@@ -131,7 +134,11 @@ pub(crate) mod testing {
         fn apply(&mut self, _context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
             let field = match command {
                 b"add" => 0,
+                // Both programs take this for `add`, so they agree. Only `check_refused_commands`
+                // finds that a refused command has an effect.
                 b"add tag" if self.bug == "lenient" => 0,
+                // Before the activation, the reply must be that of the old program. The bug breaks
+                // this rule, for `compare_old` to find.
                 b"tag" if self.version > 1 || self.bug == "early command" => 1,
                 _ => return b"unknown".to_vec(),
             };

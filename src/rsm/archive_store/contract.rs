@@ -194,6 +194,7 @@ fn pages_are_right(store: &impl WholeStore, entries: &[(Slot, Bytes)]) {
             let page = page(store, from, bytes_max);
             assert_eq!(page, rest[..page.len()], "from slot {from}");
             let bytes = |entries: &[(Slot, Bytes)]| entries.iter().map(|it| it.1.len()).sum();
+            // A single entry may exceed the limit, or a reader would never get past it.
             assert!(page.len() <= 1 || bytes(&page) <= bytes_max, "more than {bytes_max} bytes");
             let is_all = page.len() == rest.len();
             let next: usize = if is_all { 0 } else { bytes(&rest[..=page.len()]) };

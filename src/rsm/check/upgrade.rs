@@ -39,7 +39,7 @@ pub fn check_upgrade<Old: StateMachine, New: StateMachine>(
 fn compare_old<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckError> {
     let mut replica = Executor::new(machine);
     for step in log {
-        // In a cluster, the old program is gone before this activation.
+        // In a cluster, the old program is gone before this activation. Applying it would panic.
         if replica.check_version(&step.input.command).is_err() {
             break;
         }

@@ -94,6 +94,7 @@ impl<M: StateMachine> Execution<'_, M> {
                     let call = Call::of("end").at(slot).by(*client);
                     call.run(|| self.machine.end(&mut self.context));
                 }
+                // Reported even for a repeat, so that the node answers a client that waits for it.
                 SlotEffect::Ended(*client)
             }
             Command::SetTime(to_ms) => {
@@ -158,6 +159,7 @@ impl<M: StateMachine> Execution<'_, M> {
 /// Hashes a slot number and its command, except for the body of a request.
 fn hash_head(hash: &mut Rolling, slot: Slot, command: &Command) {
     hash.mix(&slot.0.to_le_bytes());
+    // Some fields are left out, such as the list of members. Adding one would break the invariant.
     match command {
         // A no-op has no content, and both kinds of request are hashed below.
         Command::Noop | Command::Request(_) => (),

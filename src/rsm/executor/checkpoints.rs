@@ -60,8 +60,8 @@ impl Checkpoints {
     }
 
     fn begin_hashing(&mut self, checkpoint: FrozenCheckpoint) {
-        // No caller would run a pending checkpoint, so it is hashed here. An error of the view
-        // becomes a panic, because `apply` cannot fail.
+        // Only the caller of `Node::open_streaming` runs pending checkpoints, so any other executor
+        // hashes here. An error of the view becomes a panic, because `apply` cannot fail.
         if !self.defers_hashes {
             checkpoint.run().unwrap_or_else(|error| panic!("{error}"));
             self.passed.extend(checkpoint.digest());

@@ -114,6 +114,8 @@ impl<M: StateMachine> Executor<M> {
 
     /// Takes the service's snapshot and passes it to `then`, timing both steps together.
     pub(super) fn with_machine_snapshot<T>(&self, then: impl FnOnce(Vec<u8>) -> T) -> T {
+        // The executor has no clock. A server sets a timer, to warn of a snapshot that blocks the
+        // node for a large part of the election timeout.
         if let Some(timer) = &self.timer {
             timer.start();
         }
