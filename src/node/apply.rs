@@ -22,8 +22,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         // A witness has no state machine. It only tracks the size of its log.
         if self.is_witness() {
             self.compaction.count_at_witness(&command);
-            // A witness that learns slots again needs the copy of a snapshot only to shorten its
-            // log, so it goes on fetching one only while the log exceeds its maximum size.
+            // A peer still had this slot, so the witness needs no snapshot to catch up. With an
+            // oversized log it still needs one: too few replicas have snapshots to allow a trim.
             if !self.is_pressed() {
                 self.transfers.abort(self.executor.archive_mut())?;
             }
@@ -70,6 +70,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                     Outcome::Forgotten => {
                         Output::Reply { client, number, slot, outcome: client::Outcome::Forgotten }
                     }
+                    // The session table skipped the request. A leader proposes a session's requests
+                    // in order, so the session must have ended or been evicted since.
                     Outcome::Unknown => {
                         let outcome = client::Outcome::UnknownSession;
                         Output::Reply { client, number, slot, outcome }

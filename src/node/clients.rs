@@ -52,8 +52,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let had_replies = request.low_water > RequestNumber(1);
         // A new leader may have adopted the session's first request, and not yet applied it.
         let is_open = last.is_some() || self.replica.has_request_of(client);
-        // A node that is not a ready leader may lack the session only because it lags. The core
-        // redirects or holds the request then.
+        // A ready leader's core would report a gap, and the client would retry forever. Any
+        // other node may lack the session only because it lags, and its core redirects the client.
         if had_replies && !is_open && self.replica.is_ready() {
             return Some(self.reads.start(PendingRead::Session(client, number)).into());
         }
@@ -103,6 +103,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         outputs: &mut Vec<Output>,
     ) -> Option<Action> {
         let sessions = self.executor.sessions();
+        // An optimisation: the confirmed read below gives the same answer, but needs a quorum.
         if sessions.has_ended(client) {
             outputs.push(Output::Ended(client));
             return None;

@@ -75,6 +75,8 @@ impl Clocks {
     }
 
     fn corrected(&self, time_ms: u64) -> u64 {
+        // A server always starts the reports, but tests and the simulator may not. A cluster
+        // without them has no majority time, so every timestamp would become 0.
         if !self.is_started {
             return time_ms;
         }
@@ -97,6 +99,8 @@ impl Clocks {
         // Members of earlier releases report nothing. If a majority needs them, the earliest known
         // clock decides, because log time would otherwise stop during an upgrade.
         let versions = &peers.versions;
+        // A member that has never connected must not count, or an isolated node would trust its
+        // own clock alone.
         let is_released =
             |node: &NodeId| versions.has_connected(*node) && !versions.supports(*node, REPORTS);
         if clocks.len() + config.peers().filter(is_released).count() >= config.quorum() {
@@ -182,7 +186,8 @@ impl Clocks {
         executor: &Executor<M>,
         reports: &Reports,
     ) -> Option<Input> {
-        // In any other case, log time goes back only on an admin's order.
+        // In any other case, log time goes back only on an admin's order. Until the leader is
+        // ready, the core would drop the command, which is proposed only once per ballot.
         if !executor.retention().may_be_ahead() || !replica.is_ready() {
             return None;
         }

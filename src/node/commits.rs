@@ -168,8 +168,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             let notices = released.take_notices();
             network.send(released);
             let is_founded = self.replica.awaited_founders().is_some_and(BTreeSet::is_empty);
-            // The flag is cleared on the disk before the first vote. During a commit, the log is
-            // with another thread.
+            // All other founders have recorded this new store, so it is no wiped volume and may
+            // vote, once its founding flag is cleared on disk. That must wait while a commit holds
+            // the log.
             if is_founded && !self.is_committing() {
                 self.persister.end_founding().map_err(Error::Log)?;
                 self.replica.end_founding();
@@ -182,7 +183,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 return Ok(self.flush_archive()?);
             }
             self.stage(actions, network)?;
-            // The caller starts the commit, and calls again.
+            // The caller starts the commit and calls again, so the sync overlaps the rest.
             if self.persister.is_due() {
                 break;
             }

@@ -130,7 +130,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             self.transfers.on_catch_up(from, chunk, self.replica.decided());
         }
         if let Message::CatchUpAsk(ask) = &envelope.message {
-            // A receiver of this node's snapshot shows that it runs, and which slots it needs.
+            // This node retains its log for a receiver of its snapshot. The request restarts the
+            // receiver's timeout, and releases the slots that it no longer needs.
             self.transfers.on_catch_up_ask(from, ask.from, self.now);
             // The core reads no files, so it gets any spilled commands ahead of the request.
             let archive = self.executor.archive();

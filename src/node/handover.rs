@@ -91,6 +91,7 @@ fn obstacle(node: NodeId, replica: &Replica, versions: &PeerVersions) -> Option<
         return Some(Obstacle::EarlierRelease);
     }
     // Clients wait while the successor catches up, so it must be able to do that at once.
+    // `is_long_catch_up` limits only the bytes, and would admit a long run of small commands.
     let is_far = lag >= config.limits.window_slots || is_long_catch_up(replica, lag);
     is_far.then_some(Obstacle::Lags(lag))
 }

@@ -94,7 +94,8 @@ impl Leasing {
             return Vec::new();
         }
         // Until the leader is ready, the core would drop the no-op, which is not proposed twice.
-        // Any command that is on its way confirms the leader as well, such as an earlier no-op.
+        // A pending request confirms the leader as well. `outstanding` counts only requests, so
+        // without `noop_ballot` each call would add a no-op until the first is applied.
         let is_idle = replica.is_ready() && replica.outstanding() == 0;
         if !is_idle || self.noop_ballot == Some(ballot) {
             return Vec::new();
