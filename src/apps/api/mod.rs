@@ -47,7 +47,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::http::{HeaderValue, Method, header};
+use axum::http::{HeaderMap, HeaderValue, Method, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
@@ -110,7 +110,7 @@ struct Limit {
 }
 
 /// Serves the API for these clusters until `ending` is cancelled. Without `tokens`, callers are not
-/// authenticated. `hosts` are the allowed DNS names of the gateway.
+/// authenticated, and `hosts` are the only DNS names to which the API answers.
 pub(crate) async fn serve(
     listener: TcpListener,
     clusters: &[Cluster],
@@ -190,7 +190,7 @@ fn routes(gateway: &Arc<Gateway>) -> Router {
 /// refused webhooks, and adds the common headers.
 async fn admit(State(gateway): State<Arc<Gateway>>, request: Request, next: Next) -> Response {
     let hook_call = HookCall::of(&request);
-    let permit = match gateway.guard.refusal(request.headers()) {
+    let permit = match gateway.refusal(request.headers()) {
         Some(refusal) => Err(Code::Forbidden.with(refusal.trim_end())),
         None => gateway.calls.enter(),
     };
@@ -209,6 +209,16 @@ async fn admit(State(gateway): State<Arc<Gateway>>, request: Request, next: Next
 }
 
 impl Gateway {
+    /// Returns the reason to refuse a call that another site's page may have made.
+    fn refusal(&self, headers: &HeaderMap) -> Option<String> {
+        match self.tokens {
+            // A page that rebinds a name has no token, so it gets only the OpenAPI document. The
+            // origin still counts: a browser adds stored Basic credentials to any page's call.
+            Some(_) => self.guard.cross_origin_refusal(headers),
+            None => self.guard.refusal(headers),
+        }
+    }
+
     fn lines(&self) -> Result<&dyn Backend, Error> {
         self.lines.as_deref().ok_or_else(|| no_service("chat"))
     }

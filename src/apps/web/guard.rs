@@ -96,12 +96,16 @@ impl Guard {
     /// Returns the reason to refuse a request with these headers.
     pub(crate) fn refusal(&self, headers: &HeaderMap) -> Option<String> {
         let host = text(headers, header::HOST);
-        self.host_refusal(&host).or_else(|| {
-            // Only browsers send `Origin`, and they always send it for a WebSocket.
-            let origin =
-                headers.contains_key(header::ORIGIN).then(|| text(headers, header::ORIGIN));
-            self.origin_refusal(&host, &origin?)
-        })
+        self.host_refusal(&host).or_else(|| self.cross_origin_refusal(headers))
+    }
+
+    /// Like [`Guard::refusal`], but accepts any host. That is no protection from DNS rebinding.
+    pub(crate) fn cross_origin_refusal(&self, headers: &HeaderMap) -> Option<String> {
+        // Only browsers send `Origin`, and they always send it for a WebSocket.
+        if !headers.contains_key(header::ORIGIN) {
+            return None;
+        }
+        self.origin_refusal(&text(headers, header::HOST), &text(headers, header::ORIGIN))
     }
 
     fn host_refusal(&self, host: &str) -> Option<String> {

@@ -22,7 +22,7 @@ pub(crate) struct ApiArgs {
     api: Option<String>,
     /// File with the callers of the API, one in each line: NAME SECRET. Further words narrow a
     /// token: read or write, room, locks, polls, topics, topic:NAME. The file is read again when it
-    /// changes, and at SIGHUP
+    /// changes, and at SIGHUP. An API with tokens answers to any host name
     #[arg(long, env = "INDELIBLE_TOKENS", value_name = "FILE", requires = "api")]
     tokens: Option<PathBuf>,
     /// The lines of such a file, with commas between them. Other users of this machine can read a

@@ -41,6 +41,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::tokens_give_names_and_rights_until_they_are_removed", tokens),
         test("api::refused_webhooks_are_logged", webhook::refusals_are_logged),
         test("api::narrow_tokens_reach_only_their_routes", rights::narrow_tokens),
+        test("api::only_an_api_with_tokens_answers_to_any_name", rights::host_names),
         test("api::a_token_hides_its_lines_and_closes_its_polls", rights::own_lines_and_polls),
         test("api::positions_of_another_log_are_refused", positions::another_log),
         test("api::positions_in_cut_history_are_gone", positions::cut_history),

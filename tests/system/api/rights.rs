@@ -54,6 +54,35 @@ pub(super) async fn narrow_tokens() -> Result<(), Failed> {
     Ok(())
 }
 
+/// Fails if tokens lift the check of the origin too, if a route answers a page that rebinds a name,
+/// or if an API without tokens loses its check of the host.
+pub(super) async fn host_names() -> Result<(), Failed> {
+    const HOST: &str = "Host: indelible.shop.svc:7081";
+    let cluster = running("all", 1).await?;
+    let open = ApiGateway::start(&cluster, "").await?;
+    open.http.with(HOST).call("GET /v1/lines").await?.fails("403 forbidden");
+
+    let gateway =
+        ApiGateway::start_with(&cluster, "", &[("INDELIBLE_API_TOKENS", "a one")]).await?;
+    let named = gateway.http.with(HOST);
+    named.bearer("one").append("hello").await?;
+    assert_eq!(named.send("POST /hooks/one", r#"{"text":"hello"}"#).await?.status, 200);
+    let foreign = named.bearer("one").with("Origin: http://other.example");
+    foreign.send("POST /v1/lines", "hello").await?.fails("403 forbidden");
+
+    let rebound = named.with("Origin: http://indelible.shop.svc:7081");
+    let document = rebound.call("GET /v1/openapi.json").await?.ok();
+    for (path, methods) in document["paths"].as_object().ok_or("no paths")? {
+        let parts = path.split('/').map(|part| if part.starts_with('{') { "1" } else { part });
+        let path = parts.collect::<Vec<_>>().join("/");
+        for method in methods.as_object().ok_or("no methods")?.keys() {
+            let request = format!("{} {path}", method.to_uppercase());
+            assert_eq!(rebound.call(&request).await?.status, 401, "{request}");
+        }
+    }
+    Ok(())
+}
+
 /// Fails if a token hides another's line, if a stream that resumes misses the hiding, or if a
 /// poll from before the tokens file counts against its name for ever.
 pub(super) async fn own_lines_and_polls() -> Result<(), Failed> {

@@ -29,7 +29,8 @@ pub(crate) struct PageArgs {
     #[arg(value_delimiter = ',', value_parser = gateway, help_heading = HEADING)]
     others: Vec<String>,
     /// DNS name under which browsers may open the page, beside IP addresses and localhost. Also the
-    /// name or address of a proxy, and the names of the other gateways. NAME:PORT allows one port
+    /// name or address of a proxy, and the names of the other gateways. NAME:PORT allows one port.
+    /// The API needs this flag only if it has no tokens
     #[arg(long, env = "INDELIBLE_WEB_HOST", value_name = "NAME", value_delimiter = ',')]
     #[arg(help_heading = HEADING)]
     pub(crate) host: Vec<String>,
