@@ -111,6 +111,22 @@ tests:
           - {labels: '{alertname="IndelibleGatewayDown", instance="c"}', value: 1}
           - {labels: '{alertname="IndelibleGatewayDown", instance="d"}', value: 1}
 
+  # The store of a was replaced long ago, that of b just now, and that of c under a wrong clock.
+  - interval: 1m
+    input_series:
+      - {series: 'indelible_store_replaced_timestamp_seconds{instance="a"}', values: "-9000x70"}
+      - {series: 'indelible_store_replaced_timestamp_seconds{instance="b"}', values: "_x5 290x65"}
+      - {series: 'indelible_store_replaced_timestamp_seconds{instance="c"}', values: "9e7x70"}
+    alert_rule_test:
+      - alertname: IndelibleStoreReplaced
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {instance: b}
+            exp_annotations: {summary: "b has replaced a lost store. Find out why it was lost."}
+      - alertname: IndelibleStoreReplaced
+        eval_time: 66m
+        exp_alerts: []
+
   # A certificate ends after five minutes. After ten, its node is gone from the targets.
   - interval: 1m
     input_series:

@@ -174,6 +174,14 @@ groups:
         for: 10m
         annotations:
           summary: "{{ $labels.instance }} does not vote. Its log says what it waits for."
+      # The time comes from the store, so neither a restart nor a new address hides it. `abs` ends
+      # the alert if the node's clock was far ahead.
+      - alert: IndelibleStoreReplaced
+        expr: >
+          abs(time() - indelible_store_replaced_timestamp_seconds)
+          * on (job, instance) group_left (cluster, service) indelible:node < 3600
+        annotations:
+          summary: "{{ $labels.instance }} has replaced a lost store. Find out why it was lost."
       - alert: IndelibleNodeBehind
         expr: >
           indelible_missing_slots

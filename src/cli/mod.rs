@@ -207,10 +207,10 @@ fn dispatch(
     match cli.command {
         Command::Local(args) => node::local::run(&args),
         Command::Format(args) => node::format(&args),
-        Command::Node(args) => node::run(args),
-        Command::Replace(args) => node::replace::run(args),
+        Command::Node(args) => node::run(&args),
+        Command::Replace(args) => node::replace::run(&args),
         Command::Members(args) => admin::members::run(&args),
-        Command::Join(args) => node::join::run(args),
+        Command::Join(args) => node::join::run(&args),
         Command::Remove(args) => admin::remove::run(&args, matches),
         Command::Certs(args) => admin::certs::run(&args),
         Command::Chat(args) => chat::run(args),

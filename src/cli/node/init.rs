@@ -14,8 +14,13 @@ pub(super) struct InitArgs {
     /// ALL other members have answered that they know no earlier store of this member
     #[arg(long, env = "INDELIBLE_INIT")]
     init: bool,
+    /// If the folder has no store although this member has had one, replace the lost store as
+    /// `indelible replace` does. A volume that is merely not mounted counts as lost, too. A damaged
+    /// store is never overwritten
+    #[arg(long, env = "INDELIBLE_REPLACE_LOST", requires = "init")]
+    pub(super) replace_lost: bool,
     #[command(flatten)]
-    ballast: BallastArgs,
+    pub(super) ballast: BallastArgs,
 }
 
 impl InitArgs {

@@ -59,7 +59,7 @@ pub(crate) struct JoinArgs {
     run: RunArgs,
 }
 
-pub(crate) fn run(args: JoinArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &JoinArgs) -> Result<(), Failure> {
     args.run.tie()?;
     let cluster = args.cluster.cluster()?;
     let (node, options) = (NodeId(args.id), args.ballast.options()?);
@@ -84,7 +84,7 @@ pub(crate) fn run(args: JoinArgs) -> Result<(), Failure> {
             write_line(&learns(node, since))
         })?;
     }
-    serve(&own, made, args.run)
+    serve(&own, made, &args.run)
 }
 
 /// Validates the join before anything changes. Returns the current members.

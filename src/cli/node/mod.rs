@@ -6,41 +6,30 @@ pub(super) mod join;
 pub(super) mod local;
 mod preflight;
 pub(super) mod replace;
+mod replace_lost;
 pub(super) mod revive;
+mod runner;
 pub(super) mod signals;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
-
-use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
 
 use super::common::args::ClusterArgs;
 use super::common::exit::{Failure, Status};
 use super::common::remote::RemoteArgs;
-use super::common::{logging, volume};
+use super::common::volume;
 use crate::cluster::{Cluster, Service, is_address};
-use crate::net::{http, tls};
-use crate::node::{LOG_BYTES, Pace, Storage};
-use crate::paxos::{NodeId, Slot, Wal};
-use crate::rsm::{Flip, Flipped};
-use crate::server::monitoring::{self, Monitor};
-use crate::server::transport::listener::listen;
-use crate::server::{self, Meter, Server};
+use crate::node::{LOG_BYTES, Pace};
+use crate::paxos::NodeId;
+use crate::server;
 use crate::services::poll::supervisor;
 use crate::services::table;
-use crate::storage::wal::{CommitMode, Identity, Options, Store};
-use crate::tools::blocking::Blocking;
+use crate::storage::wal::{Identity, Options, Store};
 use crate::tools::local::tied;
 use crate::wire::reason::Reason;
 use faults::FaultArgs;
 use revive::{Own, ReviveArgs};
-use signals::Hangups;
-
-/// Maximum wait for a node's own host name to resolve. The node then exits, to be restarted.
-const DNS_TIMEOUT: Duration = Duration::from_secs(60);
+use runner::serve;
 
 /// Create the store of a member. Run this once for each member, before its first start.
 ///
@@ -251,13 +240,16 @@ pub(super) fn address(text: &str) -> Result<String, String> {
     if is_address(text) { Ok(text.to_owned()) } else { Err("expected HOST:PORT".to_owned()) }
 }
 
-pub(super) fn run(args: NodeArgs) -> Result<(), Failure> {
+pub(super) fn run(args: &NodeArgs) -> Result<(), Failure> {
     args.run.tie()?;
     let cluster = args.cluster.cluster().map_err(retry_if_early)?;
     let (node, store) = (NodeId(args.id), args.store.as_path());
     let own = Own { cluster: &cluster, named: &args.cluster, node, store };
+    if args.init.replace_lost {
+        return replace_lost::run(&own, &args.init, &args.run);
+    }
     args.init.create_store(&own)?;
-    serve(&own, None, args.run)
+    serve(&own, None, &args.run)
 }
 
 /// Turns a "certificate not yet valid" failure into status 69, after which service managers restart
@@ -297,126 +289,6 @@ impl RunArgs {
     }
 }
 
-/// Runs a member until a signal or an error stops it. `made` is the member's open store, if this
-/// process has just created it.
-pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: RunArgs) -> Result<(), Failure> {
-    let Own { cluster, node, store, .. } = *own;
-    let service = table::of(cluster);
-    logging::name_node(node.0);
-    volume::warn_if_outside(store);
-    let mut supervision = args.supervisor_options(own)?;
-    let tls = tls::installed(&cluster.identity());
-    tls.as_ref().map_or(Ok(()), |tls| tls.check_own(node))?;
-    server::raise_file_limit();
-    let runtime = super::runtime()?;
-    let hangups = {
-        let _inside = runtime.enter();
-        Hangups::take().map_err(|error| Failure::system(&error))?
-    };
-    let monitor = Monitor {
-        node,
-        cluster: cluster.short_name().to_owned(),
-        service: service.name,
-        store: store.to_owned(),
-        tls: tls.clone(),
-        meter: Meter::default(),
-        stopping: CancellationToken::new(),
-    };
-    if let Some(address) = &args.http {
-        let _inside = runtime.enter();
-        let serving = monitor.clone().serve_on_thread(open_http(address)?);
-        serving.map_err(|error| Failure::system(&error))?;
-    }
-    args.log_file.as_deref().map_or(Ok(()), check_log_file)?;
-    let mut storage = match made {
-        Some(wal) => Storage::beside(store, wal)?,
-        None => Storage::open_as(store, &cluster.identity(), node)?,
-    };
-    storage.wal.set_commit_mode(match args.commit {
-        Commit::Tail => CommitMode::Tail,
-        Commit::Sled => CommitMode::Sled,
-    })?;
-    if let (Some(supervision), Some(address)) = (&mut supervision, storage.wal.own_address())
-        && supervision.address.is_empty()
-    {
-        supervision.address = String::from_utf8_lossy(&address).into_owned();
-    }
-    own.record_start();
-    if let Some(line) = no_failover(cluster) {
-        tracing::warn!("{line}");
-    }
-    let recovery = storage.wal.recovery();
-    tracing::info!(
-        node = node.0,
-        records = recovery.records,
-        cut = recovery.cut,
-        bytes = recovery.bytes,
-        took_ms = recovery.took.as_millis() as u64,
-        "recovered"
-    );
-    // Each node flips a different bit, so that no two nodes reach the same wrong state.
-    let flip = args.corrupt_at.map(|at| Flip { at: Slot(at), bit: (node.0 % 8) as u8 });
-    if cluster.witnesses().contains(&node) && args.log_file.is_some() {
-        tracing::warn!("a witness executes nothing: its --log-file stays empty");
-    }
-    let log_file = args.log_file.map(|path| (path, service.line_of));
-    let options = server::Options {
-        address: args.address,
-        allow_faults: args.faults.allow_faults,
-        skip_slots: args.faults.leave_slot_empty.iter().copied().map(Slot).collect(),
-        log_file,
-        trace: args.trace,
-        loss: args.faults.lossy.loss(),
-        pace: Pace {
-            snapshot_slots: args.snapshot_every,
-            margin_slots: args.margin_slots,
-            witness_log_slots: args.witness_log_limit,
-            ..Pace::default()
-        },
-        ..server::Options::of(&storage)
-    };
-    let is_watched = args.http.is_some() || monitoring::is_under_systemd();
-    let reopen = Arc::default();
-    let server = Server::new(cluster, options)
-        .configuration(own.named.configuration()?)
-        .clients_per_address(args.clients_per_address)
-        .log_bytes(args.log_bytes)
-        .min_free(args.min_free)
-        .reopen_log_file(Arc::clone(&reopen))
-        .trace_at_once(args.trace_at_once)
-        .meter(is_watched.then(|| monitor.meter.clone()))
-        .listen(args.listen)
-        .dns_timeout(DNS_TIMEOUT)
-        .tls(tls.clone());
-    runtime.wait_for(async {
-        if let Some(tls) = tls {
-            signals::on_hangup(move || tls.renew()).map_err(|error| Failure::system(&error))?;
-        }
-        let stop = signals::stop(hangups, reopen).map_err(|error| Failure::system(&error))?;
-        let stopping = monitor.stopping.clone();
-        let stop = async {
-            stop.await;
-            stopping.cancel();
-        };
-        let machine = Flipped::new((service.machine)(), flip);
-        let beside = async {
-            match supervision {
-                Some(supervision) => supervisor::run(cluster, supervision).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            ended = server.run(storage, machine, stop) => {
-                ended?;
-                own.record_stop();
-                Ok(())
-            }
-            () = beside => unreachable!("the supervisor never ends"),
-            never = monitor.run(None) => match never {},
-        }
-    })
-}
-
 /// Returns a warning for a poll service of two members, whose backup can never take over.
 fn no_failover(cluster: &Cluster) -> Option<&'static str> {
     let is_poll = table::of(cluster).service == Service::Poll;
@@ -425,20 +297,6 @@ fn no_failover(cluster: &Cluster) -> Option<&'static str> {
          fails. Add a witness as the third member: `indelible join ID -f FILE --store DIR \
          --address HOST:PORT --witness`",
     )
-}
-
-/// Binds the `--http` port for metrics and health checks.
-fn open_http(address: &str) -> Result<TcpListener, Failure> {
-    let refused = |error| Failure::new(Status::Unavailable, format!("--http: {error}"));
-    let listener = listen(address).map_err(refused)?;
-    let own = listener.local_addr().map_err(|error| Failure::system(&error))?;
-    if !own.ip().is_loopback() {
-        tracing::warn!(
-            "{own} shows the metrics of this node to everybody who reaches it (--http {address})"
-        );
-    }
-    tracing::info!("{}/metrics has the metrics of this node", http::url(own));
-    Ok(listener)
 }
 
 /// Refuses a `--log-file` whose content does not look like an executed log. The node compares the

@@ -23,7 +23,7 @@ use crate::storage::wal::Store;
 use crate::tools::blocking::Blocking;
 
 /// Maximum wait for a member to report its status or the current members.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Recover a member whose store is lost, damaged or an old copy.
 ///
@@ -39,7 +39,8 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The command is safe to repeat: it resumes the store that it has created, as `indelible node`
 /// does. Never use `format` for a member that has voted: an empty store has forgotten its promises.
 /// If the old machine comes back, the others refuse it, and it stops with status 78. On a terminal,
-/// `replace` asks first if the member still answers.
+/// `replace` asks first if the member still answers. `indelible node --init --replace-lost`
+/// replaces a lost store without an operator.
 ///
 /// A new address (--address) reaches the other members and the clients automatically. Write it into
 /// the cluster files as well, for programs that start later.
@@ -63,7 +64,7 @@ pub(crate) struct ReplaceArgs {
     run: RunArgs,
 }
 
-pub(crate) fn run(args: ReplaceArgs) -> Result<(), Failure> {
+pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
     args.run.tie()?;
     let (cluster, node) = (args.cluster.cluster()?, NodeId(args.id));
     let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
@@ -73,24 +74,12 @@ pub(crate) fn run(args: ReplaceArgs) -> Result<(), Failure> {
              store, too, use another folder",
             args.store.display()
         );
-        return serve(&own, None, args.run);
+        return serve(&own, None, &args.run);
     }
     let runtime = crate::cli::runtime()?;
     // The members may have changed since the cluster file was written.
     let present = runtime.wait_for(async { Present::ask(&cluster, ASK_TIMEOUT).await });
-    check_voter(&present, args.id)?;
-    let (others, needed) = (present.cluster.nodes.len() - 1, present.cluster.quorum());
-    if others < needed {
-        let line = format!(
-            "node {} cannot be replaced: {needed} other members must report what they know, but \
-             cluster \"{}\" has only {others}. Begin a new cluster from the store that is left, \
-             with `indelible backup --from-store DIR --to BACKUP`, and from an older backup only \
-             if none is left. {LOST_MAJORITY}",
-            node.0,
-            cluster.short_name()
-        );
-        return Err(Failure::new(Status::Usage, line));
-    }
+    check_replaceable(&present, node)?;
     let options = args.ballast.options()?;
     if let Some(member) = present.cluster.member(node)
         && (!Store::exists(&args.store) || Store::founding_identity(&args.store).is_some())
@@ -105,7 +94,26 @@ pub(crate) fn run(args: ReplaceArgs) -> Result<(), Failure> {
     let made = replacement::format_checked(&args.store, &cluster, node, options, check);
     let made = runtime.wait_for(made)?;
     drop(runtime);
-    serve(&own, Some(made), args.run)
+    serve(&own, Some(made), &args.run)
+}
+
+/// Refuses a node that is no voting member, or whose cluster is too small for a replacement.
+pub(super) fn check_replaceable(present: &Present, node: NodeId) -> Result<(), Failure> {
+    check_voter(present, node.0)?;
+    let others = present.cluster.nodes.len() - 1;
+    let needed = present.cluster.quorum();
+    if others >= needed {
+        return Ok(());
+    }
+    let line = format!(
+        "node {} cannot be replaced: {needed} other members must report what they know, but \
+         cluster \"{}\" has only {others}. Begin a new cluster from the store that is left, with \
+         `indelible backup --from-store DIR --to BACKUP`, and from an older backup only if none is \
+         left. {LOST_MAJORITY}",
+        node.0,
+        present.cluster.short_name()
+    );
+    Err(Failure::new(Status::Usage, line))
 }
 
 async fn answers(cluster: &Cluster, member: &Member) -> bool {

@@ -37,7 +37,8 @@ impl fmt::Display for Check {
     }
 }
 
-/// Checks that the event loop runs. A node that is still loading its log counts as live.
+/// Checks that the event loop runs. A node that still loads its log, or waits to replace a lost
+/// store, counts as live.
 pub(super) fn liveness(stats: Option<&Stats>) -> Check {
     progress(stats, LIVENESS_TIMEOUT)
 }
@@ -76,6 +77,11 @@ pub(super) fn readiness(stats: Option<&Stats>, is_stopping: bool) -> Vec<Check> 
         checks.push(Check::new(false, "goes on: somebody stops it"));
     }
     checks
+}
+
+/// Returns the failed check of a node that waits to replace its lost store.
+pub(super) fn lost_store(wait_reason: &str) -> Check {
+    Check::new(false, format!("has replaced its lost store: {wait_reason}"))
 }
 
 /// Checks that the node's certificate chain has not expired.

@@ -44,6 +44,7 @@ pub(super) fn text(monitor: &Monitor, free_bytes: Option<u64>) -> String {
         ],
         certificate_ends: monitor.tls.as_ref().map(Tls::ends),
         has_reload_failed: monitor.tls.as_ref().and_then(Tls::reload_error).is_some(),
+        replaced_at: monitor.meter.store().replaced_at,
         stats: monitor.meter.observed_stats(),
         callers: monitor.meter.callers(),
         free_bytes,
@@ -57,6 +58,8 @@ struct Scrape {
     labels: [(&'static str, String); 4],
     certificate_ends: Option<SystemTime>,
     has_reload_failed: bool,
+    /// `None` unless the store has replaced a lost one.
+    replaced_at: Option<SystemTime>,
     /// `None` while the node reads its log.
     stats: Option<Stats>,
     callers: Callers,
@@ -100,6 +103,13 @@ impl Scrape {
         if let Some(bytes) = self.free_bytes {
             let help = "Free space on the disk of the store.";
             page.gauge("indelible_store_free_bytes", help, bytes)?;
+        }
+        if let Some(time) = self.replaced_at {
+            page.gauge(
+                "indelible_store_replaced_timestamp_seconds",
+                "Time at which this store has replaced a lost one, since 1970.",
+                time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
+            )?;
         }
         callers(page, &self.callers, self.stats.as_ref())?;
         page.own_process()
@@ -277,7 +287,6 @@ fn callers(page: &mut MetricsPage<'_>, callers: &Callers, stats: Option<&Stats>)
         .values("reason", refused)
 }
 
-/// Writes the metrics that Prometheus expects of every process, under its own names.
 #[cfg(test)]
 mod tests {
     use super::super::health::tests::stats;
@@ -292,6 +301,7 @@ mod tests {
             labels: ["version", "cluster", "service", "node"].map(|name| (name, String::new())),
             certificate_ends: None,
             has_reload_failed: false,
+            replaced_at: None,
             stats: Some(Stats { view, ..stats() }),
             callers: Callers::default(),
             free_bytes: None,

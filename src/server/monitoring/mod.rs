@@ -135,7 +135,10 @@ async fn readyz(
 ) -> impl IntoResponse {
     let is_verbose = query.is_some_and(|query| query.split('&').any(|it| it == "verbose"));
     let stats = monitor.meter.observed_stats();
-    let mut checks = health::readiness(stats.as_ref(), monitor.stopping.is_cancelled());
+    let mut checks = match monitor.meter.store().wait_reason {
+        Some(reason) => vec![health::lost_store(&reason)],
+        None => health::readiness(stats.as_ref(), monitor.stopping.is_cancelled()),
+    };
     checks.extend(monitor.tls.as_ref().map(|tls| health::certificate(tls.ends())));
     answer(&checks, is_verbose)
 }

@@ -35,6 +35,8 @@ pub(super) async fn report(meter: &Meter, stopping: &CancellationToken) -> Infal
     let mut reported = None;
     loop {
         let line = stats.borrow_and_update().as_deref().map(line);
+        // The wait for a lost store depends on other members, so the start counts as complete.
+        let line = line.or_else(|| Some(format!("has no store: {}", meter.store().wait_reason?)));
         if let Some(line) = line.filter(|line| reported.as_ref() != Some(line)) {
             let ready = if reported.is_none() { "READY=1\n" } else { "" };
             notify(&format!("{ready}STATUS={line}\n")).await;

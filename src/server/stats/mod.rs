@@ -8,7 +8,9 @@
 pub(super) mod recorder;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+#[cfg(feature = "cli")]
+use std::time::SystemTime;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
@@ -30,7 +32,26 @@ pub struct Meter {
     /// The last time at which the socket-reading runtime received new statistics.
     #[cfg(feature = "cli")]
     noticed: Arc<watch::Sender<Option<Instant>>>,
-    callers: Arc<OnceLock<(Arc<ConnectionLimits>, Arc<Refusals>)>>,
+    #[cfg(feature = "cli")]
+    store: Arc<watch::Sender<StoreState>>,
+    callers: Arc<watch::Sender<Option<CallerCounters>>>,
+}
+
+/// What the program knows of a node's store, whether or not a server runs on it.
+#[cfg(feature = "cli")]
+#[derive(Clone, Debug, Default)]
+pub(super) struct StoreState {
+    /// The reason why the node has no store, while it waits to replace a lost one.
+    pub(super) wait_reason: Option<String>,
+    /// The time at which the store was made, if it has replaced a lost one.
+    pub(super) replaced_at: Option<SystemTime>,
+}
+
+/// The places where a server counts its callers.
+#[derive(Clone, Debug)]
+struct CallerCounters {
+    limits: Arc<ConnectionLimits>,
+    refusals: Arc<Refusals>,
 }
 
 /// The statistics of a node at one moment.
@@ -146,7 +167,9 @@ impl Meter {
     /// Returns the current callers of the server.
     #[must_use]
     pub fn callers(&self) -> Callers {
-        let Some((limits, refusals)) = self.callers.get() else { return Callers::default() };
+        let Some(CallerCounters { limits, refusals }) = self.callers.borrow().clone() else {
+            return Callers::default();
+        };
         let (clients, unidentified) = limits.taken();
         Callers { clients, unidentified, refused: refusals.refused() }
     }
@@ -158,8 +181,31 @@ impl Meter {
         loop {
             // `self` owns the sender, so `changed` cannot fail.
             let _ = stats.changed().await;
-            self.noticed.send_replace(Some(Instant::now()));
+            // A time from before a wait for a store would make the next server look blocked.
+            let has_server = stats.borrow().is_some();
+            self.noticed.send_replace(has_server.then(Instant::now));
         }
+    }
+
+    /// Records that the node has opened a store, and when that has replaced a lost one.
+    #[cfg(feature = "cli")]
+    pub(crate) fn record_open_store(&self, replaced_at: Option<SystemTime>) {
+        self.store.send_replace(StoreState { wait_reason: None, replaced_at });
+    }
+
+    /// Records why the node has no store, and forgets the server that has ended. Its aging
+    /// statistics would fail the liveness check.
+    #[cfg(feature = "cli")]
+    pub(crate) fn record_wait_for_store(&self, reason: &str) {
+        let wait_reason = Some(reason.to_owned());
+        self.store.send_replace(StoreState { wait_reason, replaced_at: None });
+        self.callers.send_replace(None);
+        self.stats.send_replace(None);
+    }
+
+    #[cfg(feature = "cli")]
+    pub(super) fn store(&self) -> StoreState {
+        self.store.borrow().clone()
     }
 
     /// Returns the newest statistics, backdated to when the socket runtime last ran. Health checks
@@ -177,7 +223,8 @@ impl Meter {
 
     pub(super) fn watch_callers(&self, limits: &Arc<ConnectionLimits>, refusals: &Arc<Refusals>) {
         // If several servers use one meter, only the first server's connections are reported.
-        let _ = self.callers.set((Arc::clone(limits), Arc::clone(refusals)));
+        let counters = CallerCounters { limits: limits.clone(), refusals: refusals.clone() };
+        self.callers.send_modify(|first| _ = first.get_or_insert(counters));
     }
 }
 

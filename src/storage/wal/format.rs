@@ -159,6 +159,18 @@ impl Store {
         Store::exists(path) && path.join(REPLACEMENT).exists()
     }
 
+    /// The time at which this store was made to replace a lost one; `None` for any other store.
+    #[cfg(feature = "cli")]
+    pub(crate) fn replaced_at(path: &Path) -> Option<std::time::SystemTime> {
+        fs::metadata(path.join(REPLACEMENT)).and_then(|marker| marker.modified()).ok()
+    }
+
+    /// Whether the creation of a store for a running cluster was interrupted in this folder.
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_unfinished_replacement(path: &Path) -> bool {
+        path.join(StoreKind::Replacement.marker()).exists()
+    }
+
     fn format_first(
         path: &Path,
         identity: &Identity,

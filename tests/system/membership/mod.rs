@@ -8,6 +8,7 @@ mod long_lived_clients;
 mod lost_disks;
 mod majorities;
 mod replace;
+mod replace_lost;
 mod under_load;
 
 use libtest_mimic::Trial;
@@ -22,6 +23,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         lost_disks::tests(),
         majorities::tests(),
         replace::tests(),
+        replace_lost::tests(),
         under_load::tests(),
     ];
     parts.into_iter().flatten().collect()

@@ -160,7 +160,7 @@ async fn processes() -> Result<(), Failed> {
     scene.cluster.restart(&[NodeId(1 - leader.0)]).await?;
     scene.inject(leader, &format!("connect-{}", scene.ports.port(2)))?;
     let _replacement = scene.cluster.spawn(LAST, &mut scene.cluster.command(&flags))?;
-    prometheus.expect(&["NodeNotVoting n2"]).await
+    prometheus.expect(&["NodeNotVoting n2", "StoreReplaced n2"]).await
 }
 
 /// Whether any node has warned that it steps down for this reason.
