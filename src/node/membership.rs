@@ -92,7 +92,8 @@ pub(super) fn members_after(
         // A learner does not vote, so the majority stays the same.
         Change::Learn(_) => return Ok(members),
         Change::Vote(node) if config.is_learner(*node) => check_learner(*node, replica)?,
-        // These add no voter: this `Vote` names a node that has its vote already.
+        // These add no voter. A `Vote` for a voter is harmless: the next configuration has the same
+        // members. Nothing relies on it, since `change_members` sends no change that is in effect.
         Change::Vote(_) | Change::Remove(_) => (),
     }
     check_majority(&members, replica)?;
@@ -107,7 +108,8 @@ fn check_releases(
     versions: &PeerVersions,
     now: u64,
 ) -> Result<(), Unchanged> {
-    // After one reconfiguration, no member can run a release that knows none.
+    // After one reconfiguration, no member can run a release that knows none, so a leader that has
+    // just started need not wait to learn the releases.
     if config.configuration() > 0 {
         return Ok(());
     }
@@ -156,7 +158,8 @@ fn check_majority(members: &Members, replica: &Replica) -> Result<(), Unchanged>
     let (able, unable): (Vec<_>, Vec<_>) = members.voters().partition(is_able);
     let all = able.len() + unable.len();
     // A witness counts for the majority, but holds no copy of the state. With one, the replicas
-    // that are caught up must outnumber the members that may fail. Without one, a majority does.
+    // that are caught up must outnumber the members that may fail. Without one, any majority
+    // does so, and the test of `has_witness` changes no result.
     let is_witness = |node: &NodeId| members.member(*node).is_some_and(|member| member.is_witness);
     let copies = able.iter().filter(|node| !is_witness(node)).count();
     let has_witness = members.voters().any(|node| is_witness(&node));
@@ -165,7 +168,8 @@ fn check_majority(members: &Members, replica: &Replica) -> Result<(), Unchanged>
         return Ok(());
     }
     // The rest picks the message. A member that answers and is catching up is named before a silent
-    // one, because waiting for it may be all that the operator has to do.
+    // one, because waiting for it may be all that the operator has to do. A rejoining store
+    // has no known lag, so the match below would call it silent.
     if let Some(node) = unable.iter().find(|node| replica.rejoins(**node)) {
         return Err(Unchanged::Rejoins(*node));
     }

@@ -228,7 +228,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             if newest.slot() > state.known() {
                 pending_inputs.push(Input::Install(newest.slot()));
             }
-            // Witnesses trim by the older snapshot, and the core has no record of it.
+            // Witnesses trim by the older snapshot, and the core has no record of it. A single
+            // snapshot is not reported, because it may become damaged.
             if let Some((older, _)) = stored.get(1) {
                 pending_inputs.push(Input::Hold(*older));
             }

@@ -117,7 +117,7 @@ impl Reads {
             PendingRead::Query(..) => ForwardedQuery::ReadIndex,
             PendingRead::Alive(client, _) => ForwardedQuery::KeepAlive(client),
             PendingRead::Lease(_, session) => ForwardedQuery::Lease(session),
-            // These ask whether this very node leads.
+            // No caller routes these: they ask whether this very node leads, so they start here.
             PendingRead::Session(..) | PendingRead::Follower(..) => return self.start(read).into(),
         };
         // At a follower, the core rejects the read and names the leader, so the client goes there.

@@ -187,6 +187,8 @@ impl<M: StateMachine> Planner<'_, M> {
             let Some((slot, time_ms)) = page.iter().find_map(time_of) else { continue };
             let (last_slot, last_ms) = dates.last().copied().unwrap_or_default();
             // The executor needs dates that ascend in both slot and time, within the applied log.
+            // Several places may find the same entry, and only an unfinished transfer leaves
+            // entries beyond the applied slots.
             if last_slot < slot && slot <= self.executor.applied() {
                 dates.push((slot, time_ms.max(last_ms)));
             }

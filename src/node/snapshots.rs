@@ -257,9 +257,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 let job = SnapshotJob::received(snapshot);
                 self.write_snapshot(job, outputs)?;
             }
+            // The offer is outdated, or the data is unusable. The archive may already hold
+            // received entries, which do not belong to this node's state.
             Some(Progress::Failed) => self.transfers.abort(self.executor.archive_mut())?,
         }
         // The members must be durable first: a restart installs the snapshot without its source.
+        // Even if this offer has completed the transfer, the draft waits for this input's commit.
         if let Some((since, members)) = members {
             actions.push(Input::Members(since, members).into());
         }

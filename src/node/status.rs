@@ -141,6 +141,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     /// The slot below which readers can get the entries: none while the state is dropped.
     pub(crate) fn readable(&self) -> Slot {
+        // Without a state, every page is empty and makes no progress. A subscription fetches while
+        // it is below this slot, so with `applied` it would send empty pages in a busy loop.
         if self.replica.lacks_state() { Slot(0) } else { self.applied() }
     }
 
