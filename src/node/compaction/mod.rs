@@ -123,7 +123,7 @@ pub(super) struct Compaction {
 /// The start.
 impl Compaction {
     pub(super) fn new(pace: Pace, newest: Option<Offered>) -> Compaction {
-        // A node without snapshots needs the whole log.
+        // A finite limit would make snapshots due by size, even with `Pace::NEVER`.
         let log_bytes = if pace.takes_snapshots() { LOG_BYTES } else { u64::MAX };
         Compaction {
             pace,
@@ -371,6 +371,8 @@ impl Compaction {
         let end = self.spill.tick(now)?;
         let mut below = self.log_limit.margin(log, end);
         // A transfer needs the configuration of its snapshot, which only the write-ahead log has.
+        // Testing `end` is conservative, as `below <= end`: a reconfiguration within the margin is
+        // harmless to this trim, but already forces the snapshot that a later trim needs.
         if spill::trim_drops_members(log, end, self.snapshot_slot()) {
             below = below.min(self.snapshot_slot());
             // The log stays in memory until a snapshot follows the reconfiguration. The one that is
@@ -395,6 +397,8 @@ impl Compaction {
         archive: &Archive,
     ) -> Result<Option<Vec<Command>>, ArchiveError> {
         let trimmed = replica.state().trimmed();
+        // Above this range, the core answers from the write-ahead log. Below it, the core reports
+        // its trim point, so that the peer fetches a snapshot.
         if !(self.first_served(replica)..trimmed).contains(&from) {
             return Ok(None);
         }

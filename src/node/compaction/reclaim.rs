@@ -82,7 +82,8 @@ impl Reclaim {
     pub(super) fn newest_cut_snapshot(&self) -> Slot {
         match self.bases.last_key_value() {
             Some((slot, base)) if *base > Slot(0) => *slot,
-            // Nothing has been removed, so any snapshot finds its entries.
+            // No stored snapshot lets entries go. A node that has dropped its snapshots may have
+            // removed some, but its next transfer begins with an empty archive.
             Some(_) | None => Slot(0),
         }
     }

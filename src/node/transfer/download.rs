@@ -161,7 +161,8 @@ impl Download {
         // only fail the transfer.
         let opened = archive.or_fault(Opened::new(self.spool.bytes())).flatten();
         let opened = opened.ok_or(TransferFailed)?;
-        // The receiver has judged the snapshot by the slot in the offer.
+        // Only a precaution: a source copies the offer's slot from the head. The receiver has
+        // checked only the offer's slot against its own state.
         if opened.head.applied != self.offer.slot {
             return Err(TransferFailed);
         }

@@ -404,7 +404,8 @@ impl Transfer {
         archive: &mut Archive,
         now: u64,
     ) -> Result<(), TransferFailed> {
-        // Such a snapshot would move this node back, or discard entries of its own state.
+        // Such a snapshot would move this node back, or discard entries of its own state. The
+        // second test is a precaution: a later snapshot of the same history has no fewer entries.
         if offer.slot <= self.local.reached || offer.archive.entries < self.local.archive.entries {
             return Err(TransferFailed);
         }
@@ -451,6 +452,7 @@ impl Transfer {
             let held = archive.extent();
             // The source no longer has the entries below its base.
             if held.end < base.end {
+                // Only a store error fails the skip. It stays with the archive, and stops the node.
                 archive.skip_to(base).ok_or(TransferFailed)?;
                 self.gap.snapshot_slot = snapshot_slot;
                 self.gap.entries += base.entries.saturating_sub(held.entries);

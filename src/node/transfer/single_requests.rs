@@ -98,8 +98,9 @@ pub(super) fn answer_for_archive(source: &Source<'_>, from: Slot) -> TransferMes
     }
     let chunk_bytes = source.chunk_bytes;
     let mut entries = source.archive.stored_page(from, chunk_bytes);
-    // Add one more entry to a page of large entries, since each chunk costs a round trip. Not after
-    // an entry that fills a chunk alone: a frame need only hold a chunk and one entry.
+    // An optimisation: a page of large entries can be half empty, and each chunk costs a round
+    // trip, so add one more entry. Entries below a quarter of a chunk fill most of a page anyway.
+    // Not after an entry that fills a chunk alone: a frame need only hold a chunk and one entry.
     if let Some((last, body)) = entries.last()
         && (chunk_bytes / 4..chunk_bytes).contains(&body.len())
     {

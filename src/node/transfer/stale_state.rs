@@ -92,6 +92,7 @@ impl StaleState {
         let config = replica.config();
         let log = replica.state();
         // A witness trims beyond its copy only where the snapshots of a quorum cover the slots.
+        // Every majority then has a member whose snapshot is newer than the copy.
         if config.is_witness() && stored.snapshot_slot < log.trimmed() {
             return true;
         }
