@@ -23,7 +23,7 @@ use crate::wire::cluster_id::{Affiliation, ClusterId, IdState, Relation};
 /// The states that the other nodes of the cluster have reported.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct IdAgreement {
-    /// An entry for each node whose release knows ids.
+    /// An entry for each node that has ever reported a state.
     reported: BTreeMap<NodeId, IdState>,
 }
 
@@ -52,7 +52,9 @@ impl IdAgreement {
         members: u16,
     ) {
         let Some(theirs) = theirs else {
-            self.reported.remove(&from);
+            // The entry stays, so that the member is asked again. This node may be a twin's, and
+            // then the real member keeps its connections, and makes no new handshake.
+            self.reported.entry(from).and_modify(|state| *state = IdState::Missing);
             return;
         };
         let state = match own.relation(theirs, members) {
@@ -89,8 +91,8 @@ impl IdAgreement {
         is_unanimous.then_some(IdState::Settled(id))
     }
 
-    /// Returns the members to ask for their state. There are none while any member is unheard of or
-    /// runs an earlier release: no id can be settled then, and its next handshake reports it.
+    /// Returns the members to ask for their state. There are none while any member has never
+    /// reported one: it is down or runs an earlier release, and its next handshake reports it.
     pub(crate) fn awaited(&self, own: IdState, electorate: &Electorate) -> Vec<NodeId> {
         let mut awaited = Vec::new();
         for peer in &electorate.peers {
@@ -132,5 +134,19 @@ mod tests {
         assert_eq!(next(low, true, &[low, low]), Some(Settled(LOW)));
         assert_eq!(next(Proposed(HIGH), false, &[Settled(LOW)]), Some(Settled(LOW)));
         assert_eq!(next(Settled(LOW), true, &[Settled(HIGH)]), None);
+    }
+
+    /// Fails if one answer of a released twin ends the questions, so that no id is ever settled.
+    #[test]
+    fn a_member_is_asked_again_after_an_earlier_release_answered_for_it() {
+        let member = NodeId(1);
+        let electorate = Electorate { may_vote: true, peers: vec![member] };
+        let own = Affiliation { id: Proposed(LOW), ..Affiliation::default() };
+        let mut agreement = IdAgreement::default();
+        agreement.on_report(member, None, &own, 2);
+        assert_eq!(agreement.awaited(own.id, &electorate), []);
+        agreement.on_report(member, Some(&own), &own, 2);
+        agreement.on_report(member, None, &own, 2);
+        assert_eq!(agreement.awaited(own.id, &electorate), [member]);
     }
 }
