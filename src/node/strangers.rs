@@ -24,6 +24,15 @@ pub(crate) struct Strangers {
     accepted: BTreeSet<NodeId>,
 }
 
+/// The way in which a node has met a stranger.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Meeting {
+    /// The stranger has answered at a member's address.
+    Answer,
+    /// The stranger has called, under an id that this node does or does not list as a member.
+    Call { is_listed: bool },
+}
+
 /// The meaning of a stranger for an empty store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Suspicion {
@@ -42,12 +51,21 @@ impl Strangers {
         self.accepted.insert(node);
     }
 
-    /// Records a stranger that has answered at a member's address, or that calls as a member which
-    /// this node does not list. Callers with a listed id prove nothing: one stale address makes all
-    /// members of a twin call this node.
-    pub(crate) fn on_stranger(&mut self, node: NodeId, members: u16, now_ms: u64) -> Suspicion {
+    /// Records a stranger that claims to be `node`.
+    pub(crate) fn on_stranger(
+        &mut self,
+        node: NodeId,
+        meeting: Meeting,
+        members: u16,
+        now_ms: u64,
+    ) -> Suspicion {
         if self.accepted.contains(&node) {
             return Suspicion::None;
+        }
+        // Such calls stop nothing, because one stale address makes all members of a twin call. They
+        // withhold the vote, because an emptied store hears of a member that moved in no other way.
+        if meeting == (Meeting::Call { is_listed: true }) {
+            return Suspicion::Possible;
         }
         let since_ms = *self.since_ms.entry(node).or_insert(now_ms);
         let listed = self.since_ms.keys().filter(|node| node.0 < members).count();
@@ -63,6 +81,7 @@ impl Strangers {
 
 #[cfg(test)]
 mod tests {
+    use super::Meeting::{Answer, Call};
     use super::*;
 
     /// Fails if one stale address stops a new store at once, or while the real member is known, or
@@ -71,13 +90,15 @@ mod tests {
     fn only_a_majority_or_a_lasting_stranger_stops_an_empty_store() {
         let mut strangers = Strangers::default();
         let late = 5 + STRANGER_TIMEOUT_MS;
-        assert_eq!(strangers.on_stranger(NodeId(1), 3, 5), Suspicion::Possible);
-        assert_eq!(strangers.on_stranger(NodeId(1), 3, late - 1), Suspicion::Possible);
-        assert_eq!(strangers.clone().on_stranger(NodeId(2), 3, 6), Suspicion::Confirmed);
-        assert_eq!(strangers.clone().on_stranger(NodeId(2), 5, 6), Suspicion::Possible);
-        assert_eq!(strangers.clone().on_stranger(NodeId(1), 3, late), Suspicion::Confirmed);
+        assert_eq!(strangers.on_stranger(NodeId(1), Answer, 3, 5), Suspicion::Possible);
+        assert_eq!(strangers.on_stranger(NodeId(1), Answer, 3, late - 1), Suspicion::Possible);
+        assert_eq!(strangers.clone().on_stranger(NodeId(2), Answer, 3, 6), Suspicion::Confirmed);
+        assert_eq!(strangers.clone().on_stranger(NodeId(2), Answer, 5, 6), Suspicion::Possible);
+        assert_eq!(strangers.clone().on_stranger(NodeId(1), Answer, 3, late), Suspicion::Confirmed);
+        let call = Call { is_listed: true };
+        assert_eq!(strangers.on_stranger(NodeId(2), call, 3, late), Suspicion::Possible);
         strangers.on_accepted(NodeId(1));
-        assert_eq!(strangers.on_stranger(NodeId(1), 3, late), Suspicion::None);
-        assert_eq!(strangers.on_stranger(NodeId(2), 3, late), Suspicion::Possible);
+        assert_eq!(strangers.on_stranger(NodeId(1), Answer, 3, late), Suspicion::None);
+        assert_eq!(strangers.on_stranger(NodeId(2), Answer, 3, late), Suspicion::Possible);
     }
 }

@@ -30,14 +30,12 @@ use super::output::slow_snapshots::SlowSnapshots;
 use super::output::trace_file::{self, TraceFile};
 use super::stats::recorder::StatsRecorder;
 use super::transport::address_book::AddressBook;
-use super::transport::affiliation::OwnStore;
 use super::transport::incoming::Identity;
 use super::{Error, LogFileError, Options, Server, Shared, disk_space, own_address, panicked};
 use crate::cluster::Cluster;
 use crate::node::{Node, StoredFiles};
 use crate::paxos::{Config, Timing, Wal};
 use crate::rsm::call::Call;
-use crate::wire::cluster_id::StoreOrigin;
 use crate::wire::introduction::Members;
 
 const LOG_TARGET: &str = "indelible::server";
@@ -262,19 +260,7 @@ fn open_book(cluster: &Cluster, me: &Identity, node: &ServerNode) -> AddressBook
     let book = AddressBook::new(&cluster.nodes).began_with(first).give_up_after(silence);
     book.set_versions(node.service_versions());
     book.set_needs_time_checks(node.executor().needs_time_checks());
-    let state = node.replica().state();
-    if let Some((_, members)) = state.members() {
-        book.enter(members);
-    }
-    let origin = if state.is_fit() { StoreOrigin::Member } else { StoreOrigin::RunningCluster };
-    book.affiliation.set_store(OwnStore { node: me.node, incarnation: me.incarnation, origin });
-    book.record_own_address(me.node, me.incarnation, &me.address);
-    for (peer, store) in state.incarnations() {
-        book.record(peer, store);
-    }
-    for (peer, address) in state.moved() {
-        book.record_address(peer, &String::from_utf8_lossy(address));
-    }
+    book.load(me, node.replica().state());
     book
 }
 

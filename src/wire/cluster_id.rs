@@ -8,12 +8,13 @@
 //! none. Until then the stores serve as evidence: two clusters have no store in common, and the
 //! members of one cluster record each other's stores before they vote together.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::introduction::Stores;
+use super::introduction::{Introduction, Stores};
 use crate::paxos::{Incarnation, NodeId};
 
 /// The random id of a cluster. It outlasts all changes of members, and a restore gets a new one.
@@ -64,6 +65,15 @@ pub(crate) enum Relation {
     OtherCluster,
 }
 
+/// The reason why a node does not use the connection that a peer has answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rejection {
+    /// The peer belongs to another cluster.
+    Stranger,
+    /// The peer has this newer store of the node on record.
+    Replaced(Incarnation),
+}
+
 impl ClusterId {
     pub(crate) fn random() -> ClusterId {
         ClusterId(uuid::Uuid::new_v4().as_u128())
@@ -108,10 +118,13 @@ impl Affiliation {
     /// The evidence of a store of this release.
     pub(crate) fn new(
         id: IdState,
-        stores: Stores,
+        mut stores: Stores,
         inherited: Stores,
         origin: StoreOrigin,
     ) -> Affiliation {
+        // A peer is on record without a store until it has named one. As evidence, that record
+        // would differ from the peer's real store, and equal the same record in another cluster.
+        stores.0.retain(|_, store| *store != Incarnation::NONE);
         let was_told_nothing = id == IdState::Missing && inherited.0.is_empty();
         let is_incomplete = origin == StoreOrigin::RunningCluster && was_told_nothing;
         Affiliation { id, stores, inherited, is_incomplete }
@@ -130,14 +143,20 @@ impl Affiliation {
         if self.known_stores().any(|ours| other.known_stores().any(|theirs| ours == theirs)) {
             return Relation::SameCluster;
         }
-        let is_other = if self.is_incomplete || other.is_incomplete {
-            // A store that differs may be a replacement. Only a majority of them is never one.
-            self.stores.are_foreign_to(&other.stores, members)
-        } else {
+        // Inherited stores count, because they are all that a new replacement knows of the others.
+        let ours = self.known_nodes();
+        let theirs = other.known_nodes();
+        let differing = ours.intersection(&theirs).count();
+        // One store that differs may be a replacement. A majority of them is never one.
+        let is_majority = differing > usize::from(members) / 2;
+        let is_other = match (self.is_incomplete, other.is_incomplete) {
             // A replacement would know stores of the other members, and so would every member of a
             // cluster that has settled its id. This is a foreign store, or an emptied one.
-            let is_contradicted = self.stores.0.keys().any(|it| other.stores.0.contains_key(it));
-            is_settled.contains(&true) || is_contradicted
+            (false, false) => is_settled.contains(&true) || differing > 0,
+            // If all stores of the complete side differ, its own does, and that is no replacement.
+            (false, true) => is_majority || (differing > 0 && differing == ours.len()),
+            (true, false) => is_majority || (differing > 0 && differing == theirs.len()),
+            (true, true) => is_majority,
         };
         if is_other { Relation::OtherCluster } else { Relation::Unknown }
     }
@@ -146,12 +165,41 @@ impl Affiliation {
         self.stores.0.iter().chain(&self.inherited.0)
     }
 
+    /// The nodes of which a store is known.
+    fn known_nodes(&self) -> BTreeSet<NodeId> {
+        self.known_stores().map(|(node, _)| *node).collect()
+    }
+
     /// Names the cluster for a message, such as `the cluster with id 4f..`.
     pub(crate) fn describe(&self) -> String {
         match self.id.settled() {
             Some(id) => format!("the cluster with id {id}"),
             None => "a cluster without an id".to_owned(),
         }
+    }
+}
+
+impl Introduction {
+    /// Whether the sender belongs to another cluster than the node with the introduction `mine`.
+    pub(crate) fn is_from_stranger(&self, mine: &Introduction, members: u16) -> bool {
+        mine.evidence().relation(&self.evidence(), members) == Relation::OtherCluster
+    }
+
+    /// Judges this answer to a call of `node`, which runs on `store` with the introduction `mine`.
+    pub(crate) fn rejection(
+        &self,
+        mine: &Introduction,
+        node: NodeId,
+        store: Incarnation,
+        members: u16,
+    ) -> Option<Rejection> {
+        // This comes first, because the stores of another cluster say nothing about this node.
+        if self.is_from_stranger(mine, members) {
+            return Some(Rejection::Stranger);
+        }
+        // An earlier release also lists stores that have only called. It sends its own greeting.
+        let newest = *self.affiliation.as_ref()?.stores.0.get(&node)?;
+        (newest > store).then_some(Rejection::Replaced(newest))
     }
 }
 
@@ -167,8 +215,7 @@ mod tests {
     /// A node that knows these stores of nodes 0, 1 and so on; 0 stands for none.
     fn node(id: IdState, stores: &[u64]) -> Affiliation {
         let stores = (0..).map(NodeId).zip(stores.iter().copied().map(Incarnation));
-        let stores = Stores(stores.filter(|(_, store)| *store != Incarnation::NONE).collect());
-        Affiliation::new(id, stores, Stores::default(), StoreOrigin::Member)
+        Affiliation::new(id, Stores(stores.collect()), Stores::default(), StoreOrigin::Member)
     }
 
     fn incomplete(stores: &[u64]) -> Affiliation {
@@ -182,6 +229,7 @@ mod tests {
         let upgraded = node(Proposed(A), &[1, 2, 3]);
         let inherited = node(Missing, &[1, 0, 3]).stores;
         let replacement = Affiliation { inherited, ..node(Missing, &[0, 5]) };
+        let founder = node(Missing, &[7]);
         let cases = [
             ("all stores replaced", &settled, node(Settled(A), &[4, 5, 6]), SameCluster),
             ("not told yet", &settled, node(Proposed(A), &[0, 5]), SameCluster),
@@ -192,7 +240,10 @@ mod tests {
             ("another proposal", &upgraded, node(Proposed(B), &[1, 2, 3]), SameCluster),
             ("an upgraded twin", &upgraded, node(Proposed(B), &[4, 5, 6]), OtherCluster),
             ("a twin is founded", &upgraded, node(Missing, &[0, 5]), OtherCluster),
-            ("a replacement", &upgraded, replacement, SameCluster),
+            ("a replacement", &upgraded, replacement.clone(), SameCluster),
+            ("a replacement and a new twin", &replacement, founder.clone(), OtherCluster),
+            ("a replacement and a released twin", &replacement, incomplete(&[7, 8]), OtherCluster),
+            ("a founder and a released twin", &founder, incomplete(&[4, 5, 6]), OtherCluster),
             ("a released replacement", &settled, incomplete(&[0, 5]), Unknown),
             ("a released twin", &settled, incomplete(&[4, 5, 6]), OtherCluster),
             ("founders", &node(Missing, &[1]), node(Missing, &[0, 2]), Unknown),

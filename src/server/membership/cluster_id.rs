@@ -15,7 +15,7 @@ use crate::paxos::{Incarnation, NodeId};
 use crate::server::Shared;
 use crate::server::transport::outgoing::ask_for_introduction;
 use crate::storage::wal::cluster_id::StoredId;
-use crate::wire::cluster_id::{ClusterId, IdState, Relation};
+use crate::wire::cluster_id::{ClusterId, IdState};
 
 const LOG_TARGET: &str = "indelible::server::cluster_id";
 
@@ -116,7 +116,7 @@ async fn ask(peer: NodeId, shared: &Shared) {
     // The connection to the peer logs why it cannot be reached.
     let Ok(theirs) = ask_for_introduction(&member, me, book).await else { return };
     let mine = book.introduction();
-    if mine.evidence().relation(&theirs.evidence(), me.members) != Relation::OtherCluster {
+    if !theirs.is_from_stranger(&mine, me.members) {
         book.affiliation.on_accepted(peer, &theirs, &mine, me.members);
     }
 }

@@ -24,12 +24,13 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use super::affiliation::OwnAffiliation;
+use super::affiliation::{OwnAffiliation, OwnStore};
 use super::incoming::Identity;
 use super::tally::Tally;
 use crate::cluster::Member;
 use crate::net::tls::Tls;
-use crate::paxos::{self, Digest, Incarnation, NodeId};
+use crate::paxos::{self, AcceptorState, Digest, Incarnation, NodeId};
+use crate::wire::cluster_id::StoreOrigin;
 use crate::wire::introduction::{
     Configuration, Connections, Introduction, Members, Place, ServiceVersions, Stores,
 };
@@ -159,6 +160,22 @@ impl AddressBook {
     #[must_use]
     pub fn tls(&self) -> Option<&Tls> {
         self.tls.as_ref()
+    }
+
+    /// Records the members, stores and addresses that a starting node has on its disk.
+    pub(crate) fn load(&self, me: &Identity, state: &AcceptorState) {
+        if let Some((_, members)) = state.members() {
+            self.enter(members);
+        }
+        let origin = if state.is_fit() { StoreOrigin::Member } else { StoreOrigin::RunningCluster };
+        self.affiliation.set_store(OwnStore { node: me.node, incarnation: me.incarnation, origin });
+        self.record_own_address(me.node, me.incarnation, &me.address);
+        for (peer, store) in state.incarnations() {
+            self.record(peer, store);
+        }
+        for (peer, address) in state.moved() {
+            self.record_address(peer, &String::from_utf8_lossy(address));
+        }
     }
 
     /// Records the current members, and the addresses that the configuration lists for new ones.

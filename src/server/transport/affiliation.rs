@@ -8,7 +8,7 @@ use std::time::Instant;
 use tokio::sync::watch;
 
 use crate::node::cluster_id::IdAgreement;
-use crate::node::strangers::{Strangers, Suspicion};
+use crate::node::strangers::{Meeting, Strangers, Suspicion};
 use crate::paxos::{Incarnation, NodeId};
 use crate::storage::wal::cluster_id::StoredId;
 use crate::wire::cluster_id::{Affiliation, StoreOrigin};
@@ -90,9 +90,9 @@ impl OwnAffiliation {
     }
 
     /// Records a node of another cluster, as [`Strangers::on_stranger`] describes.
-    pub(super) fn on_stranger(&self, node: NodeId, members: u16) {
+    pub(super) fn on_stranger(&self, node: NodeId, meeting: Meeting, members: u16) {
         let now_ms = self.started.elapsed().as_millis() as u64;
-        let suspicion = self.state().strangers.on_stranger(node, members, now_ms);
+        let suspicion = self.state().strangers.on_stranger(node, meeting, members, now_ms);
         if suspicion != Suspicion::None {
             self.suspicion.send_replace(Some((node, suspicion)));
         }

@@ -22,8 +22,8 @@ use super::{Frames, HELLO_TIMEOUT};
 use crate::cluster::describe_identity;
 use crate::cluster::is_address;
 use crate::node::Event;
+use crate::node::strangers::Meeting;
 use crate::paxos::{ClientId, Envelope, Incarnation, NodeId};
-use crate::wire::cluster_id::Relation;
 use crate::wire::frame;
 use crate::wire::hello::{Caller, Greeting, Hello, MAGIC};
 use crate::wire::introduction::Introduction;
@@ -216,12 +216,11 @@ fn check_cluster(
             }
         }
         Caller::Peer { from, .. } => {
-            if mine.evidence().relation(&theirs.evidence(), me.members) != Relation::OtherCluster {
+            if !theirs.is_from_stranger(&mine, me.members) {
                 return Ok(());
             }
-            if !book.is_listed(*from) {
-                book.affiliation.on_stranger(*from, me.members);
-            }
+            let meeting = Meeting::Call { is_listed: book.is_listed(*from) };
+            book.affiliation.on_stranger(*from, meeting, me.members);
             Err(format!("node {} calls, but {}", from.0, describe_stranger(theirs, &mine)))
         }
     }

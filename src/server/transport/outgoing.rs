@@ -24,8 +24,9 @@ use super::{Frames, HELLO_TIMEOUT, prepare};
 use crate::client::new_id;
 use crate::cluster::Member;
 use crate::net::tls::{self, Peer, Stream, WriteHalf, alert};
+use crate::node::strangers::Meeting;
 use crate::paxos::{Envelope, Incarnation, NodeId};
-use crate::wire::cluster_id::Relation;
+use crate::wire::cluster_id::Rejection;
 use crate::wire::drop::{Dropper, Loss};
 use crate::wire::frame;
 use crate::wire::hello::{Caller, Greeting, Hello, speaks_only};
@@ -275,7 +276,11 @@ impl Dialler {
                 }
                 Some(Ok(Answer::Stranger(why))) => {
                     self.warn_of_stranger(why);
-                    self.book.affiliation.on_stranger(self.peer.id, self.me.members);
+                    self.book.affiliation.on_stranger(
+                        self.peer.id,
+                        Meeting::Answer,
+                        self.me.members,
+                    );
                     self.is_missed = !self.is_missed;
                 }
                 Some(Err(reason)) => {
@@ -451,13 +456,10 @@ pub(crate) async fn dial(
 
 /// Returns the answer for a peer that is of another cluster, or knows a successor of this store.
 fn refusal(theirs: &Introduction, mine: &Introduction, me: &Identity) -> Option<Answer> {
-    // This comes first, because the stores of another cluster say nothing about this node.
-    if mine.evidence().relation(&theirs.evidence(), me.members) == Relation::OtherCluster {
-        return Some(Answer::Stranger(describe_stranger(theirs, mine)));
-    }
-    // An earlier release also lists stores that have only called. It sends its own greeting.
-    let newest = *theirs.affiliation.as_ref()?.stores.0.get(&me.node)?;
-    (newest > me.incarnation).then_some(Answer::Replaced(newest))
+    Some(match theirs.rejection(mine, me.node, me.incarnation, me.members)? {
+        Rejection::Stranger => Answer::Stranger(describe_stranger(theirs, mine)),
+        Rejection::Replaced(by) => Answer::Replaced(by),
+    })
 }
 
 /// Connects to a peer as a client, only to read its current introduction.
