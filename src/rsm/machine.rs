@@ -299,10 +299,10 @@ impl<'a> Context<'a> {
 }
 
 /// A state machine without state, for tests of the layers below the services.
-#[cfg(test)]
+#[cfg(any(test, feature = "sim"))]
 pub(crate) struct Stateless;
 
-#[cfg(test)]
+#[cfg(any(test, feature = "sim"))]
 impl StateMachine for Stateless {
     fn apply(&mut self, _context: &mut Context<'_>, _command: &[u8]) -> Vec<u8> {
         Vec::new()

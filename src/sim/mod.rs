@@ -15,6 +15,7 @@
 //! | `lock` | the workload and the invariants of the lock service, in every second seed |
 //! | `poll` | the workload and the invariants of the poll service, in every fourth seed |
 //! | `topics` | the workload and the invariants of topics, in the seeds that have locks |
+//! | `twins` | a second run, of two clusters with one name, in every eighth seed |
 //! | `report` | the counts and the trace of a run |
 //! | [`explore`] | model checking: every interleaving of events in a small cluster |
 //! | `tests` | chosen scenarios that random seeds would rarely reach |
@@ -34,6 +35,7 @@ mod run;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod twins;
 mod world;
 
 pub use faults::scenario::Scenario;

@@ -6,16 +6,17 @@ use super::faults::scenario::Scenario;
 use super::report::Report;
 use super::report::observer::ObservationSink;
 use super::report::trace::Sinks;
+use super::twins;
 use super::world::World;
 
-/// Runs the simulation under the scenario that the seed draws.
+/// Runs the simulation under the scenario that the seed draws, and its twin clusters, if any.
 ///
 /// # Panics
 ///
 /// Panics if an invariant breaks, or if the cluster does not recover after the faults stop.
 #[must_use]
 pub fn run(seed: u64) -> Report {
-    run_in(seed, Scenario::draw(seed, None))
+    run_traced(seed, Scenario::draw(seed, None), Sinks::default())
 }
 
 /// Runs the simulation under this scenario.
@@ -28,18 +29,20 @@ pub fn run_in(seed: u64, scenario: Scenario) -> Report {
     run_world(World::new(seed, scenario, Sinks::default()))
 }
 
-/// Like [`run_in`], and reports every event to `sinks`.
+/// Like [`run_in`], and reports every event to `sinks`. Also runs the seed's twin clusters, if any,
+/// and reports their faults only if they fail.
 ///
 /// # Panics
 ///
 /// Panics like [`run`].
 #[must_use]
-pub fn run_traced(seed: u64, scenario: Scenario, sinks: Sinks) -> Report {
+pub fn run_traced(seed: u64, scenario: Scenario, mut sinks: Sinks) -> Report {
+    twins::run(seed, sinks.sink.as_mut());
     run_world(World::new(seed, scenario, sinks))
 }
 
-/// Like [`run_in`], and reports every observation to `sink`. Returns the panic message if the run
-/// fails. Silence the panic hook first, or the message also goes to stderr.
+/// Like [`run_traced`], but reports every observation to `sink`. Returns the panic message if the
+/// run fails. Silence the panic hook first, or the message also goes to stderr.
 ///
 /// # Errors
 ///
@@ -49,7 +52,11 @@ pub fn run_observed(
     scenario: Scenario,
     sink: ObservationSink,
 ) -> Result<Report, String> {
-    catch_panic(|| run_world(World::new(seed, scenario, sink)))
+    catch_panic(|| {
+        let report = run_world(World::new(seed, scenario, sink));
+        twins::run(seed, None);
+        report
+    })
 }
 
 fn run_world(mut world: World) -> Report {
@@ -130,7 +137,7 @@ pub fn run_many(
 ) -> Findings {
     let mut findings = Findings::default();
     for seed in seeds {
-        match attempt(seed, Scenario::draw(seed, members)) {
+        match catch_panic(|| run_traced(seed, Scenario::draw(seed, members), Sinks::default())) {
             Ok(report) => findings.total.add(&report),
             Err(why) => {
                 findings.failed = Some((seed, why));
@@ -145,11 +152,12 @@ pub fn run_many(
 }
 
 /// Runs one seed, and returns the panic message if the run fails.
+#[cfg(test)]
 pub(super) fn attempt(seed: u64, scenario: Scenario) -> Result<Report, String> {
     catch_panic(|| run_in(seed, scenario))
 }
 
-fn catch_panic(run: impl FnOnce() -> Report) -> Result<Report, String> {
+pub(super) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| panic_message(panic.as_ref()))
 }
 

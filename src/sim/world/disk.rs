@@ -98,12 +98,16 @@ impl Disk {
 
     /// Writes the first commit of a store that begins without the right to vote.
     fn without_vote(self) -> Disk {
-        let born = [Record::Standing { pledges: 0, votes: false }];
+        self.with_records(&[Record::Standing { pledges: 0, votes: false }])
+    }
+
+    /// Writes the first commit of a new store, which never fails.
+    pub(crate) fn with_records(self, records: &[Record]) -> Disk {
         {
             let mut new = self.0.borrow_mut();
-            let writing = new.encoder.write(&born);
+            let writing = new.encoder.write(records);
             new.store_values(writing.first, &writing.values);
-            new.apply(&born);
+            new.apply(records);
         }
         self
     }
@@ -149,7 +153,8 @@ impl Disk {
         self.0.borrow().is_founding
     }
 
-    fn of((node, incarnation): Store, seed: u64, scenario: scenario::Disk) -> Disk {
+    /// Creates the empty disk of this store.
+    pub(crate) fn of((node, incarnation): Store, seed: u64, scenario: scenario::Disk) -> Disk {
         let fingerprint = Identity::new("sim", node, incarnation).fingerprint();
         Disk(Rc::new(RefCell::new(DiskState {
             node,

@@ -79,7 +79,7 @@ pub struct ClusterFacts {
 
 impl ClusterFacts {
     /// The first records of a store that does not vote yet.
-    fn records(&self, own: NodeId) -> Vec<Record> {
+    pub(crate) fn records(&self, own: NodeId) -> Vec<Record> {
         // The member may have voted from a lost store, so this one must recover from its peers.
         let mut records = vec![Record::Standing { pledges: 0, votes: false }];
         let Some((at, members)) = &self.present else { return records };

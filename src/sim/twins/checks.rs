@@ -1,0 +1,212 @@
+//! The invariants of the twins, and the cases that they exclude.
+//!
+//! - No node records a store, a count, an address, a configuration, a command or an id of the twin.
+//! - A stranger stops no store that holds anything. One stale address stops no empty store within
+//!   the timeout.
+//! - The members of a cluster never take each other for strangers.
+//! - An emptied store never votes, and no member records it.
+//! - All nodes of a cluster settle the same id, which is never that of the twin.
+//! - After the faults, all members vote, learn a new decision, and have settled the id.
+
+use std::collections::BTreeSet;
+
+use super::machine::Store;
+use super::network::is_address_in;
+use super::{Place, Side, Twins};
+use crate::node::strangers::{Meeting, STRANGER_TIMEOUT_MS};
+use crate::paxos::{Command, Incarnation, NodeId, Record};
+use crate::storage::wal::cluster_id::StoredId;
+use crate::wire::cluster_id::Affiliation;
+use crate::wire::introduction::Introduction;
+
+/// Whether two nodes of different clusters know enough to notice that. This looks only at the nodes
+/// of which they know stores, and not at the stores.
+pub(super) fn can_be_told_apart(one: &Affiliation, other: &Affiliation, members: u16) -> bool {
+    let nodes = |it: &Affiliation| -> BTreeSet<NodeId> {
+        it.stores.0.keys().chain(it.inherited.0.keys()).copied().collect()
+    };
+    let shared = nodes(one).intersection(&nodes(other)).count();
+    if one.is_incomplete || other.is_incomplete {
+        let is_covered = |it: &Affiliation| !it.is_incomplete && nodes(it).len() == shared;
+        return shared > usize::from(members) / 2 || is_covered(one) || is_covered(other);
+    }
+    shared > 0 || one.id.settled().is_some() || other.id.settled().is_some()
+}
+
+impl Twins {
+    /// Whether a handshake is not one of the excluded. An excluded one only reports the peer's id.
+    pub(super) fn can_judge(&mut self, place: Place, peer: Place, theirs: &Introduction) -> bool {
+        if place.side == peer.side {
+            return true;
+        }
+        let mine = self.machines[&place].introduction().evidence();
+        if can_be_told_apart(&mine, &theirs.evidence(), self.process(place).identity.members) {
+            return true;
+        }
+        self.log(place, "cannot tell", peer);
+        self.on_id_report(place, peer.node, theirs);
+        false
+    }
+
+    pub(super) fn record_handshake(&mut self, place: Place, peer: Place) {
+        if place.side == peer.side && !self.machines[&peer].is_emptied() {
+            self.process(place).encounters.has_met_survivor = true;
+        }
+    }
+
+    /// Records that a node takes another for a stranger, and checks that it is right.
+    pub(super) fn record_encounter(&mut self, place: Place, stranger: Place, meeting: Meeting) {
+        if place.side == stranger.side {
+            let members = self.members(place.side);
+            let is_member = |it: Place| members.contains(&it) && !self.machines[&it].is_emptied();
+            assert!(!(is_member(place) && is_member(stranger)), "{place} refuses {stranger}");
+            return;
+        }
+        let stale_address = match meeting {
+            Meeting::Answer => Place { side: place.side, node: stranger.node },
+            Meeting::Call { .. } => Place { side: stranger.side, node: place.node },
+        };
+        let now = self.now;
+        let encounters = &mut self.process(place).encounters;
+        encounters.first_at.get_or_insert(now);
+        if encounters.stale_addresses.insert(stale_address) {
+            self.log(place, "meets a stranger", stranger);
+        }
+    }
+
+    /// Checks a node that stops for another reason than strangers or its removal.
+    pub(super) fn check_stop(&self, place: Place, why: &str) {
+        assert!(self.machines[&place].is_emptied(), "{place} stops: {why}");
+    }
+
+    pub(super) fn check_stop_by_strangers(&self, place: Place) {
+        let machine = &self.machines[&place];
+        let holds_anything = machine.store.as_ref().is_some_and(Store::holds_anything);
+        assert!(!holds_anything, "a stranger stops {place}, whose store is not empty");
+        let encounters = &machine.process.as_ref().expect("it runs").encounters;
+        let has_lasted = encounters.first_at.is_some_and(|at| self.now >= at + STRANGER_TIMEOUT_MS);
+        let is_justified =
+            machine.is_emptied() || has_lasted || encounters.stale_addresses.len() > 1;
+        assert!(is_justified, "one stale address stops {place} within the timeout");
+    }
+
+    /// Checks that an emptied store does not vote. Ends the excluded case in which it may.
+    pub(super) fn check_vote(&mut self, place: Place) {
+        let machine = &self.machines[&place];
+        let process = machine.process.as_ref().expect("it runs");
+        if !machine.is_emptied() || !process.node.replica().may_vote() {
+            return;
+        }
+        let mut emptied = self.members(place.side);
+        emptied.retain(|it| self.machines[it].is_emptied());
+        let used_init = machine.store.as_ref().is_some_and(|it| it.disk.began_with_init());
+        let is_excluded = emptied.len() > 1 && !used_init && !process.encounters.has_met_survivor;
+        assert!(is_excluded, "{place} votes from an emptied store");
+        emptied.into_iter().for_each(|place| self.restore_volume(place));
+    }
+
+    /// Checks the records that a node has written since the last call.
+    pub(super) fn check_disk(&self, place: Place) {
+        let store = self.machines[&place].store.as_ref().expect("it runs on one");
+        for record in store.disk.take_written() {
+            match &record {
+                Record::Promised(ballot) => {
+                    self.check_store(place, ballot.node, ballot.incarnation)
+                }
+                Record::Accepted(run) => {
+                    self.check_store(place, run.ballot.node, run.ballot.incarnation);
+                    run.commands.iter().for_each(|command| check_command(place, command));
+                }
+                Record::Learned { commands, .. } => {
+                    commands.iter().for_each(|command| check_command(place, command));
+                }
+                Record::Imported { accepted, .. } => {
+                    accepted.iter().for_each(|vote| check_command(place, &vote.command));
+                }
+                Record::Incarnation { node, incarnation }
+                | Record::Heard { node, incarnation, .. }
+                | Record::Testified { node, incarnation } => {
+                    self.check_store(place, *node, *incarnation);
+                }
+                Record::Moved { node, incarnation, address } => {
+                    self.check_store(place, *node, *incarnation);
+                    check_address(place, address);
+                }
+                Record::Members { members, .. } => {
+                    members.seats.iter().for_each(|member| check_address(place, &member.address));
+                    for (node, store) in &members.stores {
+                        self.check_store(place, *node, *store);
+                    }
+                }
+                Record::Decided(_)
+                | Record::Standing { .. }
+                | Record::Trimmed { .. }
+                | Record::Lost { .. } => (),
+            }
+        }
+    }
+
+    /// Checks what a node holds in memory after a handshake.
+    pub(super) fn check_book(&self, place: Place) {
+        let book = &self.machines[&place].process.as_ref().expect("it runs").book;
+        book.found().iter().for_each(|(_, address)| check_address(place, address.as_bytes()));
+        for (node, store) in book.introduction().stores.0 {
+            assert!(place.side.owns(store.0), "{place} accepts the twin's store of {node}");
+        }
+    }
+
+    pub(super) fn check_id_file(&mut self, place: Place, file: &StoredId) {
+        for (node, store) in &file.inherited.0 {
+            assert!(place.side.owns(store.0), "{place} inherits the twin's store of {node}");
+        }
+        let is_own = file.id.any().is_none_or(|id| place.side.owns(id.0));
+        assert!(is_own, "{place} stores an id of the twin");
+        if let Some(id) = file.id.settled() {
+            let first = *self.clusters[place.side as usize].id.get_or_insert(id);
+            assert!(id == first, "{place} settles the id {id}, but its cluster has {first}");
+        }
+    }
+
+    fn check_store(&self, place: Place, node: NodeId, store: Incarnation) {
+        if store == Incarnation::NONE {
+            return;
+        }
+        assert!(place.side.owns(store.0), "{place} records the twin's store of {node}");
+        let owner = self.machines.get(&Place { side: place.side, node });
+        let emptied = owner.filter(|it| it.is_emptied()).and_then(|it| it.store.as_ref());
+        let is_emptied = emptied.is_some_and(|it| it.incarnation() == store);
+        let is_allowed = !is_emptied || self.machines[&place].is_emptied();
+        assert!(is_allowed, "{place} records the emptied store of {node}");
+    }
+
+    /// Describes a member that has not recovered from the faults yet, if there is one.
+    pub(super) fn obstacle_to_recovery(&self) -> Option<String> {
+        let mut members = Side::BOTH.into_iter().flat_map(|side| self.members(side));
+        members.find_map(|place| Some(format!("{place} {}", self.obstacle(place)?)))
+    }
+
+    fn obstacle(&self, place: Place) -> Option<&'static str> {
+        let machine = &self.machines[&place];
+        let (Some(store), Some(replica)) = (&machine.store, machine.replica()) else {
+            return Some("does not run");
+        };
+        if !replica.may_vote() {
+            Some("does not vote")
+        } else if replica.decided() <= self.clusters[place.side as usize].decided_in_storm {
+            Some("has learned no new decision")
+        } else if store.id_file.id.settled().is_none() {
+            Some("has not settled the id")
+        } else {
+            None
+        }
+    }
+}
+
+fn check_command(place: Place, command: &Command) {
+    let is_own = command.request().is_none_or(|request| place.side.owns(request.client.0));
+    assert!(is_own, "{place} records a command of the twin");
+}
+
+fn check_address(place: Place, address: &[u8]) {
+    assert!(!is_address_in(place.side.twin(), address), "{place} records an address of the twin");
+}

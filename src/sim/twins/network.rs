@@ -1,0 +1,299 @@
+//! The network of the twins: addresses, and connections that begin with a handshake.
+//!
+//! Both clusters list the same host names, and a name normally leads to the own cluster. A node
+//! that joins or moves has an address that is the same for everybody. The handshake has the three
+//! steps of `server::transport`, and faults happen between them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::machine::{Process, Task};
+use super::{ELECTION_MS, Place, Side, Step, Twins};
+use crate::node::Event;
+use crate::node::strangers::Meeting;
+use crate::paxos::{Envelope, Incarnation, NodeId};
+use crate::server::transport::incoming::Identity;
+use crate::wire::cluster_id::Rejection;
+use crate::wire::introduction::Introduction;
+use crate::wire::protocol::{NEWEST, Since};
+
+/// The maximum delay before a node calls a peer again.
+const RETRY_DELAY_MS: u64 = 500;
+
+#[derive(Default)]
+pub(super) struct Network {
+    connections: BTreeMap<u64, Connection>,
+    pub(super) stale_addresses: Vec<StaleAddress>,
+}
+
+/// An address of a node that leads to the node with the same id in the twin.
+pub(super) struct StaleAddress {
+    pub(super) of: Place,
+    /// The only caller that is misled, as by a cached name; `None` for all.
+    pub(super) caller: Option<NodeId>,
+    pub(super) until: u64,
+}
+
+/// A connection, which carries messages from the caller to the callee.
+pub(super) struct Connection {
+    pub(super) caller: Place,
+    pub(super) callee: Place,
+    /// The protocol of the callee, once the caller has accepted its greeting.
+    protocol: Option<u16>,
+    /// Whether the callee has accepted the caller's introduction.
+    is_accepted: bool,
+    /// The arrival time of the last packet. Packets keep their order.
+    last_arrival: u64,
+}
+
+/// The state of a node's calls to one peer.
+#[derive(Default)]
+pub(super) struct Link {
+    connection: Option<u64>,
+    retry_at: u64,
+    /// Whether the next call goes to the address in the cluster file, and not to the reported one.
+    tries_listed: bool,
+}
+
+pub(super) enum Packet {
+    Hello,
+    Greeting {
+        introduction: Introduction,
+        found: Vec<(NodeId, String)>,
+        /// The newer store of the caller that the callee has on record.
+        successor: Option<Incarnation>,
+    },
+    Introduction(Introduction),
+    Message(Envelope),
+}
+
+/// Returns the address of a founding member in the cluster file of both clusters.
+pub(super) fn listed_address(node: NodeId) -> String {
+    format!("node-{}:7000", node.0)
+}
+
+/// Returns the address of a node that has joined or moved.
+pub(super) fn own_address(place: Place) -> String {
+    format!("{place}:7000")
+}
+
+/// Whether this is the address of a node that has joined this cluster or has moved in it.
+pub(super) fn is_address_in(side: Side, address: &[u8]) -> bool {
+    address.starts_with(if side == Side::A { b"A" } else { b"B" })
+}
+
+impl Connection {
+    pub(super) fn involves(&self, place: Place) -> bool {
+        self.caller == place || self.callee == place
+    }
+}
+
+impl Twins {
+    /// Returns the running node that answers a call to `peer` at this address.
+    pub(super) fn reach(&self, caller: Place, peer: NodeId, address: &str) -> Option<Place> {
+        let intended = Place { side: caller.side, node: peer };
+        let is_stale = self.network.stale_addresses.iter().any(|stale| {
+            let is_misled = stale.caller.is_none_or(|node| node == caller.node);
+            stale.of == intended && is_misled && self.now < stale.until
+        });
+        let callee =
+            Place { side: if is_stale { caller.side.twin() } else { caller.side }, node: peer };
+        let is_there = is_stale || self.machines.get(&callee)?.address == address;
+        let is_isolated = |place| self.now < self.machines[&place].isolated_until;
+        (is_there && self.runs(callee) && !is_isolated(caller) && !is_isolated(callee))
+            .then_some(callee)
+    }
+
+    /// Calls the members, and the other nodes that have a connection to this one.
+    pub(super) fn dial_peers(&mut self, place: Place) {
+        let inbound = self.network.connections.values();
+        let inbound = inbound.filter(|it| it.callee == place && it.is_accepted);
+        let mut peers: BTreeSet<NodeId> = inbound.map(|it| it.caller.node).collect();
+        let process = self.process(place);
+        peers.extend(process.node.replica().config().present().seats.iter().map(|it| it.id));
+        peers.remove(&place.node);
+        let left: Vec<NodeId> =
+            process.links.keys().copied().filter(|peer| !peers.contains(peer)).collect();
+        for peer in left {
+            self.close_connections(|it| it.caller == place && it.callee.node == peer);
+            let process = self.process(place);
+            process.links.remove(&peer);
+            process.book.forget(peer);
+        }
+        peers.into_iter().for_each(|peer| self.dial(place, peer));
+    }
+
+    fn dial(&mut self, caller: Place, peer: NodeId) {
+        let now = self.now;
+        let Process { links, book, .. } = self.process(caller);
+        let link = links.entry(peer).or_default();
+        if link.connection.is_some() || now < link.retry_at {
+            return;
+        }
+        let listed = if link.tries_listed { book.listed(peer) } else { None };
+        link.tries_listed = !link.tries_listed;
+        let address = listed.or_else(|| book.address(peer)).unwrap_or_default();
+        let Some(callee) = self.reach(caller, peer, &address) else { return };
+        let are_released = self.machines[&caller].is_released && self.machines[&callee].is_released;
+        if callee.side != caller.side && are_released {
+            return;
+        }
+        let number = self.serial();
+        let connection =
+            Connection { caller, callee, protocol: None, is_accepted: false, last_arrival: now };
+        self.network.connections.insert(number, connection);
+        self.process(caller).links.entry(peer).or_default().connection = Some(number);
+        self.transmit(number, Packet::Hello);
+    }
+
+    /// Sends a message, or loses it if there is no connection to its receiver.
+    pub(super) fn send(&mut self, from: Place, envelope: Envelope) {
+        let link = self.process(from).links.get(&envelope.to);
+        let Some(number) = link.and_then(|link| link.connection) else { return };
+        let protocol = self.network.connections[&number].protocol;
+        let is_known = protocol.is_some_and(|protocol| envelope.is_known_to(protocol));
+        if is_known && !self.happens(|faults| faults.loss) {
+            self.transmit(number, Packet::Message(envelope));
+        }
+    }
+
+    pub(super) fn draw_delay(&mut self) -> u64 {
+        let is_held = self.happens(|faults| faults.long_delays);
+        self.rng.u64(1..if is_held { ELECTION_MS } else { 50 })
+    }
+
+    fn transmit(&mut self, number: u64, packet: Packet) {
+        let arrival = self.now + self.draw_delay();
+        let connection = self.connection(number);
+        connection.last_arrival = connection.last_arrival.max(arrival);
+        let delay = connection.last_arrival - self.now;
+        self.plan(delay, Step::Packet(number, Box::new(packet)));
+    }
+
+    fn connection(&mut self, number: u64) -> &mut Connection {
+        self.network.connections.get_mut(&number).expect("an open connection")
+    }
+
+    pub(super) fn close_connections(&mut self, is_affected: impl Fn(&Connection) -> bool) {
+        let affected = self.network.connections.iter().filter(|(_, it)| is_affected(it));
+        let affected: Vec<u64> = affected.map(|(number, _)| *number).collect();
+        affected.into_iter().for_each(|number| self.close(number));
+    }
+
+    fn close(&mut self, number: u64) {
+        let Some(connection) = self.network.connections.remove(&number) else { return };
+        let Connection { caller, callee, is_accepted, .. } = connection;
+        let retry_at = self.now + self.rng.u64(0..RETRY_DELAY_MS);
+        if let Some(process) = &mut self.machine(caller).process {
+            let link = process.links.entry(callee.node).or_default();
+            link.connection = None;
+            link.retry_at = retry_at;
+        }
+        if is_accepted {
+            self.plan_task(callee, 0, Task::Reset(caller.node));
+        }
+    }
+
+    /// Both ends of an open connection run, because a crash closes it.
+    pub(super) fn on_packet(&mut self, number: u64, packet: Packet) {
+        let Some(&Connection { caller, callee, .. }) = self.network.connections.get(&number) else {
+            return;
+        };
+        match packet {
+            Packet::Hello => {
+                let store = self.process(caller).identity.incarnation;
+                let introduction = self.machines[&callee].introduction();
+                let book = &self.process(callee).book;
+                let found = book.found();
+                let successor = book.newer(caller.node, store);
+                self.transmit(number, Packet::Greeting { introduction, found, successor });
+            }
+            Packet::Greeting { introduction, found, successor } => {
+                self.on_greeting(number, &introduction, &found, successor);
+            }
+            Packet::Introduction(theirs) => {
+                if self.on_introduction(number, &theirs) {
+                    self.check_book(callee);
+                    self.handle(callee, Event::Speaks(caller.node, theirs.protocol));
+                } else {
+                    self.close(number);
+                }
+            }
+            Packet::Message(envelope) => self.handle(callee, Event::Message(envelope)),
+        }
+    }
+
+    /// The caller's step, as in `outgoing::dial`.
+    fn on_greeting(
+        &mut self,
+        number: u64,
+        theirs: &Introduction,
+        found: &[(NodeId, String)],
+        successor: Option<Incarnation>,
+    ) {
+        let Connection { caller, callee, .. } = *self.connection(number);
+        let mine = self.machines[&caller].introduction();
+        let is_released = self.machines[&caller].is_released;
+        if is_released && caller.side != callee.side {
+            // The caller goes on, so that the callee must refuse it.
+            self.connection(number).protocol = Some(mine.protocol);
+            return self.transmit(number, Packet::Introduction(mine));
+        }
+        if !self.can_judge(caller, callee, theirs) {
+            return self.close(number);
+        }
+        self.record_handshake(caller, callee);
+        let Identity { node, incarnation, members, .. } = self.process(caller).identity;
+        let mut rejection = None;
+        if !is_released {
+            rejection = theirs.rejection(&mine, node, incarnation, members);
+        }
+        // With an earlier release on either side, the greeting itself names a successor.
+        if is_released || theirs.affiliation.is_none() {
+            rejection = rejection.or(successor.map(Rejection::Replaced));
+        }
+        if rejection.is_none() || theirs.affiliation.is_some() {
+            self.transmit(number, Packet::Introduction(mine));
+        } else {
+            self.close(number);
+        }
+        match rejection {
+            Some(Rejection::Stranger) => self.on_stranger(caller, callee, Meeting::Answer),
+            Some(Rejection::Replaced(_)) => {
+                self.stop(caller, &format!("{callee} knows a successor"))
+            }
+            None => {
+                self.on_accepted(caller, callee.node, theirs);
+                let book = &self.process(caller).book;
+                found.iter().for_each(|(node, address)| book.record_address(*node, address));
+                self.connection(number).protocol = Some(theirs.protocol.min(NEWEST));
+                self.check_book(caller);
+            }
+        }
+    }
+
+    /// The callee's step, as in `incoming::meet`. Returns whether it accepts the caller.
+    fn on_introduction(&mut self, number: u64, theirs: &Introduction) -> bool {
+        let Connection { caller, callee, .. } = *self.connection(number);
+        let mine = self.machines[&callee].introduction();
+        let is_listed = self.process(callee).book.is_listed(caller.node);
+        if !self.machines[&callee].is_released {
+            if !self.can_judge(callee, caller, theirs) {
+                return false;
+            }
+            self.record_handshake(callee, caller);
+            if theirs.is_from_stranger(&mine, self.process(callee).identity.members) {
+                self.on_stranger(callee, caller, Meeting::Call { is_listed });
+                return false;
+            }
+        }
+        let Identity { incarnation, address, .. } = self.process(caller).identity.clone();
+        let is_replaced = self.process(callee).book.newer(caller.node, incarnation).is_some();
+        if is_replaced || !(is_listed || theirs.explains(caller.node, &mine)) {
+            return false;
+        }
+        self.on_accepted(callee, caller.node, theirs);
+        self.process(callee).book.record_own_address(caller.node, incarnation, &address);
+        self.connection(number).is_accepted = true;
+        true
+    }
+}
