@@ -63,10 +63,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 outputs.push(match outcome {
                     // For a duplicate, the client gets the slot of the first copy.
                     Outcome::Applied(slot, reply) => {
+                        // Only a request has this effect, so the empty body is never used.
                         let body = command.request().map_or(&[][..], |request| &request.body);
                         let outcome = client::Outcome::Applied(self.reply_to(body, slot, reply));
                         Output::Reply { client, number, slot, outcome }
                     }
+                    // A late duplicate, whose reply the client has acknowledged since.
                     Outcome::Forgotten => {
                         Output::Reply { client, number, slot, outcome: client::Outcome::Forgotten }
                     }

@@ -218,6 +218,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 // The leader is not confirmed yet, or the end is proposed. The client retries.
                 Some(_) | None => Response::Refused,
             },
+            // A leader that is not confirmed yet tracks no leases, and refuses.
             ForwardedQuery::Lease(session) => {
                 self.leasing.left(session, &self.replica).map_or(Response::Refused, Response::Left)
             }

@@ -172,7 +172,8 @@ impl Limits {
             self.is_refusing |= shortage == Shortage::Disk;
             return Request { body: shortage.stand_in(), ..request };
         }
-        // A client must not forge a stand-in: releases would differ in how they apply it.
+        // A client must not forge a stand-in: releases would differ in how they apply it. All
+        // pass an empty body to the state machine, which answers it like any unknown command.
         if Shortage::of_stand_in(&request.body).is_some() {
             return Request { body: Bytes::new(), ..request };
         }

@@ -271,8 +271,8 @@ impl Retention {
 
     fn set_policy(&mut self, policy: RetentionPolicy, dates: &[(Slot, u64)]) {
         self.policy = policy;
-        // A policy ends a suspension, but no grace period: a deployment script may set it again at
-        // any time, and knows nothing of the clocks.
+        // The first policy after a restore counts as `--resume`. Any other ends no grace period: a
+        // deployment script may set it again at any time, and knows nothing of the clocks.
         if self.is_suspended() {
             self.resume();
         }
