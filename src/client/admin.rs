@@ -1,6 +1,7 @@
 //! Queries to all members of a cluster, for the commands and tools of operators.
 //!
 //! All members are queried concurrently, so any number of dead members costs only one timeout.
+//! The answers are all of one cluster, which `census` chooses first.
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "the library needs only a part"))]
 
@@ -9,7 +10,9 @@ use std::time::Duration;
 use futures_util::future::{join_all, select_all};
 use tokio::time::sleep;
 
-use super::{LinkError, Present, Probe, View};
+use super::census::{Minority, identify};
+use super::directory::current;
+use super::{ClusterIdentity, LinkError, Present, Probe, View};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::Ballot;
 use crate::wire::client::{ClockStatus, NodeStatus, Role};
@@ -33,6 +36,10 @@ pub(crate) async fn ask_all<T, F: Future<Output = Result<T, LinkError>>>(
     timeout: Duration,
     query: impl Fn(Probe) -> F,
 ) -> Vec<Result<T, LinkError>> {
+    let identity = ClusterIdentity::of(cluster);
+    if let Err(why) = identify(&identity, cluster, timeout, Minority::Refused).await {
+        return members.iter().map(|member| Err(why.error_of(member))).collect();
+    }
     let query = &query;
     let ask = |member| async move { query(Probe::find(cluster, member, timeout).await?).await };
     join_all(members.iter().map(ask)).await
@@ -44,10 +51,19 @@ pub(crate) async fn status(mut probe: Probe) -> Result<(Probe, NodeStatus), Link
     Ok((probe, status))
 }
 
-/// Returns the current members, or an error if the cluster refuses this client permanently.
+/// Returns the current members, or an error if the cluster refuses this client permanently, or if
+/// the addresses leave in doubt which cluster is meant.
 pub(crate) async fn discover(cluster: &Cluster) -> Result<Present, LinkError> {
+    let identity = ClusterIdentity::of(cluster);
+    let mut present = Present::in_log(&current(cluster), None);
+    let minority = Minority::AcceptedWithoutQuorum;
+    if let Err(why) = identify(&identity, &present.cluster, TIMEOUT, minority).await {
+        // If nobody answers, the cluster may still be starting.
+        return why.lasting().map_or(Ok(present), Err);
+    }
     Probe::check_admission(cluster).await?;
-    Ok(Present::ask(cluster, TIMEOUT).await)
+    present.ask_majority(&identity, TIMEOUT).await;
+    Ok(present)
 }
 
 /// Sets the address of each member and learner to the one at which it answers. Returns the errors
@@ -83,7 +99,13 @@ pub(crate) async fn wait_for_leader(
         }
         sleep(RECONNECT_DELAY).await;
     };
-    let first = select_all(cluster.nodes.iter().map(|member| Box::pin(until_it_leads(member))));
+    let identity = ClusterIdentity::of(cluster);
+    let first = async {
+        while identify(&identity, cluster, timeout, Minority::Refused).await.is_err() {
+            sleep(RECONNECT_DELAY).await;
+        }
+        select_all(cluster.nodes.iter().map(|member| Box::pin(until_it_leads(member)))).await
+    };
     tokio::time::timeout(timeout, first).await.ok().map(|(leader, ..)| leader)
 }
 
@@ -104,11 +126,32 @@ pub(crate) struct MemberReport {
     pub(crate) introduction: Option<Introduction>,
 }
 
+impl MemberReport {
+    fn failed(member: &Member, error: LinkError) -> MemberReport {
+        MemberReport {
+            member: member.clone(),
+            status: Err(error),
+            view: None,
+            clocks: None,
+            retention_hold: None,
+            connections: Connections::default(),
+            introduction: None,
+        }
+    }
+}
+
 /// Returns the current cluster, and the reports of all members and learners, sorted by id.
 pub(crate) async fn reports(cluster: &Cluster, timeout: Duration) -> (Cluster, Vec<MemberReport>) {
+    let identity = ClusterIdentity::of(cluster);
+    let mut present = Present::in_log(&current(cluster), None);
+    if let Err(why) = identify(&identity, &present.cluster, timeout, Minority::Accepted).await {
+        let failed = |member| MemberReport::failed(member, why.error_of(member));
+        let reports = present.cluster.nodes.iter().map(failed).collect();
+        return (present.cluster, reports);
+    }
     // The two queries run concurrently: each takes the whole timeout if a member is down.
     let listed = reports_of(cluster, &cluster.nodes, timeout);
-    let (present, mut reports) = tokio::join!(Present::ask(cluster, timeout), listed);
+    let ((), mut reports) = tokio::join!(present.ask_majority(&identity, timeout), listed);
     // The cluster file may list members that have left, and lack those that have joined.
     let mut members = present.all();
     reports.retain(|report| members.iter().any(|member| member.id == report.member.id));
@@ -125,17 +168,7 @@ async fn reports_of(cluster: &Cluster, members: &[Member], timeout: Duration) ->
 async fn report_of(cluster: &Cluster, member: &Member, timeout: Duration) -> MemberReport {
     let mut probe = match Probe::find(cluster, member, timeout).await {
         Ok(probe) => probe,
-        Err(error) => {
-            return MemberReport {
-                member: member.clone(),
-                status: Err(error),
-                view: None,
-                clocks: None,
-                retention_hold: None,
-                connections: Connections::default(),
-                introduction: None,
-            };
-        }
+        Err(error) => return MemberReport::failed(member, error),
     };
     let unencrypted =
         Connections { links: (u32::from(cluster.members()) - 1, 0), ..Default::default() };

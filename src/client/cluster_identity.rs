@@ -1,40 +1,96 @@
-//! Facts that distinguish a session's cluster from others of the same name.
+//! Opens connections only to nodes of the cluster that the process keeps to.
 //!
-//! Many users call their cluster `room` and use the ports of the README, so a different cluster may
-//! answer at a known address. The client must wait rather than write to that cluster.
+//! A connection is checked before it is returned, so nothing that a stranger says is ever used:
+//! neither its leader, nor its addresses, nor its members. `known_cluster` has the rule.
 
-use crate::wire::introduction::{Introduction, Stores};
+use std::time::Duration;
+
+use super::directory::Directory;
+use super::link::{Dialing, Link, LinkError};
+use crate::cluster::{Cluster, split_identity};
+use crate::paxos::ClientId;
+use crate::wire::cluster_id::{Affiliation, ClusterId};
+use crate::wire::protocol::NEWEST;
 use crate::wire::reason::Reason;
 
-/// The service and the store ids by which a session recognizes its cluster.
-#[derive(Debug)]
-pub(super) struct ClusterIdentity {
+/// The cluster that a node must belong to. The process remembers which cluster it has met as long
+/// as such a value exists, so a task with several steps holds one throughout.
+#[derive(Clone, Debug)]
+pub(crate) struct ClusterIdentity {
+    /// The name of the cluster, as in handshakes.
+    name: String,
     /// The service that the client requires, if any.
     service: Option<&'static str>,
-    members: u16,
-    stores: Stores,
+    directory: Directory,
 }
 
 impl ClusterIdentity {
-    /// Creates an empty record for a cluster with this number of members.
-    pub(super) fn new(service: Option<&'static str>, members: u16) -> ClusterIdentity {
-        ClusterIdentity { service, members, stores: Stores::default() }
+    pub(crate) fn of(cluster: &Cluster) -> ClusterIdentity {
+        ClusterIdentity::with_service(cluster, None)
     }
 
-    /// Updates the number of members after a reconfiguration.
-    pub(super) fn count(&mut self, members: u16) {
-        self.members = members;
+    /// The identity for the clients that run beside a node with this store.
+    pub(crate) fn of_store(cluster: &Cluster, store: &Affiliation) -> ClusterIdentity {
+        let identity = ClusterIdentity::of(cluster);
+        identity.directory.keep_to_store(store);
+        identity
     }
 
-    /// Checks that a node's introduction matches this cluster, and records the store ids in it. A
-    /// node of release 0.1.0 sends no introduction, and is accepted.
-    ///
-    /// # Errors
-    ///
-    /// Returns the reason why the client must not use this node.
-    pub(super) fn compare(&mut self, cluster: &str, node: &Introduction) -> Result<(), String> {
-        let cluster = cluster.strip_suffix(crate::cluster::ALL_SUFFIX).unwrap_or(cluster);
-        // A node without an introduction names neither its members nor its service.
+    pub(super) fn with_service(
+        cluster: &Cluster,
+        service: Option<&'static str>,
+    ) -> ClusterIdentity {
+        ClusterIdentity { name: cluster.identity(), service, directory: Directory::of(cluster) }
+    }
+
+    /// Records that `cluster` is this cluster with newer members.
+    pub(crate) fn add_addresses(&self, cluster: &Cluster) {
+        self.directory.add_addresses(&cluster.nodes);
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(super) fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    /// Returns the id of the cluster, if it was given, or a node has shown it as settled.
+    pub(crate) fn id(&self) -> Option<ClusterId> {
+        self.directory.known().id()
+    }
+
+    /// Connects to a node of this cluster. `timeout` applies to each step of the handshake.
+    pub(super) async fn dial(
+        &self,
+        address: &str,
+        client: ClientId,
+        timeout: Duration,
+    ) -> Result<Link, LinkError> {
+        self.dial_with(NEWEST, address, client, timeout).await
+    }
+
+    /// Like [`ClusterIdentity::dial`], but tries the given protocol version first.
+    pub(super) async fn dial_with(
+        &self,
+        protocol: u16,
+        address: &str,
+        client: ClientId,
+        timeout: Duration,
+    ) -> Result<Link, LinkError> {
+        let dialing = Dialing { cluster: &self.name, expected: self.id(), client, timeout };
+        let link = Link::dial_with(protocol, address, dialing).await?;
+        self.check(&link)?;
+        Ok(link)
+    }
+
+    /// Checks the node's introduction, and learns from it. A node of release 0.1.0 sends none, and
+    /// is accepted unless an id was given.
+    pub(super) fn check(&self, link: &Link) -> Result<(), LinkError> {
+        let node = &link.introduction;
+        // This comes first, or a cluster of another service could become the known one. A node
+        // without an introduction names neither its members nor its service.
         if let Some(wanted) = self.service
             && node.members.is_some()
             && node.service != wanted
@@ -43,18 +99,16 @@ impl ClusterIdentity {
                 "" => "a service of its own".to_owned(),
                 other => format!("the service {other:?}"),
             };
-            let difference = format!("{cluster:?} with {runs}, not with {wanted:?}");
-            return Err(Reason::OtherCluster.format(&[&difference]));
+            return Err(self.refusal(link.address(), &format!("with {runs}, not with {wanted:?}")));
         }
-        if node.stores.are_foreign_to(&self.stores, self.members) {
-            let difference = format!(
-                "{cluster:?} on other stores than those that this session began with: another one \
-                 of the same name"
-            );
-            return Err(Reason::OtherCluster.format(&[&difference]));
-        }
-        // Only an accepted node is believed, or a foreign cluster would become the known one.
-        self.stores.learn(&node.stores);
-        Ok(())
+        let admitted = self.directory.admit(&node.evidence());
+        admitted.map_err(|difference| self.refusal(link.address(), &difference))
+    }
+
+    /// Returns the error for a node of another cluster. `difference` follows the cluster's name.
+    pub(super) fn refusal(&self, address: &str, difference: &str) -> LinkError {
+        let (name, _service) = split_identity(&self.name);
+        let reason = Reason::OtherCluster.format(&[&format!("{name:?} {difference}")]);
+        LinkError::Refused(address.to_owned(), reason)
     }
 }

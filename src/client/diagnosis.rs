@@ -17,6 +17,8 @@ pub(crate) struct Diagnosis {
     /// The number of members that answer, and whose votes count.
     voters: usize,
     leader: Option<Leader>,
+    /// The error for a member in whose place another cluster answers.
+    stranger: Option<String>,
 }
 
 /// The member that reports itself as leader.
@@ -38,7 +40,9 @@ impl Diagnosis {
         let voters = answers.clone().filter(|it| it.votes).count();
         // A deposed leader may not have noticed its successor yet.
         let leader = answers.filter(|it| it.role == Role::Leader).max_by_key(|it| it.ballot);
+        let mut errors = reports.iter().filter_map(|report| report.status.as_ref().err());
         Diagnosis {
+            stranger: errors.find(|error| error.is_other_cluster()).map(ToString::to_string),
             members: reports.len(),
             quorum: cluster.quorum(),
             silent: silent.collect(),
@@ -56,6 +60,12 @@ impl Diagnosis {
     pub(crate) fn advice(&self) -> String {
         let Diagnosis { members, quorum, .. } = *self;
         let answering = members - self.silent.len();
+        // The advice for a lost majority would make an operator restore a healthy cluster.
+        if let Some(stranger) = &self.stranger
+            && !self.has_majority()
+        {
+            return format!("{answering} of {members} nodes answer, and {stranger}");
+        }
         if answering == 0 {
             let start = "No node answers: start the nodes, or check their addresses";
             return format!("{start}. {LOST_MAJORITY}");
@@ -97,7 +107,7 @@ mod tests {
     fn each_cause_has_its_advice() {
         let advice = |silent: &[u16], leader| {
             let silent = silent.iter().copied().map(NodeId).collect();
-            Diagnosis { members: 3, quorum: 2, silent, voters: 2, leader }.advice()
+            Diagnosis { members: 3, quorum: 2, silent, voters: 2, leader, stranger: None }.advice()
         };
         assert!(advice(&[0, 1, 2], None).starts_with("No node answers: start"));
         let few = advice(&[0, 2], None);

@@ -1,4 +1,4 @@
-//! The newest known members and the leader of each cluster, shared by all clients of a process.
+//! The id, the newest members and the leader of each cluster, shared by all clients of a process.
 //!
 //! A [`Cluster`] value can be stale: all of its members may have been replaced since it was read.
 //! Each client therefore records the members that it discovers in this directory, and new
@@ -8,20 +8,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::inquiry::SharedInquiry;
+use super::known_cluster::KnownCluster;
 use super::router::Hint;
 use crate::cluster::{Cluster, Member};
 use crate::paxos::NodeId;
+use crate::wire::cluster_id::{Affiliation, ClusterId};
 
 static ENTRIES: Mutex<Vec<Weak<Mutex<Entry>>>> = Mutex::new(Vec::new());
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Directory(Arc<Mutex<Entry>>);
 
 #[derive(Debug, Default)]
 struct Entry {
     identity: String,
+    known: KnownCluster,
+    /// The time of the last handshake that was made only to learn the id.
+    asked_at: Option<Instant>,
+    /// The number of voters.
+    size: u16,
     /// All members that the cluster is known to have had, with their addresses.
     seen: BTreeSet<(NodeId, String)>,
     /// The newest configuration number and its voters; 0 and empty before any reconfiguration.
@@ -39,6 +49,41 @@ struct Entry {
 pub(crate) fn current(cluster: &Cluster) -> Cluster {
     let newer = Directory::of(cluster).newer(cluster, 0);
     newer.map_or_else(|| cluster.clone(), |(_, cluster)| cluster)
+}
+
+/// Makes this process expect the cluster with this id, which `indelible status` shows.
+///
+/// Without this call, the clients of a process keep to the cluster that one of them has met first,
+/// as long as any of them is open. After it, every client that is opened for `cluster` refuses the
+/// nodes of all other clusters from the start, and [`Client::refusal`](super::Client::refusal)
+/// says so. The same holds for backups, joins and replacements. Open clients that have met another
+/// cluster keep to that one.
+///
+/// ```
+/// # use indelible::{Cluster, client};
+/// let cluster = Cluster::from_addresses("room", &["127.0.0.1:7000".to_owned()])?;
+/// client::expect_id(&cluster, "6f1c0b5e9d2a4c7f8e3b1a0d5c9f2e47".parse()?);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub fn expect_id(cluster: &Cluster, id: ClusterId) {
+    let mut directory = Directory::of(cluster);
+    let known = directory.known();
+    if known.id() != Some(id) {
+        if known.is_identified() {
+            // The sessions of open clients must not go on in another cluster.
+            forget_cluster(cluster);
+            directory = Directory::of(cluster);
+        }
+        lock(&directory.0).known = KnownCluster::with_id(id);
+    }
+    // The id must hold even while no client is open.
+    std::mem::forget(directory);
+}
+
+/// Gives later clients of the cluster a new entry. Open clients keep theirs.
+pub(crate) fn forget_cluster(cluster: &Cluster) {
+    let directory = Directory::of(cluster);
+    lock(&ENTRIES).retain(|entry| entry.as_ptr() != Arc::as_ptr(&directory.0));
 }
 
 /// Keeps the cluster's directory entry alive until the process ends. Clients that reach no member
@@ -72,10 +117,45 @@ impl Directory {
             entry.identity == identity && !entry.seen.is_disjoint(&seen)
         });
         Directory(known.unwrap_or_else(|| {
-            let entry = Arc::new(Mutex::new(Entry { identity, seen, ..Entry::default() }));
+            let size = cluster.members();
+            let entry = Arc::new(Mutex::new(Entry { identity, size, seen, ..Entry::default() }));
             entries.push(Arc::downgrade(&entry));
             entry
         }))
+    }
+
+    pub(super) fn known(&self) -> KnownCluster {
+        lock(&self.0).known.clone()
+    }
+
+    /// Checks a node's evidence of its cluster, as [`KnownCluster::admit`] describes.
+    pub(super) fn admit(&self, node: &Affiliation) -> Result<(), String> {
+        let mut entry = lock(&self.0);
+        let size = entry.size;
+        entry.known.admit(node, size)
+    }
+
+    /// Makes the cluster of a store of this process the known one, unless one is known already.
+    pub(super) fn keep_to_store(&self, store: &Affiliation) {
+        let mut entry = lock(&self.0);
+        if !entry.known.is_identified() {
+            entry.known = KnownCluster::of_store(store);
+        }
+    }
+
+    /// Returns true if no client has asked for the id within `interval`. The caller then asks.
+    pub(super) fn take_turn_to_ask(&self, interval: Duration, now: Instant) -> bool {
+        let mut entry = lock(&self.0);
+        let is_due = entry.asked_at.is_none_or(|at| now >= at + interval);
+        if is_due {
+            entry.asked_at = Some(now);
+        }
+        is_due
+    }
+
+    /// Records addresses of members, so that a cluster with only these has the same entry.
+    pub(super) fn add_addresses(&self, members: &[Member]) {
+        lock(&self.0).seen.extend(addresses(members));
     }
 
     /// Records the voters of a configuration, unless a later one is known.
@@ -84,6 +164,7 @@ impl Directory {
         if configuration > entry.configuration {
             entry.seen.extend(addresses(members));
             entry.configuration = configuration;
+            entry.size = members.len() as u16;
             entry.members = members.to_vec();
         }
     }
@@ -174,5 +255,16 @@ mod tests {
         assert_eq!(current(&proxied), of(&[(2, "proxy:1"), (3, "d:1")]));
         drop(directory);
         assert_eq!(current(&first), first);
+    }
+
+    /// Fails if an expected id is forgotten without a client, or if it moves open sessions.
+    #[test]
+    fn an_expected_id_holds_for_new_clients_only() {
+        let cluster = cluster("expected", &[(0, "a:1")]);
+        expect_id(&cluster, ClusterId(1));
+        let open = Directory::of(&cluster);
+        expect_id(&cluster, ClusterId(2));
+        assert_eq!(open.known().id(), Some(ClusterId(1)));
+        assert_eq!(Directory::of(&cluster).known().id(), Some(ClusterId(2)));
     }
 }

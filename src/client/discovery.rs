@@ -1,7 +1,8 @@
 //! Discovers the current members of a cluster by querying its nodes.
 //!
 //! A cluster file may be older than the last reconfiguration. Discovery needs only one listed
-//! member that still answers, because each member knows all others.
+//! member that still answers, because each member knows all others. `census` decides whether that
+//! member is of the right cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,8 +13,9 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time;
 
+use super::census::{Minority, identify};
 use super::directory::current;
-use super::{LinkError, Probe};
+use super::{ClusterIdentity, LinkError, Probe};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{self, Ballot, Config, Incarnation, Members, NodeId, Slot};
 use crate::wire::client::NoChange;
@@ -53,8 +55,17 @@ impl Present {
     /// majority has answered. After `timeout`, returns the newest configuration seen so far.
     pub async fn ask(cluster: &Cluster, timeout: Duration) -> Present {
         let mut present = Present::in_log(&current(cluster), None);
+        let identity = ClusterIdentity::of(cluster);
+        if identify(&identity, &present.cluster, timeout, Minority::Refused).await.is_ok() {
+            present.ask_majority(&identity, timeout).await;
+        }
+        present
+    }
+
+    /// Like [`Present::ask`], for a cluster that is identified.
+    pub(super) async fn ask_majority(&mut self, identity: &ClusterIdentity, timeout: Duration) {
         let mut answered = BTreeSet::new();
-        let asking = present.ask_until(timeout, |present, answer| {
+        let asking = self.ask_identified(identity, timeout, |present, answer| {
             // Release 0.1.0 reports no configuration, so its answer does not count.
             answered.extend(answer.ok().filter(|it| it.log.is_ok()).map(|it| it.probe.node()));
             // Only the voters of the newest configuration count: removed members may not know of
@@ -63,9 +74,8 @@ impl Present {
             let voters = nodes.iter().filter(|member| answered.contains(&member.id));
             (voters.count() >= present.cluster.quorum()).then_some(())
         });
-        // After a timeout, `present` holds the newest configuration seen so far.
+        // After a timeout, `self` holds the newest configuration seen so far.
         let _ = time::timeout(timeout, asking).await;
-        present
     }
 
     /// Returns the members of the configuration `log`, at the addresses with which they joined.
@@ -93,7 +103,23 @@ impl Present {
         timeout: Duration,
         mut pick: impl FnMut(&Present, Result<MemberAnswer, LinkError>) -> Option<T>,
     ) -> Option<T> {
-        let name = self.cluster.identity();
+        let identity = ClusterIdentity::of(&self.cluster);
+        match identify(&identity, &self.cluster, timeout, Minority::Refused).await {
+            Ok(()) => self.ask_identified(&identity, timeout, pick).await,
+            Err(why) => {
+                let errors = self.cluster.nodes.iter().map(|member| why.error_of(member));
+                // The doubt comes first, because callers report the first error.
+                why.doubt.clone().into_iter().chain(errors).find_map(|error| pick(self, Err(error)))
+            }
+        }
+    }
+
+    async fn ask_identified<T>(
+        &mut self,
+        identity: &ClusterIdentity,
+        timeout: Duration,
+        mut pick: impl FnMut(&Present, Result<MemberAnswer, LinkError>) -> Option<T>,
+    ) -> Option<T> {
         let mut called = BTreeSet::new();
         let mut calls = FuturesUnordered::new();
         let mut found = BTreeMap::new();
@@ -102,7 +128,7 @@ impl Present {
             // configuration.
             for Member { address, .. } in &self.cluster.nodes {
                 if called.insert(address.clone()) {
-                    calls.push(answer(address.clone(), &name, timeout));
+                    calls.push(answer(address.clone(), identity, timeout));
                 }
             }
             let answer = calls.next().await?;
@@ -112,6 +138,7 @@ impl Present {
                     && self.log.as_ref().is_none_or(|(_, known)| known.number < members.number)
                 {
                     *self = Present::of(&self.cluster, Some((*since, members.clone())), &found);
+                    identity.add_addresses(&self.cluster);
                 }
             }
             if let Some(picked) = pick(self, answer) {
@@ -145,10 +172,10 @@ impl Present {
 
 async fn answer(
     address: String,
-    cluster: &str,
+    identity: &ClusterIdentity,
     timeout: Duration,
 ) -> Result<MemberAnswer, LinkError> {
-    let mut probe = Probe::dial(&address, cluster, timeout).await?;
+    let mut probe = Probe::dial_in(identity, &address, timeout).await?;
     let log = probe.members().await?;
     Ok(MemberAnswer { probe, log })
 }

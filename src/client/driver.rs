@@ -3,6 +3,7 @@
 //! `connection` serves the session while a connection is open.
 
 pub(super) mod connection;
+mod id_watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -79,7 +80,7 @@ pub(super) struct Driver {
     /// The members that did not answer at the address in `found`. The listed address is tried next.
     missed: BTreeSet<NodeId>,
     id: ClientId,
-    known: ClusterIdentity,
+    identity: ClusterIdentity,
     session: Session,
     holdback: Holdback,
     /// Whether messages to or from the leader wait behind other data on the connection.
@@ -131,25 +132,25 @@ impl Driver {
         cluster: Cluster,
         id: ClientId,
         options: Options,
-        known: ClusterIdentity,
+        identity: ClusterIdentity,
         channels: DriverChannels,
     ) -> Driver {
         let DriverChannels { requests, publish_status, publish_refusal, notices } = channels;
         let dropper = options.loss.dropper((id.0 >> 64) as u64, id.0 as u64);
-        let relay = Relay::new(options.way, id);
+        let relay = Relay::new(options.way, id, identity.clone());
         let session = Session::new(id, options.ttl, relay.are_used(), notices);
         // A random start spreads new clients over the members.
         let first = fastrand::usize(..usize::from(u16::MAX));
         let route = Route::new(cluster.nodes.iter().map(|it| it.id), first, fastrand::u64(..));
         let router = Router::new(route, cluster.election);
         Driver {
-            directory: Directory::of(&cluster),
+            directory: identity.directory().clone(),
             cluster,
             configuration: 0,
             found: BTreeMap::new(),
             missed: BTreeSet::new(),
             id,
-            known,
+            identity,
             session,
             holdback: Holdback::new(Instant::now()),
             is_backlogged: Arc::default(),
@@ -307,17 +308,17 @@ impl Driver {
         let found = if self.missed.contains(&node) { None } else { self.found.get(&node) };
         let address = found.or(listed).cloned().unwrap_or_default();
         let protocol = self.router.route.protocol(node, at);
-        let name = self.cluster.identity();
+        let identity = self.identity.clone();
         Box::pin(async move {
             // Even a sleep until a past time may wait for the next tick of the timer.
             if at > Instant::now() {
                 sleep_until(at).await;
             }
-            Link::dial_with(protocol, &address, &name, id, CONNECT_TIMEOUT).await
+            identity.dial_with(protocol, &address, id, CONNECT_TIMEOUT).await
         })
     }
 
-    /// Returns the new connection if the attempt reached `node` in the right cluster.
+    /// Returns the new connection if the attempt has reached `node`.
     fn on_dialed(&mut self, node: NodeId, dialed: Result<Link, LinkError>) -> Option<Link> {
         match dialed.map_err(End::from).and_then(|link| self.admit(node, link)) {
             Ok(link) => Some(link),
@@ -331,10 +332,6 @@ impl Driver {
 
     /// Checks a new connection, and adopts the members that its node reports.
     fn admit(&mut self, node: NodeId, link: Link) -> Result<Link, End> {
-        // This comes first: the members of another cluster must never be adopted.
-        if let Err(why) = self.known.compare(&self.cluster.identity(), &link.introduction) {
-            return Err(LinkError::Refused(link.address().to_owned(), why).into());
-        }
         self.found.extend(link.found.iter().cloned());
         if let Some(configuration) = &link.introduction.configuration {
             self.adopt_members(configuration.number, &introduced(configuration));
@@ -345,6 +342,9 @@ impl Driver {
             return Err(End::Failed(format!("{} answers at {}", link.node, link.address())));
         }
         self.missed.remove(&node);
+        // The other members may never be dialed again, and a stranger of long ago would then be
+        // blamed for the next outage.
+        self.refusals.retain(|_, refusal| !refusal.is_other_cluster());
         self.record_refusal(node, None);
         // The introduction may have just revealed that the node is no member any more.
         if self.router.route.has(node) { Ok(link) } else { Err(End::Failed(REMOVED.to_owned())) }
@@ -369,7 +369,6 @@ impl Driver {
         self.cluster = cluster;
         let nodes = || self.cluster.nodes.iter().map(|member| member.id);
         self.router.route.change(nodes());
-        self.known.count(self.cluster.members());
         // A removed member is never dialed again, so nothing else would clear its refusal.
         self.refusals.retain(|node, _| nodes().any(|member| member == *node));
     }

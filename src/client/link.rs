@@ -16,11 +16,15 @@ use tokio_util::codec::{Decoder, FramedRead, LengthDelimitedCodec};
 use crate::net::tls::{self, Certificate, Failed, Peer, ReadHalf, Tls, WriteHalf};
 use crate::paxos::{ClientId, NodeId};
 use crate::wire::client::{FromNode, ToNode};
+use crate::wire::cluster_id::{Affiliation, ClusterId, IdState};
 use crate::wire::frame;
-use crate::wire::hello::{Caller, Greeting, Hello, is_lasting, speaks_only};
+use crate::wire::hello::{Caller, Greeting, Hello, is_lasting, names_another_cluster, speaks_only};
 use crate::wire::introduction::Introduction;
 use crate::wire::protocol::{INTRODUCED, NEWEST, Since};
 use crate::wire::reason::{BY_CLIENT, with_address};
+
+/// The address in the error for a cluster that too few addresses confirm.
+pub(super) const MAJORITY: &str = "a majority of the addresses";
 
 /// The reason why a connection could not be opened, or has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,6 +49,16 @@ impl LinkError {
     /// Whether the error is a permanent refusal, so that reconnecting is useless.
     pub(super) fn is_lasting(&self) -> bool {
         matches!(self, LinkError::Refused(_, why) if is_lasting(why))
+    }
+
+    /// Whether a node has answered, but belongs to another cluster, or may do so.
+    pub(crate) fn doubts_cluster(&self) -> bool {
+        self.is_other_cluster() || matches!(self, LinkError::Unreachable(it, _) if it == MAJORITY)
+    }
+
+    /// Whether the node belongs to another cluster.
+    pub(crate) fn is_other_cluster(&self) -> bool {
+        matches!(self, LinkError::Refused(_, why) if names_another_cluster(why))
     }
 }
 
@@ -117,27 +131,28 @@ pub(super) struct Writer {
     protocol: u16,
 }
 
-impl Link {
-    /// Connects to a node and performs the handshake. `timeout` applies to each step, because the
-    /// kernel accepts connections even for a stopped process. If the node refuses the newest
-    /// protocol version, reconnects with the node's older version.
-    pub(super) async fn dial(
-        address: &str,
-        cluster: &str,
-        client: ClientId,
-        timeout: Duration,
-    ) -> Result<Link, LinkError> {
-        Link::dial_with(NEWEST, address, cluster, client, timeout).await
-    }
+/// The client's side of a handshake.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Dialing<'a> {
+    /// The name of the cluster.
+    pub(super) cluster: &'a str,
+    /// The id of the cluster. A node of another one then logs and counts the refusal, too.
+    pub(super) expected: Option<ClusterId>,
+    pub(super) client: ClientId,
+    /// The timeout of each step, because the kernel accepts connections even for a stopped process.
+    pub(super) timeout: Duration,
+}
 
-    /// Like [`Link::dial`], but tries the given protocol version first.
+impl Link {
+    /// Connects to a node and performs the handshake. If the node refuses `protocol`, reconnects
+    /// with the node's older version. The node may be of any cluster of this name: clients dial
+    /// through `ClusterIdentity`, which checks that.
     pub(super) async fn dial_with(
         mut protocol: u16,
         address: &str,
-        cluster: &str,
-        client: ClientId,
-        timeout: Duration,
+        dialing: Dialing<'_>,
     ) -> Result<Link, LinkError> {
+        let Dialing { cluster, expected, client, timeout } = dialing;
         let unreachable = |why: &str| LinkError::Unreachable(address.to_owned(), why.to_owned());
         let tls = tls::installed(cluster);
         loop {
@@ -159,7 +174,7 @@ impl Link {
                         let peer = peer.map_err(|why| LinkError::by_client(address, &why))?;
                         reader.peer = Some(Box::new(peer));
                     }
-                    let introducing = introduce(&mut reader, &mut writer, protocol);
+                    let introducing = introduce(&mut reader, &mut writer, protocol, expected);
                     let introduction = time::timeout(timeout, introducing).await;
                     let introduction =
                         introduction.map_err(|_| unreachable("no introduction in time"))??;
@@ -237,11 +252,15 @@ async fn introduce(
     reader: &mut Reader,
     writer: &mut Writer,
     protocol: u16,
+    expected: Option<ClusterId>,
 ) -> Result<Introduction, LinkError> {
     if protocol < INTRODUCED {
         return Ok(Introduction::missing());
     }
-    writer.put(&Introduction::own(None));
+    let mut own = Introduction::own(None);
+    own.affiliation =
+        expected.map(|id| Affiliation { id: IdState::Settled(id), ..Affiliation::default() });
+    writer.put(&own);
     writer.flush().await?;
     reader.read().await
 }

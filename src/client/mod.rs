@@ -13,13 +13,16 @@
 //! - `inquiry` asks another member for the successor of a silent leader.
 //! - `driver` owns the connection (`link`), and `relay` sends requests through other nodes.
 //! - [`Probe`] queries one node, `admin` queries all, and [`Present`] discovers the members.
+//! - `cluster_identity` refuses nodes of another cluster, by the rule in `known_cluster`. `census`
+//!   chooses the cluster for a command that asks several members.
 //! - `diagnosis` explains why a request waits, and `error` why it has failed.
 //!
 //! A client that cannot connect to the leader sends its requests through a follower.
 //!
 //! Clients follow reconfigurations, and the clients of one process share the members and the leader
 //! (`directory`). While any client is open, a new client connects directly to the leader, even if
-//! all members in its [`Cluster`] have been replaced.
+//! all members in its [`Cluster`] have been replaced. They also keep to the cluster that one of
+//! them has met first, or to the one of [`expect_id`], if another of the same name answers.
 //!
 //! A slow subscriber does not delay replies: its stream pauses, and later resumes at the same slot.
 //! A node that stops reading cannot block the client: the connection times out.
@@ -28,6 +31,7 @@
 
 pub(crate) mod admin;
 mod attempt;
+pub(crate) mod census;
 mod cluster_identity;
 mod diagnosis;
 mod directory;
@@ -37,6 +41,7 @@ mod error;
 mod feed;
 mod holdback;
 mod inquiry;
+mod known_cluster;
 mod lease;
 #[doc(hidden)]
 pub mod leased;
@@ -68,9 +73,11 @@ use crate::wire::client::Entry;
 use crate::wire::drop::Loss;
 use crate::wire::frame::BODY_BYTES_MAX;
 
+pub(crate) use cluster_identity::ClusterIdentity;
 pub(crate) use diagnosis::Diagnosis;
+pub use directory::expect_id;
 #[cfg(feature = "cli")]
-pub(crate) use directory::{current, pin_members};
+pub(crate) use directory::{current, forget_cluster, pin_members};
 pub(crate) use discovery::MemberAnswer;
 #[doc(hidden)]
 pub use discovery::{Present, View};
@@ -85,7 +92,6 @@ pub use relay::Way;
 #[cfg(feature = "sim")]
 pub(crate) use session::stepped;
 
-use cluster_identity::ClusterIdentity;
 use driver::{Driver, DriverChannels, DriverRequest};
 use questions::PendingQuery;
 use session::Unanswered;
@@ -282,7 +288,7 @@ impl Client {
         let notices = broadcast::Sender::new(NOTICES_MAX);
         let cluster = Arc::new(cluster.clone());
         let (tagging, service) = Tagging::of(service, &cluster);
-        let identity = ClusterIdentity::new(service, cluster.members());
+        let identity = ClusterIdentity::with_service(&cluster, service);
         let id = tls::session_id(&cluster.identity(), id);
         let channels = DriverChannels {
             requests: receiver,

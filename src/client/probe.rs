@@ -17,8 +17,9 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
+use super::cluster_identity::ClusterIdentity;
 use super::directory::{Directory, current};
-use super::link::{Link, LinkError};
+use super::link::{Dialing, Link, LinkError};
 use super::{Page, Present, View};
 use crate::cluster::{ALL, Cluster, Member};
 use crate::net::tls;
@@ -26,7 +27,7 @@ use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Slot};
 use crate::wire::client::{FromNode, NoChange, NodeStatus, Order, Refusal, Role, ToNode};
 use crate::wire::cluster_id::Affiliation;
 use crate::wire::introduction::{self, Connections};
-use crate::wire::protocol::{CHANGING, HANDOVER, RETENTION, STATE_HASHES};
+use crate::wire::protocol::{CHANGING, HANDOVER, NEWEST, RETENTION, STATE_HASHES};
 use crate::wire::retention::gone;
 use download::Download;
 use exchange::Resend;
@@ -77,10 +78,10 @@ impl Probe {
     ///
     /// Returns a member's refusal, if the refusal is permanent.
     pub async fn check_admission(cluster: &Cluster) -> Result<(), LinkError> {
-        let name = &cluster.identity();
+        let identity = &ClusterIdentity::of(cluster);
         let dial = |member: &Member| {
             let address = member.address.clone();
-            async move { Probe::dial(&address, name, ADMISSION_TIMEOUT).await }
+            async move { Probe::dial_in(identity, &address, ADMISSION_TIMEOUT).await }
         };
         let mut dialling: FuturesUnordered<_> = cluster.nodes.iter().map(dial).collect();
         let mut outcome = Ok(());
@@ -95,25 +96,38 @@ impl Probe {
         outcome
     }
 
-    /// Connects to a node of a cluster.
+    /// Connects to a node of any cluster with this name. [`Probe::find`] also checks the id.
     ///
     /// # Errors
     ///
     /// Fails if the node does not answer within `timeout`, or refuses.
     pub async fn dial(address: &str, cluster: &str, timeout: Duration) -> Result<Probe, LinkError> {
         let client = tls::session_id(cluster, super::new_id());
-        let link = Link::dial(address, cluster, client, timeout).await?;
-        let found = link.found.clone();
-        Ok(Probe {
+        let dialing = Dialing { cluster, expected: None, client, timeout };
+        Ok(Probe::new(Link::dial_with(NEWEST, address, dialing).await?, timeout))
+    }
+
+    /// Connects to a node of the cluster that this process keeps to.
+    pub(crate) async fn dial_in(
+        identity: &ClusterIdentity,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<Probe, LinkError> {
+        let client = tls::session_id(identity.name(), super::new_id());
+        Ok(Probe::new(identity.dial(address, client, timeout).await?, timeout))
+    }
+
+    fn new(link: Link, timeout: Duration) -> Probe {
+        Probe {
+            address: link.address().to_owned(),
+            found: link.found.clone(),
             link,
-            address: address.to_owned(),
-            found,
             timeout,
             last_id: 0,
             due: None,
             first_slot: Slot(0),
             log: None,
-        })
+        }
     }
 
     /// Connects to a member at its address in the cluster file. If the member does not answer
@@ -127,8 +141,8 @@ impl Probe {
         member: &Member,
         timeout: Duration,
     ) -> Result<Probe, LinkError> {
-        let name = &cluster.identity();
-        let error = match Probe::dial(&member.address, name, timeout).await {
+        let identity = &ClusterIdentity::of(cluster);
+        let error = match Probe::dial_in(identity, &member.address, timeout).await {
             Ok(probe) if probe.link.node == member.id => return Ok(probe),
             // The address may have passed to another member, which must not get the commands.
             Ok(probe) => {
@@ -139,12 +153,12 @@ impl Probe {
         };
         // The member may have moved since the cluster file was written.
         let others = cluster.nodes.iter().filter(|other| other.id != member.id);
-        let asking = others.map(|other| Probe::dial(&other.address, name, timeout));
+        let asking = others.map(|other| Probe::dial_in(identity, &other.address, timeout));
         let reported = join_all(asking).await.into_iter().flatten().flat_map(|probe| probe.found);
         let found: BTreeSet<String> =
             reported.filter(|(node, _)| *node == member.id).map(|(_, address)| address).collect();
         for address in found {
-            if let Ok(probe) = Probe::dial(&address, name, timeout).await
+            if let Ok(probe) = Probe::dial_in(identity, &address, timeout).await
                 && probe.link.node == member.id
             {
                 return Ok(probe);
@@ -163,6 +177,8 @@ impl Probe {
         node: NodeId,
         timeout: Duration,
     ) -> Result<Probe, LinkError> {
+        // The process must remember the cluster from the discovery until the connection.
+        let _identity = ClusterIdentity::of(cluster);
         let known = current(cluster);
         if let Some(member) = cluster.member(node).or_else(|| known.member(node)) {
             return Probe::find(&known, member, timeout).await;

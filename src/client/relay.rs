@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::link::{Link, LinkError};
+use super::cluster_identity::ClusterIdentity;
+use super::link::LinkError;
 use crate::cluster::Cluster;
 use crate::paxos::{ClientId, NodeId, Request};
 use crate::wire::client::{FromNode, ToNode};
@@ -47,6 +48,7 @@ pub(super) struct Relay {
     /// The channel that reports each new request and the node that it is first sent to.
     observer: Option<mpsc::UnboundedSender<(NodeId, Request)>>,
     client: ClientId,
+    identity: ClusterIdentity,
     open: BTreeMap<NodeId, mpsc::Sender<ToNode>>,
     inbox_sender: mpsc::Sender<FromNode>,
     inbox: mpsc::Receiver<FromNode>,
@@ -67,13 +69,14 @@ impl Way {
 }
 
 impl Relay {
-    pub(super) fn new(way: Way, client: ClientId) -> Relay {
+    pub(super) fn new(way: Way, client: ClientId, identity: ClusterIdentity) -> Relay {
         let (inbox_sender, inbox) = mpsc::channel(INBOX_MAX);
         Relay {
             way,
             copies: BTreeSet::new(),
             observer: None,
             client,
+            identity,
             open: BTreeMap::new(),
             inbox_sender,
             inbox,
@@ -146,9 +149,9 @@ impl Relay {
         let post = post.unwrap_or_else(|| {
             let address = found.get(&node).unwrap_or(&member.address).clone();
             let (post, posted) = mpsc::channel(WAITING_MAX);
-            let name = cluster.identity();
+            let identity = self.identity.clone();
             let inbox = self.inbox_sender.clone();
-            tokio::spawn(run_connection(address, name, self.client, posted, inbox));
+            tokio::spawn(run_connection(address, identity, self.client, posted, inbox));
             self.open.insert(node, post.clone());
             post
         });
@@ -169,13 +172,13 @@ impl Relay {
 /// Runs the connection to one relay node, until it fails or the client is dropped.
 async fn run_connection(
     address: String,
-    cluster: String,
+    identity: ClusterIdentity,
     client: ClientId,
     mut posted: mpsc::Receiver<ToNode>,
     inbox: mpsc::Sender<FromNode>,
 ) {
     let carried = async {
-        let mut link = Link::dial(&address, &cluster, client, CONNECT_TIMEOUT).await?;
+        let mut link = identity.dial(&address, client, CONNECT_TIMEOUT).await?;
         loop {
             let is_written = link.writer.is_done();
             tokio::select! {

@@ -4,8 +4,9 @@ mod page;
 mod secrets;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use futures_util::future::OptionFuture;
+use futures_util::future::{OptionFuture, join_all};
 use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
 
@@ -16,14 +17,19 @@ use crate::cli::common::args::{ClusterArgs, service};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::lock::signals::ended_by;
 use crate::cli::node::signals::on_hangup;
-use crate::client;
+use crate::client::census::{Minority, identify};
+use crate::client::{self, ClusterIdentity};
 use crate::cluster::{Cluster, Service};
 use crate::net::limits::raise_file_limit;
 use crate::net::tls::{self, Mode, Tls};
 use crate::server::monitoring::systemd;
 use crate::services::table::{self, ServiceSpec};
 use crate::tools::blocking::Blocking;
+use crate::wire::cluster_id::ClusterId;
 pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
+
+/// The time for which a silent member may delay the start, while no majority answers.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serve the chat room to browsers, and the HTTP API to programs.
 ///
@@ -36,6 +42,9 @@ pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
 ///
 /// Both ports answer /livez, /readyz and /metrics without a token. Ready means that a majority
 /// answers. SIGHUP reloads the certificates and the files of all secrets.
+///
+/// A gateway keeps to the cluster that it meets first. Restart it if the cluster is restored or
+/// created again.
 ///
 /// Without --join-code or --user-header, everybody who reaches the page gets in. The page has no
 /// TLS: on an open network, put a reverse proxy in front. Ctrl-C ends the command.
@@ -66,6 +75,10 @@ pub(crate) struct WebArgs {
     /// With --replicas: service that the cluster runs [default: chat]
     #[arg(long, env = "INDELIBLE_SERVICE", value_name = "SERVICE", value_parser = service)]
     service: Option<&'static ServiceSpec>,
+    /// Id that the cluster must have, as `indelible status` shows it: one for each file, in the
+    /// same order. Any other cluster of the same name is refused
+    #[arg(long, env = "INDELIBLE_CLUSTER_ID", value_name = "ID", value_delimiter = ',')]
+    cluster_id: Vec<ClusterId>,
     /// Address for browsers. 0.0.0.0:7080 opens the page to other machines
     /// [default: 127.0.0.1:7080; with --api, no page]
     #[arg(long, env = "INDELIBLE_WEB_LISTEN", value_name = "HOST:PORT")]
@@ -101,6 +114,7 @@ pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
         for line in page.iter().map(WebPage::line).chain(api.iter().map(Api::line)) {
             crate::cli::write_line(&line)?;
         }
+        join_all(clusters.iter().map(prefer_majority)).await;
         let ending = CancellationToken::new();
         let end = async {
             interrupted.await;
@@ -109,6 +123,16 @@ pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
         tokio::join!(serve(page.zip(behind_page), api, &clusters, &args.page.host, &ending), end);
         Ok(())
     })
+}
+
+/// Makes the gateway keep to the cluster that a majority of the addresses shows. A gateway may
+/// start before its nodes, so without such a majority it keeps to the first that answers.
+async fn prefer_majority(cluster: &Cluster) {
+    let identity = ClusterIdentity::of(cluster);
+    let identified = identify(&identity, cluster, IDENTIFY_TIMEOUT, Minority::Refused).await;
+    if let Some(doubt) = identified.err().and_then(|why| why.doubt) {
+        tracing::warn!("this gateway keeps to the first cluster that it meets: {doubt}");
+    }
 }
 
 /// Serves the page and the API, with one monitor for both, until `ending` is cancelled. `hosts` are
@@ -141,6 +165,7 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
     if !args.replicas.is_empty() {
         let (replicas, name) = (args.replicas.clone(), args.cluster_name.clone());
         let cluster = ClusterArgs::of_replicas(replicas, name, args.service).cluster()?;
+        expect_id(args, &cluster, 0, 1)?;
         client::pin_members(&cluster, None);
         return Ok(vec![cluster]);
     }
@@ -162,6 +187,7 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
             let first = files[first].display();
             return Err(usage(format!("{first} and {path} are both {service} clusters: give one")));
         }
+        expect_id(args, &cluster, at, files.len())?;
         client::pin_members(&cluster, Some(file));
         if let Some(folder) = args.certs.get(at).or(args.certs.first()) {
             install(folder, &cluster, file)?;
@@ -169,6 +195,18 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
         clusters.push(cluster);
     }
     Ok(clusters)
+}
+
+/// Applies `--cluster-id` to the cluster with the index `at`, of `count` clusters.
+fn expect_id(args: &WebArgs, cluster: &Cluster, at: usize, count: usize) -> Result<(), Failure> {
+    match args.cluster_id.len() {
+        0 => (),
+        given if given == count => client::expect_id(cluster, args.cluster_id[at]),
+        _ => {
+            return Err(usage("--cluster-id (or INDELIBLE_CLUSTER_ID): give one for each cluster"));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the clusters that back the web page. Fails if none of them runs the chat service.

@@ -85,6 +85,7 @@ impl From<Error> for Failure {
             Error::Read { .. } => Failure::new(Status::Disk, error),
             Error::NoCommonSlot => Failure::new(Status::Unavailable, error),
             Error::FilesBesideStates => Failure::new(Status::Usage, error),
+            Error::Unidentified(doubt) => unanswered::by_link(doubt.clone()),
             Error::NoQuorum { errors, .. } => unanswered::by_members(errors, &error.to_string()),
         }
     }

@@ -6,16 +6,23 @@ use std::path::{Path, PathBuf};
 use super::args::ClusterArgs;
 use super::exit::{Failure, Status};
 use crate::cli::node::revive::{absolute, flag};
-use crate::client::pin_members;
+use crate::client::{ClusterIdentity, expect_id, forget_cluster, pin_members};
 use crate::cluster::{Cluster, Service};
 use crate::net::tls::{self, Mode, Tls};
-use crate::paxos::NodeId;
+use crate::paxos::{Incarnation, NodeId};
+use crate::storage::wal::cluster_id::StoredId;
+use crate::wire::cluster_id::{Affiliation, ClusterId, StoreOrigin};
+use crate::wire::introduction::Stores;
 
 /// A cluster to talk to.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct RemoteArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
+    /// Id that the cluster must have, as `indelible status` shows it. Any other cluster of the same
+    /// name is refused
+    #[arg(long, env = "INDELIBLE_CLUSTER_ID", value_name = "ID", help_heading = "Cluster")]
+    cluster_id: Option<ClusterId>,
     /// Folder with the certificate of this member or client, from `indelible certs`. All
     /// connections then use mutual TLS
     #[arg(long, env = "INDELIBLE_CERTS", value_name = "DIR", help_heading = HEADING)]
@@ -71,8 +78,51 @@ impl RemoteArgs {
         self.cluster.is_given()
     }
 
+    /// Makes the clients in a node's process keep to the cluster of its store. Fails if the flags
+    /// expect another cluster.
+    pub(crate) fn keep_to_store(
+        &self,
+        cluster: &Cluster,
+        folder: &Path,
+        node: NodeId,
+        store: Incarnation,
+    ) -> Result<(), Failure> {
+        // The server warns of a file that it cannot read.
+        let StoredId { id, inherited } = StoredId::read(folder, store).unwrap_or_default();
+        if let Some((own, expected)) = id.settled().zip(self.cluster_id)
+            && own != expected
+        {
+            let line = format!(
+                "{} belongs to the cluster with id {own}, but --cluster-id (or \
+                 INDELIBLE_CLUSTER_ID) is {expected}",
+                folder.display()
+            );
+            return Err(Failure::new(Status::Config, line));
+        }
+        let stores = Stores([(node, store)].into());
+        let store = Affiliation::new(id, stores, inherited, StoreOrigin::Member);
+        // The store counts, and not any cluster that the process has asked before it had one.
+        self.meet_again(cluster);
+        drop(ClusterIdentity::of_store(cluster, &store));
+        Ok(())
+    }
+
+    /// Makes later clients forget which cluster the process has met. `--cluster-id` still holds.
+    pub(crate) fn meet_again(&self, cluster: &Cluster) {
+        forget_cluster(cluster);
+        self.remember(cluster);
+    }
+
+    /// Makes the process remember until its end which cluster it meets, and its members.
+    fn remember(&self, cluster: &Cluster) {
+        if let Some(id) = self.cluster_id {
+            expect_id(cluster, id);
+        }
+        pin_members(cluster, self.cluster.file());
+    }
+
     fn prepared(&self, cluster: Cluster) -> Result<Cluster, Failure> {
-        pin_members(&cluster, self.cluster.file());
+        self.remember(&cluster);
         let mode = match self.tls {
             Some(Allowed::Off) => return Ok(cluster),
             Some(Allowed::Prefer) => Mode::Prefer,

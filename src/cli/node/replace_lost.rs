@@ -100,7 +100,9 @@ async fn replace(
     options: Options,
     meter: &Meter,
 ) -> Result<Option<Store>, Failure> {
-    let Own { cluster, node, store, .. } = *own;
+    let Own { cluster, named, node, store } = *own;
+    // The clients of this process have kept to the founding store, and would refuse the members.
+    named.meet_again(cluster);
     let cause = match refusal {
         Some(Refusal { by, .. }) => format!("node {} knows an earlier one", by.0),
         None => "the cluster is not new".to_owned(),

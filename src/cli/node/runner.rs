@@ -148,6 +148,8 @@ impl<'a> Runner<'a> {
             Some(wal) => Storage::beside(store, wal)?,
             None => Storage::open_as(store, &cluster.identity(), node)?,
         };
+        let incarnation = storage.wal.identity().incarnation;
+        self.own.named.keep_to_store(cluster, store, node, incarnation)?;
         storage.wal.set_commit_mode(match self.args.commit {
             Commit::Tail => CommitMode::Tail,
             Commit::Sled => CommitMode::Sled,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
+use super::id_watch::IdWatch;
 use super::{Driver, DriverRequest, End, REMOVED};
 use crate::client::link::{Link, LinkError};
 use crate::client::retry::{RETRY_TIMEOUT_MIN, backoff};
@@ -42,6 +43,7 @@ const BATCH_MAX: usize = 64;
 pub(super) struct Connection<'d> {
     driver: &'d mut Driver,
     link: Link,
+    id_watch: IdWatch,
     /// Whether the router currently allows the session's messages on this connection.
     is_open: bool,
     /// The time of the node's last expected answer; initially the time of connecting.
@@ -64,6 +66,7 @@ impl<'d> Connection<'d> {
         driver.holdback.on_connected(link.round_trip, now);
         Connection {
             driver,
+            id_watch: IdWatch::new(&link, now),
             link,
             is_open: false,
             answered_at: now,
@@ -333,6 +336,9 @@ impl<'d> Connection<'d> {
     }
 
     fn on_tick(&mut self, now: Instant) -> Option<End> {
+        if let Err(refusal) = self.id_watch.on_tick(&self.driver.identity, &self.link, now) {
+            return Some(refusal.into());
+        }
         // On a slow link one frame can take longer than the silence timeout, so its parts count.
         self.driver.router.on_received(self.link.reader.part_at());
         if self.driver.router.is_silent(now) {

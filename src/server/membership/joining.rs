@@ -5,7 +5,7 @@
 //! promotion to voter, which the leader refuses until the learner has caught up.
 //!
 //! All functions ask the members in the cluster file first, and then any further members that the
-//! answers name. One reachable member is enough.
+//! answers name. `client::census` makes sure that all answers are of the cluster that is meant.
 
 #[cfg(feature = "cli")]
 pub(crate) mod callback;
@@ -21,14 +21,13 @@ use tokio::time::{Instant, sleep};
 
 use super::reconfiguration::current_members;
 use super::replacement::above;
-use crate::client::{MemberAnswer, Present, Probe};
+use crate::client::{ClusterIdentity, MemberAnswer, Present, Probe};
 use crate::cluster::Cluster;
 use crate::node::open_log;
 use crate::paxos::{Change, Incarnation, MemberEntry, Members, NodeId, Slot};
 use crate::server::Shared;
 use crate::storage::wal::cluster_id::StoredId;
 use crate::storage::wal::{self, ClusterFacts, Identity, Store};
-use crate::wire::cluster_id::Affiliation;
 
 const LOG_TARGET: &str = "indelible::server::joining";
 
@@ -93,6 +92,8 @@ pub async fn change_members(
     change: &Change,
     timeout: Duration,
 ) -> Result<(Slot, Members), ChangeError> {
+    // All attempts must go to the cluster that the first has met.
+    let _identity = ClusterIdentity::of(cluster);
     let until = Instant::now() + timeout;
     let mut pause = RETRY_DELAY.0;
     loop {
@@ -164,6 +165,8 @@ pub async fn join(
     }
     check_address(&newcomer.address).map_err(ChangeError::Refused)?;
     folder::check(path, options)?;
+    // The store is made for the cluster that answers now, so only that one may admit the learner.
+    let _identity = ClusterIdentity::of(cluster);
     let answer = first_answer(cluster, JOIN_TIMEOUT).await?;
     let mut facts = answer.facts();
     let cluster_id = StoredId::inherited_from(&[answer.probe.affiliation()], id);
@@ -219,24 +222,10 @@ async fn first_answer(cluster: &Cluster, timeout: Duration) -> Result<Answer, Ch
     }
 }
 
-/// One member's view of a running cluster.
-pub(super) struct Description {
-    /// The cluster with its current members.
-    pub(super) cluster: Cluster,
-    pub(super) facts: ClusterFacts,
-    /// The affiliation of the member that has answered, if any has.
-    pub(super) source: Option<Affiliation>,
-}
-
-/// Asks for a description of the cluster. Without an answer, it has the members of the file.
-pub(super) async fn describe(cluster: &Cluster) -> Description {
-    let answer = query_members(cluster).await.ok();
-    let facts = answer.as_ref().map(Answer::facts).unwrap_or_default();
-    Description {
-        cluster: Present::in_log(cluster, facts.present.clone()).cluster,
-        facts,
-        source: answer.map(|answer| answer.probe.affiliation()),
-    }
+/// Returns the cluster with its current members, and the facts for a new store.
+pub(super) async fn describe(cluster: &Cluster) -> Result<(Cluster, ClusterFacts), ChangeError> {
+    let facts = query_members(cluster).await?.facts();
+    Ok((Present::in_log(cluster, facts.present.clone()).cluster, facts))
 }
 
 impl Answer {
@@ -282,12 +271,15 @@ async fn query_members(cluster: &Cluster) -> Result<Answer, ChangeError> {
 /// Requests the promotion of this learner to voter, and retries until it is promoted or removed.
 pub(in crate::server) async fn ask_for_vote(shared: Shared, cluster: Cluster) {
     let me = shared.identity.node;
+    // A twin may have a learner with the same node id, which must not be promoted.
+    let own = ClusterIdentity::of_store(&cluster, &shared.book.introduction().evidence());
     let (mut pause, mut logged) = (RETRY_DELAY.0, None);
     while let Some((since, members)) = shared.jobs.call_now(|node| current_members(node)).await {
         if members.member(me).is_none_or(|member| member.votes) {
             return;
         }
         let cluster = Present::in_log(&cluster, Some((since, members))).cluster;
+        own.add_addresses(&cluster);
         match change_members(&cluster, &Change::Vote(me), Duration::ZERO).await {
             Ok(_) => return,
             Err(error) => {

@@ -1,16 +1,17 @@
 //! Creates the replacement for a member's lost store, with an incarnation above all known ones.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use super::joining::{self, Description};
-use crate::client::{Probe, admin};
+use super::joining;
+use crate::client::{ClusterIdentity, Probe, admin};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::{Incarnation, NodeId};
 use crate::storage::wal::cluster_id::StoredId;
 use crate::storage::wal::{self, ClusterFacts, Identity, Store};
 use crate::wire::client::NodeStatus;
-use crate::wire::cluster_id::{Affiliation, Relation};
+use crate::wire::cluster_id::Affiliation;
 
 const LOG_TARGET: &str = "indelible::server::replacement";
 
@@ -83,21 +84,21 @@ async fn ask_majority<E>(
     node: NodeId,
     check: impl Fn(&Probe) -> Result<(), E>,
 ) -> Result<Succession, E> {
+    let identity = ClusterIdentity::of(listed);
     let mut reported = None;
+    let mut reported_doubts = BTreeSet::new();
     loop {
         // The members may have changed since the cluster file was written.
-        let Description { cluster, facts, source } = joining::describe(listed).await;
+        let described = joining::describe(listed).await;
+        let (cluster, facts) =
+            described.unwrap_or_else(|_| (listed.clone(), ClusterFacts::default()));
+        identity.add_addresses(&cluster);
         let others: Vec<_> = cluster.nodes.iter().filter(|it| it.id != node).cloned().collect();
         let needed = cluster.quorum();
         let answers = admin::ask_all(&cluster, &others, STATUS_TIMEOUT, admin::status).await;
-        let mut answers: Vec<_> = answers.into_iter().flatten().collect();
-        // The majority must be one of the cluster that has supplied the facts. A stale address may
-        // lead to a node of another.
-        let source = source.or_else(|| answers.first().map(|(probe, _)| probe.affiliation()));
-        answers.retain(|(probe, _)| {
-            let relation = |it: &Affiliation| it.relation(&probe.affiliation(), cluster.members());
-            source.as_ref().map(relation) != Some(Relation::OtherCluster)
-        });
+        let mut errors = answers.iter().filter_map(|answer| answer.as_ref().err());
+        let doubt = errors.find(|error| error.doubts_cluster()).map(ToString::to_string);
+        let answers: Vec<_> = answers.into_iter().flatten().collect();
         let witnesses = cluster.witnesses();
         if !witnesses.contains(&node) {
             let mut replicas = answers.iter().filter(|(_, it)| !witnesses.contains(&it.node));
@@ -118,6 +119,11 @@ async fn ask_majority<E>(
             });
         }
         drop(probes);
+        if let Some(doubt) = doubt
+            && reported_doubts.insert(doubt.clone())
+        {
+            tracing::warn!(target: LOG_TARGET, "{doubt}");
+        }
         if reported.replace(voters.len()) != Some(voters.len()) {
             let is_silent = |other: &&Member| voters.iter().all(|it| it.node != other.id);
             let place = |other: &Member| format!("node {} at {}", other.id.0, other.address);

@@ -16,7 +16,7 @@ use super::log_time::now_ms;
 use super::state::{Head, SnapshotSink};
 use super::{Error, custom_service};
 use crate::client::probe::download::Download;
-use crate::client::{LinkError, Present, Probe, admin};
+use crate::client::{ClusterIdentity, LinkError, Present, Probe, admin};
 use crate::cluster::Cluster;
 use crate::paxos::{NodeId, Slot};
 use crate::services::table;
@@ -68,6 +68,8 @@ pub(crate) async fn fetch_erasing(
     erases: bool,
 ) -> Result<(Fetched, Erased), Error> {
     let mut file = Writer::create(target)?.erasing(erases);
+    // The snapshot and all pages must come from one cluster.
+    let _identity = ClusterIdentity::of(cluster);
     let mut cluster = admin::discover(cluster).await?.cluster;
     let frontier = frontier(&cluster).await?;
     let (mut probe, (below, base, archive)) = snapshot(&cluster, frontier, &mut file).await?;

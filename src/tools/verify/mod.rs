@@ -22,7 +22,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::runtime::Runtime;
 
-use crate::client::{LinkError, Present};
+use crate::client::census::{Minority, identify};
+use crate::client::{ClusterIdentity, LinkError, Present};
 use crate::cluster::Cluster;
 use crate::tools::blocking::Blocking;
 use source::{File, Live, Source};
@@ -56,6 +57,9 @@ pub(crate) enum Error {
     NoCommonSlot,
     #[error("this cluster runs an application's service, so compare its states without files")]
     FilesBesideStates,
+    /// The addresses leave in doubt which cluster is meant.
+    #[error(transparent)]
+    Unidentified(LinkError),
 }
 
 /// Compares these files and the logs of the present members of `cluster`. Returns the comparison,
@@ -70,6 +74,15 @@ pub(crate) fn verify(
     for path in files {
         let file = File::open(path).map_err(|error| Error::Open { path: path.clone(), error })?;
         sources.push(Source::File(file));
+    }
+    let identity = cluster.map(ClusterIdentity::of);
+    if let Some((identity, cluster)) = identity.as_ref().zip(cluster) {
+        // The logs of two clusters differ, and would be reported as a violation of safety.
+        let minority = Minority::AcceptedWithoutQuorum;
+        let identified = runtime.wait_for(identify(identity, cluster, timeout, minority));
+        if let Some(doubt) = identified.err().and_then(|why| why.doubt) {
+            return Err(Error::Unidentified(doubt));
+        }
     }
     let cluster = cluster.map(|cluster| runtime.wait_for(Present::ask(cluster, timeout)).cluster);
     if let Some(cluster) = &cluster {

@@ -29,7 +29,8 @@ const LIVE_PATH: &str = "/livez";
 const READY_PATH: &str = "/readyz";
 const METRICS_PATH: &str = "/metrics";
 
-const NOT_READY: &str = "no majority of the cluster answers";
+const NO_MAJORITY: &str = "no majority of the cluster answers";
+const OTHER_CLUSTER: &str = "another cluster answers in place of this gateway's: see its log";
 
 /// The health and the statistics of a gateway. Clones share them.
 #[derive(Clone)]
@@ -83,7 +84,7 @@ impl GatewayMonitor {
     pub(crate) async fn report_to_systemd(&self) -> Infallible {
         let mut quorums = self.quorums.subscribe();
         loop {
-            let status = if self.is_ready() { "serves" } else { NOT_READY };
+            let status = self.why_not_ready().unwrap_or("serves");
             systemd::notify(&format!("READY=1\nSTATUS={status}\n")).await;
             // This monitor owns the sender, so `changed` cannot fail.
             let _ = quorums.changed().await;
@@ -119,8 +120,9 @@ impl GatewayMonitor {
         *self.stats().responses.entry(status.as_u16()).or_default() += 1;
     }
 
-    fn is_ready(&self) -> bool {
-        self.quorums.borrow().iter().all(|quorum| quorum.is_ready)
+    fn why_not_ready(&self) -> Option<&'static str> {
+        let failed = *self.quorums.borrow().iter().find(|quorum| !quorum.is_ready)?;
+        Some(if failed.meets_other_cluster { OTHER_CLUSTER } else { NO_MAJORITY })
     }
 
     fn stats(&self) -> MutexGuard<'_, Stats> {
@@ -129,9 +131,9 @@ impl GatewayMonitor {
 }
 
 async fn readyz(State(monitor): State<GatewayMonitor>) -> impl IntoResponse {
-    match monitor.is_ready() {
-        true => (StatusCode::OK, "ok\n".to_owned()),
-        false => (StatusCode::SERVICE_UNAVAILABLE, format!("{NOT_READY}\n")),
+    match monitor.why_not_ready() {
+        None => (StatusCode::OK, "ok\n".to_owned()),
+        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     }
 }
 

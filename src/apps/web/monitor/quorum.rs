@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::client::{self, Client, Options};
 use crate::cluster::Cluster;
 use crate::services::table;
+use crate::wire::hello::names_another_cluster;
 
 const LOG_TARGET: &str = "indelible::gateway::cluster";
 
@@ -26,6 +27,8 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Quorum {
     pub(super) is_ready: bool,
+    /// Whether the gateway is not ready, and another cluster answers at an address of this one.
+    pub(super) meets_other_cluster: bool,
     /// The number of outages since the start of the gateway.
     pub(super) outages: u64,
 }
@@ -87,6 +90,7 @@ impl<P: Fn(Quorum)> Reporter<P> {
         }
         if !self.quorum.is_ready {
             self.quorum.is_ready = true;
+            self.quorum.meets_other_cluster = false;
             (self.publish)(self.quorum);
         }
     }
@@ -95,12 +99,14 @@ impl<P: Fn(Quorum)> Reporter<P> {
     fn on_failure(&mut self, client: &Client, since: Instant) {
         let refusal = client.refusal().map(|refused| refused.cause);
         let is_refused = refusal.is_some();
+        let meets_other_cluster = refusal.as_deref().is_some_and(names_another_cluster);
+        if self.outage.is_none() || meets_other_cluster != self.quorum.meets_other_cluster {
+            let outages = self.quorum.outages + u64::from(self.outage.is_none());
+            self.quorum = Quorum { is_ready: false, meets_other_cluster, outages };
+            (self.publish)(self.quorum);
+        }
         match &mut self.outage {
-            None => {
-                self.outage = Some(Outage { since, is_refusal_logged: is_refused });
-                self.quorum = Quorum { is_ready: false, outages: self.quorum.outages + 1 };
-                (self.publish)(self.quorum);
-            }
+            None => self.outage = Some(Outage { since, is_refusal_logged: is_refused }),
             Some(outage) if is_refused && !outage.is_refusal_logged => {
                 outage.is_refusal_logged = true;
             }

@@ -39,7 +39,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::client::Probe;
+use crate::client::{ClusterIdentity, Probe};
 use crate::cluster::Cluster;
 use crate::paxos::{NodeId, Slot};
 use crate::services::poll::client::{Error, PollClient, Terms};
@@ -178,8 +178,8 @@ impl Supervisor {
     async fn own_status(&mut self) -> Option<NodeStatus> {
         let timeout = heartbeat(&self.cluster).max(Duration::from_secs(1));
         if self.own.is_none() {
-            let name = self.cluster.identity();
-            self.own = Probe::dial(&self.options.address, &name, timeout).await.ok();
+            let identity = ClusterIdentity::of(&self.cluster);
+            self.own = Probe::dial_in(&identity, &self.options.address, timeout).await.ok();
         }
         let status = self.own.as_mut()?.status().await.ok();
         if status.is_none() {
