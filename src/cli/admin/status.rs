@@ -10,19 +10,22 @@ use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::table::table;
 use crate::cli::common::unanswered;
 use crate::client::admin::{self, MemberReport};
+use crate::client::census;
 use crate::cluster::{Cluster, Member};
 use crate::net::tls::{NOTICE, date};
 use crate::paxos::Slot;
 use crate::tools::blocking::Blocking;
 use crate::wire::client::{NodeStatus, Role};
+use crate::wire::cluster_id::{Affiliation, ClusterId};
 use crate::wire::introduction::{Connections, Introduction, ServiceVersions};
 
 /// Show the state of each member of a cluster.
 ///
-/// Prints a row for each member. Lines below the table report that nobody leads, wrong clocks, cuts
-/// of the history that wait, the version of a service that has several, and the progress of
-/// snapshot transfers. If any member has a certificate, the last line counts the encrypted
-/// connections: the links between members, and the clients. Exit status 69 if no majority answered.
+/// Prints a row for each member. Lines below the table report the id of the cluster, addresses that
+/// lead to other clusters, that nobody leads, wrong clocks, cuts of the history that wait, the
+/// version of a service that has several, and the progress of snapshot transfers. If any member has
+/// a certificate, the last line counts the encrypted connections: the links between members, and
+/// the clients. Exit status 69 if no majority answered.
 ///
 /// The table includes reconfigurations since the cluster file was written, as long as one member in
 /// the file still answers.
@@ -63,21 +66,26 @@ pub(crate) struct StatusArgs {
 
 pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    let (cluster, reports) =
-        crate::cli::runtime()?.wait_for(admin::reports(&cluster, *args.timeout));
+    let timeout = *args.timeout;
+    // The reports hide a stale address, because they find the member at its real one.
+    let asking = async {
+        tokio::join!(admin::reports(&cluster, timeout), census::clusters(&cluster, timeout))
+    };
+    let ((cluster, reports), clusters) = crate::cli::runtime()?.wait_for(asking);
     let is_voter = |report: &&MemberReport| cluster.member(report.member.id).is_some();
     let answers: Vec<&NodeStatus> =
         reports.iter().filter(is_voter).filter_map(|report| report.status.as_ref().ok()).collect();
-    let leaderless = leaderless(&cluster, &answers);
+    let warnings = several_clusters(&clusters).into_iter().chain(leaderless(&cluster, &answers));
     let text = if args.json || args.holes {
-        if let Some(line) = leaderless {
+        for line in warnings {
             tracing::warn!("{line}");
         }
         if args.json { to_json(&reports) } else { to_missing_table(&reports) }
     } else {
-        let leaderless = leaderless.map(|line| format!("\n{line}")).unwrap_or_default();
+        let warnings: String = warnings.map(|line| format!("\n{line}")).collect();
         to_table(&reports)
-            + &leaderless
+            + &cluster_id(&reports)
+            + &warnings
             + &clocks(&reports)
             + &retention(&reports)
             + &versions(&reports)
@@ -91,6 +99,47 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
         return Err(unanswered::by_members(errors, &what));
     }
     Ok(())
+}
+
+/// Returns the id that a member has reported as settled.
+fn id_of(report: &MemberReport) -> Option<ClusterId> {
+    report.introduction.as_ref()?.evidence().id.settled()
+}
+
+/// Returns a line with the id of the cluster, or with the reason why it has none yet. Returns an
+/// empty string if no member has answered.
+fn cluster_id(reports: &[MemberReport]) -> String {
+    if let Some(id) = reports.iter().find_map(id_of) {
+        return format!("\ncluster id: {id}");
+    }
+    if reports.iter().all(|report| report.introduction.is_none()) {
+        return String::new();
+    }
+    let awaited = |report: &MemberReport| {
+        let node = report.member.id.0;
+        match &report.introduction {
+            None => Some(format!("node {node} to answer")),
+            Some(it) if it.affiliation.is_none() => Some(format!("the upgrade of node {node}")),
+            Some(_) => None,
+        }
+    };
+    let mut awaited: Vec<String> = reports.iter().filter_map(awaited).collect();
+    if awaited.is_empty() {
+        awaited.push("all members to reach each other".to_owned());
+    }
+    format!("\ncluster id: not settled, waits for {}", awaited.join(", "))
+}
+
+/// Returns a warning if the listed addresses lead to more than one cluster.
+fn several_clusters(clusters: &[(Affiliation, Vec<String>)]) -> Option<String> {
+    if clusters.len() < 2 {
+        return None;
+    }
+    let describe = |(cluster, addresses): &(Affiliation, Vec<String>)| {
+        format!("{} to {}", addresses.join(" and "), cluster.describe())
+    };
+    let all: Vec<String> = clusters.iter().map(describe).collect();
+    Some(format!("the addresses lead to several clusters: {}", all.join("; ")))
 }
 
 /// Returns a warning if a majority has answered and none of them knows a leader. The warning avoids
@@ -293,6 +342,7 @@ fn to_json(reports: &[MemberReport]) -> String {
             Ok(it) => json!({
                 "node": id,
                 "address": address,
+                "cluster_id": id_of(report).map(|id| id.to_string()),
                 "version": introduction.as_ref().map(Introduction::release),
                 "protocol": introduction.as_ref().map(|it| it.protocol),
                 "service_version": versions_of(report).map(|it| it.active),

@@ -66,7 +66,8 @@ async fn remove_leader() -> Result<(), Failed> {
     let table = output(&cluster, "members").await?;
     assert!(table.contains("configuration 1, from slot ") && table.contains("--write"), "{table}");
     let status = output(&cluster, "status").await?;
-    assert!(!status.contains("no answer") && status.lines().count() == 3, "{status}");
+    let rows = status.lines().filter(|line| line.contains("127.0.0.1"));
+    assert!(!status.contains("no answer") && rows.count() == 2, "{status}");
     output(&cluster, "handover").await?;
     output(&cluster, "verify").await?;
     let written = output(&cluster, "members --write old.toml").await?;
