@@ -1,8 +1,11 @@
 //! Read positions, and the names by which a gateway recognises a position of another log.
 //!
-//! No number identifies a log, since every store can be replaced. The name of a log therefore has
-//! one part for each member: a hash of the cluster's name and the member's store. Two names denote
-//! one log if they share a part. A restore and a new cluster change all parts at once.
+//! The name of a log has parts of six digits: a hash of each of the newest stores, and then a
+//! marker and a hash of the cluster's id. Two names with an id denote one log if the ids are equal.
+//!
+//! Releases up to 0.4.0 know only stores, and so does a cluster that has not settled its id. Such a
+//! name denotes a log if it has a part for any store that the log has had. The gateways of those
+//! releases take the marker and the id for stores, so they accept the new names, too.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,13 +19,22 @@ use super::input::lossy;
 use super::service::ServiceClient;
 use crate::paxos::{Incarnation, NodeId, Slot};
 use crate::wire::client::NodeStatus;
+use crate::wire::cluster_id::ClusterId;
 
 /// The number of hexadecimal digits in one part of a log's name.
 const PART_DIGITS: usize = 6;
 
+/// The part that precedes the part of the cluster's id.
+const ID_MARKER: &str = "000000";
+
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub(super) struct LogName(Arc<str>);
+pub(super) struct LogName {
+    /// One or more parts.
+    text: Arc<str>,
+    /// The parts of the stores that the node knows, but that `text` leaves out.
+    older_stores: Arc<str>,
+}
 
 /// A position as a caller gives it: `SLOT`, or `SLOT-LOG` as in the id of an event.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -34,38 +46,62 @@ pub(super) struct Position {
 
 impl LogName {
     /// Names the log of a node. Only a status after a read is sure to list a majority of stores.
-    pub(super) fn of(cluster: &str, status: &NodeStatus) -> LogName {
+    pub(super) fn of(cluster: &str, id: Option<ClusterId>, status: &NodeStatus) -> LogName {
         let mut stores = status.stores.clone();
         stores.retain(|(node, store)| *node != status.node && *store != Incarnation::NONE);
         stores.push((status.node, status.incarnation));
         stores.sort_unstable();
-        // Nodes remember the stores of former members, and new members have the highest ids.
-        let newest = &stores[stores.len().saturating_sub(status.members.max(1).into())..];
-        let part = |(node, store): &(NodeId, Incarnation)| {
-            let hash = digest([cluster.as_bytes(), &node.0.to_be_bytes(), &store.0.to_be_bytes()]);
-            format!("{:0PART_DIGITS$x}", hash >> (128 - 4 * PART_DIGITS))
+        // Released gateways name only the stores with the highest node ids, and compare with those.
+        let (older, newest) =
+            stores.split_at(stores.len().saturating_sub(status.members.max(1).into()));
+        let store_part = |(node, store): &(NodeId, Incarnation)| {
+            part(digest([cluster.as_bytes(), &node.0.to_be_bytes(), &store.0.to_be_bytes()]))
         };
-        LogName(newest.iter().map(part).collect::<String>().into())
+        let mut text: String = newest.iter().map(store_part).collect();
+        if let Some(id) = id {
+            text += ID_MARKER;
+            text += &part(digest([cluster.as_bytes(), b"id", &id.0.to_be_bytes()]));
+        }
+        let older_stores: String = older.iter().map(store_part).collect();
+        LogName { text: text.into(), older_stores: older_stores.into() }
     }
 
     pub(super) fn is_same_log(&self, other: &LogName) -> bool {
-        self.parts().any(|part| other.parts().any(|theirs| theirs == part))
+        match (self.split().1, other.split().1) {
+            (Some(own), Some(theirs)) => own == theirs,
+            _ => self.stores().any(|own| other.stores().any(|theirs| theirs == own)),
+        }
     }
 
-    pub(super) fn parts(&self) -> impl ExactSizeIterator<Item = &[u8]> {
-        self.0.as_bytes().chunks(PART_DIGITS)
+    /// Returns a part for each known store.
+    pub(super) fn stores(&self) -> impl Iterator<Item = &[u8]> {
+        let lists = [self.split().0, &self.older_stores];
+        lists.into_iter().flat_map(|list| list.as_bytes().chunks(PART_DIGITS))
+    }
+
+    /// Splits the text into the parts of the stores, and the part of the id.
+    fn split(&self) -> (&str, Option<&str>) {
+        let (rest, last) = self.text.split_at(self.text.len() - PART_DIGITS);
+        match rest.strip_suffix(ID_MARKER) {
+            Some(stores) => (stores, Some(last)),
+            None => (&self.text, None),
+        }
     }
 
     /// Adds the name to the headers of an answer.
     pub(super) fn add_to(&self, headers: &mut HeaderMap) {
-        let value = HeaderValue::from_str(&self.0).ok();
+        let value = HeaderValue::from_str(&self.text).ok();
         headers.extend(value.map(|value| (HeaderName::from_static("indelible-log"), value)));
     }
 }
 
+fn part(hash: u128) -> String {
+    format!("{:0PART_DIGITS$x}", hash >> (128 - 4 * PART_DIGITS))
+}
+
 impl fmt::Display for LogName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&self.text)
     }
 }
 
@@ -75,7 +111,9 @@ impl TryFrom<String> for LogName {
     fn try_from(text: String) -> Result<LogName, &'static str> {
         let has_parts = !text.is_empty() && text.len().is_multiple_of(PART_DIGITS);
         match has_parts && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            true => Ok(LogName(text.to_ascii_lowercase().into())),
+            true => {
+                Ok(LogName { text: text.to_ascii_lowercase().into(), older_stores: Arc::default() })
+            }
             false => Err("expected the `log` of an earlier answer"),
         }
     }
@@ -150,10 +188,14 @@ mod tests {
     use super::*;
 
     fn name(cluster: &str, node: u16, stores: &[u64]) -> LogName {
+        with_id(cluster, None, node, stores)
+    }
+
+    fn with_id(cluster: &str, id: Option<u128>, node: u16, stores: &[u64]) -> LogName {
         let mut status = NodeStatus::idle(node, 3, None, Slot(0));
         status.stores = (0..).map(NodeId).zip(stores.iter().copied().map(Incarnation)).collect();
         status.incarnation = status.stores.remove(node.into()).1;
-        LogName::of(cluster, &status)
+        LogName::of(cluster, id.map(ClusterId), &status)
     }
 
     /// Fails if the name depends on the node that is asked, if replaced stores or a new member make
@@ -164,10 +206,25 @@ mod tests {
         assert_eq!(log, name("a", 2, &[5, 5, 5]));
         for same in [&[5, 5][..], &[6, 5, 7], &[5, 5, 5, 8, 9]] {
             let same = name("a", 1, same);
-            assert!(log.is_same_log(&same) && same.parts().len() <= 3, "{same}");
+            assert!(log.is_same_log(&same) && same.text.len() <= 3 * PART_DIGITS, "{same}");
         }
         for other in [name("b", 0, &[5, 5, 5]), name("a", 0, &[6, 6, 6]), name("a", 0, &[6])] {
             assert!(!log.is_same_log(&other), "{other}");
         }
+    }
+
+    /// Fails if the stores decide between names with ids, if a name without an id is lost with the
+    /// members that have the highest node ids, or if a released gateway would refuse a new name.
+    #[test]
+    fn the_id_decides_and_released_names_stay_valid() {
+        let given = |name: LogName| LogName::try_from(name.to_string()).expect("a name");
+        let first = given(with_id("a", Some(1), 0, &[5, 5, 5]));
+        assert!(first.is_same_log(&with_id("a", Some(1), 0, &[6, 6, 6])));
+        assert!(!first.is_same_log(&with_id("a", Some(2), 0, &[5, 5, 5])));
+        assert!(first.is_same_log(&name("a", 0, &[5, 5, 5])));
+        let released = given(name("a", 0, &[5, 5, 5]));
+        assert!(first.text.starts_with(&*released.text));
+        assert!(released.is_same_log(&with_id("a", Some(1), 0, &[5, 5, 5, 7, 8, 9])));
+        assert!(!released.is_same_log(&with_id("a", Some(2), 0, &[6, 6, 6])));
     }
 }

@@ -18,9 +18,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::deadline::LogClock;
 use super::error::{Code, Error};
 use super::position::LogName;
-use crate::client::{self, Client, ClientStatus, ErrorKind, Lease, Options, Probe};
+use crate::client::{
+    self, Client, ClientStatus, ClusterIdentity, ErrorKind, Lease, Options, Probe,
+};
 use crate::cluster::Cluster;
 use crate::paxos::{ClientId, Slot};
+use crate::wire::cluster_id::IdState;
 use crate::wire::codec;
 
 /// The time that a call waits for the cluster before it fails.
@@ -46,7 +49,7 @@ const PROBE_BACKOFF: Duration = Duration::from_millis(50);
 /// The time for which the name of the log is cached. A replaced store changes a part of the name.
 const LOG_NAME_TTL: Duration = Duration::from_secs(10);
 
-/// The same time while the name lacks the store of a member, as in a cluster's first moments.
+/// The same time while the name lacks a store or the id, as in a cluster's first moments.
 const PARTIAL_LOG_NAME_TTL: Duration = Duration::from_millis(500);
 
 /// The gateway's connections to one service of a cluster.
@@ -68,7 +71,8 @@ pub(super) struct ServiceClient {
     pub(super) clock: LogClock,
 }
 
-/// The name of the log behind one connection of the reader. Its next one may reach a new cluster.
+/// The name of the log behind one connection of the reader. Release 0.1.0 does not show its
+/// cluster in a handshake, so the next connection may reach a new one.
 #[derive(Debug)]
 struct CachedLogName {
     name: LogName,
@@ -181,14 +185,15 @@ impl ServiceClient {
             let node = reader.borrow_and_update().connected?;
             let probing = async {
                 let mut probe = Probe::find_node(&self.cluster, node, CALL_TIMEOUT).await.ok()?;
-                probe.status_after_read().await.ok()?
+                let status = probe.status_after_read().await.ok()??;
+                Some((status, probe.affiliation().id))
             };
             // A slow link gets all the time. The reader leaves a node that does not answer.
-            let status = tokio::select! {
-                status = probing => status?,
+            let (status, id_state) = tokio::select! {
+                answer = probing => answer?,
                 _ = reader.changed() => return None,
             };
-            Some((status, reader))
+            Some((status, id_state, reader))
         };
         let asking = async {
             loop {
@@ -198,9 +203,13 @@ impl ServiceClient {
                 sleep(PROBE_BACKOFF).await;
             }
         };
-        let (status, reader) = call_shared(&self.reader, &client, CALL_TIMEOUT, asking).await?;
-        let name = LogName::of(&self.cluster.identity(), &status);
-        let is_partial = name.parts().len() < usize::from(status.members);
+        let (status, id_state, reader) =
+            call_shared(&self.reader, &client, CALL_TIMEOUT, asking).await?;
+        // Another member may have shown the id before this one has settled it.
+        let id = ClusterIdentity::of(&self.cluster).id();
+        let name = LogName::of(&self.cluster.identity(), id, &status);
+        let awaits_id = id.is_none() && matches!(id_state, IdState::Proposed(_));
+        let is_partial = awaits_id || name.stores().count() < usize::from(status.members);
         let expires = Instant::now() + if is_partial { PARTIAL_LOG_NAME_TTL } else { LOG_NAME_TTL };
         *lock(&self.log) = Some(CachedLogName { name: name.clone(), reader, expires });
         Ok((name, status.applied))

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::cached::Cached;
 use super::log_id::LogId;
 use super::query_client::QueryClient;
-use crate::client::{self, Probe, admin};
+use crate::client::{self, ClusterIdentity, Probe, admin};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::NodeStatus;
@@ -161,8 +161,9 @@ async fn poll_statuses(
         if end.is_some() {
             publish_end.send_replace(end);
         }
+        let id = ClusterIdentity::of(&cluster).id();
         for status in statuses() {
-            publish_log.send_if_modified(|log| log.learn(status));
+            publish_log.send_if_modified(|log| log.learn(status, id));
         }
         let trouble = queries.refusal().filter(|_| running.is_empty()).map(|cause| {
             format!(
