@@ -31,7 +31,8 @@ use serde_json::{Value, json};
 
 use self::http_client::ApiGateway;
 use crate::support::exit::{CONFIG, MISSING, USAGE};
-use crate::support::need::Need::{Browser, Program, Root};
+use crate::support::need::Need::{Browser, Program, Released, Root};
+use crate::support::released::release;
 use crate::support::{Run, TIMEOUT, TestCluster, options, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -44,6 +45,13 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::only_an_api_with_tokens_answers_to_any_name", rights::host_names),
         test("api::a_token_hides_its_lines_and_closes_its_polls", rights::own_lines_and_polls),
         test("api::positions_of_another_log_are_refused", positions::another_log),
+        test("api::positions_outlast_all_stores", positions::replaced_stores),
+        test_if(
+            "api::positions_outlast_an_upgrade",
+            &[Released(release("0.4.0"))],
+            positions::upgrade,
+        ),
+        test("api::a_gateway_serves_only_the_expected_cluster", positions::expected_id),
         test("api::positions_in_cut_history_are_gone", positions::cut_history),
         test("api::replicas_watch_who_leads", locks::watch),
         test("api::slow_streams_miss_nothing_and_delay_nobody", slow_streams),

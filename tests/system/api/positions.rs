@@ -1,18 +1,23 @@
-//! Positions of an earlier cluster with the same name.
+//! Positions, and the gateways that give them, when the stores or the whole cluster change.
+
+use std::path::Path;
 
 use indelible::paxos::NodeId;
 use libtest_mimic::Failed;
 
 use super::http_client::ApiGateway;
-use super::running;
-use crate::support::{Run, until};
+use super::{formatted, running, texts};
+use crate::support::{PROGRAM, Run, released, until};
+
+const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
 /// A new cluster with the same name and a longer log replaces the first one under a live gateway.
-/// Fails if an old position is accepted there, or is refused at another gateway of its own log.
+/// Fails if that gateway serves the new cluster or does not say why, if an old position is accepted
+/// after its restart, or if a position is refused at another gateway of its own log.
 pub(super) async fn another_log() -> Result<(), Failed> {
     let mut cluster = running("chat", 3).await?;
     cluster.send("one\n")?;
-    let first = ApiGateway::start(&cluster, "").await?;
+    let mut first = ApiGateway::start(&cluster, "").await?;
     let answer = first.http.call("GET /v1/lines").await?;
     let page = answer.ok();
     let log = page["log"].as_str().ok_or("no log")?;
@@ -34,14 +39,18 @@ pub(super) async fn another_log() -> Result<(), Failed> {
     assert_eq!(same.http.call(&next).await?.ok()["lines"][0]["text"], "two");
     assert_eq!(same.http.with(&resume).follow("").await?.event().await?.data["text"], "two");
 
-    let nodes = [0, 1, 2].map(NodeId);
-    nodes.iter().for_each(|node| cluster.kill(*node));
-    for node in nodes {
-        cluster.wipe(node)?;
-        cluster.on_store(node, &format!("format --id={} --ballast=0", node.0)).run()?.success()?;
-    }
-    cluster.up().await?;
+    cluster.create_again().await?;
     cluster.send("one\ntwo\nthree\n")?;
+    let is_unready = async || {
+        Ok(first.http.try_send("GET /readyz", b"").await?.body.contains("another cluster"))
+    };
+    until("the gateway names the cause", is_unready).await?;
+    until("the cause is logged", async || Ok(first.log().contains("has met first"))).await?;
+    let refusal = first.http.try_send("POST /v1/lines", b"stray").await?.fails("503 unavailable");
+    assert!(refusal.contains("has met first"), "{refusal}");
+
+    first.kill_and_restart().await?;
+    assert_eq!(texts(&first.http.lines(10).await?), ["one", "two", "three"]);
     let http = &first.http;
     http.call(&next).await?.fails("409 other_log");
     http.call(&format!("GET /v1/lines?from={id}")).await?.fails("409 other_log");
@@ -51,6 +60,72 @@ pub(super) async fn another_log() -> Result<(), Failed> {
         Err(head) => Ok(head.to_string().contains(" 409 ")),
     })
     .await
+}
+
+/// Fails if a gateway ignores `--cluster-id`.
+pub(super) async fn expected_id() -> Result<(), Failed> {
+    let cluster = running("chat", 1).await?;
+    let right = format!("--cluster-id={}", cluster.wait_for_id().await?);
+    let right = ApiGateway::start(&cluster, &right).await?;
+    let wrong = ApiGateway::start(&cluster, &format!("--cluster-id={:032}", 1)).await?;
+    let refusal = wrong.http.try_send("POST /v1/lines", b"stray").await?.fails("503 unavailable");
+    assert!(refusal.contains("is expected"), "{refusal}");
+    right.http.append("one").await?;
+    assert_eq!(texts(&right.http.lines(10).await?), ["one"]);
+    Ok(())
+}
+
+/// Appends a line, and returns the request for all later lines, with the name of the log.
+async fn position_after(gateway: &ApiGateway, text: &str) -> Result<String, Failed> {
+    gateway.http.append(text).await?;
+    let page = gateway.http.call("GET /v1/lines").await?.ok();
+    let log = page["log"].as_str().ok_or("no log")?;
+    Ok(format!("GET /v1/lines?from={}&log={log}", page["next"]))
+}
+
+/// Fails if a position or a running gateway depends on any of the first stores.
+pub(super) async fn replaced_stores() -> Result<(), Failed> {
+    let mut cluster = running("chat", 3).await?;
+    cluster.wait_for_id().await?;
+    let first = ApiGateway::start(&cluster, "").await?;
+    let position = position_after(&first, "one").await?;
+    for node in NODES {
+        cluster.wipe(node)?;
+        cluster.replace(node)?;
+        cluster.wait_for_vote(node).await?;
+    }
+    cluster.send("two\n")?;
+    let second = ApiGateway::start(&cluster, "").await?;
+    for gateway in [first, second] {
+        assert_eq!(gateway.http.call(&position).await?.ok()["lines"][0]["text"], "two");
+    }
+    Ok(())
+}
+
+/// Fails if a gateway refuses nodes without an id, or its own cluster once that has one, or if a
+/// gateway of either release refuses a position from the other.
+pub(super) async fn upgrade() -> Result<(), Failed> {
+    let release = released::release("0.4.0").program;
+    let mut cluster = formatted("chat", 1)?;
+    cluster.set_program_of(NodeId(0), Path::new(release));
+    cluster.up().await?;
+    let old = ApiGateway::start_program(release, &cluster, "", &[]).await?;
+    let running = ApiGateway::start(&cluster, "").await?;
+    let released_position = position_after(&old, "one").await?;
+    assert_eq!(running.http.call(&released_position).await?.ok()["more"], false);
+
+    cluster.shut_down(NodeId(0)).await?;
+    cluster.set_program_of(NodeId(0), Path::new(PROGRAM));
+    cluster.up().await?;
+    cluster.wait_for_id().await?;
+    let new = ApiGateway::start(&cluster, "").await?;
+    let new_position = position_after(&new, "two").await?;
+    cluster.send("three\n")?;
+    for gateway in [old, running, new] {
+        assert_eq!(gateway.http.call(&released_position).await?.ok()["lines"][0]["text"], "two");
+        assert_eq!(gateway.http.call(&new_position).await?.ok()["lines"][0]["text"], "three");
+    }
+    Ok(())
 }
 
 /// Fails if a read skips cut lines silently, or if a read without a position is refused.

@@ -9,6 +9,7 @@ mod environment;
 mod local_cluster;
 mod local_command;
 mod readme;
+mod twins;
 
 use libtest_mimic::Trial;
 
@@ -22,6 +23,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         local_cluster::tests(),
         local_command::tests(),
         readme::tests(),
+        twins::tests(),
     ];
     parts.into_iter().flatten().collect()
 }

@@ -151,6 +151,29 @@ impl TestCluster {
         self.command("chat --name=ann --wait=60s").run_with(lines)?.success()
     }
 
+    /// Waits until `status` shows one cluster id for all members, and returns it.
+    pub(crate) async fn wait_for_id(&self) -> Result<String, Failed> {
+        until("all members have the id", async || {
+            let rows = self.command("status --json").run_async().await?.json();
+            let id = &rows[0]["cluster_id"];
+            let is_shared =
+                rows.as_array().is_some_and(|it| it.iter().all(|it| it["cluster_id"] == *id));
+            Ok(if is_shared { id.as_str().map(str::to_owned) } else { None })
+        })
+        .await
+    }
+
+    /// Replaces the cluster by a new one with the same name and addresses.
+    pub(crate) async fn create_again(&mut self) -> Result<(), Failed> {
+        let nodes: Vec<NodeId> = self.cluster().nodes.iter().map(|member| member.id).collect();
+        self.kill_all(&nodes);
+        for node in nodes {
+            self.wipe(node)?;
+            self.on_store(node, &format!("format --id={} --ballast=0", node.0)).run()?.success()?;
+        }
+        self.up().await
+    }
+
     /// Waits until a node leads, and returns its id.
     pub(crate) async fn wait_for_leader(&mut self) -> Result<NodeId, Failed> {
         until("a node leads", async || Ok(self.leader().await)).await

@@ -254,8 +254,9 @@ async fn limits() -> Result<(), Failed> {
     Ok(())
 }
 
-/// A cluster is deleted and made again under a running gateway. Fails if an open or a returning
-/// page goes on with its old lines or session, or if a page of the same log must start afresh.
+/// A cluster is deleted and made again under a running gateway. Fails if an open page is not told,
+/// if a page goes on with its old lines or session at a new gateway, or if a page of the same log
+/// must start afresh.
 async fn another_log() -> Result<(), Failed> {
     let mut old = running(|cluster| cluster).await?;
     let web = Web::of(&[&old], "")?;
@@ -270,12 +271,12 @@ async fn another_log() -> Result<(), Failed> {
         .lines_until("the exam is on Monday")
         .await?;
 
-    old.kill(NodeId(0));
-    fs::remove_dir_all(old.store(NodeId(0)))?;
-    old.on_store(NodeId(0), "format --id=0 --ballast=0").run()?.success()?;
-    old.up().await?;
+    old.create_again().await?;
     old.send("the exam is on Friday\nnote the date\n")?;
-    ann.next("anew").await?;
+    let is_told =
+        |state: &Value| state["trouble"].as_str().is_some_and(|it| it.contains("met first"));
+    ann.when("state", is_told).await?;
+    let web = Web::of(&[&old], "")?;
     let returning = web.tab(json!({ "log": log, "next": 1 })).await?.rest().await?;
     assert!(matches!(&returning[..], [.., last] if last == "anew"), "{returning:?}");
     assert!(returning.iter().all(|message| message.get("lines").is_none()), "{returning:?}");
