@@ -79,8 +79,8 @@ async fn victim_counts(mut cluster: TestCluster) -> Result<(), Failed> {
 }
 
 /// Fails if the node exits, if a restart replaces the store again or resets the metric, or if the
-/// wait for a majority is silent or ignores SIGTERM. The second empty store has a lower incarnation
-/// than the first replacement, and so is refused in the handshake.
+/// wait for a majority is silent. The second empty store has a lower incarnation than the first
+/// replacement, and so is refused in the handshake.
 async fn returns() -> Result<(), Failed> {
     let (mut cluster, ports) = running().await?;
     let port = ports.port(0);
@@ -103,9 +103,6 @@ async fn returns() -> Result<(), Failed> {
     cluster.start(VICTIM)?;
     waits_because(port, &reason).await?;
     cluster.wait_for_log(VICTIM, &reason).await?;
-    cluster.shut_down(VICTIM).await?;
-    cluster.start(VICTIM)?;
-    waits_because(port, &reason).await?;
     cluster.start(NodeId(2))?;
     wait_for(port, "/readyz", 200).await?;
     victim_counts(cluster).await
@@ -191,8 +188,8 @@ async fn lost_majority() -> Result<(), Failed> {
 }
 
 /// Fails if the replacement needs a certain list of members: the first one, a longer one, or the
-/// file of `members --write`. Fails also if one listed address is believed by itself, or if a node
-/// that is no member gets a store that replaces one.
+/// file of `members --write`. Fails also if one listed address is believed by itself, if the wait
+/// ignores SIGTERM, or if a node that is no member gets a store that replaces one.
 async fn reconfigured() -> Result<(), Failed> {
     let (mut cluster, _http) = running().await?;
     let ports = Ports::reserve(1)?;
@@ -226,7 +223,7 @@ async fn reconfigured() -> Result<(), Failed> {
     cluster.wipe(VICTIM)?;
     cluster.start(VICTIM)?;
     cluster.wait_for_log(VICTIM, "restart with a current cluster file").await?;
-    cluster.kill(VICTIM);
+    cluster.shut_down(VICTIM).await?;
     cluster.when_available("members --write=written.toml").await?.success()?;
     let line = format!("node --id=1 --store=node-1 {flags} -f written.toml");
     let _victim = cluster.spawn(VICTIM, &mut cluster.offline(&line))?;
