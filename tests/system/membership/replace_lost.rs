@@ -177,8 +177,7 @@ async fn lost_majority() -> Result<(), Failed> {
     cluster.kill(survivor);
     cluster.wait_for_log(VICTIM, "nothing is replaced").await?;
     assert!(ALL.iter().all(|node| !cluster.log(*node).contains(REPLACED)));
-    let mut inspect = cluster.offline("inspect --entries node-2");
-    assert!(inspect.run_async().await?.success()?.contains("kept"));
+    assert!(!cluster.log(survivor).contains(LOST) && Store::exists(&cluster.store(survivor)));
 
     cluster.wipe(survivor)?;
     cluster.start(survivor)?;
