@@ -1,0 +1,6 @@
+# Five members, which ../cluster.toml must list. Enable it for the first start, or for a restore.
+apiVersion: kustomize.config.k8s.io/v1alpha1
+kind: Component
+
+resources: [services.yaml]
+replicas: [{name: indelible, count: 5}]

@@ -1,0 +1,96 @@
+# Each member has a Service, and so an address that never changes. The names of a headless Service
+# are cached for 30 s. Members must reach each other before they are ready.
+apiVersion: v1
+kind: Service
+metadata: {name: indelible-0}
+spec:
+  selector: {statefulset.kubernetes.io/pod-name: indelible-0}
+  publishNotReadyAddresses: true
+  ports: [{port: 7000}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: indelible-1}
+spec:
+  selector: {statefulset.kubernetes.io/pod-name: indelible-1}
+  publishNotReadyAddresses: true
+  ports: [{port: 7000}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: indelible-2}
+spec:
+  selector: {statefulset.kubernetes.io/pod-name: indelible-2}
+  publishNotReadyAddresses: true
+  ports: [{port: 7000}]
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: indelible}
+spec:
+  # The number of members in cluster.toml. Another number adds or removes no member.
+  replicas: 3
+  # No member is ready before a majority runs, and the first start needs all of them.
+  podManagementPolicy: Parallel
+  selector: {matchLabels: {app: indelible}}
+  template:
+    metadata: {labels: {app: indelible}}
+    spec:
+      # The Service `indelible` would set INDELIBLE_PORT=tcp://..
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        # The group of the image's user. Without the policy, each start would visit every file.
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          # Otherwise a tainted machine of the control plane counts as an empty one, and no machine
+          # may take a second member. The first start would wait forever.
+          nodeTaintsPolicy: Honor
+          labelSelector: {matchLabels: {app: indelible}}
+      containers:
+        - name: node
+          image: indelible
+          # The store is a folder in the volume, whose root may hold lost+found.
+          args:
+            - node
+            - --init
+            - --store=/var/lib/indelible/store
+            - --listen=0.0.0.0:7000
+            - --http=0.0.0.0:9700
+          envFrom: [{configMapRef: {name: indelible}}]
+          env:
+            - name: INDELIBLE_ID
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
+            # A variable, because the image of release 0.4.0 would refuse the flag.
+            - {name: INDELIBLE_REPLACE_LOST, value: "1"}
+          ports: [{name: member, containerPort: 7000}, {name: metrics, containerPort: 9700}]
+          livenessProbe: {httpGet: {path: /livez, port: 9700}}
+          readinessProbe: {httpGet: {path: /readyz, port: 9700}, periodSeconds: 2}
+          resources: {requests: {cpu: 100m}, limits: {memory: 512Mi}}
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/indelible}
+            - {name: cluster, mountPath: /etc/indelible}
+      volumes:
+        - {name: cluster, configMap: {name: indelible-cluster}}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Gi}}}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: indelible}
+spec:
+  selector: {matchLabels: {app: indelible}}
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow

@@ -1,0 +1,8 @@
+# The variables of all pods. Each flag of the program has one. A pod reads them when it starts.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: indelible}
+data:
+  INDELIBLE_CLUSTER_FILE: /etc/indelible/cluster.toml
+  # The names under which browsers may open the page, beside localhost, with commas between them.
+  INDELIBLE_WEB_HOST: indelible
