@@ -29,6 +29,9 @@ pub(crate) const BROWSER_FLAGS: [&str; 10] = [
     "--allow-file-access-from-files",
 ];
 
+/// The folder in which `.ci/deps` installs the programs of Kubernetes.
+pub(crate) const KUBERNETES: &str = "/usr/local/lib/kubernetes/bin";
+
 /// A requirement of a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Need {
@@ -53,6 +56,8 @@ pub(crate) enum Need {
     Browser,
     /// Docker Compose 2 or later. No engine is needed.
     Compose,
+    /// The control plane of Kubernetes, and kubectl, in [`KUBERNETES`].
+    Kubernetes,
     /// The full counts. The quick level skips this test, and runs other variants of its scenario.
     FullCounts,
 }
@@ -76,6 +81,9 @@ impl Need {
             }
             Need::Browser => *BROWSER_STARTS,
             Need::Compose => compose("").is_some(),
+            Need::Kubernetes => ["etcd", "kube-apiserver", "kube-controller-manager", "kubectl"]
+                .iter()
+                .all(|program| Path::new(KUBERNETES).join(program).is_file()),
             Need::FullCounts => scale::is_full(),
         }
     }
@@ -97,6 +105,7 @@ impl Need {
             Need::Network => ("network namespaces", HOST),
             Need::Browser => ("a chromium that starts", INSTALL),
             Need::Compose => ("Docker Compose 2", INSTALL),
+            Need::Kubernetes => ("Kubernetes", "install micromamba, and run `.ci/deps` as root"),
             Need::FullCounts => ("the full counts", "run `make test COUNTS=full`"),
         };
         format!("{what} ({remedy})")

@@ -7,13 +7,15 @@
 //!
 //! `network` creates the hosts, `isolation` cuts single links, `outage` cuts all links, `lossy`
 //! drops packets, `steps` runs the demonstration by views, `polls` cuts the links of the poll
-//! service, `joins` adds a node, and `compose` runs the compose file. The tests of this file fail
-//! if a namespace has a name (`ip netns`), or if a namespace's holder or the child process survives
-//! the end of its input.
+//! service, `joins` adds a node, and `compose` and `kubernetes` run the files of `packaging` in
+//! the containers of `image`. The tests of this file fail if a namespace has a name (`ip netns`),
+//! or if a namespace's holder or the child process survives the end of its input.
 
 mod compose;
+mod image;
 mod isolation;
 mod joins;
+mod kubernetes;
 mod lossy;
 mod network;
 mod outage;
@@ -50,7 +52,7 @@ const NEEDS: &[Need] = &[
     Need::Network,
 ];
 
-/// The scenarios of the quick level, beside those of `compose`: one or more for each kind of fault.
+/// The scenarios of the quick level, beside those of containers: at least one per kind of fault.
 const SAMPLE: [&str; 10] = [
     "the_primary_is_cut_off",
     "the_primary_cannot_send_to_one_follower",
@@ -71,13 +73,15 @@ pub(crate) fn tests() -> Vec<Trial> {
     // These scenarios report the time until clients get answers again, for `make bench-waits`.
     let cuts = isolation::names().chain(outage::names()).map(|name| ("cuts::", name));
     let others = lossy::names().chain(steps::names()).chain(polls::names());
-    let others = others.chain([joins::NAME].into_iter().chain(compose::NAMES).map(str::to_owned));
+    let containers = [&compose::NAMES[..], &kubernetes::NAMES].concat();
+    let others = others.chain([joins::NAME].iter().chain(&containers).map(|it| (*it).to_owned()));
     let plays: Vec<_> = cuts.chain(others.map(|name| ("", name))).collect();
     let is_play = |sampled: &&str| plays.iter().any(|(_, name)| name == sampled);
     assert!(SAMPLE.iter().all(is_play), "the sample names a play that does not exist");
     let test = |(group, name): (&str, String)| {
-        let is_quick = SAMPLE.contains(&name.as_str()) || compose::NAMES.contains(&name.as_str());
-        let needs = [NEEDS, compose::needs(&name), need::variant(is_quick)].concat();
+        let is_quick = SAMPLE.contains(&name.as_str()) || containers.contains(&name.as_str());
+        let tools = [compose::needs(&name), kubernetes::needs(&name)].concat();
+        let needs = [NEEDS, &tools, need::variant(is_quick)].concat();
         need::test(&format!("network::hosts::{group}{name}"), &needs, move || {
             let data = data()?;
             ScenarioProcess::start(&name, data.path())?.finish(SCENARIO_TIMEOUT)
@@ -129,7 +133,8 @@ fn act(words: &[String]) -> Result<(), Failed> {
     let play = isolation::play(name, &data).or_else(|| lossy::play(name, &data));
     let play = play.or_else(|| steps::play(name, &data)).or_else(|| polls::play(name, &data));
     let play = play.or_else(|| outage::play(name, &data)).or_else(|| joins::play(name, &data));
-    let play = play.or_else(|| compose::play(name, &data));
+    let play =
+        play.or_else(|| compose::play(name, &data)).or_else(|| kubernetes::play(name, &data));
     let play = play.or_else(|| (name == IDLE).then(|| Box::pin(idle(data)) as Scenario));
     let play = play.ok_or_else(|| format!("no play is called {name}"))?;
     block_on(play)

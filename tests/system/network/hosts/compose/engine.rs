@@ -14,21 +14,16 @@ use libtest_mimic::Failed;
 use rustix::process::Signal;
 use serde_json::Value;
 
+use super::super::image::{self, DOCKERFILE, ROOT, USER};
 use super::super::network::Hosts;
 use crate::support::need;
-use crate::support::{Child, PROGRAM, Run, command, entries, released, until};
-
-pub(super) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
-pub(super) const DOCKERFILE: &str = include_str!("../../../../../packaging/Dockerfile");
+use crate::support::{Child, PROGRAM, Run, command, released, until};
 
 /// The user who owns the checkout.
 pub(super) const OWNER: u32 = 1234;
 
 /// The services of `up`, in an order in which each starts before some that it needs.
 pub(super) const SERVICES: [&str; 4] = ["page", "node2", "node0", "node1"];
-
-/// The user of the image.
-const USER: u32 = 10001;
 
 pub(super) struct Engine {
     pub(super) running: BTreeMap<&'static str, Child>,
@@ -43,22 +38,12 @@ pub(super) struct Engine {
 impl Engine {
     /// Creates the programs of the image, and a checkout of another user with umask 077.
     pub(super) fn new(data: PathBuf) -> Result<Engine, Failed> {
-        let (bin, packaging) = (data.join("bin"), Path::new(ROOT).join("packaging"));
-        for folder in ["bin", "root", "packaging"] {
-            fs::create_dir(data.join(folder))?;
-        }
         let release = released::release("0.3.0");
         let old = if release.is_built() { release.program } else { PROGRAM };
-        fs::copy(old, bin.join("indelible-0.3"))?;
-        fs::copy(PROGRAM, bin.join("indelible"))?;
-        for script in entries(&packaging.join("image"))? {
-            fs::copy(&script, bin.join(script.file_name().ok_or("a name")?))?;
-        }
-        fs::write(data.join("hosts"), "")?;
-        for path in entries(&bin)?.into_iter().chain([bin, data.join("hosts")]) {
-            fs::set_permissions(path, Permissions::from_mode(0o755))?;
-        }
-        fs::copy(packaging.join("compose.yaml"), data.join("packaging/compose.yaml"))?;
+        image::install(&data)?;
+        image::add_program(&data, old.as_ref(), "indelible-0.3")?;
+        fs::create_dir(data.join("packaging"))?;
+        fs::copy(format!("{ROOT}/packaging/compose.yaml"), data.join("packaging/compose.yaml"))?;
         give(&data.join("packaging"), OWNER)?;
         let hosts = Hosts::make(SERVICES.len() as u16 + 1)?;
         let (running, services) = (BTreeMap::new(), Value::Null);
@@ -134,9 +119,8 @@ impl Engine {
         let of = &self.services[service];
         let enter = &self.hosts.places()[self.host(service)].enter;
         let mut exec = command("unshare", "--mount --");
-        exec.args(enter).arg("sh");
-        exec.arg(format!("{ROOT}/tests/system/network/hosts/compose/container.sh"));
-        exec.arg(&self.data).arg(of["working_dir"].as_str().unwrap_or("/home/indelible"));
+        exec.args(enter).args(["sh", image::CONTAINER]);
+        exec.arg(&self.data).arg(of["working_dir"].as_str().unwrap_or(image::WORKDIR));
         for mount in of["volumes"].as_array().into_iter().flatten() {
             let (source, target) = (self.volume(text(&mount["source"])), text(&mount["target"]));
             // A new volume belongs to root, unless the image has its mount point.
@@ -153,9 +137,7 @@ impl Engine {
             added.collect::<String>()
         );
         exec.args(limits.split(' ')).args(line.split_whitespace());
-        exec.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin").env_remove("TMPDIR");
-        let of_image = DOCKERFILE.lines().filter_map(|line| line.strip_prefix("ENV "));
-        exec.envs(of_image.flat_map(str::split_whitespace).filter_map(|it| it.split_once('=')));
+        exec.envs(image::variables()).env_remove("TMPDIR");
         let variables = of["environment"].as_object().into_iter().flatten();
         exec.envs(variables.filter_map(|(name, value)| Some((name, value.as_str()?))));
         Ok(exec)

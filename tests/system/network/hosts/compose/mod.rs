@@ -15,9 +15,10 @@ use libtest_mimic::Failed;
 use serde_json::json;
 
 use super::Scenario;
+use super::image::{DOCKERFILE, ROOT};
 use crate::support::need::Need;
 use crate::support::{Run, TIMEOUT, command, data, entries, exit, until};
-use engine::{DOCKERFILE, Engine, OWNER, ROOT, give};
+use engine::{Engine, OWNER, give};
 
 const REPEAT: &str = "compose::is_safe_to_repeat";
 const UPGRADE: &str = "compose::takes_over_the_volumes_of_a_release";

@@ -1,6 +1,7 @@
 #!/bin/sh
 # container.sh DATA WORKDIR [SOURCE:TARGET].. -- COMMAND..
 # Runs a command in a new root with the layout of the image. Needs a mount namespace of its own.
+# With READ_ONLY_ROOT=true, only the mounts can be written.
 set -eu
 
 data=$1 workdir=$2
@@ -26,4 +27,7 @@ while [ "$1" != -- ]; do
     mount --bind "${1%:*}" ".${1##*:}"
     shift
 done
+if [ "${READ_ONLY_ROOT:-}" = true ]; then
+    mount -o remount,bind,ro "$data/root"
+fi
 exec unshare --root=. --wd="$workdir" "$@"

@@ -1,0 +1,179 @@
+//! Runs the commands of `docs/kubernetes.md` on the manifests of `packaging/kubernetes`.
+//!
+//! `control_plane` has the real API server and controllers, which admit and create the pods.
+//! `kubelet` stands in for the machine that runs them, each in a `container`. The scenarios act
+//! through `operator`.
+
+mod container;
+mod control_plane;
+mod kubelet;
+mod operator;
+
+use std::path::Path;
+
+use libtest_mimic::Failed;
+
+use super::Scenario;
+use crate::support::need::Need;
+use crate::support::{Run, exit};
+use operator::{Operator, PAGE};
+
+const ADMISSION: &str = "kubernetes::each_overlay_meets_the_level_restricted";
+const DAILY: &str = "kubernetes::survives_a_rollout_and_lost_volumes";
+const RESTORE: &str = "kubernetes::a_nightly_backup_is_restored_with_tls_into_five";
+
+pub(super) const NAMES: [&str; 3] = [ADMISSION, DAILY, RESTORE];
+
+const APPLY: &str = "kubectl apply -k packaging/kubernetes";
+
+/// Returns what a scenario needs beside network namespaces.
+pub(super) fn needs(name: &str) -> &'static [Need] {
+    if NAMES.contains(&name) { &[Need::Kubernetes, Need::Program("openssl")] } else { &[] }
+}
+
+pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
+    let name = NAMES.into_iter().find(|it| *it == name)?;
+    let data = data.to_owned();
+    Some(Box::pin(async move {
+        let mut operator = Operator::new(&data).await?;
+        match name {
+            ADMISSION => admission(&operator),
+            DAILY => daily(&mut operator).await,
+            _ => restore(&mut operator).await,
+        }
+    }))
+}
+
+/// Fails if an overlay does not build, alone or with all others, if an object has an unknown field,
+/// or if a pod keeps a capability. The API server only warns of a template; the other scenarios
+/// create the pods of all overlays.
+fn admission(operator: &Operator) -> Result<(), Failed> {
+    const OVERLAYS: [&str; 4] = ["tls", "backup", "five", "maintenance"];
+    assert!(PAGE.split_whitespace().count() <= 800, "the page must stay short");
+    let apply = |flags: &str| {
+        let script = format!("{APPLY} --dry-run=server --warnings-as-errors {flags}");
+        operator.plane.shell(&script).run()
+    };
+    apply("")?.success()?;
+    for overlay in OVERLAYS {
+        operator.enable(overlay)?;
+        apply("")?.success()?;
+        operator.disable(overlay)?;
+    }
+    OVERLAYS.iter().try_for_each(|overlay| operator.enable(overlay))?;
+    apply("--validate=strict")?.success()?;
+
+    // The controls: the server does check the templates of all kinds, and refuses such a pod.
+    for file in ["members.yaml", "gateways.yaml", "backup/job.yaml"] {
+        operator.edit(file, "drop: [ALL]", "drop: [CHOWN]")?;
+    }
+    let warned = apply("")?.fails(1, "would violate PodSecurity \"restricted")?;
+    for container in ["node", "gateway", "backup"] {
+        assert!(warned.err.contains(&format!("container \"{container}\"")), "{}", warned.err);
+    }
+    let mut pod = operator.plane.shell("kubectl run unrestricted --image=indelible");
+    pod.run()?.fails(1, "forbidden: violates PodSecurity \"restricted").map(drop)
+}
+
+/// Fails if a pod writes to its root or cannot read its Secret, if a member's name resolves only
+/// when it is ready, if the page or the API is open to all, if a member without its volume needs an
+/// operator, or if a gateway outlives a restore.
+async fn daily(operator: &mut Operator) -> Result<(), Failed> {
+    operator.follow("secret generic indelible-tokens").await?;
+    operator.send("first").await?;
+    assert_eq!(operator.call(7081, "GET /v1/lines", "wrong", "").await?.status, 401);
+    assert_eq!(operator.call(7080, "GET /", "", "").await?.status, 200);
+    let logs = operator.kubelet.logs();
+    assert!(!logs.contains("Set --join-code") && !logs.contains("outside every volume"), "{logs}");
+    let written = operator.expect(1, "kubectl exec indelible-0 -- touch /tmp/file").await?;
+    assert!(written.contains("Read-only file system"), "{written}");
+
+    for step in ["restart", "status"] {
+        operator.run(&format!("kubectl rollout {step} statefulset/indelible")).await?;
+    }
+    operator.follow("delete pvc/").await?;
+    operator.run(&wait_until_ready("indelible-1")).await?;
+    assert!(operator.send("second").await?.contains("first"));
+    operator.follow("backup --check").await?;
+
+    // Member 2 alone must have all lines.
+    let verify = "kubectl exec indelible-2 -- indelible verify | grep identical";
+    operator.run(&format!("until {verify}; do sleep 0.1; done")).await?;
+    operator.run("kubectl delete pvc/data-indelible-{0,1} pod/indelible-{0,1}").await?;
+    operator.enable("maintenance")?;
+    operator.follow("--from-store").await?;
+    operator.edit("cluster.toml", "\"room\"", "\"room2\"")?;
+    operator.follow("kubernetes/restore").await?;
+    operator.disable("maintenance")?;
+    operator.follow("kubectl delete pod -l").await?;
+    assert!(operator.send("third").await?.contains("second"));
+    Ok(())
+}
+
+/// Returns a script that waits until a pod, which has just been deleted, is ready again.
+fn wait_until_ready(pod: &str) -> String {
+    format!(
+        "kubectl wait --timeout=1m --for=create pod/{pod}
+         kubectl wait --timeout=1m --for=condition=Ready pod/{pod}"
+    )
+}
+
+/// Fails if TLS cannot be turned on later, if a member gets another's certificate, if a gateway or
+/// the Job is no admin, if a failed backup removes a generation, if a refused restore changes a
+/// store, or if a former store is removed.
+async fn restore(operator: &mut Operator) -> Result<(), Failed> {
+    operator.enable("backup")?;
+    operator.edit("backup/job.yaml", "value: \"7\"", "value: \"2\"")?;
+    operator.follow("secret generic indelible-tokens").await?;
+    back_up(operator, "plain", "Succeeded").await?;
+
+    operator.follow("certs make").await?;
+    operator.enable("tls")?;
+    operator.follow("kubectl delete pod -l").await?;
+    operator.follow("backup --check").await?;
+    back_up(operator, "second", "Succeeded").await?;
+    operator.send("saved").await?;
+    back_up(operator, "third", "Succeeded").await?;
+    operator.send("later").await?;
+    operator.run("kubectl delete secret indelible-client-backup").await?;
+    back_up(operator, "refused", "Failed").await?;
+    let files = operator.follow("cat latest").await?;
+    let has = |generation: &str| files.contains(&format!(" {generation}-"));
+    assert!(!has("1") && has("2") && has("3") && !has("4"), "{files}");
+
+    let script = "packaging/kubernetes/restore";
+    operator.expect(exit::BUSY, &format!("{script} room.backup")).await?;
+    operator.enable("maintenance")?;
+    let refused = operator.expect(exit::CONFIG, &format!("{APPLY}\n{script} room.backup")).await?;
+    assert!(refused.contains("new cluster's name"), "{refused}");
+    operator.edit("cluster.toml", "\"room\"", "\"room2\"")?;
+    operator.enable("five")?;
+    for line in ["[[node]]", "id", "address", "tls_name"] {
+        operator.edit("cluster.toml", &format!("\n# {line}"), &format!("\n{line}"))?;
+    }
+    let torn = format!("head -c -9 room.backup > torn.backup\n{APPLY}\n{script} torn.backup");
+    assert!(operator.expect(exit::DISK, &torn).await?.contains("damaged"));
+    let list = "kubectl exec indelible-0 -- ls /var/lib/indelible";
+    assert_eq!(operator.run(list).await?, "lost+found\nstore\n");
+
+    operator.follow("kubernetes/restore").await?;
+    assert!(operator.run(list).await?.starts_with("former-"));
+    operator.disable("maintenance")?;
+    operator.follow("kubectl delete pod -l").await?;
+    let lines = operator.send("again").await?;
+    assert!(lines.contains("saved") && !lines.contains("later"), "{lines}");
+    let status = operator.run("kubectl exec indelible-4 -- indelible status").await?;
+    assert!(status.contains("indelible-4:7000") && status.contains("encrypted"), "{status}");
+    Ok(())
+}
+
+/// Runs the nightly Job once, and waits until its pod has this phase.
+async fn back_up(operator: &mut Operator, job: &str, phase: &str) -> Result<(), Failed> {
+    let script = format!(
+        "kubectl create job {job} --from=cronjob/indelible-backup
+         until kubectl get pod -l job-name={job} | grep {job}; do sleep 0.1; done
+         kubectl wait --for=jsonpath={{.status.phase}}={phase} --timeout=1m pod -l job-name={job}
+         kubectl delete job {job}"
+    );
+    operator.run(&script).await.map(drop)
+}
