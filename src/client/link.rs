@@ -53,7 +53,12 @@ impl LinkError {
 
     /// Whether a node has answered, but belongs to another cluster, or may do so.
     pub(crate) fn doubts_cluster(&self) -> bool {
-        self.is_other_cluster() || matches!(self, LinkError::Unreachable(it, _) if it == MAJORITY)
+        self.is_other_cluster() || self.is_unconfirmed()
+    }
+
+    /// Whether a node has answered, but too few addresses confirm its cluster.
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        matches!(self, LinkError::Unreachable(it, _) if it == MAJORITY)
     }
 
     /// Whether the node belongs to another cluster.

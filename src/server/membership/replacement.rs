@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::joining;
-use crate::client::{ClusterIdentity, Probe, admin};
+use crate::client::{ClusterIdentity, LinkError, Probe, admin};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::{Incarnation, NodeId};
 use crate::storage::wal::cluster_id::StoredId;
@@ -98,6 +98,13 @@ async fn ask_majority<E>(
         let answers = admin::ask_all(&cluster, &others, STATUS_TIMEOUT, admin::status).await;
         let mut errors = answers.iter().filter_map(|answer| answer.as_ref().err());
         let doubt = errors.find(|error| error.doubts_cluster()).map(ToString::to_string);
+        // These members run, so the operator must not be told to start them.
+        let mut unconfirmed = Vec::new();
+        for (other, answer) in others.iter().zip(&answers) {
+            if answer.as_ref().is_err_and(LinkError::is_unconfirmed) {
+                unconfirmed.push(other.id);
+            }
+        }
         let answers: Vec<_> = answers.into_iter().flatten().collect();
         let witnesses = cluster.witnesses();
         if !witnesses.contains(&node) {
@@ -124,14 +131,15 @@ async fn ask_majority<E>(
         {
             tracing::warn!(target: LOG_TARGET, "{doubt}");
         }
-        if reported.replace(voters.len()) != Some(voters.len()) {
-            let is_silent = |other: &&Member| voters.iter().all(|it| it.node != other.id);
+        let running: Vec<NodeId> = voters.iter().map(|it| it.node).chain(unconfirmed).collect();
+        if reported.replace(running.len()) != Some(running.len()) {
+            let is_silent = |other: &&Member| !running.contains(&other.id);
             let place = |other: &Member| format!("node {} at {}", other.id.0, other.address);
             let silent: Vec<String> = others.iter().filter(is_silent).map(place).collect();
             tracing::warn!(
                 target: LOG_TARGET,
                 "this member waits until {} more of the others run and vote: {}. {LOST_MAJORITY}",
-                needed - voters.len(),
+                needed.saturating_sub(running.len()),
                 silent.join(", ")
             );
         }

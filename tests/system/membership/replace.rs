@@ -146,6 +146,8 @@ async fn is_being_made(store: &Path) {
 async fn waits() -> Result<(), Failed> {
     let (mut cluster, storm) = under_load().await?;
     let down = NodeId(2);
+    // With an id, the answer of node 0 alone does not confirm the cluster. It still runs.
+    cluster.wait_for_log(NodeId(0), "the id of this cluster is").await?;
     cluster.kill(down);
     final_checks::more(&storm, 20, TIMEOUT).await?;
     cluster.wipe(VICTIM)?;
