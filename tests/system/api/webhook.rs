@@ -19,7 +19,7 @@ pub(super) async fn refusals_are_logged() -> Result<(), Failed> {
 
     http.send("POST /hooks/hunter2-c", ALERT).await?.fails("401 unauthorized");
     http.call("GET /hooks/hunter2-a").await?.fails("405 method_not_allowed");
-    http.with("Host: other.example")
+    http.with("Origin: http://other.example")
         .send("POST /hooks/hunter2-a", ALERT)
         .await?
         .fails("403 forbidden");
