@@ -14,7 +14,9 @@ pub(crate) mod root {
     #[cfg(feature = "cli")]
     pub use crate::server::monitoring;
     pub use crate::server::transport;
+    #[doc(hidden)]
     pub use crate::services::lock::{client as lock_client, client as locker};
+    #[doc(hidden)]
     pub use crate::services::poll::{client as poll_client, client as poller};
     pub use crate::services::poll::{supervisor as poll_supervisor, supervisor as steward};
     pub use crate::storage::{disk, wal};
