@@ -47,8 +47,8 @@ test: build
 	@$(MAKE) --no-print-directory --jobs=2 --keep-going --assume-old=build all-tests seeds
 	@cat $(SKIPPED)
 
-TEST_ENV = MAKEFLAGS= INDELIBLE_COUNTS=$(COUNTS) \
-	$(if $(filter quick,$(COUNTS)),PROPTEST_CASES=32 RUST_TEST_THREADS=4 NEXTEST_TEST_THREADS=4)
+TEST_ENV = MAKEFLAGS= INDELIBLE_COUNTS=$(COUNTS) NEXTEST_TEST_THREADS=4 \
+	$(if $(filter quick,$(COUNTS)),PROPTEST_CASES=32 RUST_TEST_THREADS=4)
 TEST = $(TEST_ENV) INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) $(CARGO) test --locked
 # cargo-nextest prints the duration of each test. With the full counts, optimisation saves the unit
 # tests more time than it costs; assertions and overflow checks stay on.
