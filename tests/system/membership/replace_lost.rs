@@ -22,6 +22,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("membership::replace_lost::after_reconfigurations", reconfigured),
         test("membership::replace_lost::other_stores_stay", other_stores),
         test("membership::replace_lost::a_stale_address_replaces_nothing_in_a_twin", twin),
+        test("membership::replace_lost::a_wrong_cluster_id_replaces_nothing", wrong_id),
     ]
 }
 
@@ -105,6 +106,25 @@ async fn returns() -> Result<(), Failed> {
     cluster.wait_for_log(VICTIM, &reason).await?;
     cluster.start(NodeId(2))?;
     wait_for(port, "/readyz", 200).await?;
+    victim_counts(cluster).await
+}
+
+/// Fails if a store is replaced in a cluster with another id than the expected one, or if the log
+/// blames members that run.
+async fn wrong_id() -> Result<(), Failed> {
+    let (mut cluster, _ports) = running().await?;
+    for node in ALL {
+        cluster.wait_for_log(node, "the id of this cluster is").await?;
+    }
+    cluster.wipe(VICTIM)?;
+    let wrong = "--cluster-id=0123456789abcdef0123456789abcdef";
+    cluster.set_flags_of(VICTIM, &[&FLAGS[..], &[wrong]].concat());
+    cluster.start(VICTIM)?;
+    cluster.wait_for_log(VICTIM, "Check --cluster-id and the addresses").await?;
+    assert!(!cluster.store(VICTIM).join("replacement").exists());
+    cluster.kill(VICTIM);
+    cluster.set_flags_of(VICTIM, &FLAGS);
+    cluster.start(VICTIM)?;
     victim_counts(cluster).await
 }
 

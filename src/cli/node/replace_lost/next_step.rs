@@ -98,6 +98,9 @@ async fn step_in_confirmed_cluster(listed: &Cluster, node: NodeId) -> Result<Ste
     let present = Present::ask(listed, ASK_TIMEOUT).await;
     let members = &present.cluster;
     let answers = admin::ask_all(members, &members.nodes, ASK_TIMEOUT, admin::status).await;
+    // A member that is refused for its cluster id runs, so starting it is no remedy.
+    let mut errors = answers.iter().filter_map(|answer| answer.as_ref().err());
+    let refusal = errors.find(|error| error.is_other_cluster()).map(ToString::to_string);
     let statuses: Vec<_> = answers.into_iter().flatten().map(|(_, status)| status).collect();
     let votes = |id| id != node && statuses.iter().any(|it| it.node == id && it.votes);
     let (voters, others): (Vec<&Member>, _) = members.nodes.iter().partition(|it| votes(it.id));
@@ -125,6 +128,11 @@ async fn step_in_confirmed_cluster(listed: &Cluster, node: NodeId) -> Result<Ste
         return Ok(Step::Replace);
     }
     let reason = awaiting(missing, others.into_iter().filter(|it| it.id != node));
+    if let Some(refusal) = refusal {
+        return Ok(Step::Wait(format!(
+            "{reason}. Check --cluster-id and the addresses: {refusal}"
+        )));
+    }
     Ok(Step::Wait(format!("{reason}. {LOST_MAJORITY}")))
 }
 
