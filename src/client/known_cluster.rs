@@ -1,4 +1,4 @@
-//! What a process knows of its cluster, and the rule by which it refuses nodes of another.
+//! The cluster that a process has pinned, and the rule by which it refuses nodes of another.
 //!
 //! One configuration may run many times, so a twin of the same name may answer at a known address.
 //! A process keeps to the cluster that it has met first, or whose id it was given. It pins only a

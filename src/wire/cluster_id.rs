@@ -19,7 +19,7 @@ use crate::paxos::{Incarnation, NodeId};
 
 /// The random id of a cluster. It outlasts all changes of members, and a restore gets a new one.
 ///
-/// As text, an id is 32 hexadecimal digits.
+/// The text form has 32 hexadecimal digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub(crate) u128);
 

@@ -321,7 +321,8 @@ fn hellos(examples: &mut Examples) {
     examples.add("introduction after changes", &introduction);
     introduction.versions = Some(ServiceVersions { active: 2, newest: 3 });
     examples.add("introduction with versions", &introduction);
-    let (id, stores) = (IdState::Settled(ClusterId(5)), introduction.stores.clone());
+    let id = IdState::Settled(ClusterId(5));
+    let stores = introduction.stores.clone();
     let origin = StoreOrigin::Member;
     introduction.affiliation = Some(Affiliation::new(id, stores.clone(), stores, origin));
     examples.add("introduction with an affiliation", &introduction);

@@ -110,7 +110,8 @@ pub(in crate::server) async fn settle(shared: Shared, file: IdWriter) {
 
 /// Reads the current state of a peer. Its open connections only show that of their handshakes.
 async fn ask(peer: NodeId, shared: &Shared) {
-    let (book, me) = (&shared.book, &shared.identity);
+    let book = &shared.book;
+    let me = &shared.identity;
     let Some(address) = book.address(peer) else { return };
     let member = Member { id: peer, address, witness: false };
     // The connection to the peer logs why it cannot be reached.

@@ -37,7 +37,7 @@ pub struct Meter {
     callers: Arc<watch::Sender<Option<CallerCounters>>>,
 }
 
-/// What the program knows of a node's store, whether or not a server runs on it.
+/// The state of a node's store, whether or not a server runs on it.
 #[cfg(feature = "cli")]
 #[derive(Clone, Debug, Default)]
 pub(super) struct StoreState {

@@ -1,5 +1,5 @@
-//! What the handshakes of a node share about its cluster: the evidence that they send, and what
-//! they learn of members and strangers. The decisions are made in `wire::cluster_id`,
+//! The state that all handshakes of a node share: the evidence of its cluster, and the record of
+//! the members and strangers that it met. The decisions are made in `wire::cluster_id`,
 //! `node::cluster_id` and `node::strangers`.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

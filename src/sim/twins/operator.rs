@@ -51,7 +51,7 @@ enum Fault {
     ChangeOfMembers,
 }
 
-/// What is known of a cluster beyond its machines.
+/// The state of a cluster that none of its machines holds.
 #[derive(Default)]
 pub(super) struct Cluster {
     /// The newest configuration that any node has entered; `None` before the first change.

@@ -15,7 +15,7 @@ use crate::paxos::{Incarnation, NodeId};
 use crate::wire::client::NodeStatus;
 use crate::wire::cluster_id::{Affiliation, Relation};
 
-/// What a member without a usable store does next.
+/// The next step of a member without a usable store.
 #[derive(Debug)]
 pub(super) enum Step {
     Replace,

@@ -22,7 +22,7 @@ const API_SERVER: &str = "kube-apiserver --etcd-servers=http://127.0.0.1:2379 --
     --service-account-issuer=test --service-account-key-file=accounts.key \
     --service-account-signing-key-file=accounts.key";
 
-/// That of CronJobs is left out, or a test at 03:00 would get another backup.
+/// The CronJob controller is left out, or a test at 03:00 would get another backup.
 const CONTROLLERS: &str = "kube-controller-manager --kubeconfig=config --leader-elect=false \
     --secure-port=0 \
     --controllers=statefulset,deployment,replicaset,job,serviceaccount,pvc-protection";

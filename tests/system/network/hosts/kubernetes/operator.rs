@@ -1,4 +1,4 @@
-//! What the reader of `docs/kubernetes.md` does: edit a copy of the manifests, and type commands.
+//! The operator of `docs/kubernetes.md`, who edits a copy of the manifests and runs commands.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
