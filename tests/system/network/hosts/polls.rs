@@ -264,6 +264,8 @@ async fn primary(data: PathBuf) -> Result<(), Failed> {
     scene.open("until it is closed?").await?;
     let stream = scene.stream();
     stream.more(1).await?;
+    // With an id, the primary's answer alone does not confirm the cluster. `status` still shows it.
+    scene.logged(PRIMARY, "the id of this cluster is").await?;
     scene.cut_off(&[PRIMARY])?;
     let alone = Roles::new(2, BACKUP, &[]);
     scene.announced(&alone).await?;
