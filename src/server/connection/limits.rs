@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::net::limits::raise_file_limit;
 use crate::server::{CLIENTS_MAX, STRANGERS_MAX};
-
+use crate::storage::archive::UNSYNCED_SEGMENTS_MAX;
 use crate::wire::reason::Reason;
 
 const LOG_TARGET: &str = "indelible::server::places";
@@ -28,6 +28,10 @@ const UNIDENTIFIED_PER_ADDRESS: usize = 32;
 
 /// The number of file descriptors for store, archive, logs, standard streams and runtime.
 const OWN_FILES: usize = 64;
+
+/// The further descriptors that the archive takes while its syncs lag: for the segments that await
+/// a sync, and for those that the snapshot writer is syncing.
+const SEGMENT_FILES: usize = 2 * UNSYNCED_SEGMENTS_MAX;
 
 /// The number of file descriptors per peer: one connection each way, and a replacement for each.
 const FILES_PER_PEER: usize = 4;
@@ -126,7 +130,9 @@ impl ConnectionLimits {
 impl Sizes {
     fn within(descriptors: u64, peers: usize) -> Sizes {
         let descriptors = usize::try_from(descriptors).unwrap_or(usize::MAX);
-        let reserved = OWN_FILES + FILES_PER_PEER * peers;
+        // With fewer than 1,024 descriptors, the full reserve would leave too few for clients.
+        let segments = SEGMENT_FILES.min(descriptors / 8);
+        let reserved = OWN_FILES + segments + FILES_PER_PEER * peers;
         let connections = descriptors.saturating_sub(reserved).max(CONNECTIONS_MIN);
         let unidentified = (connections / 4).min(STRANGERS_MAX);
         let members = (connections / 8).min(MEMBERS_MAX);
@@ -232,7 +238,9 @@ mod tests {
         for (descriptors, peers) in [(128, 2), (256, 6), (1024, 2), (4096, 2), (u64::MAX, 2)] {
             let Sizes { unidentified, members, clients } = Sizes::within(descriptors, peers);
             let open = unidentified + members + clients + OWN_FILES + FILES_PER_PEER * peers;
-            assert!(open as u64 <= descriptors && clients > 30, "{descriptors}: {clients}");
+            assert!(open as u64 <= descriptors && clients > 20, "{descriptors}: {clients}");
+            let is_spared = (open + SEGMENT_FILES) as u64 <= descriptors;
+            assert_eq!(is_spared, descriptors >= 1024, "the archive's reserve in {descriptors}");
         }
         let enough = Sizes { unidentified: 512, members: 64, clients: 4096 };
         assert_eq!(Sizes::within(1 << 20, 2), enough);

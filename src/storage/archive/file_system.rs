@@ -16,6 +16,9 @@ use tempfile::NamedTempFile;
 
 use crate::storage::disk::{lease, mode, sync};
 
+/// The maximum number of segments that await a sync. Each of them keeps a descriptor open.
+pub(crate) const UNSYNCED_SEGMENTS_MAX: usize = 64;
+
 /// A file system. New content is durable after a sync of its file. A new or removed name is durable
 /// after a sync of its folder.
 pub(super) trait FileSystem: Debug + Send + Sync + RefUnwindSafe {
@@ -59,9 +62,9 @@ pub(super) trait FileSystem: Debug + Send + Sync + RefUnwindSafe {
 
     fn sync_folder(&self, folder: &Path) -> io::Result<()>;
 
-    /// The maximum number of segments that await a sync. Each of them keeps a descriptor open.
+    /// The maximum number of segments that await a sync.
     fn unsynced_max(&self) -> usize {
-        64
+        UNSYNCED_SEGMENTS_MAX
     }
 }
 

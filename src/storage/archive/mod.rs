@@ -58,4 +58,5 @@ mod spool;
 mod tests;
 
 pub use disk_archive::DiskArchive;
+pub(crate) use file_system::UNSYNCED_SEGMENTS_MAX;
 pub use read_only::ReadOnlyArchive;
