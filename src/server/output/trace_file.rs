@@ -27,6 +27,7 @@ use super::log_file::{self, Error, Extent};
 use crate::node::trace::Line;
 use crate::node::trace::annotation::TextOf;
 use crate::paxos::{Envelope, Observed, Observer, Replica};
+use crate::storage::disk::mode;
 use crate::text::holes;
 use formatter::Formatter;
 
@@ -120,6 +121,10 @@ pub(crate) fn write_at_once(
     text_of: Option<TextOf>,
 ) -> Result<Box<dyn Observer + Send>, Error> {
     let file = Some(open_own(path)?);
+    // Annotations hold the texts of commands, which only the owner of the store may read.
+    if text_of.is_some() {
+        mode::set(path).map_err(|error| Error::Io { path: path.to_owned(), error })?;
+    }
     let formatter = Formatter::new(text_of);
     Ok(Box::new(UnbufferedObserver { file, path: path.to_owned(), formatter }))
 }
@@ -286,6 +291,7 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::os::unix::fs::PermissionsExt;
 
     use super::*;
     use crate::paxos::{AcceptorState, Config, Incarnation, NodeId, Slot, Timing};
@@ -312,6 +318,17 @@ mod tests {
         let lines = text.split_inclusive(|byte| *byte == b'\n');
         let lines: Vec<Line> = lines.map(|line| Line::read(line).expect("a line")).collect();
         assert!(matches!(lines[..], [Line::Started(_), Line::At(_)]), "{lines:?}");
+    }
+
+    /// Fails if other users can read the texts of commands.
+    #[test]
+    fn a_trace_with_texts_is_private() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("0.replay");
+        fs::write(&path, "").expect("writes");
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("changed");
+        write_at_once(&path, Some(|_| None)).expect("a trace");
+        assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
     }
 
     /// Fails if a torn end is cut off before the file is recognised as a trace, or if a rotated
