@@ -499,10 +499,12 @@ impl Replica {
     pub(crate) fn check_quorum(&mut self, fx: &mut Effects) {
         let Leadership::Lead(lead) = &self.leadership else { return };
         let timing = self.config.timing;
-        // The member that reported the highest decided mark may have died before this leader caught
-        // up. A new phase 1 without that member adopts the missing slots from the others' votes.
-        let is_stuck = self.learner.decided() < lead.first
-            && lead.heartbeats.is_silent(lead.first_from, self.now, timing.reach_ticks * 6);
+        // The member that reported the highest decided mark may have died, or lost its store, before
+        // this leader caught up. A new phase 1 adopts the missing slots from the others' votes.
+        let timeout = timing.reach_ticks * 6;
+        let is_source_silent = lead.heartbeats.is_silent(lead.first_from, self.now, timeout);
+        let is_nobody_ahead = !self.learner.is_behind() && self.now >= lead.proposed_at + timeout;
+        let is_stuck = self.learner.decided() < lead.first && (is_source_silent || is_nobody_ahead);
         // A leader without a quorum decides nothing, and its heartbeats would keep the followers
         // that it still reaches from electing another.
         if !lead.heartbeats.has_recent_quorum(self.now, timing.reach_ticks) || is_stuck {

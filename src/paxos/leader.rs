@@ -66,7 +66,7 @@ pub(super) struct Lead {
     pub(super) sent_watermark: Slot,
     /// The time at which undecided commands are sent again.
     pub(super) retry_at: u64,
-    /// The time of the last proposal.
+    /// The time of the last proposal, or of the election before the first.
     pub(super) proposed_at: u64,
     /// The time of the last requested or large retransmission to each peer.
     pub(super) resent_at: BTreeMap<NodeId, u64>,
