@@ -79,7 +79,7 @@ impl World {
             let first_voters = (0..self.scenario.members).map(NodeId).collect();
             Stores::new(stores.collect(), Some(first_voters))?.recover(SimStateMachine::default)
         });
-        let is_present = |node: &NodeId| self.is_present(*node);
+        let is_member = |node: &NodeId| self.is_member(*node);
         let shortfall = match made {
             Ok((backup, recovered)) => {
                 if recovered.incomplete.is_none() {
@@ -89,12 +89,12 @@ impl World {
                 recovered.incomplete
             }
             Err(gap @ StoresError::Gap { .. }) => Some(gap.to_string()),
-            // This error advises to omit removed members. The backup must succeed without them.
+            // This error advises to omit removed members and learners. That must help.
             Err(StoresError::Mismatch(why))
-                if why.contains("removed member") && !nodes.iter().all(is_present) =>
+                if why.contains("removed member") && !nodes.iter().all(is_member) =>
             {
-                let present: Vec<NodeId> = nodes.iter().copied().filter(is_present).collect();
-                return self.check_backup_from(&present, rng);
+                let members: Vec<NodeId> = nodes.iter().copied().filter(is_member).collect();
+                return self.check_backup_from(&members, rng);
             }
             Err(error) => panic!("the backup from {nodes:?} is refused: {error}"),
         };

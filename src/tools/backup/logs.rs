@@ -83,9 +83,10 @@ impl Log {
         let is_same = |(node, store)| theirs.get(&node).map(|theirs| *theirs == store);
         let common: Vec<bool> = own.into_iter().filter_map(is_same).collect();
         let is_foreign = !common.is_empty() && !common.contains(&true);
-        // A long-removed member's store also has nothing in common, but no backup needs it.
+        // The store of a long-removed member or of a new learner may also have nothing in common,
+        // but no backup needs it.
         let evidence = "they have no command and no member's store in common. If one of them is \
-                        the store of a removed member, leave it out";
+                        the store of a removed member, leave it out; likewise that of a learner";
         is_foreign.then(|| evidence.to_owned())
     }
 }
