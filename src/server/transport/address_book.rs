@@ -79,6 +79,8 @@ struct Entry {
     address: String,
     /// The incarnation with which the member last reported its own address.
     reported_by: Option<Incarnation>,
+    /// The address of another store that has called under this id, and may yet get on record.
+    other_report: Option<(Incarnation, String)>,
     /// The newest store on record.
     newest: Option<Incarnation>,
     /// The newest protocol that both the member and this node speak.
@@ -89,8 +91,42 @@ struct Entry {
 
 impl Entry {
     fn new(listed: Option<String>, address: String) -> Entry {
-        let (reported_by, newest, machine) = (None, None, None);
-        Entry { listed, address, reported_by, newest, protocol: NEWEST, machine }
+        Entry {
+            listed,
+            address,
+            reported_by: None,
+            other_report: None,
+            newest: None,
+            protocol: NEWEST,
+            machine: None,
+        }
+    }
+
+    /// Records the address that a store has reported itself.
+    fn on_report(&mut self, store: Incarnation, address: String) {
+        // A higher store that has only called may be lost by now. `replace` knows only the stores
+        // on record, so it may give the successor a lower incarnation.
+        if self.reported_by > Some(store) && self.newest != Some(store) {
+            self.other_report = Some((store, address));
+            return;
+        }
+        let earlier_address = std::mem::replace(&mut self.address, address);
+        if let Some(earlier) = self.reported_by.replace(store)
+            && earlier != store
+        {
+            self.other_report = Some((earlier, earlier_address));
+        }
+    }
+
+    /// Records a store unless a newer one is on record, and uses the address that it has reported.
+    fn record(&mut self, store: Incarnation) {
+        if self.newest >= Some(store) {
+            return;
+        }
+        self.newest = Some(store);
+        if let Some((_, address)) = self.other_report.take_if(|(by, _)| *by == store) {
+            self.on_report(store, address);
+        }
     }
 
     /// Whether the member runs on this machine, according to its addresses and its last answer.
@@ -188,8 +224,9 @@ impl AddressBook {
                 if entry.listed.is_none() && entry.reported_by.is_none() {
                     entry.address = address.into_owned();
                 }
-                let store = Some(member.store).filter(|store| *store != Incarnation::NONE);
-                entry.newest = entry.newest.max(store);
+                if member.store != Incarnation::NONE {
+                    entry.record(member.store);
+                }
             }
         });
         *self.present() = Some(members.clone());
@@ -220,10 +257,7 @@ impl AddressBook {
         self.entries.send_if_modified(|entries| {
             let entry = entries.entry(node).or_insert_with(|| Entry::new(None, address.to_owned()));
             let before = entry.clone();
-            if entry.reported_by <= Some(store) {
-                entry.reported_by = Some(store);
-                address.clone_into(&mut entry.address);
-            }
+            entry.on_report(store, address.to_owned());
             *entry != before
         });
     }
@@ -239,7 +273,7 @@ impl AddressBook {
 
     /// Records a member's store incarnation, unless a newer one is on record.
     pub fn record(&self, node: NodeId, store: Incarnation) {
-        self.change(node, |entry| entry.newest = entry.newest.max(Some(store)));
+        self.change(node, |entry| entry.record(store));
     }
 
     /// Returns the newest store on record of a member, if it is newer than `store`.
@@ -554,5 +588,30 @@ mod tests {
         assert_eq!(book.newer(NODE, Incarnation(6)), Some(Incarnation(7)));
         assert_eq!(book.newer(NODE, Incarnation(7)), None);
         assert_eq!(book.newer(NodeId(0), Incarnation(1)), None);
+    }
+
+    /// Fails if a lost store that has only called hides the address of its successor, or if a
+    /// predecessor on record does.
+    #[test]
+    fn the_store_on_record_decides_the_address() {
+        let node = NodeId(0);
+        // An address is a call of that store, and an empty one its record.
+        let cases: [&[(u64, &str)]; 4] = [
+            &[(9, "lost"), (5, "right"), (5, "")],
+            &[(9, "lost"), (5, ""), (5, "right")],
+            &[(5, "right"), (1, "lost")],
+            &[(1, ""), (5, "right"), (1, "lost"), (5, "")],
+        ];
+        for steps in cases {
+            let book =
+                AddressBook::new(&[Member { id: node, address: "a".into(), witness: false }]);
+            for (store, address) in steps {
+                match *address {
+                    "" => book.record(node, Incarnation(*store)),
+                    _ => book.record_own_address(node, Incarnation(*store), address),
+                }
+            }
+            assert_eq!(book.address(node).as_deref(), Some("right"), "{steps:?}");
+        }
     }
 }
