@@ -9,7 +9,8 @@
 //! | module | content |
 //! |---|---|
 //! | `run` | the entry points: one seed, one seed with a trace, or many seeds |
-//! | `world` | the event queue, and the simulated machines, network, disks, clocks and clients |
+//! | `world` | the simulated machines, network, disks, clocks and clients |
+//! | `queue` | the planned events, in the order of their time |
 //! | `faults` | the scenario of a seed, and the faults that it injects |
 //! | `checks` | the safety invariants, liveness, and linearizability |
 //! | `lock` | the workload and the invariants of the lock service, in every second seed |
@@ -31,6 +32,7 @@ pub mod explore;
 pub mod faults;
 mod lock;
 mod poll;
+mod queue;
 mod report;
 mod run;
 mod sessions;

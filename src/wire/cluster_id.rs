@@ -125,7 +125,8 @@ impl Affiliation {
         // A peer is on record without a store until it has named one. As evidence, that record
         // would differ from the peer's real store, and equal the same record in another cluster.
         stores.0.retain(|_, store| *store != Incarnation::NONE);
-        let was_told_nothing = id == IdState::Missing && inherited.0.is_empty();
+        // A proposed id does not count: the members may still have other proposals, or none.
+        let was_told_nothing = id.settled().is_none() && inherited.0.is_empty();
         let is_incomplete = origin == StoreOrigin::RunningCluster && was_told_nothing;
         Affiliation { id, stores, inherited, is_incomplete }
     }
@@ -183,6 +184,14 @@ impl Introduction {
     /// Whether the sender belongs to another cluster than the node with the introduction `mine`.
     pub(crate) fn is_from_stranger(&self, mine: &Introduction, members: u16) -> bool {
         mine.evidence().relation(&self.evidence(), members) == Relation::OtherCluster
+    }
+
+    /// Whether this introduction only seems to be a stranger's, because it may be outdated: the node
+    /// that judges it had the id `before` when the handshake began, and has settled one since. A
+    /// member may have adopted that id only after it sent this. The handshake must be repeated.
+    pub(crate) fn is_outdated(&self, before: IdState, mine: &Introduction, members: u16) -> bool {
+        let has_settled = before.settled() != mine.evidence().id.settled();
+        has_settled && self.is_from_stranger(mine, members)
     }
 
     /// Judges this answer to a call of `node`, which runs on `store` with the introduction `mine`.
@@ -252,6 +261,31 @@ mod tests {
             assert_eq!(one.relation(&other, 3), expected, "{case}");
             assert_eq!(other.relation(one, 3), expected, "{case}, from the other side");
         }
+    }
+
+    /// Fails if a proposal makes such a store complete, so that it refuses the member that still
+    /// has its predecessor on record.
+    #[test]
+    fn a_released_replacement_with_a_proposal_refuses_no_member() {
+        let stores = node(Missing, &[0, 5]).stores;
+        let origin = StoreOrigin::RunningCluster;
+        let replacement = Affiliation::new(Proposed(A), stores, Stores::default(), origin);
+        assert_eq!(replacement.relation(&node(Missing, &[1, 2, 3]), 3), Unknown);
+    }
+
+    /// Fails if a member is refused for an introduction that it sent before it adopted the id, or if
+    /// the handshake with a stranger is repeated for ever.
+    #[test]
+    fn an_id_that_settles_during_a_handshake_refuses_nobody() {
+        let introduce = |affiliation| Introduction {
+            affiliation: Some(affiliation),
+            ..Introduction::own(None)
+        };
+        let mine = introduce(node(Settled(A), &[1, 2]));
+        let theirs = introduce(node(Missing, &[0, 0, 3]));
+        assert!(theirs.is_outdated(Proposed(A), &mine, 3));
+        assert!(!theirs.is_outdated(Settled(A), &mine, 3));
+        assert!(!introduce(node(Missing, &[0, 2])).is_outdated(Proposed(A), &mine, 3));
     }
 
     #[test]

@@ -171,6 +171,11 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
     } else {
         Introduction::missing()
     };
+    let is_peer = matches!(hello.caller, Caller::Peer { .. });
+    if is_peer && introduction.is_outdated(mine.evidence().id, &book.introduction(), me.members) {
+        // The caller sees the end of the connection, and calls again.
+        return Err(Refused::Silent);
+    }
     // Nothing that the caller has said may be recorded before this check.
     check_cluster(&hello.caller, &introduction, me, book).map_err(Refused::Unwelcome)?;
     let incoming = match admitted {

@@ -403,6 +403,7 @@ pub(crate) async fn dial(
             address: me.address.clone(),
         };
         let hello = Hello::new(&me.cluster, caller).speaking(protocol);
+        let id_before = book.affiliation.stored().id;
         let (mut frames, greeting) = call(&peer, &hello, &book).await?;
         match greeting {
             Greeting::Welcome { node, .. } if node != peer.id => {
@@ -418,6 +419,10 @@ pub(crate) async fn dial(
             Greeting::Welcome { found, .. } => {
                 let theirs: Introduction = read(&mut frames).await?;
                 let mine = book.introduction();
+                // An id is settled once, so this repeats the call at most once.
+                if theirs.is_outdated(id_before, &mine, me.members) {
+                    continue;
+                }
                 let refusal = refusal(&theirs, &mine, &me);
                 // An earlier release of another cluster would record this node's address as soon as
                 // it has the introduction. A newer one needs it to refuse this node in turn.

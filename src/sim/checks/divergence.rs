@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fastrand::Rng;
 
 use super::{Checks, demand};
-use crate::node::{self, Event, Output};
+use crate::node::{self, Event, Output, TransferMessage};
 use crate::paxos::invariants;
 use crate::paxos::{
     Ballot, Config, Difference, Digest, Echo, Incarnation, Members, Message, NodeId, Slot,
@@ -342,6 +342,15 @@ pub(crate) fn reveals_state(output: &Output) -> bool {
         Output::Notice { .. } => true,
         _ => false,
     }
+}
+
+/// Whether a message can carry the state of its sender to another node, which could not detect a
+/// wrong one. Only the requests of a transfer cannot: a diverged node may need a snapshot too.
+pub(crate) fn spreads_state(message: &Message) -> bool {
+    use TransferMessage::{WantArchive, WantOffer, WantRange, WantSnapshot};
+    let Message::Transfer(transfer) = message else { return false };
+    let decoded = node::decode_transfer(&transfer.body);
+    !matches!(decoded, Some(WantOffer | WantSnapshot(..) | WantArchive(_) | WantRange(..)))
 }
 
 /// Hashes all applied commands and the machine's state. The archive is left out, because a transfer

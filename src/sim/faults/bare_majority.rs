@@ -79,6 +79,10 @@ impl World {
     fn can_go_on(&self, survivors: &[NodeId]) -> bool {
         let decided = |it: &AcceptorState| it.members().map_or(Slot(0), |it| it.0).max(it.mark());
         let decided = survivors.iter().map(|node| self.disk(*node).inspect(decided)).max();
-        self.able_voters().len() >= self.quorum() && self.is_held_below(decided.unwrap_or_default())
+        // A survivor that has dropped its state for a transfer must get one from the others.
+        let is_fetching = |node: &NodeId| self.lacks_files(*node) && !self.is_repairing(*node);
+        let has_quorum =
+            self.able_voters().len() >= self.quorum() || survivors.iter().any(is_fetching);
+        has_quorum && self.is_held_below(decided.unwrap_or_default())
     }
 }

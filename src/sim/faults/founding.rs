@@ -7,7 +7,7 @@
 use crate::paxos::{AcceptorState, Incarnation, NodeId};
 use crate::sim::world::World;
 use crate::sim::world::disk::Disk;
-use crate::sim::world::queue::SimEvent;
+use crate::sim::world::event::SimEvent;
 
 /// Whether the nodes of a drawn scenario with this seed create their own stores.
 pub(crate) fn is_founding_seed(seed: u64) -> bool {

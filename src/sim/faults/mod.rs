@@ -29,8 +29,8 @@ pub(super) mod stores;
 
 use super::poll::voter::Voter;
 use super::world::World;
+use super::world::event::SimEvent;
 use super::world::machine::Machine;
-use super::world::queue::SimEvent;
 use crate::node::Event;
 use crate::paxos::NodeId;
 
@@ -283,6 +283,9 @@ impl World {
     pub(super) fn crash_for(&mut self, node: NodeId, why: &'static str, away: u64) {
         let unread = self.machine(node).take_inbox();
         self.report_lost(&unread);
+        if let Some(transfer) = self.machine(node).node.as_ref().and_then(|it| it.transfer()) {
+            self.net.chunks.on_crash(transfer.from, node);
+        }
         if !self.machines[usize::from(node.0)].stop(&mut self.rng) {
             return;
         }

@@ -10,8 +10,8 @@ use crate::paxos::{Change, Config, Incarnation, MemberEntry, Members, NodeId, Sl
 use crate::sim::world::World;
 use crate::sim::world::archive::SimArchive;
 use crate::sim::world::disk::Disk;
+use crate::sim::world::event::SimEvent;
 use crate::sim::world::machine::{Machine, Running, TRUE_RATE};
-use crate::sim::world::queue::SimEvent;
 
 impl World {
     /// Returns the number of machines that were ever set up.

@@ -8,7 +8,7 @@ use crate::node::{self, Node, Pace, StoredFiles};
 use crate::paxos::{AcceptorState, Config, NodeId, Slot, Timing};
 use crate::rsm::{ArchiveError, ArchiveStore, SnapshotStore};
 use crate::sim::world::World;
-use crate::sim::world::queue::SimEvent;
+use crate::sim::world::event::SimEvent;
 use crate::storage::archive::sim::is_disk_full;
 
 impl World {

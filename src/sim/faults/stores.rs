@@ -14,8 +14,8 @@ use crate::sim::checks::votes::Store;
 use crate::sim::world::World;
 use crate::sim::world::archive::SimArchive;
 use crate::sim::world::disk::Disk;
+use crate::sim::world::event::SimEvent;
 use crate::sim::world::machine::{Machine, TRUE_RATE};
-use crate::sim::world::queue::SimEvent;
 
 /// All stores of a cluster, past and present.
 #[derive(Debug)]

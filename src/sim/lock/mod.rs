@@ -20,7 +20,7 @@ pub(super) mod workload;
 
 use super::world::World;
 use super::world::connection::Party;
-use super::world::queue::SimEvent;
+use super::world::event::SimEvent;
 use super::world::state_machine;
 use crate::node::{Event, Output};
 use crate::paxos::{ClientId, NodeId};

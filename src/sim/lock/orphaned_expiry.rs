@@ -7,7 +7,7 @@
 
 use crate::paxos::{Command, Envelope, Message, NodeId};
 use crate::sim::world::World;
-use crate::sim::world::queue::SimEvent;
+use crate::sim::world::event::SimEvent;
 
 /// In election timeouts: the delay of the keep-alive, and the further delay of the crash.
 const KEEP_ALIVE_DELAY: u64 = 4;

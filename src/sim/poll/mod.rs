@@ -15,7 +15,7 @@ pub(super) mod workload;
 use super::lock::LATE_ELECTIONS;
 use super::world::World;
 use super::world::connection::{Party, Sent};
-use super::world::queue::SimEvent;
+use super::world::event::SimEvent;
 use crate::node::Output;
 use crate::rsm::StateMachine;
 use crate::services::poll::{Answer, Member, PollId, Question, Row, ServiceMessage};

@@ -14,10 +14,9 @@ mod checks;
 mod cluster;
 mod users;
 
-use std::collections::BTreeMap;
-
 use fastrand::Rng;
 
+use super::queue::Queue;
 use super::report::trace::{Line, Sink};
 use super::run::catch_panic;
 use crate::node::{Event, Output};
@@ -51,8 +50,7 @@ enum Step {
 struct Run {
     rng: Rng,
     now: u64,
-    /// The planned events, by their time and a serial number.
-    queue: BTreeMap<(u64, u64), Step>,
+    queue: Queue<Step>,
     last_serial: u64,
     bounds: SessionBounds,
     /// The share of messages that are lost.
@@ -91,7 +89,7 @@ impl Run {
             next_fault_at: rng.u64(0..STORM_MS / 4),
             rng,
             now: 0,
-            queue: BTreeMap::new(),
+            queue: Queue::default(),
             last_serial: 0,
             machines: Vec::new(),
             users: Vec::new(),
@@ -114,7 +112,7 @@ impl Run {
 
     fn run_until(&mut self, end: u64) {
         while self.now < end {
-            let ((at, _), step) = self.queue.pop_first().expect("turns never end");
+            let (at, step) = self.queue.pop().expect("turns never end");
             self.now = at;
             match step {
                 Step::Turn => {
@@ -146,8 +144,7 @@ impl Run {
     }
 
     fn plan(&mut self, after_ms: u64, step: Step) {
-        let serial = self.serial();
-        self.queue.insert((self.now + after_ms, serial), step);
+        self.queue.push(self.now + after_ms, step);
     }
 
     fn serial(&mut self) -> u64 {

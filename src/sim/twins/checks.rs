@@ -185,6 +185,14 @@ impl Twins {
         members.find_map(|place| Some(format!("{place} {}", self.obstacle(place)?)))
     }
 
+    /// Describes each running node, for a panic message.
+    pub(super) fn status_report(&self) -> String {
+        let lines = self.machines.iter().filter_map(|(place, machine)| {
+            Some(format!("{place} {:?}\n", machine.process.as_ref()?.node.status()))
+        });
+        lines.collect()
+    }
+
     fn obstacle(&self, place: Place) -> Option<&'static str> {
         let machine = &self.machines[&place];
         let (Some(store), Some(replica)) = (&machine.store, machine.replica()) else {

@@ -36,6 +36,7 @@ use std::fmt;
 
 use fastrand::Rng;
 
+use super::queue::Queue;
 use super::report::trace::{Line, Sink};
 use super::run::catch_panic;
 use crate::paxos::NodeId;
@@ -81,8 +82,7 @@ enum Step {
 struct Twins {
     rng: Rng,
     now: u64,
-    /// The planned events, by their time and a serial number.
-    queue: BTreeMap<(u64, u64), Step>,
+    queue: Queue<Step>,
     last_serial: u64,
     /// The number of members in the cluster file.
     founders: u16,
@@ -143,7 +143,7 @@ impl Twins {
             faults: Some(Faults::draw(&mut rng)),
             rng,
             now: 0,
-            queue: BTreeMap::new(),
+            queue: Queue::default(),
             last_serial: 0,
             founders,
             clusters: Default::default(),
@@ -160,14 +160,15 @@ impl Twins {
         self.run_until(STORM_MS);
         self.end_faults();
         while let Some(obstacle) = self.obstacle_to_recovery() {
-            assert!(self.now < STORM_MS + RECOVERY_TIMEOUT_MS, "no recovery: {obstacle}");
+            let is_in_time = self.now < STORM_MS + RECOVERY_TIMEOUT_MS;
+            assert!(is_in_time, "no recovery: {obstacle}\n{}", self.status_report());
             self.run_until(self.now + TURN_INTERVAL_MS);
         }
     }
 
     fn run_until(&mut self, end: u64) {
         while self.now < end {
-            let ((at, _), step) = self.queue.pop_first().expect("turns never end");
+            let (at, step) = self.queue.pop().expect("turns never end");
             self.now = at;
             match step {
                 Step::Turn => self.turn(),
@@ -186,8 +187,7 @@ impl Twins {
     }
 
     fn plan(&mut self, after_ms: u64, step: Step) {
-        let serial = self.serial();
-        self.queue.insert((self.now + after_ms, serial), step);
+        self.queue.push(self.now + after_ms, step);
     }
 
     fn serial(&mut self) -> u64 {

@@ -12,7 +12,7 @@ use crate::node::Event;
 use crate::node::strangers::Meeting;
 use crate::paxos::{Envelope, Incarnation, NodeId};
 use crate::server::transport::incoming::Identity;
-use crate::wire::cluster_id::Rejection;
+use crate::wire::cluster_id::{IdState, Rejection};
 use crate::wire::introduction::Introduction;
 use crate::wire::protocol::{NEWEST, Since};
 
@@ -39,6 +39,8 @@ pub(super) struct Connection {
     pub(super) callee: Place,
     /// The protocol of the callee, once the caller has accepted its greeting.
     protocol: Option<u16>,
+    /// The id that the side which judges next had before it asked for the other's introduction.
+    id_before: IdState,
     /// Whether the callee has accepted the caller's introduction.
     is_accepted: bool,
     /// The arrival time of the last packet. Packets keep their order.
@@ -138,8 +140,14 @@ impl Twins {
             return;
         }
         let number = self.serial();
-        let connection =
-            Connection { caller, callee, protocol: None, is_accepted: false, last_arrival: now };
+        let connection = Connection {
+            caller,
+            callee,
+            protocol: None,
+            id_before: self.machines[&caller].introduction().evidence().id,
+            is_accepted: false,
+            last_arrival: now,
+        };
         self.network.connections.insert(number, connection);
         self.process(caller).links.entry(peer).or_default().connection = Some(number);
         self.transmit(number, Packet::Hello);
@@ -230,7 +238,8 @@ impl Twins {
         found: &[(NodeId, String)],
         successor: Option<Incarnation>,
     ) {
-        let Connection { caller, callee, .. } = *self.connection(number);
+        let Connection { caller, callee, id_before, .. } = *self.connection(number);
+        self.connection(number).id_before = theirs.evidence().id;
         let mine = self.machines[&caller].introduction();
         let is_released = self.machines[&caller].is_released;
         if is_released && caller.side != callee.side {
@@ -241,8 +250,11 @@ impl Twins {
         if !self.can_judge(caller, callee, theirs) {
             return self.close(number);
         }
-        self.record_handshake(caller, callee);
         let Identity { node, incarnation, members, .. } = self.process(caller).identity;
+        if theirs.is_outdated(id_before, &mine, members) {
+            return self.close(number);
+        }
+        self.record_handshake(caller, callee);
         let mut rejection = None;
         if !is_released {
             rejection = theirs.rejection(&mine, node, incarnation, members);
@@ -273,15 +285,18 @@ impl Twins {
 
     /// The callee's step, as in `incoming::meet`. Returns whether it accepts the caller.
     fn on_introduction(&mut self, number: u64, theirs: &Introduction) -> bool {
-        let Connection { caller, callee, .. } = *self.connection(number);
+        let Connection { caller, callee, id_before, .. } = *self.connection(number);
         let mine = self.machines[&callee].introduction();
+        let members = self.process(callee).identity.members;
         let is_listed = self.process(callee).book.is_listed(caller.node);
         if !self.machines[&callee].is_released {
-            if !self.can_judge(callee, caller, theirs) {
+            if !self.can_judge(callee, caller, theirs)
+                || theirs.is_outdated(id_before, &mine, members)
+            {
                 return false;
             }
             self.record_handshake(callee, caller);
-            if theirs.is_from_stranger(&mine, self.process(callee).identity.members) {
+            if theirs.is_from_stranger(&mine, members) {
                 self.on_stranger(callee, caller, Meeting::Call { is_listed });
                 return false;
             }

@@ -4,7 +4,7 @@
 
 use super::World;
 use super::connection::{self, NodeView, TurnContext};
-use super::queue::SimEvent;
+use super::event::SimEvent;
 use super::state_machine;
 use crate::node::Output;
 use crate::paxos::{ClientId, NodeId};

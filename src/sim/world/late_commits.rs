@@ -5,8 +5,8 @@
 
 use super::World;
 use super::disk::{Disk, DiskError};
+use super::event::SimEvent;
 use super::machine::Running;
-use super::queue::SimEvent;
 use crate::node::{self, Event, Output};
 use crate::paxos::{Commit, Committed, Network, NodeId};
 use crate::sim::faults::scenario::Scenario;

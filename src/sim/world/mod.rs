@@ -1,4 +1,4 @@
-//! The simulated world: machines, links and clients, driven by one `queue` of events.
+//! The simulated world: machines, links and clients, driven by one queue, an `event` at a time.
 //!
 //! - A `machine` runs a real node with a `state_machine` of three services. Its `disk`, `archive`
 //!   and `clocks` are simulated, and it may speak the protocol of earlier `releases`. It waits for
@@ -14,10 +14,10 @@ pub(super) mod client_network;
 pub(super) mod clocks;
 pub(super) mod connection;
 pub(super) mod disk;
+pub(super) mod event;
 pub(super) mod late_commits;
 pub(super) mod machine;
 pub(super) mod network;
-pub(super) mod queue;
 pub(super) mod releases;
 pub(super) mod slow_links;
 mod slow_restores;
@@ -28,7 +28,7 @@ use fastrand::Rng;
 
 use super::checks::Checks;
 use super::checks::aging::AgingChecker;
-use super::checks::divergence::Divergence;
+use super::checks::divergence::{Divergence, spreads_state};
 use super::checks::history::History;
 use super::checks::snapshot_schedule::SnapshotSchedule;
 use super::faults::Fault;
@@ -44,6 +44,7 @@ use super::lock::checks::LockChecker;
 use super::lock::holder::Holder;
 use super::poll::checks::PollChecker;
 use super::poll::voter::Voter;
+use super::queue::Queue;
 use super::report::Report;
 use super::report::observer::{self, Observation};
 use super::report::trace::{self, Line, Trace, TraceOutput};
@@ -55,10 +56,10 @@ use archive::SimArchive;
 use client::Client;
 use clocks::Clocks;
 use disk::Disk;
+use event::SimEvent;
 use late_commits::LateCommits;
 use machine::{Machine, TRUE_RATE};
 use network::Net;
-use queue::{Queue, SimEvent};
 use slow_restores::SlowRestores;
 use state_machine::ChatSummary;
 
@@ -74,7 +75,7 @@ pub(super) struct World {
     pub(super) client_cut: Option<(NodeId, u64)>,
     /// For each machine: the time of its node's last turn.
     last_turns: Vec<u64>,
-    queue: Queue,
+    queue: Queue<SimEvent>,
     pub(super) disks: Vec<Disk>,
     pub(super) machines: Vec<Machine>,
     pub(super) stores: Stores,
@@ -461,9 +462,7 @@ impl World {
         if arrivals.is_empty() {
             return self.report_lost([&Event::Message(envelope)]);
         }
-        // Drop a diverged node's snapshot: it would corrupt its receivers undetectably.
-        let is_snapshot = matches!(envelope.message, Message::Transfer(_));
-        if is_snapshot && self.divergence.is_wrong(envelope.from) {
+        if self.divergence.is_wrong(envelope.from) && spreads_state(&envelope.message) {
             return;
         }
         let (kind, from) = (&envelope.message, envelope.from);

@@ -7,7 +7,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::World;
-use super::queue::SimEvent;
+use super::event::SimEvent;
 use crate::node::{TransferMessage, decode_transfer};
 use crate::paxos::{Envelope, Message, NodeId, Slot};
 
@@ -34,6 +34,12 @@ impl Chunks {
         if let Envelope { from, to, message: Message::Transfer(_) } = *envelope {
             self.exempt.extend([(from, to), (to, from)]);
         }
+    }
+
+    /// Disables the check for a receiver that crashes. After its restart, it may take an offer that
+    /// was still on its way, and fetch again what its source has just sent.
+    pub(crate) fn on_crash(&mut self, source: NodeId, receiver: NodeId) {
+        self.exempt.insert((source, receiver));
     }
 
     /// Counts a message that is not lost.

@@ -4,7 +4,7 @@
 //! when it has all of them. It may skip only entries that are cut, and only after being told so.
 
 use super::World;
-use super::queue::SimEvent;
+use super::event::SimEvent;
 use crate::client::Page;
 use crate::paxos::Slot;
 use crate::wire::client::{Entry, FromNode};

@@ -1,7 +1,4 @@
-//! The queue of planned events, ordered by time.
-
-use std::cmp::{Ordering, Reverse};
-use std::collections::BinaryHeap;
+//! The events that the world plans.
 
 use crate::node::{Event, Output};
 use crate::paxos::{Envelope, NodeId};
@@ -46,49 +43,4 @@ pub(crate) enum SimEvent {
     /// The machines that were replaced and still run have their turn.
     StaleTurn,
     Fault(Fault),
-}
-
-#[derive(Default)]
-pub(crate) struct Queue {
-    order: u64,
-    planned: BinaryHeap<Reverse<Planned>>,
-}
-
-impl Queue {
-    /// Plans an event at the given time, after all earlier plans for the same time.
-    pub(crate) fn push(&mut self, at: u64, event: SimEvent) {
-        self.order += 1;
-        self.planned.push(Reverse(Planned { at, order: self.order, event }));
-    }
-
-    pub(crate) fn pop(&mut self) -> Option<(u64, SimEvent)> {
-        self.planned.pop().map(|Reverse(planned)| (planned.at, planned.event))
-    }
-}
-
-/// A planned event. Events of the same time happen in the order in which they were planned.
-struct Planned {
-    at: u64,
-    order: u64,
-    event: SimEvent,
-}
-
-impl PartialEq for Planned {
-    fn eq(&self, other: &Planned) -> bool {
-        self.order == other.order
-    }
-}
-
-impl Eq for Planned {}
-
-impl PartialOrd for Planned {
-    fn partial_cmp(&self, other: &Planned) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Planned {
-    fn cmp(&self, other: &Planned) -> Ordering {
-        (self.at, self.order).cmp(&(other.at, other.order))
-    }
 }
