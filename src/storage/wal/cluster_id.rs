@@ -60,6 +60,18 @@ mod tests {
     use super::*;
     use crate::wire::cluster_id::ClusterId;
 
+    /// Fails if a replacement has nothing in common with a cluster that has no id yet, or if it
+    /// takes the lost store for evidence.
+    #[test]
+    fn a_replacement_inherits_the_stores_of_the_other_members() {
+        let stores = |nodes: &[u16]| {
+            Stores(nodes.iter().map(|node| (NodeId(*node), Incarnation(5))).collect())
+        };
+        let member = |nodes| Affiliation { stores: stores(nodes), ..Affiliation::default() };
+        let stored = StoredId::inherited_from(&[member(&[0, 1]), member(&[2])], NodeId(0));
+        assert_eq!(stored.inherited, stores(&[1, 2]));
+    }
+
     /// Fails if the layout changes under the same version, or if a new store in the same folder
     /// takes over the id of the old one.
     #[test]
