@@ -499,8 +499,8 @@ impl Replica {
     pub(crate) fn check_quorum(&mut self, fx: &mut Effects) {
         let Leadership::Lead(lead) = &self.leadership else { return };
         let timing = self.config.timing;
-        // The member that reported the highest decided mark may have died, or lost its store, before
-        // this leader caught up. A new phase 1 adopts the missing slots from the others' votes.
+        // The member that reported the highest decided mark may die, or lose its store, before this
+        // leader has caught up. A new phase 1 adopts the missing slots from the others' votes.
         let timeout = timing.reach_ticks * 6;
         let is_source_silent = lead.heartbeats.is_silent(lead.first_from, self.now, timeout);
         let is_nobody_ahead = !self.learner.is_behind() && self.now >= lead.proposed_at + timeout;

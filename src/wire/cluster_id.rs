@@ -186,9 +186,9 @@ impl Introduction {
         mine.evidence().relation(&self.evidence(), members) == Relation::OtherCluster
     }
 
-    /// Whether this introduction only seems to be a stranger's, because it may be outdated: the node
-    /// that judges it had the id `before` when the handshake began, and has settled one since. A
-    /// member may have adopted that id only after it sent this. The handshake must be repeated.
+    /// Whether this introduction looks like a stranger's, but may be outdated. The node that judges
+    /// it had the id `before` when the handshake began, and has settled one since. A member may
+    /// have adopted that id only after it sent this, so the handshake must be repeated.
     pub(crate) fn is_outdated(&self, before: IdState, mine: &Introduction, members: u16) -> bool {
         let has_settled = before.settled() != mine.evidence().id.settled();
         has_settled && self.is_from_stranger(mine, members)
@@ -273,8 +273,8 @@ mod tests {
         assert_eq!(replacement.relation(&node(Missing, &[1, 2, 3]), 3), Unknown);
     }
 
-    /// Fails if a member is refused for an introduction that it sent before it adopted the id, or if
-    /// the handshake with a stranger is repeated for ever.
+    /// Fails if a member is refused for an introduction that it sent before it adopted the id, or
+    /// if the handshake with a stranger is repeated for ever.
     #[test]
     fn an_id_that_settles_during_a_handshake_refuses_nobody() {
         let introduce = |affiliation| Introduction {
