@@ -34,3 +34,19 @@ fn two_candidates_with_slow_quorums_stop_outbidding_each_other() {
     };
     assert_serves_after(&mut cluster, &[0, 1, 2, 3, 4], 40 * ELECTION);
 }
+
+/// Only node 0 knows of a decision. It reports that to the next leader, and loses its store. Fails
+/// if the leader goes on waiting for the slot, because the replacement answers its heartbeats.
+#[test]
+fn a_leader_steps_down_if_its_missing_slots_are_lost_with_a_store() {
+    let mut cluster = Cluster::new(3, 0);
+    cluster.loses = |it| matches!(it, Message::Decide(_) | Message::CatchUp(_));
+    cluster.write(0, &[0, 1]);
+    cluster.run(&[0], 2 * ELECTION);
+    cluster.candidates = vec![NodeId(2)];
+    cluster.run_until(&[0, 2], "a leader", |cluster| cluster.replica(2).is_leading());
+    assert!(!cluster.replica(2).is_ready(), "the leader lacks the slot");
+    let new = cluster.replace(0);
+    cluster.loses = |_| false;
+    assert_serves_after(&mut cluster, &[new, 1, 2], 10 * ELECTION);
+}
