@@ -45,7 +45,10 @@ fn a_leader_steps_down_if_its_missing_slots_are_lost_with_a_store() {
     cluster.run(&[0], 2 * ELECTION);
     cluster.candidates = vec![NodeId(2)];
     cluster.run_until(&[0, 2], "a leader", |cluster| cluster.replica(2).is_leading());
-    assert!(!cluster.replica(2).is_ready(), "the leader lacks the slot");
+    // With the echoes of node 1, the leader keeps its quorum when the store is replaced.
+    cluster.run(&[1, 2], ELECTION);
+    let leader = cluster.replica(2);
+    assert!(leader.is_leading() && !leader.is_ready(), "the leader waits for the slot");
     let new = cluster.replace(0);
     cluster.loses = |_| false;
     assert_serves_after(&mut cluster, &[new, 1, 2], 10 * ELECTION);
