@@ -23,6 +23,7 @@ pub const NAMES_MAX: usize = 256;
 pub const QUESTION_BYTES_MAX: usize = 1024;
 
 /// The maximum number of unarchived polls: open polls, and closed polls after an open one.
+/// Sessions that have opened few of them may exceed it by a reserve.
 pub const UNSETTLED_MAX: usize = 256;
 
 /// The maximum duration of a poll, in milliseconds: 30 days.

@@ -90,7 +90,7 @@ impl StateMachine for All {
                 // The state does not record log time, but it has reached that of the newest row.
                 let log_ms = self.room.keys.newest_ms().max(self.topics.producers.newest_ms());
                 self.room.expiry_clock = ExpiryClock::measuring_from(log_ms);
-                self.locks.activate(LockVersion::V2 as u32);
+                self.activate_embedded();
                 self.topics.activate(&self.room.history);
             }
         }
@@ -308,13 +308,19 @@ impl StateMachine for All {
         let (locks, polls) = (Wrapped::restored(locks)?, Wrapped::restored(polls)?);
         *self = All { version, room, locks, polls, postponed, topics };
         if version >= Version::V3 {
-            self.locks.activate(LockVersion::V2 as u32);
+            self.activate_embedded();
         }
         Ok(())
     }
 }
 
 impl All {
+    /// Activates the versions of the lock and the poll service that version 3 includes.
+    fn activate_embedded(&mut self) {
+        self.locks.activate(LockVersion::V2 as u32);
+        self.polls.activate(Polls::RESERVE_VERSION);
+    }
+
     /// Applies a command that has no deadline, or has met it.
     fn apply_in_time(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
         // A release that lacks the command's version cannot read it, and must get the same result.

@@ -10,7 +10,7 @@ pub(super) enum Version {
     /// Adds topics, deadlines and moderation. Released in 0.4.0, and closed.
     V2 = 2,
     /// Keys and producers expire by measured time. Topics get kept events, conditional deletions,
-    /// exact gaps and shares. The lock service has its version 2.
+    /// exact gaps and shares. The lock and the poll service have their version 2.
     V3 = 3,
 }
 

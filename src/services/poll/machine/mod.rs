@@ -1,6 +1,7 @@
 //! The state machine of the poll service. The guarantees are in the [parent module](super).
 
 mod answers;
+mod limits;
 
 #[cfg(test)]
 mod tests;
@@ -30,11 +31,24 @@ pub struct Polls {
     polls: BTreeMap<PollId, Poll>,
     last: PollId,
     roles: Office,
+    /// Whether version 2 is active. The replies and states of version 1 never change.
+    has_reserve: bool,
+    /// The session that has opened each of `polls`. Version 1 records none.
+    openers: BTreeMap<PollId, ClientId>,
 }
 
 impl StateMachine for Polls {
     fn service(&self) -> &'static str {
         Service::Poll.name()
+    }
+
+    fn newest_version(&self) -> u32 {
+        Polls::RESERVE_VERSION
+    }
+
+    fn activate(&mut self, version: u32) {
+        assert_eq!(version, Polls::RESERVE_VERSION, "only known versions are activated");
+        self.has_reserve = true;
     }
 
     /// Clients may join only under their own name. Only members and admins may change the roles.
@@ -126,7 +140,12 @@ impl StateMachine for Polls {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        codec::encode(&(&self.joined, &self.polls, self.last, &self.roles))
+        let mut snapshot = codec::encode(&(&self.joined, &self.polls, self.last, &self.roles));
+        // Version 1 has no openers, and its snapshot ends here.
+        if !self.openers.is_empty() {
+            codec::encode_into(&mut snapshot, &self.openers);
+        }
+        snapshot
     }
 
     fn restore(&mut self, snapshot: &[u8]) {
@@ -135,10 +154,14 @@ impl StateMachine for Polls {
 
     fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         type Held = (BTreeMap<Bytes, Member>, BTreeMap<PollId, Poll>, PollId, Office);
-        let (joined, polls, last, roles): Held =
-            codec::decode(snapshot).map_err(|error| error.to_string())?;
+        let of_v1: Held = codec::decode_prefix(snapshot).map_err(|error| error.to_string())?;
+        let openers = match &snapshot[codec::length(&of_v1)..] {
+            [] => BTreeMap::new(),
+            rest => codec::decode(rest).map_err(|error| error.to_string())?,
+        };
+        let (joined, polls, last, roles) = of_v1;
         let names = joined.iter().map(|(name, member)| (member.session, name.clone())).collect();
-        *self = Polls { joined, names, polls, last, roles };
+        *self = Polls { joined, names, polls, last, roles, has_reserve: self.has_reserve, openers };
         Ok(())
     }
 }
@@ -181,7 +204,7 @@ impl Polls {
             (question.is_empty(), Refusal::EmptyQuestion),
             (question.len() > QUESTION_BYTES_MAX, Refusal::LongQuestion),
             (for_ms.is_some_and(|for_ms| for_ms > FOR_MS_MAX), Refusal::LongTime),
-            (self.polls.len() >= UNSETTLED_MAX, Refusal::TooManyPolls),
+            (!self.has_room_for_poll(context.session), Refusal::TooManyPolls),
         ];
         if let Some(refusal) = refusal(&cases) {
             return Said::Refused(refusal);
@@ -193,6 +216,9 @@ impl Polls {
         let poll = Poll { id, question, opened_ms, closes_ms, answers, closed: None };
         let notice = poll.asked_of_all();
         self.polls.insert(id, poll);
+        if self.has_reserve {
+            self.openers.insert(id, context.session);
+        }
         self.notify_all(context, &notice);
         if asked == 0 {
             self.close(context, id, Why::Answered);
@@ -296,6 +322,7 @@ impl Polls {
                 break;
             }
             bytes += length;
+            self.openers.remove(first.key());
             settled.push(first.remove());
         }
         if !settled.is_empty() {

@@ -36,6 +36,27 @@ pub(super) fn ask<A: ServiceMessage>(
     A::decode(&node.all.query(&tagged(tag, &question.encode()), &node.archive)).expect("an answer")
 }
 
+/// Fails if version 3 does not activate the reserve of the poll service, or a restart drops it.
+#[test]
+fn version_3_has_the_reserve_of_polls() {
+    let opens = |node: &mut AllHarness, session| {
+        let mut context = Context::new(node.next, &mut node.archive);
+        context.session = ClientId(session);
+        node.next = node.next.next();
+        let said = poll::Said::decode(&node.all.apply(&mut context, &ask_all(None)));
+        matches!(said, Some(poll::Said::Opened { .. }))
+    };
+    for (mut node, has_reserve) in
+        [(AllHarness::of_second_version(), false), (AllHarness::new(), true)]
+    {
+        node.apply(&join("ann"));
+        assert!((0..256).all(|_| opens(&mut node, 1)));
+        assert_eq!(opens(&mut node, 2), has_reserve);
+        node.restart();
+        assert_eq!([1, 2].map(|session| opens(&mut node, session)), [false, has_reserve]);
+    }
+}
+
 /// Fails if a service reads the shared archive directly: the binary search for a poll would meet
 /// lines, and miss results. Also fails if the lock service does not admit its commands.
 #[test]

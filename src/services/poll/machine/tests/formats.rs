@@ -85,6 +85,23 @@ fn no_format_has_changed() {
     }
 }
 
+/// Fails if version 2 stores its openers in another way, or if version 1 stores any.
+#[test]
+fn version_2_appends_the_openers_to_the_snapshot() {
+    let [first, second] = [false, true].map(|is_activated| {
+        let mut service = PollHarness::default();
+        service.ask(ClientId(1), &join("n"));
+        service.ask(ClientId(2), &open(None));
+        if is_activated {
+            service.polls.activate(2);
+        }
+        service.ask(ClientId(3), &open(None));
+        hex(&service.polls.snapshot())
+    });
+    let openers = "0100000000000000 0200000000000000 03000000000000000000000000000000";
+    assert_eq!(second, first + &openers.replace(' ', ""));
+}
+
 /// Fails if a new variant is not added at the end of its enum.
 #[test]
 fn variants_keep_their_numbers() {

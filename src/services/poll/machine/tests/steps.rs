@@ -178,6 +178,34 @@ fn what_breaks_a_rule_changes_nothing() {
     assert_eq!(service.ask(session('x'), &open(None)).0, full);
 }
 
+/// Opens polls until one is refused, and returns their number.
+fn fill(service: &mut PollHarness, opener: char) -> usize {
+    let full = Said::Refused(Refusal::TooManyPolls);
+    (0..1000).take_while(|_| service.ask(session(opener), &open(None)).0 != full).count()
+}
+
+/// Fails if one session can use up the room of all others, if the reserve has no bound, or if a
+/// restart forgets the openers. Also fails if version 1 has a reserve, unlike its releases.
+#[test]
+fn one_session_leaves_a_reserve_to_the_others() {
+    let mut service = three();
+    assert_eq!(['x', 'y'].map(|opener| fill(&mut service, opener)), [256, 0]);
+
+    let mut service = three();
+    service.polls.activate(2);
+    assert_eq!(['x', 'y'].map(|opener| fill(&mut service, opener)), [256, 25]);
+    let snapshot = service.polls.snapshot();
+    service.polls = Polls::default();
+    service.polls.activate(2);
+    service.polls.restore(&snapshot);
+    assert_eq!(['x', 'y', 'z', 'w'].map(|opener| fill(&mut service, opener)), [0, 0, 25, 0]);
+
+    for poll in 1..=306 {
+        service.ask(session('w'), &Ask::Close { poll: PollId(poll) });
+    }
+    assert_eq!(['x', 'y'].map(|opener| fill(&mut service, opener)), [256, 25], "all are archived");
+}
+
 /// Fails if an archive entry exceeds its size limit, or if a page hides that more pages follow.
 /// Also fails if the polls that did not fit are missing from answers or are never archived.
 #[test]
