@@ -202,6 +202,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             Action::Step(input) => self.replica.step(input),
             Action::Send(to, message) => self.replica.send_opaque(to, message.encode()),
             Action::ProposeAndEnd(request) => self.replica.propose_and_end(request),
+            Action::Relearn(first, commands) => self.replica.relearn(first, commands),
         });
         let mut effects = steps.reduce(Effects::then).expect("a flush at least");
         self.observer.inspect(&self.replica);

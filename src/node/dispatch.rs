@@ -76,6 +76,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.limits.update_space(&self.replica, &self.peers);
         self.tick_log();
         self.tick_transfer(actions)?;
+        actions.extend(self.relearn_spilled()?);
         actions.extend(self.tick_cut_history()?);
         actions.extend(self.watch_disk(elapsed).map(Action::from));
         Ok(())
@@ -136,7 +137,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             self.transfers.on_catch_up_ask(from, ask.from, self.now);
             // The core reads no files, so it gets any spilled commands ahead of the request.
             let archive = self.executor.archive();
-            if let Some(spilled) = self.compaction.read_spilled(ask.from, &self.replica, archive)? {
+            let spilled = self.compaction.serve_spilled(ask.from, &self.replica, archive)?;
+            if let Some(spilled) = spilled {
                 self.replica.serve_trimmed(from, ask.from, spilled);
             }
         }

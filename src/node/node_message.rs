@@ -10,7 +10,7 @@ use super::evictions::ClientsMessage;
 use super::reads::{ForwardedQuery, QueryId, Response};
 use super::reports::Report;
 use super::transfer::TransferMessage;
-use crate::paxos::{ClientId, Input, NodeId, Request};
+use crate::paxos::{ClientId, Command, Input, NodeId, Request, Slot};
 use crate::wire::codec;
 
 /// A message from one node to another.
@@ -46,6 +46,8 @@ pub(super) enum Action {
     Send(NodeId, NodeMessage),
     /// Proposes the first request of a session, and the session's end right after it.
     ProposeAndEnd(Request),
+    /// Gives the core decided commands from the spilled log, from this slot on.
+    Relearn(Slot, Vec<Command>),
 }
 
 impl From<Input> for Action {

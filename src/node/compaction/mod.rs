@@ -393,30 +393,6 @@ impl Compaction {
     pub(super) fn first_served(&self, replica: &Replica) -> Slot {
         self.spill.first_served(replica)
     }
-
-    /// Reads the commands for a catch-up request, if only the spilled log has the slot `from`.
-    pub(super) fn read_spilled(
-        &mut self,
-        from: Slot,
-        replica: &Replica,
-        archive: &Archive,
-    ) -> Result<Option<Vec<Command>>, ArchiveError> {
-        let trimmed = replica.state().trimmed();
-        // Above this range, the core answers from the write-ahead log. Below it, the core reports
-        // its trim point, so that the peer fetches a snapshot.
-        if !(self.first_served(replica)..trimmed).contains(&from) {
-            return Ok(None);
-        }
-        let mut commands = archive.read_spilled(from)?;
-        // A file is damaged or missing. Below the newest snapshot, the peer fetches that instead.
-        // But the snapshot is of no use without the slots after it, so a gap there needs a new one.
-        if commands.is_empty() && from >= self.snapshot_slot() {
-            self.on_gap_below(replica.state());
-        }
-        // The core continues with the write-ahead log, and would end its chunk at a repeated slot.
-        commands.truncate(trimmed.since(from) as usize);
-        Ok(Some(commands))
-    }
 }
 
 /// Cut history.

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use super::Compaction;
 use crate::node::recovery::StoredFiles;
 use crate::paxos::{AcceptorState, Command, Config, Replica, Slot};
-use crate::rsm::{ArchiveError, ArchiveStore, Executor, SnapshotToken, StateMachine};
+use crate::rsm::{Archive, ArchiveError, ArchiveStore, Executor, SnapshotToken, StateMachine};
 
 /// The number of ticks between two jobs while obsolete files remain.
 const REMOVAL_PAUSE_TICKS: u64 = 100;
@@ -36,6 +36,9 @@ pub(in crate::node) struct Spill {
     older: Slot,
     /// The slot below which damaged files have left gaps.
     gaps_below: Slot,
+    /// The last slot that no intact file had. A retry would only read the damaged file again, and
+    /// repeat its warning.
+    missing: Option<Slot>,
     /// Whether no files exist. An earlier process may have left some.
     is_empty: bool,
     is_due: bool,
@@ -157,6 +160,11 @@ impl Spill {
     /// Returns the first slot from which this node can serve the whole log to a peer, and knows the
     /// members.
     pub(super) fn first_served(&self, replica: &Replica) -> Slot {
+        self.first_retained(replica).max(self.gaps_below).min(replica.state().trimmed())
+    }
+
+    /// Like [`first_served`](Spill::first_served), but damaged files may have left gaps after it.
+    fn first_retained(&self, replica: &Replica) -> Slot {
         let log = replica.state();
         // Without files, only the write-ahead log can be served. A witness never spills, but
         // `is_empty` may not show that: only a job sets it.
@@ -165,12 +173,57 @@ impl Spill {
         }
         // A trim keeps only the last configuration below it, so earlier members are unknown.
         let members_since = log.members_at(log.trimmed()).map_or(Slot(0), |(since, _)| since);
-        members_since.max(self.keep_from).max(self.gaps_below).min(log.trimmed())
+        members_since.max(self.keep_from).min(log.trimmed())
     }
 }
 
-/// Gaps below the write-ahead log.
+/// Reads, and gaps below the write-ahead log.
 impl Compaction {
+    /// Reads the commands of one file from slot `from` on, up to the write-ahead log. Returns
+    /// `None` if no intact file has that slot.
+    pub(in crate::node) fn read_spilled(
+        &mut self,
+        from: Slot,
+        replica: &Replica,
+        archive: &Archive,
+    ) -> Result<Option<Vec<Command>>, ArchiveError> {
+        if self.spill.missing == Some(from) {
+            return Ok(None);
+        }
+        let mut commands = archive.read_spilled(from)?;
+        // The core continues with the write-ahead log, and would end its chunk at a repeated slot.
+        commands.truncate(replica.state().trimmed().since(from) as usize);
+        if commands.is_empty() {
+            self.spill.missing = Some(from);
+            return Ok(None);
+        }
+        Ok(Some(commands))
+    }
+
+    /// Reads the commands for a catch-up request, if only the spilled log has the slot `from`.
+    /// Intact files are served despite a gap, because they may close a gap of the peer's.
+    pub(in crate::node) fn serve_spilled(
+        &mut self,
+        from: Slot,
+        replica: &Replica,
+        archive: &Archive,
+    ) -> Result<Option<Vec<Command>>, ArchiveError> {
+        // The core serves no slot that it has yet to learn again.
+        let end = replica.state().trimmed().min(replica.decided());
+        // Outside this range, the core answers from the write-ahead log, or it reports its trim
+        // point, so that the peer fetches a snapshot.
+        if !(self.spill.first_retained(replica)..end).contains(&from) {
+            return Ok(None);
+        }
+        let commands = self.read_spilled(from, replica, archive)?;
+        // A file is damaged or missing. Below the newest snapshot, the peer fetches that instead.
+        // But the snapshot is of no use without the slots after it, so a gap there needs a new one.
+        if commands.is_none() && from >= self.snapshot_slot() {
+            self.on_gap_below(replica.state());
+        }
+        Ok(commands)
+    }
+
     /// Records that the files have lost some slot below the start of this log.
     pub(in crate::node) fn on_gap_below(&mut self, log: &AcceptorState) {
         self.spill.gaps_below = log.trimmed();

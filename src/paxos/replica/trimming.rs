@@ -34,7 +34,7 @@ use crate::paxos::ballot::{Incarnation, NodeId, Slot};
 use crate::paxos::command::Command;
 use crate::paxos::config::Config;
 use crate::paxos::durable::Effects;
-use crate::paxos::message::{Holds, HoldsAmong};
+use crate::paxos::message::{CatchUp, Holds, HoldsAmong};
 use crate::paxos::stores::voting::Admission;
 
 /// How long a node that needs a snapshot refrains from leading, in election timeouts. After that
@@ -120,6 +120,19 @@ impl Replica {
         }
     }
 
+    /// Learns trimmed commands from slot `first` on, which this node has read from its own files.
+    pub(crate) fn relearn(&mut self, first: Slot, commands: Vec<Command>) -> Effects {
+        // The chunk claims no further slots and no trim, so this node never becomes its own source.
+        let chunk = CatchUp { first, commands, decided: Slot(0), trimmed: Slot(0) };
+        let mut fx = Effects::of_step(self.config.node, self.steps);
+        self.steps += 1;
+        // A replica without a state can apply nothing, and waits for a snapshot.
+        if !self.is_stopped() && !self.lacks_state() {
+            self.on_catch_up(self.config.node, chunk, &mut fx);
+        }
+        fx
+    }
+
     /// Discards this node's state hashes, because a peer's snapshot has replaced its state.
     pub fn on_state_replaced(&mut self) {
         self.dropping.lacks_state = false;
@@ -157,9 +170,8 @@ impl Replica {
     /// Supplies trimmed commands from slot `first` on, for the peer's next catch-up request.
     pub(crate) fn serve_trimmed(&mut self, peer: NodeId, first: Slot, commands: Vec<Command>) {
         // An empty list would hide the trim point, and the peer would never ask for a snapshot.
-        if !commands.is_empty() {
-            self.learner.loaded.insert(peer, (first, commands));
-        }
+        assert!(!commands.is_empty(), "a file has the requested slot");
+        self.learner.loaded.insert(peer, (first, commands));
     }
 
     /// Replaces the log below `below` with a peer's snapshot, which is held here or by a quorum.

@@ -165,9 +165,7 @@ impl World {
                 it.trimmed() > slot || (it.mark() > slot && it.vote(slot).is_some())
             };
             let mut left = present.seats.iter().map(|member| member.id).filter(|node| is_on(node));
-            left.any(|node| {
-                self.disk(node).inspect(holds) && !self.lost_slots(node).contains(&slot)
-            })
+            left.any(|node| self.disk(node).inspect(holds) && !self.has_lost_slot(node, slot))
         })
     }
 

@@ -81,8 +81,11 @@ impl World {
         let decided = survivors.iter().map(|node| self.disk(*node).inspect(decided)).max();
         // A survivor that has dropped its state for a transfer must get one from the others.
         let is_fetching = |node: &NodeId| self.lacks_files(*node) && !self.is_repairing(*node);
-        let has_quorum =
-            self.able_voters().len() >= self.quorum() || survivors.iter().any(is_fetching);
+        // The others must be able to repair one damaged survivor, unless one of them is a witness.
+        let has_witness = survivors.iter().any(|node| self.scenario.is_witness(*node));
+        let is_repairable = !has_witness && survivors.iter().any(|node| self.is_repairing(*node));
+        let able = self.able_voters().len() + usize::from(is_repairable);
+        let has_quorum = able >= self.quorum() || survivors.iter().any(is_fetching);
         has_quorum && self.is_held_below(decided.unwrap_or_default())
     }
 }

@@ -122,14 +122,21 @@ impl World {
         }
     }
 
-    /// The trimmed slots that a running node has lost with a damaged file, and still lacks.
-    pub(crate) fn lost_slots(&self, node: NodeId) -> Range<Slot> {
+    /// The trimmed slots that a running node has yet to learn again, because of a damaged file.
+    fn slots_to_repair(&self, node: NodeId) -> Range<Slot> {
         let replica = self.machines[usize::from(node.0)].node.as_ref().map(|it| it.replica());
         replica.map_or(Slot(0)..Slot(0), |it| it.decided()..it.state().trimmed())
     }
 
     pub(crate) fn is_repairing(&self, node: NodeId) -> bool {
-        !self.lost_slots(node).is_empty()
+        !self.slots_to_repair(node).is_empty()
+    }
+
+    /// Whether a running node has lost a trimmed slot, so that only a peer can supply it.
+    pub(crate) fn has_lost_slot(&self, node: NodeId, slot: Slot) -> bool {
+        let archive = &self.machines[usize::from(node.0)].archive;
+        self.slots_to_repair(node).contains(&slot)
+            && !archive.read_spilled(slot).is_ok_and(|commands| !commands.is_empty())
     }
 
     /// Whether one of these faults has cost a node its state, so that it counts as failed until the

@@ -1,5 +1,7 @@
 //! Tests nodes whose snapshots exceed the size limit of the log, so that they spill.
 
+use std::ops::Range;
+
 use fastrand::Rng;
 
 use crate::paxos::{AcceptorState, NodeId, Slot};
@@ -141,6 +143,77 @@ fn a_damaged_spilled_file_does_not_stall_a_bare_majority() {
         world.restart(AWAY);
         decide(&mut world, 10);
     }
+}
+
+/// Returns the slots of each spilled file that a start of this node replays.
+fn replayed_files(world: &mut World, node: NodeId) -> Vec<Range<Slot>> {
+    let (newest, trimmed) = extents(world, node);
+    let paths = world.machine(node).archive.paths(".log");
+    let slot = |path: &String| path.trim_matches(|it: char| !it.is_ascii_digit()).parse();
+    let slots = paths.iter().map(|path| Slot(slot(path).expect("the slot of a file")));
+    let firsts: Vec<Slot> = slots.filter(|slot| (newest..trimmed).contains(slot)).collect();
+    let ends = firsts.iter().skip(1).chain([&trimmed]);
+    firsts.iter().zip(ends).map(|(first, end)| *first..*end).collect()
+}
+
+/// Starts a node whose spilled file with these slots is damaged.
+fn restart_with_gap(world: &mut World, node: NodeId, gap: &Range<Slot>) {
+    let path = format!("snapshots/{:020}.log", gap.start.0);
+    world.machine(node).archive.damage(&path, &mut Rng::with_seed(0));
+    world.file_faults.has_damage = true;
+    world.restart(node);
+    assert!(world.is_repairing(node));
+}
+
+/// Checks that some worlds go on deciding after `damage`, which skips those with unsuitable files.
+fn assert_progress_after(damage: impl Fn(World) -> Option<World>) {
+    let damaged = worlds_of(3).take(200).filter_map(damage).take(count(3, 10));
+    let decided = damaged.map(|mut world| decide(&mut world, 10));
+    assert_eq!(decided.count(), count(3, 10), "too few worlds have suitable files");
+}
+
+/// Fails if a member ignores its spilled files after a damaged one. The only other member that
+/// runs has the damaged slots, but not all later ones.
+#[test]
+fn a_repair_continues_with_the_files_after_the_gap() {
+    const DAMAGED: NodeId = NodeId(0);
+    assert_progress_after(|mut world| {
+        decide(&mut world, 100);
+        world.crash_for(AWAY, "stays away", u64::MAX / 2);
+        decide(&mut world, 10);
+        world.crash_for(NodeId(1), "stays dead", u64::MAX / 2);
+        world.crash_for(DAMAGED, "restarts", u64::MAX / 2);
+        let gap = replayed_files(&mut world, DAMAGED).into_iter().next()?;
+        let (known, end) = world.disk(AWAY).inspect(|log| (log.known(), log.end()));
+        if known < gap.end || extents(&mut world, DAMAGED).1 <= end {
+            return None;
+        }
+        restart_with_gap(&mut world, DAMAGED, &gap);
+        world.restart(AWAY);
+        Some(world)
+    });
+}
+
+/// Fails if a member with a gap does not serve the files before it, so that two members with
+/// different gaps wait for each other.
+#[test]
+fn members_with_different_gaps_repair_each_other() {
+    const EARLY: NodeId = NodeId(0);
+    const LATE: NodeId = NodeId(1);
+    assert_progress_after(|mut world| {
+        decide(&mut world, 100);
+        world.members().for_each(|node| world.crash_for(node, "stays away", u64::MAX / 2));
+        let of_late = replayed_files(&mut world, LATE);
+        let (first, late_gap) = (of_late.first()?.start, of_late.last()?);
+        let mut of_early = replayed_files(&mut world, EARLY).into_iter();
+        let early_gap = of_early.find(|file| first <= file.start && file.end <= late_gap.start)?;
+        if world.disk(EARLY).inspect(AcceptorState::known) < late_gap.end {
+            return None;
+        }
+        restart_with_gap(&mut world, EARLY, &early_gap);
+        restart_with_gap(&mut world, LATE, late_gap);
+        Some(world)
+    });
 }
 
 /// Fails if a member without peers needs its only snapshot, although it has spilled all slots.
