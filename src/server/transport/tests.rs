@@ -1,5 +1,6 @@
 //! Tests connections between nodes over real sockets: order, ends, limits, and unknown callers.
 
+mod cluster_id;
 mod releases;
 
 use std::future::pending;
