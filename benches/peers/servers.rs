@@ -15,7 +15,8 @@ use super::throttle::Throttle;
 
 /// Creates a folder for the stores of all servers, in `INDELIBLE_BENCH_DIR` or in `target`.
 pub(crate) fn folder() -> Outcome<tempfile::TempDir> {
-    let folder = std::env::var_os("INDELIBLE_BENCH_DIR").map_or("target".into(), PathBuf::from);
+    let target = || PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
+    let folder = std::env::var_os("INDELIBLE_BENCH_DIR").map_or_else(target, PathBuf::from);
     Ok(tempfile::Builder::new().prefix("peers").tempdir_in(folder)?)
 }
 
