@@ -184,7 +184,8 @@ fn a_repair_continues_with_the_files_after_the_gap() {
         world.crash_for(NodeId(1), "stays dead", u64::MAX / 2);
         world.crash_for(DAMAGED, "restarts", u64::MAX / 2);
         let gap = replayed_files(&mut world, DAMAGED).into_iter().next()?;
-        let (known, end) = world.disk(AWAY).inspect(|log| (log.known(), log.end()));
+        let known = world.disk(AWAY).inspect(AcceptorState::known);
+        let end = world.disk(AWAY).inspect(AcceptorState::end);
         if known < gap.end || extents(&mut world, DAMAGED).1 <= end {
             return None;
         }
@@ -204,7 +205,8 @@ fn members_with_different_gaps_repair_each_other() {
         decide(&mut world, 100);
         world.members().for_each(|node| world.crash_for(node, "stays away", u64::MAX / 2));
         let of_late = replayed_files(&mut world, LATE);
-        let (first, late_gap) = (of_late.first()?.start, of_late.last()?);
+        let first = of_late.first()?.start;
+        let late_gap = of_late.last()?;
         let mut of_early = replayed_files(&mut world, EARLY).into_iter();
         let early_gap = of_early.find(|file| first <= file.start && file.end <= late_gap.start)?;
         if world.disk(EARLY).inspect(AcceptorState::known) < late_gap.end {
