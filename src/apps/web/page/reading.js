@@ -6,10 +6,6 @@ import { dismiss, notify } from "./status.js";
 import { browser } from "./storage.js";
 import { counted } from "./texts.js";
 
-/** The time after the first lines during which further ones do not move the page from the place at
- * which it has opened. The first lines come in parts. */
-const OPENING = 3000;
-
 /** The time within which the first lines usually come. */
 const FIRST_LINES = 300;
 
@@ -44,6 +40,8 @@ export class Reading {
     this.log.begins = 0;
     /** The gateway has sent all new lines below `end`; there are none in `quiet..end`. */
     this.end = this.quiet = null;
+    /** The end of the log when the page connected. The lines below it come in several messages. */
+    this.backlogEnd = null;
     this.seen = seen;
     /** The number of lines that came while the reader did not look, and the newest of them. */
     this.count = 0;
@@ -91,11 +89,20 @@ export class Reading {
     return isShown && this.isLive() && this.log.isAtEnd();
   }
 
-  /** Handles the new lines in `first..next`. Those of `reader` do not count as unread. */
+  /** Handles the end of the backlog. The first one holds, so lines during a reconnect are new. */
+  onBacklog(end) {
+    this.backlogEnd ??= end;
+  }
+
+  /** Handles the lines in `first..next`. Neither the backlog nor those of `reader` are counted. */
   onLines(first, next, news, reader) {
+    // A gateway of an earlier release does not send the end of the backlog.
+    this.onBacklog(next);
     const [lines, isFirst] = [this.visible(news), this.end === null];
-    const unseen = this.isFollowing() || isFirst ? [] : lines.filter(it => it.name !== reader);
-    this.on.unread(lines.filter(it => it.slot >= this.seen && it.name !== reader));
+    const ofOthers = lines.filter(it => it.name !== reader);
+    const unseen = this.isFollowing() ? [] : ofOthers.filter(it => it.slot >= this.backlogEnd);
+    const leavesBacklog = this.end <= this.backlogEnd && next > this.backlogEnd;
+    this.on.unread(ofOthers.filter(it => it.slot >= this.seen));
     if (isFirst || first > this.end) {
       // More lines came than anybody could read: the log begins anew, unless somebody reads it.
       if (this.isLive() && this.log.isAtEnd()) this.log.restart(null);
@@ -107,9 +114,12 @@ export class Reading {
     this.log.add(first, next, lines, isLive);
     if (isFirst) {
       this.open(first);
-    } else if (this.opening) {
-      if (!this.target) this.arrive(this.opening);
-    } else if (unseen.length) {
+    } else if (this.opening && !this.target && lines[0]?.slot < this.backlogEnd) {
+      // The next part of the backlog must not move the page from the place at which it has opened.
+      this.arrive(this.opening);
+    }
+    if (leavesBacklog && !this.target) this.dropMarkerOfReadBacklog();
+    if (unseen.length) {
       if (this.count === 0) this.log.mark(unseen[0].slot);
       this.count += unseen.length;
       this.unseen = [...this.unseen, ...unseen].slice(-UNSEEN);
@@ -124,10 +134,12 @@ export class Reading {
     this.opening = { slot: slot ?? Infinity, isLink: linked() !== null };
     if (this.opening.isLink || (slot !== null && slot < first)) this.go(this.opening);
     else this.arrive(this.opening);
-    setTimeout(() => {
-      this.opening = null;
-      if (!this.target && !$("lines").querySelector(".unread")) this.log.mark(null);
-    }, OPENING);
+  }
+
+  /** Removes the unread marker of the opening, unless the backlog has an unread line. */
+  dropMarkerOfReadBacklog() {
+    const marked = $("lines").querySelector("li:has(.unread)");
+    if (!marked || Number(marked.id) >= this.backlogEnd) this.log.mark(null);
   }
 
   goToLine(slot) {

@@ -136,6 +136,7 @@ const on = {
     sendDue();
     reading.askIfEmpty();
   },
+  backlog: end => reading.onBacklog(end),
   lines([first, next, lines]) {
     adoptLog();
     reading.onLines(first, next, session.onLines(first, next, lines), entry.you.name);

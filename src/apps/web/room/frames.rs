@@ -157,6 +157,8 @@ pub(super) enum ToPage {
     /// The identity of the person: after `hello`, `name` and `moderate`, and when it changes.
     /// A page without a secret gets a refused name as `sorry` instead.
     You(You),
+    /// The end of the log, to a page without lines, ahead of `lines`. Lines from there on are new.
+    Backlog(u64),
     /// All visible lines in a range of slots: its start, its exclusive end, and the lines.
     Lines(u64, u64, Vec<Line>),
     /// Retention has cut the history before this slot. The page removes those lines, and says so.

@@ -204,6 +204,11 @@ impl AdmittedPage<'_> {
         // A page of an earlier release expects a fixed number of lines.
         let bytes_max = if visitor.key.is_some() { FIRST_BYTES_MAX } else { usize::MAX };
         let hides = hub.lines.hides();
+        if hello.next.is_none() {
+            // The cache lags while the gateway starts, and the nodes' status lags afterwards.
+            let end = hub.lines.end().await.max(hub.nodes.end().await.0);
+            out.send(&ToPage::Backlog(end)).await;
+        }
         tokio::select! {
             () = hub.lines.send((hello.next, bytes_max), hides, out) => {}
             Some(()) = self.send_earlier_hides(out) => {}

@@ -18,6 +18,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test("web::gateway::a_poll_of_the_room_takes_latecomers", polls),
         test("web::gateway::history_and_search_count_lines", history),
         test("web::gateway::a_page_learns_where_the_history_begins", cut_history),
+        test("web::gateway::a_page_learns_where_the_backlog_ends", backlog),
     ]
 }
 
@@ -240,6 +241,26 @@ async fn cut_history() -> Result<(), Failed> {
             assert_eq!(tab.call(json!({ "older": first }), "older").await?, json!([0, first, []]));
             assert_eq!(tab.call(json!({ "newer": 0 }), "newer").await?[2][0][2], "three");
         }
+    }
+    Ok(())
+}
+
+/// Fails if the backlog leaves out an old line or includes a new one, at a gateway that has
+/// followed the log or at one that has just started.
+async fn backlog() -> Result<(), Failed> {
+    for shape in [Cluster::with_all_services, |chat| chat] {
+        let cluster = running(shape).await?;
+        let early = Web::of(&[&cluster], "")?;
+        let mut watcher = early.tab(json!({})).await?;
+        cluster.send("old\n")?;
+        let old = watcher.lines_until("old").await?[0][0].as_u64();
+        let mut ends = Vec::new();
+        for web in [&early, &Web::of(&[&cluster], "")?] {
+            ends.push(web.tab(json!({})).await?.next("backlog").await?.as_u64());
+        }
+        cluster.send("new\n")?;
+        let new = watcher.lines_until("new").await?[0][0].as_u64();
+        assert!(ends.iter().all(|end| old < *end && *end <= new), "{old:?} {ends:?} {new:?}");
     }
     Ok(())
 }

@@ -29,6 +29,7 @@ mod projector;
 mod proxies;
 mod secrets;
 mod sign_out;
+mod unread;
 
 use person::Person;
 
@@ -54,6 +55,7 @@ pub(crate) fn tests() -> Vec<Trial> {
             checkers::NEEDS,
             daily::lesson,
         ),
+        test_if("web::pages::a_hidden_tab_counts_each_new_line", NEEDS, unread::counted),
         test_if("web::pages::a_moderator_undoes_a_flood", NEEDS, moderation::flood),
         test_if(
             "web::pages::a_vote_and_a_block_outlast_a_sign_out",
