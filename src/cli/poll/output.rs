@@ -100,7 +100,8 @@ pub(super) fn refusal_line(refusal: Refusal) -> &'static str {
         Refusal::LongQuestion => "the question is longer than 1024 bytes",
         Refusal::LongTime => "--for may be 30 days at most",
         Refusal::TooManyPolls => {
-            "256 polls wait for the first open one: close that with `indelible poll close ID`"
+            "at least 256 polls wait for the first open one: close that with \
+             `indelible poll close ID`"
         }
     }
 }

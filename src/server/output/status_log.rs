@@ -42,6 +42,7 @@ impl StatusLog {
             );
         }
         self.log_tenure(replica);
+        self.log_repeated_transfers(node.repeated_transfers());
         self.log_transfer(node);
         let version = node.executor().version();
         if std::mem::replace(&mut self.version, version) < version && version > FIRST_VERSION {
@@ -93,18 +94,22 @@ impl StatusLog {
         }
     }
 
-    /// Logs that a snapshot transfer from another node begins or ends.
-    fn log_transfer(&mut self, node: &ServerNode) {
-        if self.repeated_transfers < node.repeated_transfers() {
-            self.repeated_transfers = node.repeated_transfers();
+    /// Warns when the number of snapshot transfers that had to be repeated has grown.
+    fn log_repeated_transfers(&mut self, count: u64) {
+        if self.repeated_transfers < count {
+            self.repeated_transfers = count;
             tracing::warn!(
                 target: LOG_TARGET,
-                count = self.repeated_transfers,
+                count,
                 "this node needs another snapshot: the sender has trimmed the slots after the last \
                  one before this node could use it. If this repeats, raise --log-bytes on all \
                  members, upgrade a sender of 0.4.0 or earlier, or write less"
             );
         }
+    }
+
+    /// Logs that a snapshot transfer from another node begins or ends.
+    fn log_transfer(&mut self, node: &ServerNode) {
         let source = node.transfer().map(|transfer| transfer.from);
         if source == self.transfer {
             return;
@@ -150,5 +155,31 @@ pub(crate) fn log_difference(difference: &Difference) {
              answers may be wrong. It should stop by itself. If its program differs from this \
              one, the service may have changed without a new version"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a repeated transfer gets no warning, or one at each turn of the event loop.
+    #[test]
+    fn each_repeated_transfer_gets_one_warning() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let subscriber = tracing_subscriber::fmt()
+            .with_max_level(tracing::Level::WARN)
+            .with_ansi(false)
+            .with_writer(file.reopen().expect("opens"))
+            .finish();
+        let mut log = StatusLog::default();
+        tracing::subscriber::with_default(subscriber, || {
+            for count in [0, 1, 1, 2, 2] {
+                log.log_repeated_transfers(count);
+            }
+        });
+        let text = std::fs::read_to_string(file.path()).expect("readable");
+        let warnings = text.lines().filter(|line| line.contains("needs another snapshot"));
+        let counts: Vec<_> = warnings.filter_map(|line| line.rsplit(' ').next()).collect();
+        assert_eq!(counts, ["count=1", "count=2"]);
     }
 }
