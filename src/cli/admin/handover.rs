@@ -1,6 +1,8 @@
 //! `indelible handover`: leadership transfer.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
 
 use crate::cli::common::exit::Failure;
 use crate::cli::common::remote::RemoteArgs;
@@ -9,8 +11,13 @@ use crate::cli::node::member;
 use crate::client::Probe;
 use crate::client::admin::{self, wait_for_leader};
 use crate::cluster::Cluster;
+use crate::node::Obstacle;
+use crate::paxos::NodeId;
 use crate::tools::blocking::Blocking;
 use crate::wire::client::NodeStatus;
+
+/// The delay before the leader is asked again.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Transfer the leadership to another member.
 ///
@@ -52,13 +59,33 @@ async fn transfer_leadership(cluster: &Cluster, to: Option<u16>) -> Result<Strin
     if to == Some(before.node) {
         return Ok(format!("{} already", describe_leader(&mut leader, &before).await));
     }
-    let start = Instant::now();
-    let outcome = leader.hand_over(to).await.map_err(unanswered::by_link)?;
-    outcome.map_err(|why| unanswered::by_reason(&why))?;
+    let start = request_transfer(&mut leader, to, cluster.election).await?;
     let (mut leader, after) =
         wait_for_leader(cluster, before.ballot).await.ok_or_else(no_leader)?;
     let took = start.elapsed().as_millis();
     Ok(format!("{}, after {took} ms", describe_leader(&mut leader, &after).await))
+}
+
+/// Asks the leader for the transfer, and returns the time of the request that has succeeded.
+///
+/// After an election or a member's start, that member counts as silent until it has echoed a
+/// heartbeat. A refusal that names a silent member is therefore final only after `timeout`.
+async fn request_transfer(
+    leader: &mut Probe,
+    to: Option<NodeId>,
+    timeout: Duration,
+) -> Result<Instant, Failure> {
+    let until = Instant::now() + timeout;
+    loop {
+        let start = Instant::now();
+        let Err(why) = leader.hand_over(to).await.map_err(unanswered::by_link)? else {
+            return Ok(start);
+        };
+        if start >= until || !why.contains(&Obstacle::Silent.to_string()) {
+            return Err(unanswered::by_reason(&why));
+        }
+        sleep(RETRY_DELAY).await;
+    }
 }
 
 /// Formats the leader's id and view for output.

@@ -28,6 +28,7 @@ use crate::paxos::{Change, Incarnation, MemberEntry, Members, NodeId, Slot};
 use crate::server::Shared;
 use crate::storage::wal::cluster_id::StoredId;
 use crate::storage::wal::{self, ClusterFacts, Identity, Store};
+use crate::wire::reason::Reason;
 
 const LOG_TARGET: &str = "indelible::server::joining";
 
@@ -86,7 +87,8 @@ struct Answer {
 ///
 /// # Errors
 ///
-/// If the leader refuses, or if none answers within `timeout`.
+/// If the leader refuses, or if none answers within `timeout`. A refusal because members do not
+/// answer is final after one election timeout.
 pub async fn change_members(
     cluster: &Cluster,
     change: &Change,
@@ -96,6 +98,7 @@ pub async fn change_members(
     let _identity = ClusterIdentity::of(cluster);
     let until = Instant::now() + timeout;
     let mut pause = RETRY_DELAY.0;
+    let mut silent_since = None;
     loop {
         let error = match query_members(cluster).await {
             Ok(answer) if is_in_effect(&answer.members, change) => {
@@ -104,6 +107,15 @@ pub async fn change_members(
             Ok(mut answer) if answer.probe.led() => {
                 match answer.probe.change(answer.members.number, change.clone()).await {
                     Ok(Ok(made)) => return Ok(made),
+                    // After an election or a member's start, that member counts as silent until it
+                    // has echoed a heartbeat.
+                    Ok(Err(no)) if names_silent_members(&no.why) => {
+                        let since = silent_since.get_or_insert_with(Instant::now);
+                        if since.elapsed() >= cluster.election {
+                            return Err(ChangeError::Refused(no.why));
+                        }
+                        ChangeError::Refused(no.why)
+                    }
                     Ok(Err(no)) if !no.passes => return Err(ChangeError::Refused(no.why)),
                     Ok(Err(no)) => ChangeError::Refused(no.why),
                     Err(error) => ChangeError::NoAnswer(error.to_string()),
@@ -121,6 +133,10 @@ pub async fn change_members(
         sleep(pause).await;
         pause = (pause * 2).min(RETRY_DELAY.1);
     }
+}
+
+fn names_silent_members(refusal: &str) -> bool {
+    matches!(Reason::parse(refusal), Some(Reason::MemberSilent | Reason::MembersSilent))
 }
 
 /// Whether `change` is already in effect in these members.

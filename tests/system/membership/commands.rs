@@ -4,19 +4,22 @@
 use std::fs;
 use std::time::Duration;
 
-use indelible::paxos::NodeId;
+use indelible::cluster::Cluster;
+use indelible::paxos::{Change, NodeId};
+use indelible::server::change_members;
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 use tokio::time::sleep;
 
 use crate::support::exit::{CONFIG, UNAVAILABLE, USAGE};
 use crate::support::history::PACE;
-use crate::support::{Run, TestCluster, test, until};
+use crate::support::{Run, TIMEOUT, TestCluster, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("membership::commands::a_leader_is_removed_by_command", remove_leader),
         test("membership::commands::a_node_joins_by_command_and_goes_on", join),
+        test("membership::commands::a_starting_member_is_waited_for", starting_member),
         test("membership::commands::what_cannot_be_removed_stays", refusals),
     ]
 }
@@ -144,5 +147,42 @@ async fn refusals() -> Result<(), Failed> {
     cluster.up().await?;
     let table = output(&cluster, "members").await?;
     assert!(table.ends_with("the members have never changed"), "{table}");
+    Ok(())
+}
+
+/// Fails if a leadership transfer or a removal is refused at once, because a member that it needs
+/// has not echoed a heartbeat yet.
+async fn starting_member() -> Result<(), Failed> {
+    let mut cluster = TestCluster::running(3, &PACE).await?;
+    // Only the commands get this timeout, so that even a slow start is in time.
+    let patient = Cluster { election: TIMEOUT, ..cluster.cluster().clone() };
+    fs::write(cluster.path("patient.toml"), patient.to_toml())?;
+    let restart_soon = async |cluster: &mut TestCluster, node| {
+        sleep(Duration::from_millis(500)).await;
+        cluster.start(node)
+    };
+
+    let NodeId(leader) = cluster.wait_for_leader().await?;
+    let successor = NodeId((leader + 1) % 3);
+    cluster.kill(successor);
+    let line = format!("handover --to {}", successor.0);
+    until("the leader has noticed the kill", async || {
+        Ok(refused(&cluster, &line, UNAVAILABLE).await?.ends_with("does not answer"))
+    })
+    .await?;
+    let mut handover = cluster.offline(&format!("{line} -f patient.toml"));
+    let (handed, started) =
+        tokio::join!(handover.run_async(), restart_soon(&mut cluster, successor));
+    started?;
+    handed?.success()?;
+
+    let NodeId(leader) = cluster.wait_for_leader().await?;
+    let [needed, removed] = [1, 2].map(|step| NodeId((leader + step) % 3));
+    cluster.kill(needed);
+    let change = Change::Remove(removed);
+    let removal = change_members(&patient, &change, TIMEOUT);
+    let (changed, started) = tokio::join!(removal, restart_soon(&mut cluster, needed));
+    started?;
+    assert!(changed?.1.has_removed(removed));
     Ok(())
 }
