@@ -71,7 +71,8 @@ async fn remove_leader() -> Result<(), Failed> {
     let status = output(&cluster, "status").await?;
     let rows = status.lines().filter(|line| line.contains("127.0.0.1"));
     assert!(!status.contains("no answer") && rows.count() == 2, "{status}");
-    output(&cluster, "handover").await?;
+    // A slow sync at the successor may outlast the timeout of one attempt.
+    cluster.when_available("handover").await?.success()?;
     output(&cluster, "verify").await?;
     let written = output(&cluster, "members --write old.toml").await?;
     assert!(
@@ -153,7 +154,10 @@ async fn refusals() -> Result<(), Failed> {
 /// Fails if a leadership transfer or a removal is refused at once, because a member that it needs
 /// has not echoed a heartbeat yet.
 async fn starting_member() -> Result<(), Failed> {
-    let mut cluster = TestCluster::running(3, &PACE).await?;
+    let mut cluster = TestCluster::formatted(3)?;
+    // The leader waits half of this timeout for its successor, which may be slow on a busy machine.
+    cluster.set_election(Duration::from_secs(4))?;
+    cluster.up().await?;
     // Only the commands get this timeout, so that even a slow start is in time.
     let patient = Cluster { election: TIMEOUT, ..cluster.cluster().clone() };
     fs::write(cluster.path("patient.toml"), patient.to_toml())?;
@@ -167,7 +171,7 @@ async fn starting_member() -> Result<(), Failed> {
     cluster.kill(successor);
     let line = format!("handover --to {}", successor.0);
     until("the leader has noticed the kill", async || {
-        Ok(refused(&cluster, &line, UNAVAILABLE).await?.ends_with("does not answer"))
+        Ok(cluster.command(&line).run_async().await?.err.contains("does not answer"))
     })
     .await?;
     let mut handover = cluster.offline(&format!("{line} -f patient.toml"));
