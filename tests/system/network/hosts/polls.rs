@@ -80,6 +80,9 @@ struct PollCluster {
     cluster: TestCluster,
     places: Vec<Place>,
     hosts: Hosts,
+    /// The length of each member's log after the setup. A member that starts before the others
+    /// logs a suspension, which is not the one that a test waits for.
+    log_starts: [usize; MEMBERS as usize],
     opened: u64,
     is_over: bool,
 }
@@ -98,8 +101,16 @@ impl PollCluster {
         cluster.up_led_by_first().await?;
         let roles = wait_for_primary_and_backup(&poll_client(&cluster)).await?;
         assert_eq!(roles, Roles::new(1, PRIMARY, &[BACKUP]));
-        let mut scene =
-            PollCluster { voters: Vec::new(), cluster, places, hosts, opened: 0, is_over: false };
+        let log_starts = [PRIMARY, BACKUP, WITNESS].map(|node| cluster.log(NodeId(node)).len());
+        let mut scene = PollCluster {
+            voters: Vec::new(),
+            cluster,
+            places,
+            hosts,
+            log_starts,
+            opened: 0,
+            is_over: false,
+        };
         for (at, answer) in ["yes", "no", answer].into_iter().enumerate() {
             let voter = scene.voter(at, answer)?;
             scene.voters.push(voter);
@@ -161,8 +172,14 @@ impl PollCluster {
         Ok(())
     }
 
+    /// Returns what a member has logged since the setup.
+    fn log(&self, node: u16) -> String {
+        self.cluster.log(NodeId(node)).split_off(self.log_starts[usize::from(node)])
+    }
+
     async fn logged(&self, node: u16, text: &str) -> Result<(), Failed> {
-        self.cluster.wait_for_log(NodeId(node), text).await
+        until(&format!("node {node} logs {text:?}"), async || Ok(self.log(node).contains(text)))
+            .await
     }
 
     /// Returns the roles of the members according to `poll status`. `-` stands for no answer.
@@ -237,8 +254,6 @@ async fn link(data: PathBuf) -> Result<(), Failed> {
     let mut scene = PollCluster::set(&data, "random").await?;
     let stream = scene.stream();
     let pair = [PRIMARY, BACKUP];
-    // A primary is suspended at its start if the others start late.
-    let before = scene.cluster.log(NodeId(PRIMARY)).len();
     scene.hosts.cut(|from, to| pair.contains(&from) && pair.contains(&to))?;
     let alone = Roles::new(1, PRIMARY, &[]);
     scene.announced(&alone).await?;
@@ -252,8 +267,7 @@ async fn link(data: PathBuf) -> Result<(), Failed> {
     scene.logged(BACKUP, "no longer suspended").await?;
     scene.shows(["primary", "backup", "witness"]).await?;
     scene.check_announced(&[roles.clone(), alone, roles.clone()])?;
-    let log = scene.cluster.log(NodeId(PRIMARY));
-    assert!(!log[before..].contains("suspended"), "the primary has a quorum");
+    assert!(!scene.log(PRIMARY).contains("suspended: no quorum"), "the primary has a quorum");
     scene.finish(stream, &roles, "link").await
 }
 
@@ -265,7 +279,7 @@ async fn primary(data: PathBuf) -> Result<(), Failed> {
     let stream = scene.stream();
     stream.more(1).await?;
     // With an id, the primary's answer alone does not confirm the cluster. `status` still shows it.
-    scene.logged(PRIMARY, "the id of this cluster is").await?;
+    scene.cluster.wait_for_log(NodeId(PRIMARY), "the id of this cluster is").await?;
     scene.cut_off(&[PRIMARY])?;
     let alone = Roles::new(2, BACKUP, &[]);
     scene.announced(&alone).await?;
