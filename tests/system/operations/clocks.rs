@@ -105,9 +105,10 @@ async fn one_wrong() -> Result<(), Failed> {
     let cluster = &leaping.cluster;
     leaping.set_ahead(true)?;
     let _voter = silent_voter(cluster).await?;
-    leaping
-        .reports("the clock of node 0 is 365 days ahead of the majority", "clock_offset")
-        .await?;
+    // The node warns once. Until it has heard both peers, it names one of them, not the majority.
+    leaping.reports("the clock of node 0 is 365 days ahead of", "clock_offset").await?;
+    let is_outvoted = async || Ok(output(cluster, "status")?.contains("ahead of the majority"));
+    until("status names the majority", is_outvoted).await?;
     leaping.set_ahead(false)?;
     cluster.wait_for_log(FIRST, "the clock of node 0 agrees again").await?;
     output(cluster, "poll open Lunch? --for 1s")?;
