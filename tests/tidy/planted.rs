@@ -95,7 +95,35 @@ fn the_core_touches_nothing() {
 }
 
 #[test]
+fn a_node_and_its_executor_touch_nothing() {
+    for name in ["node/mod.rs", "rsm/executor.rs"] {
+        breaks("pure", name, "std::fs::write(path, bytes)");
+        breaks("pure", name, "std::thread::spawn(job)");
+        breaks("pure", name, "tokio::spawn(job)");
+        breaks("pure", name, "use std::io; io::stderr().write_all(bytes)");
+        breaks("pure", name, "if folder.join(name).exists() {}");
+        keeps("pure", name, "use std::io::{self, Write}; fn f() -> io::Result<()> {}");
+    }
+    breaks("pure", "services/chat.rs", "use std::io::Read;");
+    breaks("pure", "node/mod.rs", "use crate::storage::wal::{MemoryWal, Store};");
+    breaks("pure", "node/mod.rs", "use crate::storage;");
+    breaks("pure", "node/mod.rs", "crate::net::dns::lookup(name)");
+    breaks("pure", "node/free_space.rs", "Space::of(folder)");
+    keeps("pure", "node/mod.rs", "use crate::storage::{disk::space::Space, wal::MemoryWal};");
+}
+
+#[test]
+fn an_exception_covers_only_its_file_and_its_names() {
+    keeps("pure", "rsm/check.rs", "std::thread::sleep(PAUSE);");
+    breaks("pure", "rsm/check.rs", "use std::fs;");
+    breaks("pure", "rsm/check/upgrade.rs", "std::thread::sleep(PAUSE);");
+    keeps("pure", "node/storage.rs", "use crate::storage::wal::Store;");
+    breaks("pure", "node/storage.rs", "use crate::net::dns;");
+}
+
+#[test]
 fn no_order_by_chance() {
+    breaks("hash", "node/clients.rs", "use std::collections::HashMap;");
     breaks("hash", "rsm/sessions.rs", "use std::collections::HashMap;");
     breaks("hash", "paxos/learner.rs", "let x: HashSet<Slot>;");
     keeps("hash", "paxos/learner.rs", "//! No HashMap.\nlet x: BTreeSet<Slot>;");

@@ -85,6 +85,20 @@ const SERVICE_CLIENTS: [&str; 4] = [
     "services/poll/supervisor",
 ];
 
+/// The files of `node` and `rsm` that use the system, each with the names that it needs for that.
+const SYSTEM_USERS: [(&str, &[&str]); 3] = [
+    // Opens a store before its node exists. The simulator brings its own disks.
+    ("node/storage.rs", &["storage", "of", "fs", "tempfile", "exists"]),
+    // Reads the stored snapshots in `tests/fixtures`.
+    ("node/versions/snapshot_tests.rs", &["fs"]),
+    // A test for service authors, which sleeps to expose a machine that reads a clock.
+    ("rsm/check.rs", &["thread"]),
+];
+
+/// The parts of `storage` that never reach a disk, and that a node may therefore import.
+const DISKLESS_STORAGE: [&str; 4] =
+    ["storage/archive/sim", "storage/disk/space/Space", "storage/wal/MemoryWal", "storage/wal/sim"];
+
 /// The highest layer that the state machine of a service may import.
 const MACHINE_LAYER: u8 = 1;
 
@@ -110,6 +124,16 @@ impl File {
     /// Returns whether the file belongs to the replicated part of a service.
     fn is_state_machine(&self) -> bool {
         self.is_in(&["services"]) && !self.is_in(&SERVICE_CLIENTS)
+    }
+
+    /// Returns whether the simulator runs the file, so that a seed must decide all that it does.
+    fn is_deterministic(&self) -> bool {
+        self.is_in(&["paxos", "rsm", "node", "sim"]) || self.is_state_machine()
+    }
+
+    /// Returns whether [`SYSTEM_USERS`] allows the file this name.
+    fn may_use(&self, name: &str) -> bool {
+        SYSTEM_USERS.iter().any(|(file, names)| *file == self.name && names.contains(&name))
     }
 
     fn text(&self, at: usize) -> &str {
@@ -234,31 +258,57 @@ fn syncs(file: &File) -> Vec<Violation> {
 }
 
 fn clocks(file: &File) -> Vec<Violation> {
-    if !file.is_in(&["paxos", "rsm", "node", "sim"]) && !file.is_state_machine() {
+    if !file.is_deterministic() {
         return Vec::new();
     }
     file.forbid(&["Instant", "SystemTime", "UNIX_EPOCH"], "time comes as an input here", |_| true)
 }
 
-/// The core, the services and the simulator must not use IO, threads or async code.
+/// Deterministic code must not use IO, threads or async code.
 fn pure(file: &File) -> Vec<Violation> {
-    if !file.is_in(&["paxos", "sim"]) && !file.is_state_machine() {
+    if !file.is_deterministic() {
         return Vec::new();
     }
-    let why = "no IO, thread or async here";
-    let from_std = file.forbid(&["fs", "net", "thread", "process", "io"], why, |i| {
-        file.before(i, 1) == "::" && file.before(i, 2) == "std"
-    });
-    let grouped = file.forbid(&["{"], "name what is taken from std here", |i| {
-        file.before(i, 1) == "::" && file.before(i, 2) == "std"
-    });
+    let forbid = |words: &[&str], is_wrong: &dyn Fn(usize) -> bool| {
+        file.forbid(words, "no IO, thread or async here", |i| {
+            is_wrong(i) && !file.may_use(file.text(i))
+        })
+    };
+    let is_part_of = |parent, i| file.before(i, 1) == "::" && file.before(i, 2) == parent;
     let others = ["tokio", "async", "await", "rustix", "socket2", "tempfile", "uuid"];
-    let found = file.forbid(&others, why, |i| file.before(i, 1) != "::");
-    from_std.into_iter().chain(grouped).chain(found).collect()
+    let path_methods = ["exists", "try_exists", "is_dir", "is_file", "metadata", "read_dir"];
+    // Snapshots are streams, so `rsm` and `node` need the traits and the errors of `std::io`.
+    let has_streams = file.is_in(&["rsm", "node"]);
+    let found = [
+        forbid(&["fs", "net", "os", "thread", "process"], &|i| is_part_of("std", i)),
+        forbid(&["io"], &|i| is_part_of("std", i) && !has_streams),
+        forbid(&["stdin", "stdout", "stderr", "pipe"], &|_| has_streams),
+        forbid(&others, &|i| file.before(i, 1) != "::"),
+        forbid(&path_methods, &|i| file.before(i, 1) == "." && file.text(i + 1) == "("),
+        forbid(&["of"], &|i| is_part_of("Space", i)),
+        file.forbid(&["{"], "name what is taken from std here", |i| is_part_of("std", i)),
+        io_imports(file),
+    ];
+    found.into_iter().flatten().collect()
+}
+
+/// The layers allow a node to import `storage` and `net`, which would do the IO for it.
+fn io_imports(file: &File) -> Vec<Violation> {
+    if !file.is_in(&["node"]) {
+        return Vec::new();
+    }
+    let violations = paths(&file.module(), &file.tokens).into_iter().filter_map(|path| {
+        let target = path.segments.join("/");
+        let does_io =
+            is_below(&target, &["storage", "net"]) && !is_below(&target, &DISKLESS_STORAGE);
+        let why = format!("`crate::{}`: the driver does a node's IO", path.segments.join("::"));
+        (does_io && !file.may_use(&path.segments[0])).then(|| wrong(path.line, why))
+    });
+    violations.collect()
 }
 
 fn hash_order(file: &File) -> Vec<Violation> {
-    if !file.is_in(&["paxos", "rsm", "sim"]) && !file.is_state_machine() {
+    if !file.is_deterministic() {
         return Vec::new();
     }
     let words = ["HashMap", "HashSet", "RandomState", "DefaultHasher"];
