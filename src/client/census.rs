@@ -14,7 +14,6 @@ use super::cluster_identity::ClusterIdentity;
 use super::known_cluster::by_id;
 use super::link::{Dialing, Link, LinkError, MAJORITY};
 use crate::cluster::{Cluster, Member};
-use crate::net::tls;
 use crate::paxos::NodeId;
 use crate::wire::cluster_id::{Affiliation, IdState, Relation};
 use crate::wire::protocol::NEWEST;
@@ -158,8 +157,7 @@ impl Census {
         let name = cluster.identity();
         let mut dials = FuturesUnordered::new();
         for member in &cluster.nodes {
-            let client = tls::session_id(&name, super::new_id());
-            let dialing = Dialing { cluster: &name, expected: None, client, timeout };
+            let dialing = Dialing { cluster: &name, expected: None, session: None, timeout };
             let address = &member.address;
             dials.push(async move { (address, Link::dial_with(NEWEST, address, dialing).await) });
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::directory::Directory;
 use super::link::{Dialing, Link, LinkError};
 use crate::cluster::{Cluster, split_identity};
-use crate::paxos::ClientId;
+use crate::net::tls::BoundId;
 use crate::wire::cluster_id::{Affiliation, ClusterId};
 use crate::wire::protocol::NEWEST;
 use crate::wire::reason::Reason;
@@ -48,10 +48,6 @@ impl ClusterIdentity {
         self.directory.add_addresses(&cluster.nodes);
     }
 
-    pub(super) fn name(&self) -> &str {
-        &self.name
-    }
-
     pub(super) fn directory(&self) -> &Directory {
         &self.directory
     }
@@ -61,25 +57,21 @@ impl ClusterIdentity {
         self.directory.known().id()
     }
 
-    /// Connects to a node of this cluster. `timeout` applies to each step of the handshake.
-    pub(super) async fn dial(
-        &self,
-        address: &str,
-        client: ClientId,
-        timeout: Duration,
-    ) -> Result<Link, LinkError> {
-        self.dial_with(NEWEST, address, client, timeout).await
+    /// Connects to a node of this cluster, without a session. `timeout` applies to each step of the
+    /// handshake.
+    pub(super) async fn dial(&self, address: &str, timeout: Duration) -> Result<Link, LinkError> {
+        self.dial_with(NEWEST, address, None, timeout).await
     }
 
-    /// Like [`ClusterIdentity::dial`], but tries the given protocol version first.
+    /// Like [`ClusterIdentity::dial`], but for a session, and tries the given protocol version first.
     pub(super) async fn dial_with(
         &self,
         protocol: u16,
         address: &str,
-        client: ClientId,
+        session: Option<BoundId>,
         timeout: Duration,
     ) -> Result<Link, LinkError> {
-        let dialing = Dialing { cluster: &self.name, expected: self.id(), client, timeout };
+        let dialing = Dialing { cluster: &self.name, expected: self.id(), session, timeout };
         let link = Link::dial_with(protocol, address, dialing).await?;
         self.check(&link)?;
         Ok(link)

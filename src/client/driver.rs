@@ -25,7 +25,8 @@ use super::router::{CONNECT_TIMEOUT, Dial, Hint, Inquiry, Router};
 use super::session::{Action, Session, Unanswered};
 use super::{ClientStatus, Lease, Notice, Options, Page, Refused};
 use crate::cluster::{Cluster, Member};
-use crate::paxos::{self, ClientId, NodeId, Request, RequestNumber, Slot};
+use crate::net::tls::BoundId;
+use crate::paxos::{self, NodeId, Request, RequestNumber, Slot};
 use crate::wire::client::FromNode;
 use crate::wire::drop::Dropper;
 
@@ -79,7 +80,7 @@ pub(super) struct Driver {
     found: BTreeMap<NodeId, String>,
     /// The members that did not answer at the address in `found`. The listed address is tried next.
     missed: BTreeSet<NodeId>,
-    id: ClientId,
+    id: BoundId,
     identity: ClusterIdentity,
     session: Session,
     holdback: Holdback,
@@ -130,15 +131,15 @@ impl From<LinkError> for End {
 impl Driver {
     pub(super) fn new(
         cluster: Cluster,
-        id: ClientId,
+        id: BoundId,
         options: Options,
         identity: ClusterIdentity,
         channels: DriverChannels,
     ) -> Driver {
         let DriverChannels { requests, publish_status, publish_refusal, notices } = channels;
-        let dropper = options.loss.dropper((id.0 >> 64) as u64, id.0 as u64);
+        let dropper = options.loss.dropper((id.get().0 >> 64) as u64, id.get().0 as u64);
         let relay = Relay::new(options.way, id, identity.clone());
-        let session = Session::new(id, options.ttl, relay.are_used(), notices);
+        let session = Session::new(id.get(), options.ttl, relay.are_used(), notices);
         // A random start spreads new clients over the members.
         let first = fastrand::usize(..usize::from(u16::MAX));
         let route = Route::new(cluster.nodes.iter().map(|it| it.id), first, fastrand::u64(..));
@@ -235,9 +236,9 @@ impl Driver {
                 self.publish_refusal.send_replace(Some(Refused { cause, is_final: true }));
                 return false;
             }
-            End::Failed(reason) => tracing::debug!(client = %self.id, %node, "{reason}"),
+            End::Failed(reason) => tracing::debug!(client = %self.id.get(), %node, "{reason}"),
             End::Refused(refusal) => {
-                tracing::debug!(client = %self.id, %node, "{refusal}");
+                tracing::debug!(client = %self.id.get(), %node, "{refusal}");
                 self.record_refusal(node, Some(refusal));
             }
         }
@@ -285,7 +286,7 @@ impl Driver {
     /// Attempts alternate between the reported address and the one in the cluster file, because the
     /// reported address may be stale.
     fn dial(&mut self, dial: Dial) -> Running<Result<Link, LinkError>> {
-        let dialing = self.dial_as(self.id, dial);
+        let dialing = self.dial_as(Some(self.id), dial);
         if self.found.contains_key(&dial.node) {
             // The attempt counts as missed until `admit` sees it succeed, because a cancelled
             // attempt reports no failure.
@@ -299,11 +300,15 @@ impl Driver {
 
     /// An inquiry has a client id of its own, because the session may connect to the same node.
     fn inquire(&self, inquiry: Inquiry) -> Running<Option<NodeId>> {
-        let dialing = self.dial_as(super::new_id(), Dial { node: inquiry.member, at: inquiry.at });
+        let dialing = self.dial_as(None, Dial { node: inquiry.member, at: inquiry.at });
         Box::pin(self.directory.inquiry(inquiry.suspect).run(inquiry, dialing))
     }
 
-    fn dial_as(&self, id: ClientId, Dial { node, at }: Dial) -> Running<Result<Link, LinkError>> {
+    fn dial_as(
+        &self,
+        session: Option<BoundId>,
+        Dial { node, at }: Dial,
+    ) -> Running<Result<Link, LinkError>> {
         let listed = self.cluster.member(node).map(|member| &member.address);
         let found = if self.missed.contains(&node) { None } else { self.found.get(&node) };
         let address = found.or(listed).cloned().unwrap_or_default();
@@ -314,7 +319,7 @@ impl Driver {
             if at > Instant::now() {
                 sleep_until(at).await;
             }
-            identity.dial_with(protocol, &address, id, CONNECT_TIMEOUT).await
+            identity.dial_with(protocol, &address, session, CONNECT_TIMEOUT).await
         })
     }
 

@@ -13,15 +13,15 @@ use serde::de::DeserializeOwned;
 use tokio::time::{self, Instant};
 use tokio_util::codec::{Decoder, FramedRead, LengthDelimitedCodec};
 
-use crate::net::tls::{self, Certificate, Failed, Peer, ReadHalf, Tls, WriteHalf};
-use crate::paxos::{ClientId, NodeId};
+use crate::net::tls::{self, BoundId, Certificate, Failed, Peer, ReadHalf, Tls, WriteHalf};
+use crate::paxos::NodeId;
 use crate::wire::client::{FromNode, ToNode};
 use crate::wire::cluster_id::{Affiliation, ClusterId, IdState};
 use crate::wire::frame;
-use crate::wire::hello::{Caller, Greeting, Hello, is_lasting, names_another_cluster, speaks_only};
+use crate::wire::hello::{Greeting, is_lasting, names_another_cluster, speaks_only};
 use crate::wire::introduction::Introduction;
 use crate::wire::protocol::{INTRODUCED, NEWEST, Since};
-use crate::wire::reason::{BY_CLIENT, with_address};
+use crate::wire::reason::{BY_CLIENT, Reason, with_address};
 
 /// The address in the error for a cluster that too few addresses confirm.
 pub(super) const MAJORITY: &str = "a majority of the addresses";
@@ -143,7 +143,8 @@ pub(super) struct Dialing<'a> {
     pub(super) cluster: &'a str,
     /// The id of the cluster. A node of another one then logs and counts the refusal, too.
     pub(super) expected: Option<ClusterId>,
-    pub(super) client: ClientId,
+    /// The session that the connection carries. A connection without one gets a new id.
+    pub(super) session: Option<BoundId>,
     /// The timeout of each step, because the kernel accepts connections even for a stopped process.
     pub(super) timeout: Duration,
 }
@@ -157,13 +158,15 @@ impl Link {
         address: &str,
         dialing: Dialing<'_>,
     ) -> Result<Link, LinkError> {
-        let Dialing { cluster, expected, client, timeout } = dialing;
+        let Dialing { cluster, expected, session, timeout } = dialing;
         let unreachable = |why: &str| LinkError::Unreachable(address.to_owned(), why.to_owned());
         let tls = tls::installed(cluster);
         loop {
             let (mut reader, mut writer, certificate) =
                 connect(address, tls.as_ref(), timeout).await?;
-            writer.put(&Hello::new(cluster, Caller::Client { client }).speaking(protocol));
+            // The attempt may have reloaded the certificate, so a new id is bound only now.
+            let client = session.unwrap_or_else(|| BoundId::new(tls.as_ref(), super::new_id()));
+            writer.put(&client.hello(cluster).speaking(protocol));
             let hello_at = Instant::now();
             let greeting = time::timeout(timeout, async {
                 writer.flush().await?;
@@ -195,6 +198,13 @@ impl Link {
                     });
                 }
                 Greeting::Replaced(_) => return Err(unreachable("it takes us for a node")),
+                // Under `Mode::Prefer`, a handshake that was cut short has looked like a node
+                // without TLS. The client has a certificate, so the next attempt may succeed.
+                Greeting::Refused(why)
+                    if tls.is_some() && Reason::parse(&why) == Some(Reason::TlsRequired) =>
+                {
+                    return Err(unreachable("it has closed the connection in the TLS handshake"));
+                }
                 Greeting::Refused(why) => match speaks_only(&why) {
                     // Each round lowers the version, so the loop ends.
                     Some(older) if older < protocol => protocol = older,

@@ -67,7 +67,7 @@ use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::Cluster;
-use crate::net::tls;
+use crate::net::tls::BoundId;
 use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
 use crate::wire::client::Entry;
 use crate::wire::drop::Loss;
@@ -213,7 +213,8 @@ type Answer = Result<Reply, Error>;
 ///
 /// The cluster deduplicates requests by session id and request number, so an id must belong to one
 /// [`Client`] in one process. The requests of a second client with the same id would count as
-/// retries, and be answered without being applied.
+/// retries, and be answered without being applied. With a certificate, a hash of its name replaces
+/// the upper half of an id, so ids that you choose yourself must differ in their lower 64 bits.
 #[must_use]
 pub fn new_id() -> ClientId {
     ClientId(uuid::Uuid::new_v4().as_u128())
@@ -289,7 +290,7 @@ impl Client {
         let cluster = Arc::new(cluster.clone());
         let (tagging, service) = Tagging::of(service, &cluster);
         let identity = ClusterIdentity::with_service(&cluster, service);
-        let id = tls::session_id(&cluster.identity(), id);
+        let id = BoundId::in_cluster(&cluster.identity(), id);
         let channels = DriverChannels {
             requests: receiver,
             publish_status,

@@ -22,7 +22,6 @@ use super::directory::{Directory, current};
 use super::link::{Dialing, Link, LinkError};
 use super::{Page, Present, View};
 use crate::cluster::{ALL, Cluster, Member};
-use crate::net::tls;
 use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Slot};
 use crate::wire::client::{FromNode, NoChange, NodeStatus, Order, Refusal, Role, ToNode};
 use crate::wire::cluster_id::Affiliation;
@@ -102,8 +101,7 @@ impl Probe {
     ///
     /// Fails if the node does not answer within `timeout`, or refuses.
     pub async fn dial(address: &str, cluster: &str, timeout: Duration) -> Result<Probe, LinkError> {
-        let client = tls::session_id(cluster, super::new_id());
-        let dialing = Dialing { cluster, expected: None, client, timeout };
+        let dialing = Dialing { cluster, expected: None, session: None, timeout };
         Ok(Probe::new(Link::dial_with(NEWEST, address, dialing).await?, timeout))
     }
 
@@ -113,8 +111,7 @@ impl Probe {
         address: &str,
         timeout: Duration,
     ) -> Result<Probe, LinkError> {
-        let client = tls::session_id(identity.name(), super::new_id());
-        Ok(Probe::new(identity.dial(address, client, timeout).await?, timeout))
+        Ok(Probe::new(identity.dial(address, timeout).await?, timeout))
     }
 
     fn new(link: Link, timeout: Duration) -> Probe {

@@ -13,8 +13,10 @@ use tokio::sync::mpsc;
 use super::cluster_identity::ClusterIdentity;
 use super::link::LinkError;
 use crate::cluster::Cluster;
-use crate::paxos::{ClientId, NodeId, Request};
+use crate::net::tls::BoundId;
+use crate::paxos::{NodeId, Request};
 use crate::wire::client::{FromNode, ToNode};
+use crate::wire::protocol::NEWEST;
 
 /// Selects the node to which a request is first sent. Retries go to the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,7 +49,7 @@ pub(super) struct Relay {
     copies: BTreeSet<NodeId>,
     /// The channel that reports each new request and the node that it is first sent to.
     observer: Option<mpsc::UnboundedSender<(NodeId, Request)>>,
-    client: ClientId,
+    client: BoundId,
     identity: ClusterIdentity,
     open: BTreeMap<NodeId, mpsc::Sender<ToNode>>,
     inbox_sender: mpsc::Sender<FromNode>,
@@ -69,7 +71,7 @@ impl Way {
 }
 
 impl Relay {
-    pub(super) fn new(way: Way, client: ClientId, identity: ClusterIdentity) -> Relay {
+    pub(super) fn new(way: Way, client: BoundId, identity: ClusterIdentity) -> Relay {
         let (inbox_sender, inbox) = mpsc::channel(INBOX_MAX);
         Relay {
             way,
@@ -173,12 +175,12 @@ impl Relay {
 async fn run_connection(
     address: String,
     identity: ClusterIdentity,
-    client: ClientId,
+    client: BoundId,
     mut posted: mpsc::Receiver<ToNode>,
     inbox: mpsc::Sender<FromNode>,
 ) {
     let carried = async {
-        let mut link = identity.dial(&address, client, CONNECT_TIMEOUT).await?;
+        let mut link = identity.dial_with(NEWEST, &address, Some(client), CONNECT_TIMEOUT).await?;
         loop {
             let is_written = link.writer.is_done();
             tokio::select! {
@@ -204,6 +206,6 @@ async fn run_connection(
         }
     };
     if let Err(error) = carried.await {
-        tracing::debug!(%client, "by another node: {error}");
+        tracing::debug!(client = %client.get(), "by another node: {error}");
     }
 }

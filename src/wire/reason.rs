@@ -17,7 +17,7 @@ use std::fmt::Display;
 pub(crate) enum Kind {
     /// The client lacks a permission.
     Permission,
-    /// Only the caller uses TLS, or the node has stopped during the handshake.
+    /// Only the caller uses TLS.
     Plaintext,
     /// The certificate of one end is missing or not accepted.
     Certificate,
@@ -80,6 +80,7 @@ reasons! {
         OtherProtocol = "this node speaks protocol {supported}, not {requested}",
         Full = "too many clients are connected{limit..}",
         NotJoined = "this node has not joined yet",
+        Crowded = "too many callers at a time have not said who they are",
     }
     Reconfiguration {
         AlreadyMember = "node {node} is a member already",

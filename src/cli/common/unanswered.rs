@@ -121,7 +121,7 @@ pub(crate) fn status(refused: &Refused) -> Status {
 fn status_of(reason: Option<Reason>, is_final: bool) -> Status {
     match reason.map(Reason::kind) {
         Some(Kind::Permission) => Status::NotOwner,
-        // A failed TLS handshake may also mean that the node stopped midway.
+        // The cluster may be moving to TLS, and the node may have a certificate soon.
         Some(Kind::Plaintext) => Status::Unavailable,
         Some(Kind::Certificate) => Status::Config,
         _ if is_final => Status::Config,

@@ -9,9 +9,7 @@ use tokio::time::Instant;
 
 use crate::client::cluster_identity::ClusterIdentity;
 use crate::client::link::{Link, LinkError};
-use crate::client::new_id;
 use crate::client::router::CONNECT_TIMEOUT;
-use crate::net::tls;
 
 /// The minimum and the maximum interval between the handshakes of one process.
 const ASK_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(10));
@@ -53,9 +51,8 @@ impl IdWatch {
             let identity = identity.clone();
             let address = link.address().to_owned();
             tokio::spawn(async move {
-                let client = tls::session_id(identity.name(), new_id());
                 // The handshake records what it learns, and a failed one is repeated.
-                let _ = identity.dial(&address, client, CONNECT_TIMEOUT).await;
+                let _ = identity.dial(&address, CONNECT_TIMEOUT).await;
             });
         }
         Ok(())

@@ -14,6 +14,7 @@
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod authority;
+mod bound_id;
 mod certificate;
 mod chain;
 mod credentials;
@@ -32,15 +33,16 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, SystemTime};
 
-use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use tokio::sync::{Semaphore, watch};
 
 use crate::cluster::{Access, Cluster};
-use crate::paxos::{ClientId, NodeId};
+use crate::paxos::NodeId;
 use crate::wire::reason::Reason;
 use credentials::Credentials;
 use reload::{Reload, Source};
 
+#[doc(hidden)]
+pub use bound_id::session_id;
 #[doc(hidden)]
 pub use certificate::{Certificate, date};
 #[doc(hidden)]
@@ -48,10 +50,12 @@ pub use handshake::{Failed, alert, connect};
 #[doc(hidden)]
 pub use stream::{ReadHalf, Stream, WriteHalf};
 
+pub(crate) use bound_id::{BoundId, owns};
 #[cfg(feature = "cli")]
 pub(crate) use chain::Expiry;
 #[cfg(all(test, feature = "cli"))]
 pub(crate) use credentials::provider;
+pub(crate) use handshake::{accept_plain, refuse_crowded};
 pub(crate) use peer::Peer;
 
 /// The maximum number of concurrent TLS handshakes, which are expensive. Connections from members'
@@ -244,28 +248,4 @@ pub fn install(cluster: &Cluster, tls: Tls) {
 #[doc(hidden)]
 pub fn installed(cluster: &str) -> Option<Tls> {
     INSTALLED.read().unwrap_or_else(PoisonError::into_inner).get(cluster).cloned()
-}
-
-/// Returns the id under which a client with a certificate opens this session. The upper half of
-/// such an id is a hash of the client's name, so that no other client can continue the session.
-/// Without a certificate, the id stays as it is.
-#[must_use]
-#[doc(hidden)]
-pub fn session_id(cluster: &str, id: ClientId) -> ClientId {
-    match installed(cluster) {
-        Some(tls) => ClientId(u128::from(owner(&tls.name())) << 64 | u128::from(id.0 as u64)),
-        None => id,
-    }
-}
-
-/// Whether a session belongs to the client with this name.
-pub(crate) fn owns(name: &str, session: ClientId) -> bool {
-    (session.0 >> 64) as u64 == owner(name)
-}
-
-fn owner(name: &str) -> u64 {
-    let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a suite of TLS 1.3");
-    let hash = suite.common.hash_provider.hash(name.as_bytes());
-    let first: [u8; 8] = hash.as_ref()[..8].try_into().expect("a hash has 32 bytes");
-    u64::from_be_bytes(first)
 }

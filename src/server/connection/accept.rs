@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut, BytesMut};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -13,15 +12,14 @@ use tokio_util::task::AbortOnDropHandle;
 use super::authentication::{self, Principal};
 use super::client;
 use super::limits::Permit;
-use crate::net::tls::Stream;
+use crate::net::tls::{self, Stream};
 use crate::node::Event;
 use crate::paxos::{Incarnation, NodeId};
 use crate::server::Shared;
 use crate::server::event_loop::jobs::Job;
 use crate::server::transport::incoming::{Incoming, Refused, Sink, meet, read_peer};
 use crate::server::transport::{Frames, HELLO_TIMEOUT, prepare};
-use crate::wire::frame;
-use crate::wire::hello::{Caller, Greeting};
+use crate::wire::hello::Caller;
 use crate::wire::introduction::Introduction;
 
 const LOG_TARGET: &str = "indelible::server::calls";
@@ -57,21 +55,10 @@ pub(crate) async fn accept_all(listener: TcpListener, shared: Shared) {
             }
             None => {
                 shared.refusals.count(None);
-                refuse(&stream);
+                tls::refuse_crowded(stream);
             }
         }
     }
-}
-
-/// Refuses a connection without reading its hello. The other end may retry.
-fn refuse(stream: &TcpStream) {
-    let reason = "too many callers at a time have not said who they are".to_owned();
-    let sealed = frame::seal(&Greeting::Refused(reason));
-    let mut bytes = BytesMut::new();
-    bytes.put_u32(sealed.len() as u32);
-    bytes.put_slice(&sealed);
-    // A new send buffer has room for this message. On an error, the caller just sees a close.
-    let _ = stream.try_write(&bytes);
 }
 
 async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, pending: Permit) {
@@ -83,10 +70,10 @@ async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, pe
     let taking = authentication::take(stream, shared.book.tls(), is_member_host);
     let stream = match timeout(HELLO_TIMEOUT, taking).await {
         Ok(Ok(Some(stream))) => stream,
-        Ok(Ok(None)) | Err(_) => return,
-        Ok(Err(reason)) => {
-            refusals.count(Some(&Refused::Unwelcome(reason.clone())));
-            return refusals.log(address, &reason);
+        Ok(Ok(None)) | Err(_) => return refusals.count(Some(&Refused::Silent)),
+        Ok(Err(refused)) => {
+            refusals.count(Some(&refused));
+            return refusals.log(address, &refused.to_string());
         }
     };
     let (is_encrypted, certificate) = (stream.is_encrypted(), stream.certificate());

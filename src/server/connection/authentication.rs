@@ -5,6 +5,7 @@ use tokio::net::TcpStream;
 use crate::net::tls::{self, Certificate, Peer, Stream, Tls};
 use crate::paxos::Change;
 use crate::rsm::{self, Guard};
+use crate::server::transport::incoming::Refused;
 use crate::wire::hello::Caller;
 use crate::wire::reason::Reason;
 
@@ -18,15 +19,15 @@ pub(crate) struct Principal {
 }
 
 /// Accepts a connection, with TLS if both ends use it. `is_member_host` is true for a member's IP
-/// address. Returns `None` if the other end sends nothing, and the reason if it is refused.
+/// address. Returns `None` if the other end goes away, and the reason if it is refused.
 pub(crate) async fn take(
     stream: TcpStream,
     tls: Option<&Tls>,
     is_member_host: bool,
-) -> Result<Option<Stream>, String> {
+) -> Result<Option<Stream>, Refused> {
     match tls {
-        Some(tls) => tls.accept(stream, is_member_host).await,
-        None => Ok(Some(stream.into())),
+        Some(tls) => tls.accept(stream, is_member_host).await.map_err(Refused::Unwelcome),
+        None => tls::accept_plain(stream).await.map_err(Refused::Foreign),
     }
 }
 

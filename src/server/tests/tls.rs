@@ -14,7 +14,7 @@ use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
@@ -25,10 +25,14 @@ use crate::net::tls::authority::{Authority, Owner, Pair, read_certificate};
 use crate::net::tls::{self, Mode, Tls};
 use crate::paxos::{ClientId, Incarnation, NodeId, Request, RequestNumber, Slot};
 use crate::server::transport::Frames;
+use crate::server::transport::address_book::AddressBook;
+use crate::server::transport::incoming::Identity;
+use crate::server::transport::outgoing::ask_for_introduction;
 use crate::storage::wal::MemoryWal;
 use crate::wire::client::{Order, Refusal, ToNode};
 use crate::wire::frame;
-use crate::wire::hello::{Caller, Greeting, Hello};
+use crate::wire::hello::{Caller, Greeting, Hello, is_lasting};
+use crate::wire::reason::Reason;
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -298,7 +302,7 @@ async fn a_dropped_authority_ends_open_connections() {
 #[tokio::test]
 async fn connections_end_with_close_notify() {
     let ca = TestAuthority::of("farewell");
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
     let cluster = Cluster::from_addresses("farewell", &[address.to_string()]).expect("a cluster");
     let folder = ca.issue("node-0.farewell", Owner::Member);
@@ -414,4 +418,107 @@ async fn unfinished_handshakes_leave_room_for_members() {
         assert!(attempt < 3, "the member has waited for the strangers");
     }
     servers.stop().await;
+}
+
+/// Fails if a member's question for the cluster id carries an id that is not bound to the member's
+/// own certificate. No certificate is installed for the clients of this process.
+#[tokio::test]
+async fn a_member_may_ask_another_for_its_introduction() {
+    let ca = TestAuthority::of("asking");
+    let servers = ca.servers(2, Mode::Require, "");
+    let nodes = &servers.cluster.nodes;
+    let me = Identity {
+        cluster: servers.cluster.identity(),
+        node: NodeId(0),
+        incarnation: Incarnation(1),
+        members: 2,
+        address: nodes[0].address.clone(),
+    };
+    let book = AddressBook::new(nodes).with_tls(servers.tls[0].clone());
+    let introduction = ask_for_introduction(&nodes[1], &me, &book).await.expect("accepted");
+    assert_eq!(introduction.service, "echo");
+    servers.stop().await;
+}
+
+/// Dials a listener that treats its connections as `answers` say, in turn. Returns the error.
+async fn dial_scripted(name: &str, mode: Option<Mode>, answers: &[Script]) -> LinkError {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("bound").to_string();
+    let cluster = Cluster::from_addresses(name, std::slice::from_ref(&address)).expect("a cluster");
+    let ca = TestAuthority::of(name);
+    if let Some(mode) = mode {
+        let folder = ca.issue("ann", Owner::Client);
+        tls::install(&cluster, Tls::read(mode, &folder, &cluster, None).expect("a certificate"));
+    }
+    let answering = async {
+        for answer in answers {
+            let (mut socket, _) = listener.accept().await.expect("a caller");
+            match answer {
+                Script::Crowded => tls::refuse_crowded(socket),
+                Script::Close => drop(socket),
+                Script::RequireTls => {
+                    let refusal = Greeting::Refused(Reason::TlsRequired.format(&[]));
+                    socket.write_all(&frame::framed(&refusal)).await.expect("connected");
+                    let _closed = socket.read_to_end(&mut Vec::new()).await;
+                }
+            }
+        }
+    };
+    let both = async { tokio::join!(Probe::dial(&address, name, TEST_TIMEOUT), answering).0 };
+    timeout(TEST_TIMEOUT, both).await.expect("each answer is fetched").expect_err("refused")
+}
+
+/// What a scripted listener does with a connection.
+enum Script {
+    Crowded,
+    Close,
+    RequireTls,
+}
+
+/// Fails if a crowded node's reason does not reach the caller, or if the caller takes the node for
+/// one without TLS.
+#[tokio::test]
+async fn a_crowded_node_is_worth_another_attempt() {
+    for mode in [None, Some(Mode::Prefer), Some(Mode::Require)] {
+        let error = dial_scripted("crowded", mode, &[Script::Crowded]).await.to_string();
+        assert_eq!(Reason::parse(&error), Some(Reason::Crowded), "{mode:?}: {error}");
+        assert!(!is_lasting(&error));
+    }
+}
+
+/// Fails if a node that stops during a handshake counts as a permanent refusal, directly or through
+/// the fallback to plain TCP. Also fails without that fallback, which earlier releases need.
+#[tokio::test]
+async fn a_handshake_that_is_cut_short_is_worth_another_attempt() {
+    let required = dial_scripted("cut", Some(Mode::Require), &[Script::Close]).await;
+    let script = [Script::Close, Script::RequireTls];
+    let preferred = dial_scripted("cut", Some(Mode::Prefer), &script).await;
+    for error in [required, preferred] {
+        assert!(matches!(error, LinkError::Unreachable(..)), "{error}");
+    }
+}
+
+/// Fails if a node without a certificate just closes a handshake, so that the client keeps trying.
+#[tokio::test]
+async fn a_node_without_a_certificate_says_so() {
+    let servers = TestServers::named("bare", 1, true, |_| MemoryWal::default(), |_, _| None);
+    let ca = TestAuthority::of("bare");
+    tls::install(&servers.cluster, read(&ca.issue("ann", Owner::Client), &servers.cluster));
+    let address = &servers.cluster.nodes[0].address;
+    let error = Probe::dial(address, "bare", TEST_TIMEOUT).await.expect_err("refused").to_string();
+    assert_eq!(Reason::parse(&error), Some(Reason::NoTls), "{error}");
+    servers.stop().await;
+}
+
+/// Fails if a caller that gives up its handshake is logged and counted as a refused certificate.
+#[tokio::test]
+async fn an_abandoned_handshake_is_no_refusal() {
+    let ca = TestAuthority::of("hasty");
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("bound");
+    let cluster = Cluster::from_addresses("hasty", &[address.to_string()]).expect("a cluster");
+    let node = read(&ca.issue("node-0.hasty", Owner::Member), &cluster);
+    TcpStream::connect(address).await.expect("listens").write_all(&[22]).await.expect("connected");
+    let (socket, _) = listener.accept().await.expect("a caller");
+    assert!(node.accept(socket, false).await.expect("no refusal").is_none());
 }

@@ -23,7 +23,7 @@ use super::incoming::Identity;
 use super::{Frames, HELLO_TIMEOUT, prepare};
 use crate::client::new_id;
 use crate::cluster::Member;
-use crate::net::tls::{self, Peer, Stream, WriteHalf, alert};
+use crate::net::tls::{self, BoundId, Peer, Stream, WriteHalf, alert};
 use crate::node::strangers::Meeting;
 use crate::paxos::{Envelope, Incarnation, NodeId};
 use crate::wire::cluster_id::Rejection;
@@ -473,7 +473,7 @@ pub(crate) async fn ask_for_introduction(
     me: &Identity,
     book: &AddressBook,
 ) -> Result<Introduction, String> {
-    let hello = Hello::new(&me.cluster, Caller::Client { client: new_id() }).speaking(NEWEST);
+    let hello = BoundId::new(book.tls(), new_id()).hello(&me.cluster).speaking(NEWEST);
     let (mut frames, greeting) = call(peer, &hello, book).await?;
     match greeting {
         Greeting::Welcome { node, .. } if node == peer.id => {

@@ -56,6 +56,7 @@ const RELEASED: [(Reason, &[&str], &str); REASONS.len()] = [
         "too many clients are connected: this node has 9 places",
     ),
     (Reason::NotJoined, &[], "this node has not joined yet"),
+    (Reason::Crowded, &[], "too many callers at a time have not said who they are"),
     (Reason::AlreadyMember, &["1"], "node 1 is a member already"),
     (Reason::OtherId, &["3", "5"], "the next id is 3, not 5"),
     (Reason::LastReplica, &["1"], "node 1 is the only member that can lead"),

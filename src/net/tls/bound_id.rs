@@ -1,0 +1,57 @@
+//! Binds the id of a client to its certificate, so that no other client can continue its session.
+//!
+//! A node refuses a client whose id lacks this binding. Only a [`BoundId`] makes the hello of a
+//! client, so no caller can forget it.
+
+use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
+
+use super::{Tls, installed};
+use crate::paxos::ClientId;
+use crate::wire::hello::{Caller, Hello};
+
+/// A client id that nodes accept. With a certificate, its upper half is a hash of the client's
+/// name. Binding an id twice to the same name changes nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BoundId(ClientId);
+
+impl BoundId {
+    /// Binds an id to this certificate. Without a certificate, the id stays as it is.
+    pub(crate) fn new(tls: Option<&Tls>, id: ClientId) -> BoundId {
+        let Some(tls) = tls else { return BoundId(id) };
+        BoundId(ClientId(u128::from(owner(&tls.name())) << 64 | u128::from(id.0 as u64)))
+    }
+
+    /// Binds an id to the certificate that is installed for the cluster with this identity.
+    pub(crate) fn in_cluster(cluster: &str, id: ClientId) -> BoundId {
+        BoundId::new(installed(cluster).as_ref(), id)
+    }
+
+    pub(crate) fn get(self) -> ClientId {
+        self.0
+    }
+
+    /// Returns the hello of this client to the cluster with this identity.
+    pub(crate) fn hello(self, cluster: &str) -> Hello {
+        Hello::new(cluster, Caller::Client { client: self.0 })
+    }
+}
+
+/// Returns the id under which a client with a certificate opens this session. The upper half of
+/// such an id is a hash of the client's name, so that no other client can continue the session.
+/// Without a certificate, the id stays as it is.
+#[must_use]
+pub fn session_id(cluster: &str, id: ClientId) -> ClientId {
+    BoundId::in_cluster(cluster, id).get()
+}
+
+/// Whether a session belongs to the client with this name.
+pub(crate) fn owns(name: &str, session: ClientId) -> bool {
+    (session.0 >> 64) as u64 == owner(name)
+}
+
+fn owner(name: &str) -> u64 {
+    let suite = TLS13_AES_128_GCM_SHA256.tls13().expect("a suite of TLS 1.3");
+    let hash = suite.common.hash_provider.hash(name.as_bytes());
+    let first: [u8; 8] = hash.as_ref()[..8].try_into().expect("a hash has 32 bytes");
+    u64::from_be_bytes(first)
+}
