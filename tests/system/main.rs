@@ -4,6 +4,8 @@
 //! and lists its tests, and `support` has the helpers that several subjects share. The name of a
 //! test begins with its folder, so `cargo test --test system -- storage::` runs one subject.
 //!
+//! Each test runs in a process of its own (`support::isolation`).
+//!
 //! A test whose tools are missing is skipped at run time, and the run ends with the reasons
 //! (`support::need`). `support::scale` sets the amount of work.
 //!
@@ -35,13 +37,16 @@ use std::process::{Command, ExitCode};
 
 use libtest_mimic::{Arguments, Trial};
 
-use crate::support::{durations, need, processes, scale};
+use crate::support::{durations, isolation, need, processes, scale};
 
 /// The main function of this binary as a child process.
 type Role = fn(&[String]) -> ExitCode;
 
-const ROLES: &[(&str, Role)] =
-    &[("sleep", processes::sleep_role), ("sweep", processes::sweep_role)];
+const ROLES: &[(&str, Role)] = &[
+    ("test", isolation::test_role),
+    ("sleep", processes::sleep_role),
+    ("sweep", processes::sweep_role),
+];
 
 /// Name prefixes of the tests that take ten seconds or more.
 const LONG: &[&str] = &[
@@ -81,7 +86,7 @@ fn main() -> ExitCode {
     let threads = if arguments.bench { 1 } else { scale::count(10, 4) };
     arguments.test_threads = arguments.test_threads.or(Some(threads));
     scale::announce();
-    let mut tests = tests();
+    let mut tests: Vec<Trial> = tests().iter().map(isolation::isolate).collect();
     if !arguments.list {
         tests.sort_by_key(start_order);
     }
@@ -149,6 +154,7 @@ fn run_role(name: &str, rest: &[String]) -> ExitCode {
 
 fn tests() -> Vec<Trial> {
     let parts = [
+        isolation::tests(),
         need::tests(),
         processes::tests(),
         api::tests(),

@@ -8,16 +8,16 @@ use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{MISSING, UNAVAILABLE, USAGE};
-use crate::support::{Output, Run, data, durations, entries, indelible};
+use crate::support::{Output, Run, data, entries, indelible};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        durations::test("cli::environment::booleans_are_what_people_write", booleans),
-        durations::test("cli::environment::an_empty_variable_is_not_set", empty),
-        durations::test("cli::environment::a_flag_wins_over_all_that_says_the_same", flags_win),
-        durations::test("cli::environment::a_variable_that_is_wrong_is_named", named),
-        durations::test("cli::environment::a_home_is_expanded_where_no_shell_does", home),
-        durations::test("cli::environment::output_that_nobody_reads_ends_quietly", unread),
+        Trial::test("cli::environment::booleans_are_what_people_write", booleans),
+        Trial::test("cli::environment::an_empty_variable_is_not_set", empty),
+        Trial::test("cli::environment::a_flag_wins_over_all_that_says_the_same", flags_win),
+        Trial::test("cli::environment::a_variable_that_is_wrong_is_named", named),
+        Trial::test("cli::environment::a_home_is_expanded_where_no_shell_does", home),
+        Trial::test("cli::environment::output_that_nobody_reads_ends_quietly", unread),
     ]
 }
 

@@ -12,9 +12,7 @@
 use indelible::apps::demo::views::{Loopback, Options, Step, play};
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{
-    PROGRAM, Run, data, durations, entries, exit, indelible, need, scale, test, test_if,
-};
+use crate::support::{PROGRAM, Run, data, entries, exit, indelible, need, scale, test, test_if};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let step = |step: Step| {
@@ -24,8 +22,8 @@ pub(crate) fn tests() -> Vec<Trial> {
     };
     let about = [
         test("consensus::views::with_f_of_1", || played(Step::InARow, 1)),
-        durations::test("consensus::views::help_names_the_steps", help),
-        durations::test("consensus::views::a_step_that_is_none_is_refused", refused),
+        Trial::test("consensus::views::help_names_the_steps", help),
+        Trial::test("consensus::views::a_step_that_is_none_is_refused", refused),
     ];
     Step::ALL.into_iter().map(step).chain(about).collect()
 }

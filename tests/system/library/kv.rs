@@ -25,7 +25,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::releases::programs::kv_0_3 as released;
-use crate::support::{Child, TIMEOUT, TestCluster, command, durations, scale, test, until};
+use crate::support::{Child, TIMEOUT, TestCluster, command, scale, test, until};
 
 #[path = "../../../examples/kv.rs"]
 #[allow(dead_code, missing_docs, unreachable_pub, reason = "a program, used in parts here")]
@@ -38,7 +38,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("library::kv::acknowledged_writes_survive_kills", async || {
             timeout(3 * TIMEOUT, survive()).await?
         }),
-        durations::test("library::kv::snapshots_are_those_of_the_release", released_snapshots),
+        Trial::test("library::kv::snapshots_are_those_of_the_release", released_snapshots),
         test("library::kv::a_lost_store_is_noticed_and_replaced", async || {
             timeout(3 * TIMEOUT, lose_a_store()).await?
         }),

@@ -20,7 +20,7 @@ use indelible::{Archive, Client, Cluster, Context, NodeId, Slot, StateMachine, S
 use libtest_mimic::{Failed, Trial};
 
 use super::kv::example;
-use crate::support::{Output, Run, TIMEOUT, command, data, durations, test};
+use crate::support::{Output, Run, TIMEOUT, command, data, test};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -28,7 +28,7 @@ pub(crate) fn tests() -> Vec<Trial> {
             "library::state_machines::check_names_each_kind_of_flaw",
             check_names_each_kind_of_flaw,
         ),
-        durations::test(
+        Trial::test(
             "library::state_machines::check_passes_our_services",
             check_passes_our_services,
         ),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{durations, entries, master, need};
+use crate::support::{entries, master, need};
 
 /// A timeout that only a hanging case reaches.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ const CASES_MIN: usize = 45;
 pub(crate) fn tests() -> Vec<Trial> {
     let cases = cases();
     let count = cases.len();
-    let counted = durations::test("master::cases::are_there", move || {
+    let counted = Trial::test("master::cases::are_there", move || {
         assert!(count >= CASES_MIN, "only {count} cases");
         Ok(())
     });

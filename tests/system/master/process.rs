@@ -14,9 +14,7 @@ use rustix::process::Signal;
 
 use crate::support::master::{self, Master};
 use crate::support::processes::{Process, ephemeral_ports, survivors};
-use crate::support::{
-    PROGRAM, Run, TIMEOUT, block_on, data, durations, entries, indelible, scale, until,
-};
+use crate::support::{PROGRAM, Run, TIMEOUT, block_on, data, entries, indelible, scale, until};
 
 type Body = fn() -> Result<(), Failed>;
 
@@ -41,8 +39,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         ("what_is_no_script_is_refused", no_script),
         ("runs_through_a_shell", shell),
     ];
-    let all =
-        all.into_iter().map(|(name, f)| durations::test(format!("master::process::{name}"), f));
+    let all = all.into_iter().map(|(name, f)| Trial::test(format!("master::process::{name}"), f));
     let idle = scale::benchmark("master::process::forty_idle_all_clears", || timed_clears("", 40));
     let dark = scale::benchmark("master::process::ten_all_clears_without_a_majority", || {
         timed_clears("crashServer 0\ncrashServer 1\nsendMessage 0 second\n", 10)

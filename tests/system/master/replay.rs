@@ -11,14 +11,14 @@ use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 
 use crate::support::master::Master;
-use crate::support::{Run, TIMEOUT, data, durations, entries, exit, indelible};
+use crate::support::{Run, TIMEOUT, data, entries, exit, indelible};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        durations::test("master::replay::an_interrupted_master_writes_its_page", interrupted),
-        durations::test("master::replay::a_script_is_not_overwritten", script_stays),
-        durations::test("master::replay::grade_keeps_the_page_of_the_first_failure", graded),
-        durations::test("master::replay::local_writes_its_page_at_ctrl_c", local),
+        Trial::test("master::replay::an_interrupted_master_writes_its_page", interrupted),
+        Trial::test("master::replay::a_script_is_not_overwritten", script_stays),
+        Trial::test("master::replay::grade_keeps_the_page_of_the_first_failure", graded),
+        Trial::test("master::replay::local_writes_its_page_at_ctrl_c", local),
     ]
 }
 

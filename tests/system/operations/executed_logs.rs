@@ -21,13 +21,11 @@ use serde_json::Value;
 use crate::support::exit::{CONFIG, DISK, MISSING, UNAVAILABLE, USAGE};
 use crate::support::need::Need;
 use crate::support::small_disk::SmallDisk;
-use crate::support::{
-    Child, Run, TestCluster, data, durations, indelible, scale, test, test_if, until,
-};
+use crate::support::{Child, Run, TestCluster, data, indelible, scale, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        durations::test("operations::executed_logs::files_are_compared", files),
+        Trial::test("operations::executed_logs::files_are_compared", files),
         test("operations::executed_logs::late_and_returning_nodes_report_the_same_view", views),
         test("operations::executed_logs::killed_nodes_continue_their_files", killed),
         test("operations::executed_logs::a_file_that_is_not_its_own_ends_a_node", foreign),

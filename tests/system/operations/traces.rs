@@ -21,16 +21,11 @@ use indelible::tools::audit::trace::Replay;
 use indelible::tools::load::storm::Storm;
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{
-    Run, TIMEOUT, TestCluster, durations, exit, final_checks, scale, test, until,
-};
+use crate::support::{Run, TIMEOUT, TestCluster, exit, final_checks, scale, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        durations::test(
-            "operations::traces::replies_of_the_simulator_rest_on_their_disks",
-            simulated,
-        ),
+        Trial::test("operations::traces::replies_of_the_simulator_rest_on_their_disks", simulated),
         test("operations::traces::killed_nodes_say_nothing_that_they_could_forget", killed),
     ]
 }

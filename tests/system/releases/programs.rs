@@ -8,18 +8,14 @@ use indelible::tools::local::ports::Ports;
 use indelible::{Client, Cluster, NodeId, StateMachine, Storage, server};
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{TIMEOUT, data, durations, history, test};
+use crate::support::{TIMEOUT, data, history, test};
 
 /// Returns one test for each released program.
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        durations::test("releases::programs::the_released_counter_runs", || {
-            finished(&counter::run())
-        }),
-        durations::test("releases::programs::the_released_lock_client_runs", || {
-            finished(&lock::run())
-        }),
-        durations::test("releases::programs::the_released_shapes_run", || finished(&shapes::run())),
+        Trial::test("releases::programs::the_released_counter_runs", || finished(&counter::run())),
+        Trial::test("releases::programs::the_released_lock_client_runs", || finished(&lock::run())),
+        Trial::test("releases::programs::the_released_shapes_run", || finished(&shapes::run())),
         test("releases::programs::the_kv_example_of_0_2_survives_a_restart", || {
             use kv_0_2::{Kv, read, write};
             kv(

@@ -28,7 +28,7 @@ use rustix::process::Signal;
 
 use crate::support::need::Need;
 use crate::support::released::{self, checksums, unpack};
-use crate::support::{Child, Run, TestCluster, command, durations, indelible, test_if, until};
+use crate::support::{Child, Run, TestCluster, command, indelible, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let xz = &[Need::Program("xz")];
@@ -36,7 +36,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     let network = &[Need::Program("xz"), Need::Program("nsenter"), Need::Root, Need::Network];
     let mut tests = vec![
         test_if("releases::stores::a_killed_room_goes_on", xz, || room(WITH_TAILS)),
-        durations::test("releases::stores::all_flags_exist", flags),
+        Trial::test("releases::stores::all_flags_exist", flags),
     ];
     for release in released::all() {
         let version = release.version;

@@ -13,7 +13,7 @@ use indelible::paxos::{
 use indelible::storage::wal::{Identity, Options, Store};
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{Run as _, TestCluster, data, durations, scale, test};
+use crate::support::{Run as _, TestCluster, data, scale, test};
 
 const COMMAND_BYTES: usize = 16 << 10;
 
@@ -30,7 +30,7 @@ const MEBIBYTE: u64 = 1 << 20;
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        durations::test("storage::growth::a_trimmed_log_stays_flat", flat),
+        Trial::test("storage::growth::a_trimmed_log_stays_flat", flat),
         test("storage::growth::memory_does_not_grow_with_long_messages", memory),
     ]
 }

@@ -17,12 +17,12 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::support::need::{self, Need};
 use crate::support::small_disk::SmallDisk;
-use crate::support::{PROGRAM, Run, data, durations, exit, indelible, scale};
+use crate::support::{PROGRAM, Run, data, exit, indelible, scale};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let strace = &[Need::Program("strace")];
     vec![
-        durations::test("storage::store::another_process_is_refused", another_process),
+        Trial::test("storage::store::another_process_is_refused", another_process),
         need::test("storage::store::a_missing_right_is_not_damage", &[Need::Root], missing_right),
         need::test("storage::store::an_unreadable_disk_is_not_damage", strace, unreadable),
         need::test(

@@ -31,14 +31,12 @@ use rustix::process::Signal;
 use crate::support::need::Need;
 use crate::support::processes::Process;
 use crate::support::strace::{self, Call};
-use crate::support::{
-    Child, PROGRAM, Run, TIMEOUT, TestCluster, command, durations, history, test_if, until,
-};
+use crate::support::{Child, PROGRAM, Run, TIMEOUT, TestCluster, command, history, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let needs = &[Need::Program("strace")];
     vec![
-        durations::test("storage::sync_order::the_strace_parser_works", || {
+        Trial::test("storage::sync_order::the_strace_parser_works", || {
             strace::self_test();
             Ok(())
         }),

@@ -4,8 +4,6 @@ use std::cmp::Reverse;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use libtest_mimic::{Failed, Trial};
-
 /// A test that has returned.
 struct Finished {
     name: String,
@@ -13,15 +11,6 @@ struct Finished {
 }
 
 static FINISHED: Mutex<Vec<Finished>> = Mutex::new(Vec::new());
-
-/// Returns a test without requirements, whose duration is recorded.
-pub(crate) fn test(
-    name: impl Into<String>,
-    runner: impl FnOnce() -> Result<(), Failed> + Send + 'static,
-) -> Trial {
-    let name = name.into();
-    Trial::test(name.clone(), move || record(name, runner))
-}
 
 /// Runs the body of the test with this name, and records its duration.
 pub(super) fn record<T>(name: String, body: impl FnOnce() -> T) -> T {

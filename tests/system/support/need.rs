@@ -9,10 +9,11 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{LazyLock, Mutex};
 
-use libtest_mimic::{Completion, Failed, Trial};
+use libtest_mimic::{Failed, Trial};
 
+use super::home::Home;
 use super::released::{self, Release};
-use super::{Run, command, durations, scale};
+use super::{Run, command, scale};
 
 /// Flags for Chromium. The resolver rule restricts the browser to the loopback address. File access
 /// lets a test page inspect the page under test.
@@ -129,8 +130,11 @@ pub(crate) fn container(program: &str) -> Command {
 /// Returns a command of Docker Compose 2 or later, which is a plugin or a program of its own.
 pub(crate) fn compose(line: &str) -> Option<Command> {
     static FOUND: LazyLock<Option<(&str, &str)>> = LazyLock::new(|| {
+        // A plugin in the user's home does not count, because no test would find it there.
+        let home = Home::new().ok()?;
         [("docker", "compose"), ("docker-compose", "")].into_iter().find(|(program, word)| {
-            let version = command(program, &format!("{word} version --short")).run();
+            let mut version = command(program, &format!("{word} version --short"));
+            let version = home.give_to(&mut version).run();
             version.is_ok_and(|it| it.status == 0 && !it.out.starts_with("1."))
         })
     });
@@ -139,8 +143,9 @@ pub(crate) fn compose(line: &str) -> Option<Command> {
 
 /// Opens this address in Chromium, and returns the page as it is after its scripts have run.
 pub(crate) fn page(address: &str) -> std::io::Result<String> {
-    let profile = tempfile::tempdir()?;
+    let (home, profile) = (Home::new()?, tempfile::tempdir()?);
     let mut browser = Command::new("timeout");
+    home.give_to(&mut browser);
     browser.args(["240", "chromium", "--dump-dom"]).args(BROWSER_FLAGS);
     browser.arg(format!("--user-data-dir={}", profile.path().display()));
     let output = browser.arg(address).stderr(Stdio::null()).output()?;
@@ -152,6 +157,10 @@ pub(crate) fn variant(is_in_sample: bool) -> &'static [Need] {
     if is_in_sample { &[] } else { &[Need::FullCounts] }
 }
 
+/// The requirements of each test, by its name. The runner checks them, and not the process of the
+/// test, because a check such as the start of Chromium is too slow to repeat.
+static NEEDS: Mutex<BTreeMap<String, Vec<Need>>> = Mutex::new(BTreeMap::new());
+
 /// The first unmet requirement of each test that was skipped.
 static SKIPPED: Mutex<Vec<Need>> = Mutex::new(Vec::new());
 
@@ -161,16 +170,17 @@ pub(crate) fn test(
     needs: &[Need],
     runner: impl FnOnce() -> Result<(), Failed> + Send + 'static,
 ) -> Trial {
-    let needs = needs.to_vec();
-    let name = name.to_owned();
-    Trial::ignorable_test(name.clone(), move || {
-        let all = std::env::var_os("INDELIBLE_TESTS").is_some_and(|tests| tests == "all");
-        let Some(need) = reason_to_skip(&needs, all)? else {
-            return durations::record(name, runner).map(|()| Completion::Completed);
-        };
-        SKIPPED.lock().expect("no holder panics").push(need);
-        Ok(Completion::ignored_with(format!("needs {}", need.description())))
-    })
+    NEEDS.lock().expect("no holder panics").insert(name.to_owned(), needs.to_vec());
+    Trial::test(name, runner)
+}
+
+/// Returns the reason why the test with this name is skipped, and counts it for the summary.
+pub(super) fn skip(name: &str) -> Result<Option<String>, Failed> {
+    let needs = NEEDS.lock().expect("no holder panics").remove(name).unwrap_or_default();
+    let all = std::env::var_os("INDELIBLE_TESTS").is_some_and(|tests| tests == "all");
+    let Some(need) = reason_to_skip(&needs, all)? else { return Ok(None) };
+    SKIPPED.lock().expect("no holder panics").push(need);
+    Ok(Some(format!("needs {}", need.description())))
 }
 
 /// Returns the first unmet requirement. Fails if `all` tests must run, unless it is optional.
@@ -209,11 +219,11 @@ fn on_path(program: &str) -> bool {
 pub(crate) fn tests() -> Vec<Trial> {
     const ABSENT: Need = Need::Program("no-such-program");
     vec![
-        durations::test("support::need::a_missing_tool_is_noticed", || {
+        Trial::test("support::need::a_missing_tool_is_noticed", || {
             assert!(Need::Program("sh").is_met() && !ABSENT.is_met());
             Ok(())
         }),
-        durations::test("support::need::a_skip_is_a_failure_where_all_is_asked", || {
+        Trial::test("support::need::a_skip_is_a_failure_where_all_is_asked", || {
             let present = Need::Program("sh");
             let unbuilt = Release { program: "/no/such/program", ..*released::newest() };
             let optional = Need::Released(Box::leak(Box::new(unbuilt)));
@@ -223,7 +233,7 @@ pub(crate) fn tests() -> Vec<Trial> {
             assert_eq!(reason_to_skip(&[optional], true)?, Some(optional));
             Ok(())
         }),
-        durations::test("support::need::skips_are_counted_by_reason", || {
+        Trial::test("support::need::skips_are_counted_by_reason", || {
             let expected = "skipped tests: 3
    2 need root (run the tests as root)
    1 needs xz (on Debian, run `.ci/deps` as root)

@@ -12,8 +12,6 @@ use std::time::{Duration, Instant};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::durations;
-
 /// A process, identified by its id and its start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Process {
@@ -195,8 +193,8 @@ pub(crate) fn sleep_role(_: &[String]) -> ExitCode {
 /// Returns the tests of these helpers.
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        durations::test("support::processes::a_child_is_found_and_its_end_is_seen", child_is_found),
-        durations::test("support::processes::a_listening_port_is_found", || {
+        Trial::test("support::processes::a_child_is_found_and_its_end_is_seen", child_is_found),
+        Trial::test("support::processes::a_listening_port_is_found", || {
             let socket = std::net::TcpListener::bind("127.0.0.1:0")?;
             let me = Process::of(std::process::id()).ok_or("no /proc")?;
             assert!(me.ports().contains(&socket.local_addr()?.port()));

@@ -15,8 +15,6 @@ use std::time::Duration;
 
 use libtest_mimic::{Failed, Measurement, Trial};
 
-use super::durations;
-
 /// Returns `quick` by default, and `full` at the levels full and soak.
 pub(crate) fn count<T>(quick: T, full: T) -> T {
     if is_full() { full } else { quick }
@@ -156,7 +154,7 @@ pub(crate) fn benchmark(
     measure: impl FnOnce() -> Result<(Duration, Duration), Failed> + Send + 'static,
 ) -> Trial {
     Trial::bench(name, move |is_test| {
-        let (took, goal) = durations::record(name.to_owned(), measure)?;
+        let (took, goal) = measure()?;
         if !is_test {
             report(name, took, goal);
         }

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use libtest_mimic::{Failed, Trial};
 
 use super::generate::{Print, Script, Sent};
-use crate::support::durations;
 
 /// A printed log: the senders and texts of its entries, in the order of their slots.
 type Log = Vec<Sent>;
@@ -122,35 +121,32 @@ fn one_history(prints: &[Print], logs: &[Log]) -> Result<(), String> {
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        durations::test("master::random_scripts::a_flawless_answer_passes", || {
+        Trial::test("master::random_scripts::a_flawless_answer_passes", || {
             for seed in 0..200 {
                 let script = Script::draw(seed);
                 check(&script, &print(&flawless(&script)))?;
             }
             Ok(())
         }),
-        durations::test("master::random_scripts::a_planted_duplicate_is_seen", || {
+        Trial::test("master::random_scripts::a_planted_duplicate_is_seen", || {
             planted("twice in the log", |log| log.push(log[0].clone()))
         }),
-        durations::test("master::random_scripts::a_planted_swap_is_seen", || {
+        Trial::test("master::random_scripts::a_planted_swap_is_seen", || {
             planted("order", |log| log.swap(0, 1))
         }),
-        durations::test("master::random_scripts::a_planted_loss_is_seen", || {
+        Trial::test("master::random_scripts::a_planted_loss_is_seen", || {
             planted("not in the log", |log| drop(log.pop()))
         }),
-        durations::test("master::random_scripts::a_planted_stranger_is_seen", || {
+        Trial::test("master::random_scripts::a_planted_stranger_is_seen", || {
             planted("never sent", |log| log[1].text.push('x'))
         }),
-        durations::test("master::random_scripts::a_planted_sender_is_seen", || {
+        Trial::test("master::random_scripts::a_planted_sender_is_seen", || {
             planted("never sent", |log| log[1].client += 1)
         }),
-        durations::test("master::random_scripts::a_planted_gap_is_seen", planted_gap),
-        durations::test("master::random_scripts::logs_that_differ_are_seen", logs_that_differ),
-        durations::test("master::random_scripts::a_missing_print_is_seen", missing_print),
-        durations::test(
-            "master::random_scripts::a_swap_between_clients_is_seen",
-            swap_between_clients,
-        ),
+        Trial::test("master::random_scripts::a_planted_gap_is_seen", planted_gap),
+        Trial::test("master::random_scripts::logs_that_differ_are_seen", logs_that_differ),
+        Trial::test("master::random_scripts::a_missing_print_is_seen", missing_print),
+        Trial::test("master::random_scripts::a_swap_between_clients_is_seen", swap_between_clients),
     ]
 }
 

@@ -14,8 +14,6 @@ use std::collections::BTreeSet;
 use fastrand::Rng;
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::durations;
-
 /// A message with its sender. All texts of a script are different.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Sent {
@@ -334,12 +332,12 @@ impl Generator {
 /// Returns the tests of this module, which check that the scripts are worth running.
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        durations::test("master::random_scripts::a_seed_is_a_script", || {
+        Trial::test("master::random_scripts::a_seed_is_a_script", || {
             assert_eq!(Script::draw(7).lines, Script::draw(7).lines);
             assert_ne!(Script::draw(7).lines, Script::draw(8).lines);
             Ok(())
         }),
-        durations::test("master::random_scripts::cover_what_they_should", coverage),
+        Trial::test("master::random_scripts::cover_what_they_should", coverage),
     ]
 }
 

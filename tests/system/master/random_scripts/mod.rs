@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{durations, master, scale};
+use crate::support::{master, scale};
 use generate::Script;
 
 /// The time after which a script counts as hanging. The duration of a script is not graded.
@@ -24,7 +24,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     let first = scale::seed();
     let seeds = (0..scale::scripts()).map(|i| first.wrapping_add(i));
     let runs = seeds.enumerate().map(|(i, seed)| {
-        durations::test(format!("master::random_scripts::random_{i:03}"), move || play(seed))
+        Trial::test(format!("master::random_scripts::random_{i:03}"), move || play(seed))
     });
     generate::tests().into_iter().chain(check::tests()).chain(runs).collect()
 }

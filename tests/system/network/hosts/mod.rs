@@ -38,7 +38,7 @@ use rustix::process::Signal;
 
 use crate::support::need::{self, Need};
 use crate::support::processes::{Process, survivors};
-use crate::support::{TestCluster, block_on, data, durations, options, scale};
+use crate::support::{TestCluster, block_on, data, options, scale};
 use network::Hosts;
 
 /// The tools and rights that the tests need.
@@ -93,10 +93,8 @@ pub(crate) fn tests() -> Vec<Trial> {
             leaves_nothing(by_kill)
         })
     });
-    let context = durations::test(
-        "network::hosts::compose::the_build_gets_only_sources",
-        compose::build_context,
-    );
+    let context =
+        Trial::test("network::hosts::compose::the_build_gets_only_sources", compose::build_context);
     plays.into_iter().map(test).chain(own).chain([context]).collect()
 }
 

@@ -14,18 +14,16 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::support::authority::Authority;
 use crate::support::need::{self, Need};
-use crate::support::{
-    PROGRAM, Run, TestCluster, command, data, durations, entries, indelible, test,
-};
+use crate::support::{PROGRAM, Run, TestCluster, command, data, entries, indelible, test};
 
 const UNIT: &str = include_str!("../../../../packaging/indelible@.service");
 const GATEWAY_UNIT: &str = include_str!("../../../../packaging/indelible-web.service");
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
-        durations::test("operations::packaging::bash_reads_its_completions", completions),
-        durations::test("operations::packaging::the_summary_fits_into_a_line", summary),
-        durations::test("operations::packaging::the_documents_are_complete", documents),
+        Trial::test("operations::packaging::bash_reads_its_completions", completions),
+        Trial::test("operations::packaging::the_summary_fits_into_a_line", summary),
+        Trial::test("operations::packaging::the_documents_are_complete", documents),
         need::test(
             "operations::packaging::make_clean_keeps_the_stores",
             &[Need::Program("make")],
