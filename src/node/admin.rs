@@ -1,12 +1,10 @@
-//! The orders of an admin, and those of the server around the node. They come outside of events. An
-//! order that needs the log is proposed with the next batch of events.
+//! The orders of an admin. They come outside of steps, because each is answered at once. An order
+//! that needs the log is proposed with the next batch of inputs.
 
-use super::node_message::NodeMessage;
 use super::retention_orders::{Plan, Planner};
 use super::{NoSuccessor, Node, Unchanged, handover, membership};
-use crate::paxos::{Change, ClientId, Input, Members, NodeId, Retain, Wal};
+use crate::paxos::{Change, Input, Members, NodeId, Retain, Wal};
 use crate::rsm::frozen::FrozenSnapshot;
-use crate::rsm::retention::Causes;
 use crate::rsm::{Snapshot, StateMachine};
 use crate::wire::client::{NoChange, Refusal};
 use crate::wire::retention::RetentionReport;
@@ -85,11 +83,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(report)
     }
 
-    /// Removes and returns the causes of the cuts since the last call.
-    pub(crate) fn take_cut_causes(&mut self) -> Causes {
-        self.executor.take_cut_causes()
-    }
-
     /// Proposes to set log time back to the majority time.
     ///
     /// # Errors
@@ -99,33 +92,5 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let proposal = self.clocks.set_back(&self.replica, &self.executor, &self.peers)?;
         self.pending_inputs.push(proposal);
         Ok(())
-    }
-
-    /// Records whether this node's disk is almost full, and reports that to the others at once.
-    pub(crate) fn set_short_of_space(&mut self, is_short: bool) {
-        self.limits.set_short_of_space(is_short);
-        self.peers.reports.expire_timer();
-        self.limits.update_space(&self.replica, &self.peers);
-    }
-
-    /// Advances the [eviction](super::evictions) of abandoned sessions. Every node must call this
-    /// several times a second. `connected` returns its connected clients, in ascending order.
-    pub(crate) fn evict_sessions(&mut self, connected: impl FnOnce() -> Vec<ClientId>) {
-        let config = self.replica.config();
-        if !self.evictions.take_sample_due(self.now, config) {
-            return;
-        }
-        let connected = connected();
-        let bounds = self.limits.session_bounds;
-        self.evictions.on_sample(&connected, &self.replica, &self.executor, bounds);
-        for (to, message) in self.evictions.messages(connected, config, &self.peers.versions) {
-            self.pending_inputs.push(Input::Transfer(to, NodeMessage::Clients(message).encode()));
-        }
-    }
-
-    /// Makes an empty store wait for all members, because a node of another cluster has answered
-    /// for one of them. See [`strangers`](super::strangers).
-    pub(crate) fn require_confirmation(&mut self) {
-        self.replica.require_confirmation();
     }
 }

@@ -41,7 +41,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.executor.archive_mut().check()?;
         self.transfers.on_applied(&command);
         if self.compaction.count(slot, &command) {
-            self.on_snapshot_due(&command, outputs)?;
+            self.on_snapshot_due(&command)?;
         }
         Ok(())
     }

@@ -26,8 +26,8 @@ const JUMP_MS: u64 = 250;
 /// The time by this node's clock, and by those of a majority, in milliseconds since 1970.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Clocks {
-    /// Whether the node exchanges reports. Without them, it has no way to judge a timestamp.
-    is_started: bool,
+    /// Whether timestamps stay as they are, because the node exchanges no reports.
+    trusts_timestamps: bool,
     own_ms: u64,
     /// The monotonic time since the last reading of the wall clock.
     elapsed_ms: u64,
@@ -37,9 +37,9 @@ pub(super) struct Clocks {
 }
 
 impl Clocks {
-    /// Corrects timestamps from now on.
-    pub(super) fn start(&mut self) {
-        self.is_started = true;
+    /// Corrects no timestamp from now on.
+    pub(super) fn trust_timestamps(&mut self) {
+        self.trusts_timestamps = true;
     }
 
     pub(super) fn tick(&mut self, elapsed: u64) {
@@ -75,9 +75,7 @@ impl Clocks {
     }
 
     fn corrected(&self, time_ms: u64) -> u64 {
-        // A server always starts the reports, but tests and the simulator may not. A cluster
-        // without them has no majority time, so every timestamp would become 0.
-        if !self.is_started {
+        if self.trusts_timestamps {
             return time_ms;
         }
         match self.majority_ms {

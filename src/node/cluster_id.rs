@@ -19,12 +19,54 @@ use std::collections::BTreeMap;
 
 use crate::paxos::{NodeId, Replica};
 use crate::wire::cluster_id::{Affiliation, ClusterId, IdState, Relation};
+use crate::wire::introduction::Introduction;
 
-/// The states that the other nodes of the cluster have reported.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The initial and the maximum delay before the peers are asked again, or a write is repeated.
+const RETRY_DELAY_MS: (u64, u64) = (10, 1000);
+
+/// A node's part in the agreement.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct IdAgreement {
+    /// The durable state of this store; `None` if it takes no part.
+    own: Option<IdState>,
+    /// The state that the driver is writing.
+    storing: Option<IdState>,
     /// An entry for each node that has ever reported a state.
     reported: BTreeMap<NodeId, IdState>,
+    /// The time before which no peer is asked, and no failed write is repeated.
+    retry_at: u64,
+    /// The last delay; 0 after any progress.
+    retry_delay_ms: u64,
+    has_write_failed: bool,
+}
+
+/// The evidence that a node and a peer have exchanged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Handshake {
+    pub(crate) peer: NodeId,
+    /// An earlier release reports none.
+    pub(crate) theirs: Option<Affiliation>,
+    pub(crate) own: Affiliation,
+    /// The number of members by which the handshake has judged the peer.
+    pub(crate) members: u16,
+}
+
+impl Handshake {
+    pub(crate) fn new(
+        peer: NodeId,
+        theirs: &Introduction,
+        mine: &Introduction,
+        members: u16,
+    ) -> Handshake {
+        Handshake { peer, theirs: theirs.affiliation.clone(), own: mine.evidence(), members }
+    }
+}
+
+/// The work that the agreement leaves to the driver.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct IdWork {
+    pub(super) store: Option<IdState>,
+    pub(super) ask: Vec<NodeId>,
 }
 
 /// The facts about a node's own membership that the agreement needs.
@@ -42,6 +84,71 @@ impl Electorate {
 }
 
 impl IdAgreement {
+    pub(super) fn new(own: Option<IdState>) -> IdAgreement {
+        IdAgreement { own, ..IdAgreement::default() }
+    }
+
+    /// Returns the write or the questions that are due.
+    pub(super) fn advance(
+        &mut self,
+        now: u64,
+        electorate: impl FnOnce() -> Electorate,
+        random_id: impl FnOnce() -> ClusterId,
+    ) -> IdWork {
+        let mut work = IdWork::default();
+        let Some(own) = self.own else { return work };
+        let is_retry_due = now >= self.retry_at;
+        // Each state follows from the durable one, so there is one write at a time.
+        let awaits_disk = self.storing.is_some() || (self.has_write_failed && !is_retry_due);
+        if own.settled().is_some() || awaits_disk {
+            return work;
+        }
+        let electorate = electorate();
+        self.storing = self.next_state(own, &electorate, random_id);
+        work.store = self.storing;
+        // An open connection shows only the state of its handshake, so the peers must be asked.
+        if self.storing.is_none() && is_retry_due {
+            work.ask = self.awaited(own, &electorate);
+            self.delay_retry(now);
+        }
+        work
+    }
+
+    /// Records that the state of the last write is durable.
+    pub(super) fn on_stored(&mut self) {
+        self.own = Some(self.storing.take().expect("a write was due"));
+        self.has_write_failed = false;
+        self.on_progress();
+    }
+
+    /// Records that the last write has failed. Unlike a write to the log, it may be repeated: it
+    /// begins with a new file.
+    pub(super) fn on_not_stored(&mut self, now: u64) {
+        self.storing = None;
+        self.has_write_failed = true;
+        self.delay_retry(now);
+    }
+
+    pub(super) fn on_handshake(&mut self, handshake: &Handshake) {
+        let Handshake { peer, theirs, own, members } = handshake;
+        let before = self.reported.get(peer).copied();
+        self.on_report(*peer, theirs.as_ref(), own, *members);
+        // An answer without news must not cause the next question at once.
+        if self.reported.get(peer).copied() != before {
+            self.on_progress();
+        }
+    }
+
+    fn on_progress(&mut self) {
+        self.retry_at = 0;
+        self.retry_delay_ms = 0;
+    }
+
+    fn delay_retry(&mut self, now: u64) {
+        self.retry_delay_ms = (self.retry_delay_ms * 2).clamp(RETRY_DELAY_MS.0, RETRY_DELAY_MS.1);
+        self.retry_at = now.saturating_add(self.retry_delay_ms);
+    }
+
     /// Records the affiliation that a peer has reported to a node with the affiliation `own`. An
     /// earlier release reports none.
     pub(crate) fn on_report(
@@ -118,7 +225,7 @@ mod tests {
     fn next(own: IdState, may_vote: bool, reports: &[IdState]) -> Option<IdState> {
         let reported = (1..).map(NodeId).zip(reports.iter().copied()).collect();
         let electorate = Electorate { may_vote, peers: vec![NodeId(1), NodeId(2)] };
-        IdAgreement { reported }.next_state(own, &electorate, || DRAWN)
+        IdAgreement { reported, ..IdAgreement::default() }.next_state(own, &electorate, || DRAWN)
     }
 
     /// Each row fails if one rule of the agreement is dropped.
@@ -134,6 +241,36 @@ mod tests {
         assert_eq!(next(low, true, &[low, low]), Some(Settled(LOW)));
         assert_eq!(next(Proposed(HIGH), false, &[Settled(LOW)]), Some(Settled(LOW)));
         assert_eq!(next(Settled(LOW), true, &[Settled(HIGH)]), None);
+    }
+
+    /// Fails if a state counts before it is durable, if a failed write is repeated at once or
+    /// never, or if an answer without news makes the node ask without a pause.
+    #[test]
+    fn writes_and_questions_are_repeated_after_a_delay() {
+        let peer = NodeId(1);
+        let mut agreement = IdAgreement::new(Some(Missing));
+        let advance = |agreement: &mut IdAgreement, now| {
+            let electorate = || Electorate { may_vote: true, peers: vec![peer] };
+            let IdWork { store, ask } = agreement.advance(now, electorate, || DRAWN);
+            (store, ask)
+        };
+        let (idle, proposal) = ((None, vec![]), (Some(Proposed(DRAWN)), vec![]));
+        assert_eq!(advance(&mut agreement, 0), proposal);
+        assert_eq!(advance(&mut agreement, 5000), idle);
+        agreement.on_not_stored(5000);
+        assert_eq!(advance(&mut agreement, 5009), idle);
+        assert_eq!(advance(&mut agreement, 5010), proposal);
+        agreement.on_stored();
+
+        let own = Affiliation { id: Proposed(DRAWN), ..Affiliation::default() };
+        let mut answer = Handshake { peer, theirs: Some(Affiliation::default()), own, members: 2 };
+        for (now, is_asked) in [(5010, true), (5019, false), (5020, true), (5039, false)] {
+            agreement.on_handshake(&answer);
+            assert_eq!(advance(&mut agreement, now).1.contains(&peer), is_asked, "at {now}");
+        }
+        answer.theirs = Some(answer.own.clone());
+        agreement.on_handshake(&answer);
+        assert_eq!(advance(&mut agreement, 5039).0, Some(Settled(DRAWN)));
     }
 
     /// Fails if one answer of a released twin ends the questions, so that no id is ever settled.

@@ -1,96 +1,58 @@
 //! Runs a node's steps before, during and after a commit: one synced write to the log.
 //!
-//! The event loop calls [`Node::begin`] with a batch of events. After `begin`, `proceed` or
-//! `finish`, the loop calls [`Node::take_commit`] and runs any commit in one of two ways:
-//!
-//! - Blocking: wait for the commit and call [`Node::finish`], as [`Node::handle`] does.
-//! - In the background: call [`Node::proceed`], pass further events unless the node [is
-//!   blocked](Node::is_blocked), and call `finish` later. Meanwhile the node sends heartbeats,
-//!   counts votes, applies decided commands and answers reads.
-//!
 //! Invariant: a snapshot goes to the snapshot writer only after all its slots are committed to the
 //! log. Trimming needs a durable snapshot, so a trim is never ahead of the log either.
 
 use std::collections::BTreeSet;
 
 use super::node_message::Action;
-use super::{Error, Event, Node, Output, handover};
+use super::{Error, Node, Output, SnapshotJob, handover};
 use crate::paxos::{Commit, Committed, Effects, Input, Network, Observer, Released, Wal};
 use crate::rsm::StateMachine;
 
-type Outputs<W> = Result<Vec<Output>, Error<<W as Wal>::Error>>;
-
-/// An [`Output::Draft`] that waits for the log.
+/// A snapshot that waits for the log.
 #[derive(Clone, Debug)]
 pub(super) struct HeldSnapshot {
-    output: Output,
-    /// The commit count at which all its slots are in the log.
-    after: u64,
+    job: SnapshotJob,
+    /// The commit count at which all its slots are in the log. Set when its step ends.
+    after: Option<u64>,
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Processes these events with one commit. Messages to the node itself may need another commit.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log or the archive fails, or if this node's state differs from that of a
-    /// majority. Any error is final: the node must stop and send nothing more.
-    pub fn handle(
+    /// Carries out the actions of a batch of inputs, until a commit is due.
+    pub(super) fn carry_out(
         &mut self,
-        events: impl IntoIterator<Item = Event>,
+        mut actions: Vec<Action>,
         network: &mut impl Network,
-    ) -> Result<Vec<Output>, Error<W::Error>> {
-        let mut outputs = self.begin(events, network)?;
-        while let Some(commit) = self.take_commit() {
-            outputs.extend(self.finish(commit.run(), network)?);
-        }
-        Ok(outputs)
-    }
-
-    /// Processes these events until a commit is due.
-    pub(crate) fn begin(
-        &mut self,
-        events: impl IntoIterator<Item = Event>,
-        network: &mut impl Network,
-    ) -> Outputs<W> {
+        outputs: &mut Vec<Output>,
+    ) -> Result<(), Error<W::Error>> {
         assert!(!self.persister.holds_notices(), "an event sees all decided commands applied");
-        let mut actions = Vec::new();
-        let mut outputs = Vec::new();
-        for event in events {
-            self.admit(event, &mut actions, &mut outputs)?;
-        }
         // These go first: the core must know of an installed snapshot before it decides a slot.
         actions.splice(0..0, self.pending_inputs.drain(..).map(Action::from));
         self.stage(actions, network)?;
-        // The caller starts a due commit first, so that the disk works while the node proceeds.
-        if !self.persister.is_due() {
-            self.advance(network, &mut outputs)?;
+        // The driver starts a due commit first, so that the disk works while the node proceeds.
+        if self.persister.is_due() {
+            return Ok(());
         }
-        Ok(self.with_due_snapshots(outputs))
+        self.advance(network, outputs)
     }
 
     /// Returns the next commit, if one is due and none is in flight.
-    pub(crate) fn take_commit(&mut self) -> Option<Commit<W>> {
+    pub(super) fn due_commit(&mut self) -> Option<Commit<W>> {
         self.persister.take_commit(&mut self.observer)
     }
 
-    /// Sends the messages and applies the commands that do not depend on the commit in flight.
-    pub(crate) fn proceed(&mut self, network: &mut impl Network) -> Outputs<W> {
-        let mut outputs = Vec::new();
-        self.advance(network, &mut outputs)?;
-        Ok(self.with_due_snapshots(outputs))
-    }
-
     /// Completes the commit in flight, and sends the messages that waited for it.
-    pub(crate) fn finish(
+    pub(super) fn on_committed(
         &mut self,
         committed: Committed<W>,
         network: &mut impl Network,
-    ) -> Outputs<W> {
+        outputs: &mut Vec<Output>,
+    ) -> Result<(), Error<W::Error>> {
         // Before `finish`, after which the votes of this commit are no longer pending.
         self.disk_watch.on_commit(self.persister.first_pending_vote().is_some());
         self.persister.finish(committed, &mut self.observer).map_err(Error::Log)?;
-        self.proceed(network)
+        self.advance(network, outputs)
     }
 
     pub(crate) fn is_committing(&self) -> bool {
@@ -113,9 +75,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.persister.settle()
     }
 
-    /// Like [`settle`](Node::settle), but stages the records for the next commit.
-    pub(crate) fn stage_settle(&mut self) {
-        self.persister.stage_settle();
+    /// Makes a [settle](Node::settle) the next commit. One is enough until the node has other
+    /// inputs than reports and the passing of time.
+    pub(super) fn on_idle(&mut self) {
+        if !self.is_settled && !self.is_committing() {
+            self.persister.stage_settle();
+            self.is_settled = true;
+        }
     }
 
     /// Times the commit in flight. Returns a leadership transfer if this leader's disk is slow.
@@ -156,12 +122,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Sends and applies the effects that the persister releases, until the rest needs a commit.
-    fn advance(
+    pub(super) fn advance(
         &mut self,
         network: &mut impl Network,
         outputs: &mut Vec<Output>,
     ) -> Result<(), Error<W::Error>> {
-        // `None` while a promise or another barrier awaits its commit. `finish` then calls again.
+        // `None` while a promise or another barrier awaits its commit, whose end calls again.
         while let Some(mut released) = self.persister.release() {
             self.report(&mut released, network);
             let own = released.take_loopback(self.replica.config().node);
@@ -219,24 +185,26 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.observer.sent(released.messages());
     }
 
-    /// Delays new snapshots until all staged commits complete, and outputs those that are ready.
-    fn with_due_snapshots(&mut self, mut outputs: Vec<Output>) -> Vec<Output> {
+    /// Holds a new snapshot back until the commits of the current step have completed.
+    pub(super) fn hold_snapshot(&mut self, job: SnapshotJob) {
+        self.held_snapshots.push(HeldSnapshot { job, after: None });
+    }
+
+    /// Ends a step: removes and returns the snapshots whose slots are all in the log.
+    pub(super) fn due_snapshots(&mut self) -> Vec<SnapshotJob> {
         let staged = self.persister.staged();
         let committed = self.persister.committed();
         // Commands are applied before this node's own vote is durable. A snapshot that reached the
         // disk first could outlive the promises and configurations of its slots.
-        let snapshots = outputs.extract_if(.., |output| matches!(output, Output::Draft(_)));
-        self.held_snapshots.extend(snapshots.map(|output| HeldSnapshot { output, after: staged }));
-        let due = self.held_snapshots.extract_if(.., |held| held.after <= committed);
-        outputs.extend(due.map(|held| held.output));
-        outputs
+        let is_due = |held: &mut HeldSnapshot| *held.after.get_or_insert(staged) <= committed;
+        self.held_snapshots.extract_if(.., is_due).map(|held| held.job).collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::RecoveredFiles;
+    use crate::node::{Event, RecoveredFiles};
     use crate::paxos::testing::command;
     use crate::paxos::{Command, Config, Incarnation, NodeId, Timing};
     use crate::rsm::machine::Stateless;

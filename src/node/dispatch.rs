@@ -6,8 +6,11 @@ use super::clients::refusal;
 use super::node_message::{Action, NodeMessage};
 use super::reads::PendingRead;
 use super::reports::OwnStatus;
+use super::strangers::{Meeting, Suspicion};
 use super::{Error, Event, Node, Output};
-use crate::paxos::{Envelope, Input, Message, NodeId, Notice, Observed, Observer, Rejection, Wal};
+use crate::paxos::{
+    ClientId, Config, Envelope, Input, Message, NodeId, Notice, Observed, Observer, Rejection, Wal,
+};
 use crate::rsm::{ArchiveError, StateMachine};
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
@@ -18,9 +21,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         actions: &mut Vec<Action>,
         outputs: &mut Vec<Output>,
     ) -> Result<(), Arc<ArchiveError>> {
+        // Reports bypass the core, so that they wait for no commit and do not count as contact.
+        if let Event::Message(envelope) = &event
+            && self.on_report(envelope)
+        {
+            return Ok(());
+        }
+        self.is_settled = false;
         match event {
-            // Reports bypass the core, so that they wait for no commit and do not count as contact.
-            Event::Message(envelope) if self.record_report(&envelope) => (),
             Event::Message(envelope) => {
                 self.inspect_message(&envelope)?;
                 actions.push(Input::Message(envelope).into());
@@ -41,19 +49,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             }
             Event::End(client) => actions.extend(self.admit_end(client, outputs)),
             Event::Leave(client) => actions.extend(self.admit_leave(client).map(Action::from)),
-            Event::Tick { elapsed } => {
-                self.tick(elapsed, actions)?;
-                self.cover_lost_slots(outputs)?;
-            }
+            Event::Tick { elapsed } => self.tick(elapsed, actions)?,
             Event::Clock(time_ms) => self.on_clock(time_ms),
             Event::Kept(slot, older) => self.on_snapshot_durable(slot, older, outputs)?,
-            Event::Speaks(node, protocol) => {
-                // A new peer gets a report at once, since it may need it for the majority time.
-                if !self.peers.versions.has_connected(node) {
-                    self.peers.reports.schedule(node);
-                }
-                self.peers.versions.record(node, protocol);
-            }
+            Event::Speaks(node, protocol) => self.on_protocol(node, protocol),
             Event::Reset(node) => actions.push(Input::Reset(node).into()),
             Event::Skip(count) => actions.push(Input::Skip(count).into()),
             Event::Heal => actions.push(Input::Heal.into()),
@@ -65,7 +64,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Advances the time of the core and of all components.
-    fn tick(&mut self, elapsed: u64, actions: &mut Vec<Action>) -> Result<(), Arc<ArchiveError>> {
+    pub(super) fn tick(
+        &mut self,
+        elapsed: u64,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), Arc<ArchiveError>> {
         self.now = self.now.saturating_add(elapsed);
         actions.push(Input::Tick { elapsed }.into());
         self.leasing.tick(self.now);
@@ -79,7 +82,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         actions.extend(self.relearn_spilled()?);
         actions.extend(self.tick_cut_history()?);
         actions.extend(self.watch_disk(elapsed).map(Action::from));
-        Ok(())
+        self.cover_lost_slots()
     }
 
     /// Records a reading of this node's wall clock.
@@ -92,7 +95,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Records the report in a peer's message. Returns false for any other message.
-    pub(crate) fn record_report(&mut self, envelope: &Envelope) -> bool {
+    pub(super) fn on_report(&mut self, envelope: &Envelope) -> bool {
         let is_report = self.peers.reports.on_message(envelope, self.now);
         if is_report {
             self.clocks.update(self.replica.config(), &self.peers);
@@ -101,7 +104,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Returns the reports that are due, for the network.
-    pub(crate) fn take_reports(&mut self) -> Vec<Envelope> {
+    pub(super) fn due_reports(&mut self) -> Vec<Envelope> {
         let own = OwnStatus {
             clock_ms: self.clocks.own_ms(),
             is_short_of_space: self.limits.is_short_of_space(),
@@ -110,17 +113,65 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.peers.reports.take_due(own, self.replica.config(), &self.peers.versions, self.now)
     }
 
+    /// Records the protocol of a connecting peer.
+    pub(super) fn on_protocol(&mut self, peer: NodeId, protocol: u16) {
+        // A new peer gets a report at once, since it may need it for the majority time.
+        if !self.peers.versions.has_connected(peer) {
+            self.peers.reports.schedule(peer);
+        }
+        self.peers.versions.record(peer, protocol);
+    }
+
     /// Records the newest version of the service that a connecting peer knows.
-    pub(crate) fn record_version(&mut self, peer: NodeId, newest: u32) {
+    pub(super) fn on_version(&mut self, peer: NodeId, newest: u32) {
         self.versions.record(peer, newest);
         self.peers.contact.on_message(peer);
     }
 
     /// Restarts the timeouts for a peer, because a part of a long message from it has arrived.
-    pub(crate) fn on_partial_message(&mut self, from: NodeId) {
+    pub(super) fn on_receiving(&mut self, from: NodeId) {
         self.peers.contact.on_message(from);
         self.replica.on_partial_message(from);
         self.transfers.on_partial_message(from, self.now);
+    }
+
+    /// Records whether this node's disk is almost full, and reports that to the others at once.
+    pub(super) fn on_space(&mut self, is_short: bool) {
+        self.limits.set_short_of_space(is_short);
+        self.peers.reports.expire_timer();
+        self.limits.update_space(&self.replica, &self.peers);
+    }
+
+    /// Advances the [eviction](super::evictions) of abandoned sessions, if a sample is due.
+    pub(super) fn sample_clients(&mut self, connected: impl FnOnce() -> Vec<ClientId>) {
+        let config = self.replica.config();
+        if !self.evictions.take_sample_due(self.now, config) {
+            return;
+        }
+        let connected = connected();
+        let bounds = self.limits.session_bounds;
+        self.evictions.on_sample(&connected, &self.replica, &self.executor, bounds);
+        for (to, message) in self.evictions.messages(connected, config, &self.peers.versions) {
+            self.pending_inputs.push(Input::Transfer(to, NodeMessage::Clients(message).encode()));
+        }
+    }
+
+    /// Withholds the vote of an empty store that has met a node of another cluster, and stops it
+    /// once that is evidence of a lost store. See [`strangers`](super::strangers).
+    pub(super) fn on_stranger(
+        &mut self,
+        stranger: NodeId,
+        meeting: Meeting,
+    ) -> Result<(), Error<W::Error>> {
+        let &Config { node, members, .. } = self.replica.config();
+        let suspicion = self.strangers.on_stranger(stranger, meeting, members, self.now);
+        if suspicion != Suspicion::None {
+            self.replica.require_confirmation();
+        }
+        if suspicion == Suspicion::Confirmed && self.replica.is_empty_first_store() {
+            return Err(Error::Unadmitted { node, by: stranger, members });
+        }
+        Ok(())
     }
 
     /// Shows a message to the components, before the core handles it.
@@ -183,7 +234,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 Notice::Stranded(peer) => self.on_stranded(peer),
                 Notice::Transfer(from, body) => match NodeMessage::decode(&body) {
                     Some(NodeMessage::TransferMessage(message)) => {
-                        self.on_transfer_message(from, message, &mut actions, outputs)?;
+                        self.on_transfer_message(from, message, &mut actions)?;
                     }
                     Some(NodeMessage::Post(request)) => posted.push(request),
                     Some(NodeMessage::End(client)) => ends.push(client),

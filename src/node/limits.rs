@@ -27,7 +27,7 @@ const SILENCE_ELECTIONS: u64 = 4;
 const REPORT_AGE_MS: u64 = 2500;
 
 /// A node's knowledge about the room that is left.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Limits {
     /// Whether this node's own disk is almost full.
     is_short_of_space: bool,
@@ -36,6 +36,12 @@ pub(super) struct Limits {
     /// Whether a request was refused since `lacks_space` is true.
     is_refusing: bool,
     pub(super) session_bounds: SessionBounds,
+}
+
+impl Limits {
+    pub(super) fn new(session_bounds: SessionBounds) -> Limits {
+        Limits { is_short_of_space: false, lacks_space: false, is_refusing: false, session_bounds }
+    }
 }
 
 /// Disk space.

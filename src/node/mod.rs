@@ -50,6 +50,7 @@
 //!
 //! **Architecture invariant:** synchronous, without clocks or sockets, so the simulator can run it.
 
+mod adapter;
 mod admin;
 mod apply;
 mod clients;
@@ -76,9 +77,13 @@ mod recovery;
 mod repair;
 mod reports;
 mod retention_orders;
+mod settings;
+#[cfg(feature = "sim")]
+mod side_calls;
 pub(crate) mod snapshot_codec;
 mod snapshots;
 mod status;
+mod step;
 mod storage;
 pub(crate) mod strangers;
 mod time_checks;
@@ -91,9 +96,9 @@ mod witness;
 use std::sync::Arc;
 
 use crate::paxos::{Config, Input, Listener, Observed, Observer, Persister, Replica, Wal};
-use crate::rsm::executor::SnapshotTimer;
 use crate::rsm::{Executor, StateMachine};
 use clocks::Clocks;
+use cluster_id::IdAgreement;
 use commits::HeldSnapshot;
 use compaction::{Compaction, Spill};
 use deadlines::Deadlines;
@@ -106,6 +111,7 @@ use peer_versions::PeerVersions;
 use reads::Reads;
 use recovery::{Recovered, check_missing, recover, recover_without_state};
 use reports::Reports;
+use strangers::Strangers;
 use time_checks::TimeChecks;
 use transfer::Transfers;
 use versions::Versions;
@@ -114,11 +120,15 @@ use witness::recover_copy;
 pub(crate) use compaction::{SnapshotJob, SpillJob, replay_spilled};
 pub(crate) use handover::grouped;
 pub(crate) use recovery::{StoredFiles, has_dropped_state, replay_stored};
-pub(crate) use reports::is_report;
+pub(crate) use settings::Settings;
 pub(crate) use status::Page;
+pub(crate) use step::{Host, NodeInput, Ready, Step};
 pub(crate) use storage::open_log;
 #[cfg(feature = "sim")]
-pub(crate) use {evictions::ClientsMessage, node_message::decode_clients_message};
+#[allow(unused_imports, reason = "the simulator is about to use `is_report`")]
+pub(crate) use {
+    evictions::ClientsMessage, node_message::decode_clients_message, reports::is_report,
+};
 #[cfg(feature = "sim")]
 pub(crate) use {node_message::decode_transfer, transfer::TransferMessage};
 
@@ -149,6 +159,11 @@ pub struct Node<W, M> {
     /// of an installed snapshot before it can decide any slot below that snapshot.
     pending_inputs: Vec<Input>,
     held_snapshots: Vec<HeldSnapshot>,
+    /// Whether the log was settled after the last message or request.
+    is_settled: bool,
+    /// See `side_calls`.
+    #[cfg(feature = "sim")]
+    has_side_calls: bool,
 
     compaction: Compaction,
     transfers: Transfers,
@@ -161,6 +176,8 @@ pub struct Node<W, M> {
     evictions: Evictions,
     versions: Versions,
     disk_watch: DiskWatch,
+    id_agreement: IdAgreement,
+    strangers: Strangers,
     peers: Peers,
 }
 
@@ -173,32 +190,18 @@ struct Peers {
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Opens a node from its newest snapshot, and applies the decided commands of its log.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log or the archive is unreadable, or acknowledged data is missing or damaged.
-    pub fn open(
-        config: Config,
-        wal: W,
-        files: RecoveredFiles,
-        machine: M,
-    ) -> Result<Node<W, M>, Error<W::Error>> {
-        Node::open_stored(config, wal, files.into(), machine)
-    }
-
-    /// Like [`open`](Node::open), for a node that never holds a large snapshot in memory. Each
-    /// [`Output::Draft`] comes without bytes: the caller runs its [job](Node::snapshot_job), the
-    /// [frozen checkpoints](Node::take_frozen_checkpoint), and [spills](Node::take_spill_job).
-    pub(crate) fn open_streaming(
+    /// Opens a node for a driver that calls [`step`](Node::step).
+    pub(crate) fn open_with(
         config: Config,
         wal: W,
         files: StoredFiles,
         machine: M,
+        settings: Settings,
     ) -> Result<Node<W, M>, Error<W::Error>> {
         let spill = Spill::on(&files);
-        let mut node = Node::open_stored(config, wal, files, machine)?;
-        node.compaction.stream(spill);
+        let mut node = Node::recover(config, wal, files, machine, settings)?;
+        // Only such a driver runs jobs on other threads.
+        node.compaction.spill_to(spill);
         if node.is_repairing() {
             node.compaction.on_gap_below(node.replica.state());
         }
@@ -206,12 +209,22 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(node)
     }
 
-    fn open_stored(
+    /// Restores the newest snapshot, and applies the decided commands of the log.
+    fn recover(
         config: Config,
         mut wal: W,
         files: StoredFiles,
         machine: M,
+        settings: Settings,
     ) -> Result<Node<W, M>, Error<W::Error>> {
+        let Settings {
+            clock_ms,
+            cluster_id,
+            log_bytes,
+            small_snapshot_bytes,
+            session_bounds,
+            snapshot_timer,
+        } = settings;
         let state = wal.load().map_err(Error::Log)?;
         wal.admit_members(&config, &state).map_err(Error::Log)?;
         // The caller's list of members may be older than the last reconfiguration in the log.
@@ -263,7 +276,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         replica.record_applied(executor.applied(), executor.take_checkpoints());
 
-        let mut compaction = Compaction::new(pace, newest);
+        let mut compaction = Compaction::new(pace, small_snapshot_bytes, newest);
+        if let Some(log_bytes) = log_bytes {
+            compaction.limit_log(log_bytes);
+        }
         compaction.count_log(replica.state(), executor.archive(), executor.applied());
         compaction.find_bases(&stored, executor.archive().extent()).map_err(Arc::new)?;
         let mut persister = Persister::new(wal);
@@ -271,6 +287,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         persister.mark_store(executor.store_mark());
         // The cuts of the replay were logged when they were first made.
         executor.take_cut_causes();
+        if let Some(timer) = snapshot_timer {
+            executor.time_snapshots(timer);
+        }
+        let peers = Peers::default();
+        let mut clocks = Clocks::default();
+        clocks.set(clock_ms);
+        clocks.update(replica.config(), &peers);
         Ok(Node {
             replica,
             persister,
@@ -279,18 +302,23 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             now: 0,
             pending_inputs,
             held_snapshots: Vec::new(),
+            is_settled: false,
+            #[cfg(feature = "sim")]
+            has_side_calls: false,
             compaction,
             transfers: Transfers::new(pace.chunk_bytes, timing),
             reads: Reads::default(),
             leasing: Leasing::default(),
             deadlines: Deadlines::default(),
-            clocks: Clocks::default(),
+            clocks,
             time_checks: TimeChecks::default(),
-            limits: Limits::default(),
+            limits: Limits::new(session_bounds),
             evictions: Evictions::default(),
             versions: Versions::default(),
             disk_watch: DiskWatch::new(timing.election_ticks),
-            peers: Peers::default(),
+            id_agreement: IdAgreement::new(cluster_id),
+            strangers: Strangers::default(),
+            peers,
         })
     }
 
@@ -301,39 +329,5 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let next = self.reached().max(self.replica.decided());
         observer.hear(Observed::Started(self.replica.config(), self.replica.state(), next));
         self.observer.add(observer);
-    }
-
-    /// Sets the maximum size of the commands in the log, in bytes. The default is [`LOG_BYTES`], or
-    /// unlimited without snapshots. Call it before the first event, and with the same value on all
-    /// nodes, so that they take their snapshots at the same slots.
-    pub fn keep_log_within(&mut self, log_bytes: u64) {
-        self.compaction.limit_log(log_bytes);
-        let archive = self.executor.archive();
-        self.compaction.count_log(self.replica.state(), archive, self.executor.applied());
-    }
-
-    /// Treats even tiny snapshots as large. Call it after the size limit of the log is set.
-    #[cfg(feature = "sim")]
-    pub(crate) fn treat_snapshots_as_large(&mut self) {
-        self.compaction.treat_snapshots_as_large();
-    }
-
-    /// Replaces the bounds of the session table.
-    #[cfg(feature = "sim")]
-    pub(crate) fn bound_sessions(&mut self, bounds: crate::rsm::sessions::SessionBounds) {
-        self.limits.session_bounds = bounds;
-    }
-
-    /// Reports all later snapshots to this timer, including those of checkpoints and backups.
-    pub(crate) fn time_snapshots(&mut self, timer: Arc<dyn SnapshotTimer>) {
-        self.executor.time_snapshots(timer);
-    }
-
-    /// Starts the exchange of reports. The caller must add an [`Event::Clock`] to each tick, and
-    /// send the [due reports](Node::take_reports) after each batch of events.
-    pub(crate) fn start_reports(&mut self, clock_ms: u64) {
-        self.peers.reports.start();
-        self.clocks.start();
-        self.on_clock(clock_ms);
     }
 }

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use super::node_message::Action;
-use super::{Node, Output, SnapshotJob};
+use super::{Node, SnapshotJob};
 use crate::paxos::Wal;
 use crate::rsm::{ArchiveError, StateMachine};
 
@@ -36,10 +36,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Takes a snapshot if the stored one has lost the slots that lead from it to the log.
-    pub(super) fn cover_lost_slots(
-        &mut self,
-        outputs: &mut Vec<Output>,
-    ) -> Result<(), Arc<ArchiveError>> {
+    pub(super) fn cover_lost_slots(&mut self) -> Result<(), Arc<ArchiveError>> {
         // During a transfer, the archive does not belong to the applied state.
         let has_state =
             !self.is_witness() && !self.replica.lacks_state() && !self.transfers.is_receiving();
@@ -47,6 +44,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             return Ok(());
         }
         self.executor.reset_growth();
-        self.write_snapshot(SnapshotJob::own(self.executor.freeze()), outputs)
+        self.write_snapshot(SnapshotJob::own(self.executor.freeze()))
     }
 }

@@ -4,14 +4,11 @@
 //! contact. They may be lost or late. A node also reports at once when a peer is new, campaigns
 //! or lacks a report, and when its own clock jumps. A promise waits for a commit, so a new leader
 //! normally has the reports of its quorum before it leads.
-//!
-//! Invariant: a node sends and expects reports only after [`Reports::start`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::Event;
 use super::node_message::NodeMessage;
 use super::peer_versions::PeerVersions;
 use crate::paxos::{Config, Envelope, Message, NodeId, Transfer};
@@ -57,7 +54,6 @@ pub(super) struct Received {
 /// The reports that a node has received, and the schedule of its own.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reports {
-    is_started: bool,
     /// The uptime at the last report to all peers; `None` if the next one is due at once.
     sent_at_ms: Option<u64>,
     /// The peers that get a report ahead of the schedule.
@@ -75,10 +71,6 @@ pub(super) struct OwnStatus {
 }
 
 impl Reports {
-    pub(super) fn start(&mut self) {
-        self.is_started = true;
-    }
-
     /// The last report of a peer, unless it has expired.
     pub(super) fn of(&self, peer: NodeId) -> Option<&Received> {
         self.received.get(&peer)
@@ -91,11 +83,7 @@ impl Reports {
 
     /// Makes a report to one peer due.
     pub(super) fn schedule(&mut self, peer: NodeId) {
-        // `take_due` always sends to urgent peers, and a node that has not started its
-        // reports may have no reading of its clock.
-        if self.is_started {
-            self.urgent.insert(peer);
-        }
+        self.urgent.insert(peer);
     }
 
     /// Returns the reports that are due, for the network.
@@ -111,7 +99,7 @@ impl Reports {
         let retries = if own.has_majority_time { 1 } else { RETRIES_PER_INTERVAL };
         let interval_ms = interval_ms(config) / retries;
         let mut peers = std::mem::take(&mut self.urgent);
-        if self.is_started && self.sent_at_ms.is_none_or(|at_ms| now - at_ms >= interval_ms) {
+        if self.sent_at_ms.is_none_or(|at_ms| now - at_ms >= interval_ms) {
             self.sent_at_ms = Some(now);
             peers.extend(config.present().seats.iter().map(|member| member.id));
         }
@@ -163,9 +151,11 @@ fn interval_ms(config: &Config) -> u64 {
     INTERVAL_MS * u64::from((config.members / 8).max(1))
 }
 
-/// Whether an event is the arrival of a report.
-pub(crate) fn is_report(event: &Event) -> bool {
-    matches!(event, Event::Message(envelope) if report_in(envelope).is_some())
+/// Whether a message is a report.
+#[cfg(feature = "sim")]
+#[allow(dead_code, reason = "the simulator is about to use it")]
+pub(crate) fn is_report(envelope: &Envelope) -> bool {
+    report_in(envelope).is_some()
 }
 
 fn report_in(envelope: &Envelope) -> Option<Report> {

@@ -9,61 +9,27 @@ use super::node_message::{Action, NodeMessage};
 use super::transfer::{
     Installing, LocalState, Progress, Room, StoredState, Supply, TransferMessage,
 };
-use super::{Node, Output, PendingSnapshot, SnapshotJob, SpillJob, witness};
+use super::{Node, Output, SnapshotJob, witness};
 use crate::paxos::{Command, Input, NodeId, Observed, Observer, Slot, StoreMark, Wal};
-use crate::rsm::frozen::FrozenCheckpoint;
 use crate::rsm::{ArchiveError, SnapshotToken, StateMachine};
-
-/// The jobs that the caller of a [streaming](Node::open_streaming) node must run.
-impl<W: Wal, M: StateMachine> Node<W, M> {
-    /// Returns the job for an [`Output::Draft`].
-    pub(crate) fn snapshot_job(&self, snapshot: &PendingSnapshot) -> SnapshotJob {
-        let job = self.compaction.job(snapshot.slot);
-        job.expect("a snapshot is pending until its job has run").clone()
-    }
-
-    /// Returns a checkpoint of a large state, which is still to be hashed.
-    pub(crate) fn take_frozen_checkpoint(&mut self) -> Option<FrozenCheckpoint> {
-        self.executor.take_frozen_checkpoint()
-    }
-
-    /// The size of the newest snapshot, or 0 without one. `None` while another is being written.
-    #[cfg(feature = "sim")]
-    pub(crate) fn settled_snapshot_bytes(&self) -> Option<u64> {
-        (!self.compaction.is_writing()).then(|| self.compaction.newest_bytes())
-    }
-
-    /// Returns the next update of the spilled log.
-    pub(crate) fn take_spill_job(&mut self) -> Option<SpillJob> {
-        self.compaction.take_spill_job(&self.replica, self.executor.applied())
-    }
-}
 
 /// Snapshots and trims.
 impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Takes the snapshot that an applied command has made due, unless compaction skips it.
-    pub(super) fn on_snapshot_due(
-        &mut self,
-        command: &Command,
-        outputs: &mut Vec<Output>,
-    ) -> Result<(), Arc<ArchiveError>> {
+    pub(super) fn on_snapshot_due(&mut self, command: &Command) -> Result<(), Arc<ArchiveError>> {
         let cut = self.executor.retention().base();
         if !self.compaction.on_due(command, self.replica.config(), cut, || self.executor.growth()) {
             return Ok(());
         }
         self.executor.reset_growth();
-        self.write_snapshot(SnapshotJob::own(self.executor.freeze()), outputs)
+        self.write_snapshot(SnapshotJob::own(self.executor.freeze()))
     }
 
-    pub(super) fn write_snapshot(
-        &mut self,
-        job: SnapshotJob,
-        outputs: &mut Vec<Output>,
-    ) -> Result<(), Arc<ArchiveError>> {
+    pub(super) fn write_snapshot(&mut self, job: SnapshotJob) -> Result<(), Arc<ArchiveError>> {
         // The writer syncs the archive's files, which must by then have all entries.
         self.executor.archive_mut().flush()?;
-        let snapshot = self.compaction.begin_write(job)?;
-        outputs.push(Output::Draft(snapshot));
+        self.compaction.begin_write(job.clone());
+        self.hold_snapshot(job);
         Ok(())
     }
 
@@ -258,7 +224,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         from: NodeId,
         message: TransferMessage,
         actions: &mut Vec<Action>,
-        outputs: &mut Vec<Output>,
     ) -> Result<(), Arc<ArchiveError>> {
         if let Some(answer) = self.serve(from, &message)? {
             actions.push(Action::Send(from, NodeMessage::TransferMessage(answer)));
@@ -276,14 +241,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             // The snapshot replaces the log only once it is durable, or a crash would lose both.
             Some(Progress::Complete(snapshot)) => {
                 let job = SnapshotJob::received(snapshot);
-                self.write_snapshot(job, outputs)?;
+                self.write_snapshot(job)?;
             }
             // The offer is outdated, or the data is unusable. The archive may already hold
             // received entries, which do not belong to this node's state.
             Some(Progress::Failed) => self.transfers.abort(self.executor.archive_mut())?,
         }
         // The members must be durable first: a restart installs the snapshot without its source.
-        // Even if this offer has completed the transfer, the draft waits for this input's commit.
+        // Even if this offer has completed the transfer, the job waits for this input's commit.
         if let Some((since, members)) = members {
             actions.push(Input::Members(since, members).into());
         }

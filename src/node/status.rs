@@ -50,6 +50,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.compaction.snapshot_slot()
     }
 
+    /// The size of the newest snapshot, or 0 without one. `None` while another is being written.
+    #[cfg(feature = "sim")]
+    pub(crate) fn settled_snapshot_bytes(&self) -> Option<u64> {
+        (!self.compaction.is_writing()).then(|| self.compaction.newest_bytes())
+    }
+
     /// The progress of a transfer to this node, for status reports.
     #[must_use]
     pub fn transfer(&self) -> Option<client::Transfer> {

@@ -7,6 +7,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use super::event_loop::jobs::{Job, JobQueue};
+use crate::node::NodeInput;
 use crate::node::free_space::{FreeSpace, Gauge, MIN_FREE_BYTES_LEAST};
 use crate::storage::archive::DiskArchive;
 use crate::storage::disk::ballast::Ballast;
@@ -64,7 +65,7 @@ impl SpaceWatch {
         let is_short = self.free_space.is_short();
         if is_short != before.is_short() {
             // An error means that the node is stopping.
-            let _ = jobs.push_now(Job::Space { is_short });
+            let _ = jobs.push_now(Job::Input(NodeInput::Space { is_short }));
         }
         let bytes = self.free_space.bytes();
         self.log_change(before.bytes(), bytes, "MiB", 1 << 20);

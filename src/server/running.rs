@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::net::TcpListener;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::connection::accept::accept_all;
@@ -33,7 +33,7 @@ use super::transport::address_book::AddressBook;
 use super::transport::incoming::Identity;
 use super::{Error, LogFileError, Options, Server, Shared, disk_space, own_address, panicked};
 use crate::cluster::Cluster;
-use crate::node::{Node, StoredFiles};
+use crate::node::{Node, Settings, StoredFiles};
 use crate::paxos::{Config, Timing, Wal};
 use crate::rsm::call::Call;
 use crate::wire::introduction::Members;
@@ -96,15 +96,18 @@ impl Running {
         let config = config(&server, &wal);
         let service = starting(|| Call::of("service").run(|| machine.service()))?;
         let guard = starting(|| Call::of("guard").run(|| machine.guard()))?;
-        let mut node = starting(|| Node::open_streaming(config, wal, stored_files, machine))??;
-        node.time_snapshots(Arc::new(SlowSnapshots::new(election)));
+        let id_file = folder.clone().map(|folder| IdFile::open(folder, identity.incarnation));
+        let (id_file, stored_id) = id_file.unzip();
+        let settings = Settings {
+            log_bytes: server.log_bytes,
+            snapshot_timer: Some(Arc::new(SlowSnapshots::new(election))),
+            ..Settings::new(event_loop::now_ms(), stored_id.as_ref().map(|stored| stored.id))
+        };
+        let mut node = starting(|| Node::open_with(config, wal, stored_files, machine, settings))??;
         // The log may hold a newer configuration than the cluster file.
         let config = node.replica().config().clone();
         if config.present().member(config.node).is_none() && !config.has_removed(config.node) {
             return Err(Error::Stranger(config.node.0));
-        }
-        if let Some(log_bytes) = server.log_bytes {
-            node.keep_log_within(log_bytes);
         }
         let trace = open_trace(&server, &mut node)?;
         let log_file = open_log_file(options, &node)?;
@@ -118,13 +121,11 @@ impl Running {
         );
 
         let book = open_book(cluster, &identity, &node).of_service(service);
-        let id_file = folder.clone().map(|folder| {
-            let (file, stored) = IdFile::open(folder, identity.incarnation);
-            book.affiliation.set_stored(stored);
-            file
-        });
+        book.affiliation.set_stored(stored_id.unwrap_or_default());
         let book = Arc::new(book.with_tls(server.tls.clone()).restored_with(node.wal().restored()));
         let (jobs, peer_jobs, inbox) = event_loop::jobs::queue(meter.is_some());
+        book.affiliation.report_to(peer_jobs.clone());
+        let (id_orders, id_inbox) = mpsc::unbounded_channel();
         let snapshot_writer = start_snapshot_writer(jobs.clone())?;
         let space_watch = match folder {
             Some(folder) => Some(disk_space::start(folder, server.min_free, jobs.clone())?),
@@ -147,6 +148,7 @@ impl Running {
             bulk_sender,
             connections: connections.clone(),
             recorder,
+            id_orders,
         };
         let (result_sender, loop_result) = oneshot::channel();
         let loop_jobs = jobs.clone();
@@ -182,10 +184,9 @@ impl Running {
             let asking = joining::ask_for_vote(shared.clone(), Cluster::clone(cluster));
             AbortOnDropHandle::new(tokio::spawn(asking))
         });
-        // A log without a folder would forget the id at a restart, so it takes no part.
         let id_agreement = id_file.as_ref().map(|file| {
-            let settling = cluster_id::settle(shared.clone(), file.writer());
-            AbortOnDropHandle::new(tokio::spawn(settling))
+            let serving = cluster_id::serve(id_inbox, shared.clone(), file.writer());
+            AbortOnDropHandle::new(tokio::spawn(serving))
         });
         if let Some(meter) = meter {
             meter.watch_callers(&shared.limits, &shared.refusals);

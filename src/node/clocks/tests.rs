@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::node::{Event, Node, RecoveredFiles};
+use crate::node::step::testing::drive;
+use crate::node::{Event, Node, NodeInput, RecoveredFiles, Settings};
 use crate::paxos::doubles::SharedWal;
 use crate::paxos::{ClientId, Envelope, Incarnation, RequestNumber, Timing};
 use crate::rsm::{Archive, Context};
@@ -62,15 +63,18 @@ impl TestCluster {
         for id in 0..3 {
             let config = Config::new(NodeId(id), Incarnation(1), 3, Timing::from_election(100));
             let files = RecoveredFiles::default();
-            let mut node =
-                Node::open(config, SharedWal::default(), files, Polls::default()).expect("opens");
-            if !released.contains(&id) {
-                node.start_reports(cluster.clock(id));
-            }
+            let (log, machine) = (SharedWal::default(), Polls::default());
+            let node = if released.contains(&id) {
+                Node::open(config, log, files, machine)
+            } else {
+                let settings = Settings::new(cluster.clock(id), None);
+                Node::open_with(config, log, files.into(), machine, settings)
+            };
+            let node = node.expect("opens");
             cluster.nodes.insert(id, node);
             for peer in (0..3).filter(|peer| *peer != id) {
                 let protocol = if released.contains(&peer) { REPORTS - 1 } else { NEWEST };
-                cluster.handle(id, [Event::Speaks(NodeId(peer), protocol)]);
+                cluster.handle(id, Event::Speaks(NodeId(peer), protocol));
             }
         }
         cluster.run(1500);
@@ -82,20 +86,28 @@ impl TestCluster {
         self.now_ms.saturating_add_signed(self.offsets_ms[usize::from(id)])
     }
 
-    fn handle(&mut self, id: u16, events: impl IntoIterator<Item = Event>) {
+    fn handle(&mut self, id: u16, input: impl Into<NodeInput>) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        node.handle(events, &mut self.messages).expect("memory takes all");
-        self.messages.extend(node.take_reports());
+        let sent = &mut self.messages;
+        // A node of the adapter stands for an earlier release.
+        let outcome = match (node.clocks.trusts_timestamps, input.into()) {
+            (true, NodeInput::Event(event)) => node.handle([event], sent),
+            (true, NodeInput::Tick { elapsed, clock_ms }) => {
+                node.handle([Event::Tick { elapsed }, Event::Clock(clock_ms)], sent)
+            }
+            (_, input) => drive(node, input, &[], sent),
+        };
+        outcome.expect("memory takes all");
     }
 
     fn run(&mut self, millis: u64) {
         for _ in 0..millis / STEP_MS {
             self.now_ms += STEP_MS;
             for id in 0..3 {
-                self.handle(id, [Event::Tick { elapsed: STEP_MS }, Event::Clock(self.clock(id))]);
+                self.handle(id, NodeInput::Tick { elapsed: STEP_MS, clock_ms: self.clock(id) });
             }
             for envelope in std::mem::take(&mut self.messages) {
-                self.handle(envelope.to.0, [Event::Message(envelope)]);
+                self.handle(envelope.to.0, Event::Message(envelope));
             }
         }
     }
@@ -106,7 +118,7 @@ impl TestCluster {
         let (client, number) = (ClientId(1), RequestNumber(self.requests));
         let (time_ms, body) = (self.clock(through), command.to_vec().into());
         let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms, body };
-        self.handle(through, [Event::Post(request)]);
+        self.handle(through, Event::Post(request));
         self.run(50);
         assert_eq!(self.nodes[&0].executor.sessions().last(client), Some(number));
         self.nodes[&0].executor.time_ms().wrapping_sub(self.now_ms).cast_signed() / 1000
@@ -205,7 +217,7 @@ fn a_late_report_blames_no_clock() {
     let mut cluster = TestCluster::new([0; 3], &[]);
     let mut paused = cluster.nodes.remove(&1).expect("runs");
     paused.peers.reports.expire_timer();
-    let late = paused.take_reports();
+    let late = paused.due_reports();
     cluster.run(8000);
     cluster.messages.extend(late);
     cluster.run(STEP_MS);

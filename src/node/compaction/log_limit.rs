@@ -22,8 +22,8 @@ use crate::paxos::{AcceptorState, Command, Retain, Slot};
 /// The default maximum size of the commands in a log, in bytes.
 pub const LOG_BYTES: u64 = 32 << 20;
 
-/// The size up to which a snapshot is taken whenever it is due.
-const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
+/// The default size up to which a snapshot is taken whenever it is due.
+pub(in crate::node) const SMALL_SNAPSHOT_BYTES: u64 = 1 << 20;
 
 /// Counts the applied commands until the next snapshot is due.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +44,7 @@ pub(super) struct LogLimit {
 }
 
 impl LogLimit {
-    pub(super) fn new(pace: Pace, log_bytes: u64) -> LogLimit {
+    pub(super) fn new(pace: Pace, log_bytes: u64, small_bytes: u64) -> LogLimit {
         LogLimit {
             slots: pace.snapshot_slots,
             margin_slots: pace.margin_slots,
@@ -52,7 +52,7 @@ impl LogLimit {
             counted: 0,
             uncovered: 0,
             large_bytes: 0,
-            small_bytes: SMALL_SNAPSHOT_BYTES,
+            small_bytes,
         }
     }
 
@@ -197,7 +197,8 @@ mod tests {
     /// at a multiple of the slots.
     #[test]
     fn a_snapshot_is_due_by_slots_or_by_bytes() {
-        let limit = LogLimit::new(Pace { snapshot_slots: 4, ..Pace::NEVER }, 4000);
+        let limit =
+            LogLimit::new(Pace { snapshot_slots: 4, ..Pace::NEVER }, 4000, SMALL_SNAPSHOT_BYTES);
         assert_eq!(snapshot_slots(limit, &[100; 9]), [4, 8]);
         assert_eq!(snapshot_slots(limit, &[500; 9]), [2, 4, 6, 8]);
         assert_eq!(snapshot_slots(limit, &[100, 100, 100, 900, 200, 900, 100]), [4, 6]);
@@ -211,7 +212,7 @@ mod tests {
         let megabyte = command(1 << 20);
         let in_memory = [(1, 8), (20, 24), (32, 32), (1000, 136)].map(|case| (false, case));
         for (spills, (state, interval)) in in_memory.into_iter().chain([(true, (900, 904))]) {
-            let mut limit = LogLimit::new(Pace::NEVER, LOG_BYTES);
+            let mut limit = LogLimit::new(Pace::NEVER, LOG_BYTES, SMALL_SNAPSHOT_BYTES);
             limit.set_snapshot_bytes(state << 20);
             let mut is_taken =
                 |slot: &u64| limit.count(Slot(*slot), &megabyte) && limit.has_grown(spills);
@@ -225,7 +226,7 @@ mod tests {
     fn a_growing_state_is_written_when_it_has_doubled() {
         let megabyte = command(1 << 20);
         for (growth_per_slot, expected) in [(4 << 20, [16, 48, 112]), (1 << 18, [88, 208, 368])] {
-            let mut limit = LogLimit::new(Pace::NEVER, LOG_BYTES);
+            let mut limit = LogLimit::new(Pace::NEVER, LOG_BYTES, SMALL_SNAPSHOT_BYTES);
             let mut stored = 64 << 20;
             let mut taken = Vec::new();
             for slot in 1..400 {
@@ -252,7 +253,7 @@ mod tests {
         let state = AcceptorState::replay([Record::Learned { first: Slot(0), commands }]);
         let margin = |log_bytes, held, margin_slots| {
             let pace = Pace { margin_slots, ..Pace::NEVER };
-            LogLimit::new(pace, log_bytes).margin(&state, Slot(held)).0
+            LogLimit::new(pace, log_bytes, SMALL_SNAPSHOT_BYTES).margin(&state, Slot(held)).0
         };
         assert_eq!(margin(u64::MAX, 4, 3), 1);
         assert_eq!(margin(4 * 2000, 4, 10), 0);

@@ -42,7 +42,7 @@ use trim::Trim;
 use witness_log::WitnessLog;
 
 pub use log_limit::LOG_BYTES;
-pub(super) use log_limit::weigh;
+pub(super) use log_limit::{SMALL_SNAPSHOT_BYTES, weigh};
 pub(crate) use snapshot_job::SnapshotJob;
 pub(super) use spill::Spill;
 pub(crate) use spill::{SpillJob, replay_spilled};
@@ -112,8 +112,8 @@ pub(super) struct Compaction {
     newest: Option<Offered>,
     /// The snapshots that are being written to disk.
     pending: Vec<SnapshotJob>,
-    /// Whether the node's caller runs the jobs of the pending snapshots.
-    is_streaming: bool,
+    /// The size up to which a snapshot is taken whenever it is due.
+    small_bytes: u64,
     log_limit: LogLimit,
     trim: Trim,
     spill: Spill,
@@ -123,15 +123,15 @@ pub(super) struct Compaction {
 
 /// The start.
 impl Compaction {
-    pub(super) fn new(pace: Pace, newest: Option<Offered>) -> Compaction {
+    pub(super) fn new(pace: Pace, small_bytes: u64, newest: Option<Offered>) -> Compaction {
         // A finite limit would make snapshots due by size, even with `Pace::NEVER`.
         let log_bytes = if pace.takes_snapshots() { LOG_BYTES } else { u64::MAX };
         Compaction {
             pace,
             newest,
             pending: Vec::new(),
-            is_streaming: false,
-            log_limit: LogLimit::new(pace, log_bytes),
+            small_bytes,
+            log_limit: LogLimit::new(pace, log_bytes, small_bytes),
             trim: Trim::default(),
             spill: Spill::default(),
             reclaim: Reclaim::default(),
@@ -139,15 +139,14 @@ impl Compaction {
         }
     }
 
-    /// Leaves the jobs of snapshots and of the spilled log to the node's caller.
-    pub(super) fn stream(&mut self, spill: Spill) {
-        self.is_streaming = true;
+    /// Gives the spilled log its files.
+    pub(super) fn spill_to(&mut self, spill: Spill) {
         self.spill = spill;
     }
 
     /// Sets the size limit of the log. The caller must [count](Compaction::count_log) it again.
     pub(super) fn limit_log(&mut self, log_bytes: u64) {
-        self.log_limit = LogLimit::new(self.pace, log_bytes);
+        self.log_limit = LogLimit::new(self.pace, log_bytes, self.small_bytes);
     }
 
     /// Treats even tiny snapshots as large.
@@ -256,18 +255,12 @@ impl Compaction {
     }
 
     /// Registers a snapshot for the writer. The archive must be flushed.
-    pub(super) fn begin_write(
-        &mut self,
-        job: SnapshotJob,
-    ) -> Result<PendingSnapshot, ArchiveError> {
-        // The caller of a streaming node runs the job. Any other caller stores the bytes itself.
-        let bytes = if self.is_streaming { Bytes::new() } else { job.run_in_memory()? };
-        let snapshot = PendingSnapshot { slot: job.slot(), archive: job.archive(), bytes };
+    pub(super) fn begin_write(&mut self, job: SnapshotJob) {
         self.pending.push(job);
-        Ok(snapshot)
     }
 
     /// The job of the pending snapshot at this slot.
+    #[cfg(feature = "sim")]
     pub(super) fn job(&self, slot: Slot) -> Option<&SnapshotJob> {
         self.pending.iter().find(|job| job.slot() == slot)
     }

@@ -1,8 +1,7 @@
 //! The work of the snapshot writer: encodes a snapshot, stores it, and prepares its offer.
 //!
-//! [`Output::Draft`](crate::node::Output::Draft) and [`Event::Kept`] carry only bytes and slots.
-//! The node and the writer therefore share a job, through which the writer gets the frozen state,
-//! and the node gets the stored snapshot.
+//! [`Event::Kept`] carries only slots. The node and the writer therefore share a job, through which
+//! the writer gets the frozen state, and the node gets the stored snapshot.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -98,7 +97,7 @@ impl SnapshotJob {
     }
 
     /// Returns the whole snapshot, for a caller that stores it itself.
-    pub(super) fn run_in_memory(&self) -> Result<Bytes, ArchiveError> {
+    pub(in crate::node) fn run_in_memory(&self) -> Result<Bytes, ArchiveError> {
         let mut bytes = Vec::new();
         let hash = self.write(|_, write| write(&mut bytes).map_err(ArchiveError::of_snapshot))?;
         let bytes = Bytes::from(bytes);

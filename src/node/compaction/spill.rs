@@ -54,7 +54,7 @@ struct RunningJob {
     result: JobResult,
 }
 
-/// One update of the spilled log, which the caller of a streaming node runs on another thread.
+/// One update of the spilled log, which the driver runs on another thread.
 #[derive(Debug)]
 pub(crate) struct SpillJob {
     store: Box<dyn ArchiveStore>,

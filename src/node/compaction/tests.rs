@@ -20,7 +20,7 @@ impl Parts {
         let learned = Record::Learned { first: Slot(0), commands: vec![Command::Noop; 100] };
         let log = AcceptorState::replay([learned, Record::Decided(Slot(100))]);
         Parts {
-            compaction: Compaction::new(PACE, None),
+            compaction: Compaction::new(PACE, SMALL_SNAPSHOT_BYTES, None),
             replica: Replica::recover(config, log),
             executor: Executor::new(Stateless),
         }
@@ -36,7 +36,9 @@ impl Parts {
                 && self.compaction.on_due(&Command::Noop, config, Extent::default(), || 0)
             {
                 let job = SnapshotJob::own(self.executor.freeze());
-                begun.push(self.compaction.begin_write(job).expect("in memory").slot.0);
+                job.run_in_memory().expect("in memory");
+                begun.push(job.slot().0);
+                self.compaction.begin_write(job);
             }
         }
         begun

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::node::{Event, Node, Output, RecoveredFiles};
+use crate::node::step::testing::drive;
+use crate::node::{Event, Node, NodeInput, Output, Settings, StoredFiles};
 use crate::paxos::doubles::SharedWal;
 use crate::paxos::{ClientId, Envelope, Incarnation, RequestNumber, Timing};
 use crate::rsm::{Archive, Context};
@@ -50,6 +51,8 @@ impl StateMachine for Lines {
 struct TestCluster {
     nodes: BTreeMap<u16, Node<SharedWal, Lines>>,
     messages: Vec<Envelope>,
+    /// The clients that are connected to each node.
+    clients: [Vec<ClientId>; 3],
     /// The refusal in the last reply of the leader; `None` until a reply arrives.
     refusal: Option<Option<Shortage>>,
 }
@@ -60,9 +63,10 @@ impl TestCluster {
         let mut cluster = TestCluster::default();
         for id in 0..3 {
             let config = Config::new(NodeId(id), Incarnation(1), 3, Timing::from_election(100));
-            let (log, files) = (SharedWal::default(), RecoveredFiles::default());
-            let mut node = Node::open(config, log, files, Lines::default()).expect("opens");
-            node.start_reports(1);
+            let (log, files) = (SharedWal::default(), StoredFiles::default());
+            let node =
+                Node::open_with(config, log, files, Lines::default(), Settings::new(1, None));
+            let node = node.expect("opens");
             cluster.nodes.insert(id, node);
             for (peer, protocol) in (0..).zip([NEWEST, NEWEST, protocol]) {
                 cluster.handle(id, Event::Speaks(NodeId(peer), protocol));
@@ -76,21 +80,22 @@ impl TestCluster {
         self.nodes.get_mut(&id).expect("runs")
     }
 
-    fn handle(&mut self, id: u16, event: Event) {
+    fn handle(&mut self, id: u16, input: impl Into<NodeInput>) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        for output in node.handle([event], &mut self.messages).expect("memory takes all") {
+        let clients = &self.clients[usize::from(id)];
+        for output in drive(node, input, clients, &mut self.messages).expect("memory takes all") {
             if let Output::Reply { outcome: Outcome::Applied(reply), .. } = output
                 && node.replica.is_leading()
             {
                 self.refusal = Some(Shortage::of_stand_in(&reply));
             }
         }
-        self.messages.extend(node.take_reports());
     }
 
     fn run(&mut self, millis: u64) {
         for _ in 0..millis / STEP_MS {
-            (0..3).for_each(|id| self.handle(id, Event::Tick { elapsed: STEP_MS }));
+            (0..3)
+                .for_each(|id| self.handle(id, NodeInput::Tick { elapsed: STEP_MS, clock_ms: 1 }));
             for envelope in std::mem::take(&mut self.messages) {
                 self.handle(envelope.to.0, Event::Message(envelope));
             }
@@ -98,7 +103,7 @@ impl TestCluster {
     }
 
     fn set_short(&mut self, id: u16, is_short: bool) {
-        self.node(id).set_short_of_space(is_short);
+        self.handle(id, NodeInput::Space { is_short });
         self.run(4 * STEP_MS);
     }
 
@@ -152,12 +157,8 @@ fn nothing_is_refused_beside_an_earlier_release() {
 impl TestCluster {
     /// Runs for some seconds, in which these clients are connected to the nodes 0, 1 and 2.
     fn run_with_clients(&mut self, seconds: u64, clients: [&[u128]; 3]) {
-        for _ in 0..seconds * 10 {
-            self.run(100);
-            for (node, clients) in self.nodes.values_mut().zip(clients) {
-                node.evict_sessions(|| clients.iter().copied().map(ClientId).collect());
-            }
-        }
+        self.clients = clients.map(|ids| ids.iter().copied().map(ClientId).collect());
+        self.run(seconds * 1000);
     }
 
     /// Sends a request, which carries the due evictions. Returns the open sessions below 10.

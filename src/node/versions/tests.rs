@@ -36,8 +36,8 @@ impl TestCluster {
         match Node::open(config, log, RecoveredFiles::default(), Counter::knowing(newest)) {
             Ok(mut started) => {
                 for (peer, running) in &mut self.nodes {
-                    running.record_version(id, newest);
-                    started.record_version(*peer, running.service_versions().newest);
+                    running.on_version(id, newest);
+                    started.on_version(*peer, running.service_versions().newest);
                 }
                 self.nodes.insert(id, started);
             }
@@ -122,7 +122,7 @@ fn a_member_that_is_down_prevents_the_activation() {
 #[test]
 fn an_older_program_stops_at_the_activation() {
     let mut cluster = TestCluster::knowing([2, 2, 1]);
-    cluster.nodes.values_mut().for_each(|node| node.record_version(NodeId(2), 2));
+    cluster.nodes.values_mut().for_each(|node| node.on_version(NodeId(2), 2));
     cluster.run();
     assert_eq!(cluster.versions(), [2; 2]);
     cluster.start(2, 1);

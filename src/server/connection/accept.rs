@@ -13,11 +13,11 @@ use super::authentication::{self, Principal};
 use super::client;
 use super::limits::Permit;
 use crate::net::tls::{self, Stream};
-use crate::node::Event;
+use crate::node::NodeInput;
 use crate::paxos::{Incarnation, NodeId};
 use crate::server::Shared;
 use crate::server::event_loop::jobs::Job;
-use crate::server::transport::incoming::{Incoming, Refused, Sink, meet, read_peer};
+use crate::server::transport::incoming::{Incoming, Refused, meet, read_peer};
 use crate::server::transport::{Frames, HELLO_TIMEOUT, prepare};
 use crate::wire::hello::Caller;
 use crate::wire::introduction::Introduction;
@@ -127,9 +127,10 @@ async fn serve_peer(
     frames.get_mut().move_to_current_runtime().map_err(|error| error.to_string())?;
     let inbound = shared.peers.register_inbound(from);
     inbound.outgoing.nudge();
-    let newest = introduction.service_versions().newest;
-    shared.peer_jobs.push(Job::Knows(from, newest), 0).await;
-    shared.peer_jobs.take(Event::Speaks(from, introduction.protocol), 0).await;
+    let newest_version = introduction.service_versions().newest;
+    let input =
+        NodeInput::Connected { peer: from, protocol: introduction.protocol, newest_version };
+    shared.peer_jobs.push(Job::Input(input), 0).await;
     let mut revoked = None;
     let over = async {
         tokio::select! {

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use crate::node::{Event, Page};
+use crate::node::{Event, NodeInput, Page};
 use crate::paxos::{Change, ClientId, Members, NodeId, Slot};
 use crate::rsm::ArchiveError;
 use crate::server::connection::reply_queue::ReplyQueue;
@@ -30,14 +30,8 @@ const JOB_BYTES: usize = 1 << 10;
 /// A job for the event loop.
 #[derive(Debug)]
 pub(crate) enum Job {
-    /// An event from a peer or from this node.
-    Event(Event),
-    /// Part of a message from this peer has arrived, which shows that the peer is alive.
-    Receiving(NodeId),
-    /// A peer has connected, and knows the service up to this version.
-    Knows(NodeId, u32),
-    /// This node's disk has become almost full, or has room again.
-    Space { is_short: bool },
+    /// An input from a peer, or from a thread or task of this node.
+    Input(NodeInput),
     /// An event from a client, with the queue for the replies to that client.
     Client(Event, ReplyQueue),
     /// A request for a page of the archive from this slot on.
@@ -178,11 +172,11 @@ impl JobQueue {
 
 impl Sink for JobQueue {
     async fn take(&self, event: Event, bytes: usize) -> bool {
-        self.push(Job::Event(event), bytes).await.is_some()
+        self.push(Job::Input(event.into()), bytes).await.is_some()
     }
 
     async fn note_receiving(&self, from: NodeId) {
-        self.push(Job::Receiving(from), 0).await;
+        self.push(Job::Input(NodeInput::Receiving(from)), 0).await;
     }
 }
 
@@ -196,13 +190,16 @@ mod tests {
         let (clients, peers, mut inbox) = queue(false);
         let mut queued = 0;
         let is_queued = |push: Option<Option<()>>| push == Some(Some(()));
-        while is_queued(now(clients.push(Job::Event(Event::Heal), 1 << 20)).await) {
+        while is_queued(now(clients.push(Job::Input(Event::Heal.into()), 1 << 20)).await) {
             queued += 1;
         }
         assert_eq!(queued, CLIENTS_BYTES_MAX >> 20);
         assert_eq!(now(peers.take(Event::Reset(NodeId(1)), 0)).await, Some(true));
         drop(inbox.recv().await);
-        assert!(is_queued(now(clients.push(Job::Event(Event::Heal), 1 << 20)).await), "room again");
+        assert!(
+            is_queued(now(clients.push(Job::Input(Event::Heal.into()), 1 << 20)).await),
+            "room again"
+        );
     }
 
     /// Returns the result of a future if it is ready at once.

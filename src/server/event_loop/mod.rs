@@ -37,6 +37,7 @@ use super::connection::bulk_sender::BulkSender;
 use super::connection::registry::Connections;
 use super::connection::reply_queue::ReplyQueue;
 use super::erased::{AnyWal, NodeError, ServerNode};
+use super::membership::cluster_id::IdOrder;
 use super::membership::leadership_transfer::LeadershipTransfers;
 use super::membership::reconfiguration::Reconfigurations;
 use super::output::clock_log::ClockLog;
@@ -44,10 +45,11 @@ use super::output::recovery_log::RecoveryLog;
 use super::output::retention_log::RetentionLog;
 use super::output::status_log::{self, StatusLog};
 use super::stats::recorder::StatsRecorder;
-use crate::node::{self, Event, Output};
+use crate::node::{self, Event, Host, NodeInput, Output, Ready, Step};
 use crate::paxos::{ClientId, Commit, Incarnation, Members, NodeId, Request, RequestNumber, Slot};
 use crate::server::transport::address_book::AddressBook;
 use crate::wire::client::FromNode;
+use crate::wire::cluster_id::ClusterId;
 use crate::wire::protocol;
 use batching::Batcher;
 use empty_slots::EmptySlots;
@@ -95,6 +97,8 @@ pub(super) struct EventLoop {
     /// This field is dropped first, so that the writer ends before the node unlocks the store.
     snapshot_writer: SnapshotWriter,
     node: ServerNode,
+    /// The commit that the node has handed out, until a thread runs it.
+    due_commit: Option<Commit<AnyWal>>,
     phase: Phase,
     inbox: Inbox,
     /// A reusable buffer for the jobs of one loop iteration.
@@ -125,7 +129,6 @@ pub(super) struct EventLoop {
     tick: Duration,
     last_tick: Instant,
     last_beat: Instant,
-    is_settled: bool,
     status_log: StatusLog,
     clock_log: ClockLog,
     retention_log: RetentionLog,
@@ -135,6 +138,7 @@ pub(super) struct EventLoop {
     recorder: StatsRecorder,
     refusals: Refusals,
     connections: Connections,
+    id_orders: mpsc::UnboundedSender<IdOrder>,
 }
 
 /// The node of a new event loop, and its handles of the other threads and tasks.
@@ -151,16 +155,17 @@ pub(super) struct LoopParts {
     /// The connected clients, whose sessions are never evicted.
     pub(super) connections: Connections,
     pub(super) recorder: StatsRecorder,
+    /// The queue of the task that stores the id of the cluster, and asks the peers for theirs.
+    pub(super) id_orders: mpsc::UnboundedSender<IdOrder>,
 }
 
 impl EventLoop {
     /// Creates the loop, and publishes the first statistics.
     pub(super) fn new(parts: LoopParts) -> EventLoop {
-        let LoopParts { mut node, peers, election, .. } = parts;
+        let LoopParts { node, peers, election, .. } = parts;
         // Bound after `node`, so that a panic below ends the writer before the store is unlocked.
         let snapshot_writer = parts.snapshot_writer;
         let stores = node.replica().config().peers().map(|peer| (peer, None)).collect();
-        node.start_reports(now_ms());
         let inbox = Inbox::new(parts.inbox);
         peers.reading_runtime.set(inbox.runtime()).expect("a node has one event loop");
         let (commit_sender, finished_commits) = channel();
@@ -168,6 +173,7 @@ impl EventLoop {
             empty_slots: EmptySlots::new(node.replica()),
             retention_log: RetentionLog::new(node.executor().archive().first()),
             node,
+            due_commit: None,
             phase: Phase::Peers,
             inbox,
             turn: Vec::with_capacity(TURN_JOBS_MAX),
@@ -192,7 +198,6 @@ impl EventLoop {
             tick: (election / ELECTION_TICKS_MIN).clamp(Duration::from_millis(1), TICK_MAX),
             last_tick: Instant::now(),
             last_beat: Instant::now(),
-            is_settled: false,
             status_log: StatusLog::default(),
             clock_log: ClockLog::default(),
             leadership_transfers: LeadershipTransfers::default(),
@@ -200,6 +205,7 @@ impl EventLoop {
             recorder: parts.recorder,
             refusals: Refusals::default(),
             connections: parts.connections,
+            id_orders: parts.id_orders,
         };
         event_loop.recorder.publish(&event_loop.node, &event_loop.network);
         event_loop
@@ -214,11 +220,10 @@ impl EventLoop {
         if let Some(ended) = ended {
             self.finish(ended)?;
         } else if self.node.is_committing() {
-            let outputs = self.node.proceed(&mut self.network)?;
-            self.deliver(outputs);
+            self.step(Step::Proceed)?;
         }
         loop {
-            if let Some(commit) = self.node.take_commit() {
+            if let Some(commit) = self.due_commit.take() {
                 return Ok(Some(commit));
             }
             if let Some(ended) = self.poll_commit() {
@@ -240,7 +245,7 @@ impl EventLoop {
                 }
                 Phase::Stop => {
                     let first = self.node.executor().archive().first();
-                    self.retention_log.log_last_cuts(first, self.node.take_cut_causes());
+                    self.retention_log.log_last_cuts(first);
                     return self.node.settle().map(|()| None).map_err(node::Error::Log);
                 }
             };
@@ -265,9 +270,7 @@ impl EventLoop {
         if let Some(duration) = commit.duration {
             self.batcher.record_commit(duration);
         }
-        let outputs = self.node.finish(committed, &mut self.network)?;
-        self.deliver(outputs);
-        Ok(())
+        self.step(Step::Committed(committed))
     }
 
     /// Fills `turn` with queued jobs, waiting at most one tick. Returns false if the node is idle.
@@ -288,46 +291,35 @@ impl EventLoop {
     fn handle_peer_events(&mut self) -> Result<(), NodeError> {
         let mut turn = std::mem::take(&mut self.turn);
         let is_idle = !self.collect(&mut turn);
-        // The records of a settle let a restart detect the loss of the last commits. One settle is
-        // enough until the node has other events than the passing of time.
-        if is_idle && !self.is_settled && !self.node.is_committing() {
-            self.node.stage_settle();
-            self.is_settled = true;
-        }
-        let mut events = Vec::with_capacity(turn.len() + 1);
+        let mut inputs = Vec::with_capacity(turn.len() + 2);
         // The time comes first, so that the timeouts of a stall fire before new messages are seen.
-        events.extend(self.tick());
-        if !events.is_empty() {
-            events.push(Event::Clock(now_ms()));
+        inputs.extend(self.tick());
+        if is_idle {
+            inputs.push(NodeInput::Idle);
         }
         for waiting in turn.drain(..) {
             self.recorder.take(&waiting);
-            self.take_job(waiting.job, waiting.bytes, &mut events)?;
+            self.take_job(waiting.job, waiting.bytes, &mut inputs)?;
         }
         self.turn = turn;
-        self.is_settled &= self.batcher.is_empty() && events.iter().all(is_time_event);
-        self.handle(events)?;
-        self.network.send_reports(self.node.take_reports());
-        Ok(())
+        self.handle(inputs)
     }
 
-    /// Handles or defers a job of this size. Adds the events that the node gets in this phase to
-    /// `events`.
+    /// Handles or defers a job of this size. Adds what the node gets in this phase to `inputs`.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     fn take_job(
         &mut self,
         job: Job,
         bytes: usize,
-        events: &mut Vec<Event>,
+        inputs: &mut Vec<NodeInput>,
     ) -> Result<(), NodeError> {
         match job {
-            Job::Event(event) => {
-                self.recovery_log.record_response(&event, self.node.replica().config());
-                events.push(event);
+            Job::Input(input) => {
+                if let NodeInput::Event(event) = &input {
+                    self.recovery_log.record_response(event, self.node.replica().config());
+                }
+                inputs.push(input);
             }
-            Job::Receiving(from) => self.node.on_partial_message(from),
-            Job::Knows(peer, newest) => self.node.record_version(peer, newest),
-            Job::Space { is_short } => self.node.set_short_of_space(is_short),
             Job::Client(event, reply) => {
                 let event = self.route(event, reply);
                 self.batcher.add(event, bytes);
@@ -343,12 +335,13 @@ impl EventLoop {
             Job::Call(call) => self.defer(|this| call.run(&mut this.node)),
             Job::Order(order, done) => self.queue_fault(order, done),
             Job::Handover(to, done) => {
-                events.extend(self.leadership_transfers.begin(&self.node, to, done));
+                let begun = self.leadership_transfers.begin(&self.node, to, done);
+                inputs.extend(begun.map(NodeInput::Event));
             }
             Job::Change(seen, change, done) => {
                 let begun =
                     self.reconfigurations.begin(&self.node, &self.book, seen, &change, done);
-                events.extend(begun);
+                inputs.extend(begun.map(NodeInput::Event));
             }
             Job::Disconnected(client) => self.defer(move |this| {
                 // If the client has reconnected, the route belongs to its new connection.
@@ -376,7 +369,7 @@ impl EventLoop {
         } else {
             self.batcher.take(self.node.replica().is_deciding())
         };
-        self.handle(batch)
+        self.handle(batch.into_iter().map(NodeInput::Event).collect())
     }
 
     /// Ends a loop iteration: publishes the node's state, and runs the deferred jobs.
@@ -393,31 +386,54 @@ impl EventLoop {
         self.network.send_delayed_decides(delay);
     }
 
-    /// Passes events to the node. The log records that they produce share one commit.
-    fn handle(&mut self, events: Vec<Event>) -> Result<(), NodeError> {
-        if !events.is_empty() {
-            let outputs = self.node.begin(events, &mut self.network)?;
-            self.deliver(outputs);
+    /// Passes inputs to the node. The log records that they produce share one commit.
+    fn handle(&mut self, inputs: Vec<NodeInput>) -> Result<(), NodeError> {
+        if inputs.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        self.step(Step::Inputs(inputs))
     }
 
-    /// Sends the node's outputs to clients, and logs changes of the node's state.
-    fn deliver(&mut self, outputs: Vec<Output>) {
+    /// Steps the node, passes its work on, and logs changes of its state.
+    fn step(&mut self, step: Step<AnyWal>) -> Result<(), NodeError> {
+        let Ready {
+            outputs,
+            commit,
+            reports,
+            snapshots,
+            spill,
+            checkpoint,
+            store_id,
+            ask_for_id,
+            cut_causes,
+        } = self.node.step(step, &mut self.network, &mut self.connections)?;
+        self.due_commit = commit;
         self.answer(outputs);
-        if let Some(checkpoint) = self.node.take_frozen_checkpoint() {
+        self.flush();
+        self.network.send_reports(reports);
+        for job in snapshots {
+            self.recorder.record_snapshot(job.slot());
+            self.snapshot_writer.store(job);
+        }
+        if let Some(checkpoint) = checkpoint {
             self.snapshot_writer.hash(checkpoint);
         }
-        if let Some(job) = self.node.take_spill_job() {
+        if let Some(job) = spill {
             self.snapshot_writer.spill(job);
         }
-        self.flush();
+        let questions = ask_for_id.into_iter().map(IdOrder::Ask);
+        for order in store_id.map(IdOrder::Store).into_iter().chain(questions) {
+            // A send error means that the server is stopping.
+            let _ = self.id_orders.send(order);
+        }
+        self.retention_log.record_causes(cut_causes);
         if !self.node.is_blocked() {
             self.record_peer_stores();
             self.recovery_log.log(&self.node, &self.book);
             self.status_log.log(&self.node);
             self.empty_slots.log(self.node.replica());
         }
+        Ok(())
     }
 
     /// Writes the queued replies to the clients' sockets.
@@ -454,11 +470,11 @@ impl EventLoop {
         self.last_query_id
     }
 
-    /// Returns the time since the last tick in whole milliseconds, as an event.
-    fn tick(&mut self) -> Option<Event> {
+    /// Returns the time since the last tick in whole milliseconds, with the wall clock.
+    fn tick(&mut self) -> Option<NodeInput> {
         let elapsed = self.last_tick.elapsed().as_millis() as u64;
         self.last_tick += Duration::from_millis(elapsed);
-        (elapsed > 0).then_some(Event::Tick { elapsed })
+        (elapsed > 0).then(|| NodeInput::Tick { elapsed, clock_ms: now_ms() })
     }
 
     fn answer(&mut self, outputs: Vec<Output>) {
@@ -491,10 +507,7 @@ impl EventLoop {
                     }
                     continue;
                 }
-                Output::Draft(snapshot) => {
-                    self.snapshot_writer.store(self.node.snapshot_job(&snapshot));
-                    continue;
-                }
+                Output::Draft(_) => unreachable!("a step returns its snapshots as jobs"),
                 Output::Moved(node, address) => {
                     let address = String::from_utf8_lossy(&address);
                     self.book.record_address(node, &address);
@@ -597,12 +610,11 @@ impl EventLoop {
             self.last_beat = Instant::now();
             let first = self.node.executor().archive().first();
             self.publisher.set_first_slot(first);
-            self.retention_log.log_cuts(first, self.node.take_cut_causes());
+            self.retention_log.log_cuts(first);
             self.retention_log.log_hold(self.node.retention_hold());
             self.node.clock_status().inspect(|status| self.clock_log.log(status));
             self.book.set_versions(self.node.service_versions());
             self.book.set_needs_time_checks(self.node.executor().needs_time_checks());
-            self.node.evict_sessions(|| self.connections.all());
             self.refusals.log(&self.node);
             self.recorder.publish(&self.node, &self.network);
         }
@@ -623,9 +635,14 @@ impl EventLoop {
     }
 }
 
-/// Returns whether the event only reports the time.
-fn is_time_event(event: &Event) -> bool {
-    matches!(event, Event::Tick { .. } | Event::Clock(_)) || node::is_report(event)
+impl Host for Connections {
+    fn connected_clients(&self) -> Vec<ClientId> {
+        self.all()
+    }
+
+    fn random_id(&mut self) -> ClusterId {
+        ClusterId::random()
+    }
 }
 
 /// Stamps a request with the wall-clock time, which the node compares with the other clocks.
@@ -634,7 +651,7 @@ fn with_timestamp(request: Request) -> Request {
 }
 
 /// Returns the system clock in milliseconds since 1970.
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0))
 }

@@ -126,7 +126,7 @@ fn run(
                 let (slot, archive) = (job.slot(), job.archive());
                 tracing::debug!(target: LOG_TARGET, %slot, %archive, "snapshot");
                 // A closed queue means that the event loop has stopped.
-                jobs.push_now(Job::Event(event));
+                jobs.push_now(Job::Input(event.into()));
             }
             Task::Hash(checkpoint) => checkpoint.run().map_err(ArchiveError::of_snapshot)?,
             Task::Stop => break,

@@ -1,26 +1,31 @@
-//! Settles the id of the cluster: asks the peers for their state, and writes the store's file.
-//! `node::cluster_id` decides each step.
+//! Does the IO of the agreement on the cluster's id: asks the peers for their state, and writes the
+//! store's file. `node::cluster_id` decides each step.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
-use futures_util::future::join_all;
+use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::cluster::Member;
-use crate::node::cluster_id::Electorate;
+use crate::node::NodeInput;
 use crate::paxos::{Incarnation, NodeId};
 use crate::server::Shared;
+use crate::server::event_loop::jobs::Job;
 use crate::server::transport::outgoing::ask_for_introduction;
 use crate::storage::wal::cluster_id::StoredId;
-use crate::wire::cluster_id::{ClusterId, IdState};
+use crate::wire::cluster_id::IdState;
 
 const LOG_TARGET: &str = "indelible::server::cluster_id";
 
-/// The initial and the maximum delay before the peers are asked again.
-const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// The work that a node has ordered.
+#[derive(Debug)]
+pub(in crate::server) enum IdOrder {
+    Store(IdState),
+    Ask(NodeId),
+}
 
 /// The file of a running store. Dropping it waits for a write in progress, and ends all writes.
 #[derive(Debug)]
@@ -68,48 +73,49 @@ impl IdWriter {
     }
 }
 
-/// Runs until this store has the settled id of its cluster, or its node stops.
-pub(in crate::server) async fn settle(shared: Shared, file: IdWriter) {
+/// Carries out the orders of the node, until it stops.
+pub(in crate::server) async fn serve(
+    mut orders: UnboundedReceiver<IdOrder>,
+    shared: Shared,
+    file: IdWriter,
+) {
     let own = &shared.book.affiliation;
-    let mut agreement = own.agreement();
-    let mut delay = RETRY_DELAY.0;
+    let mut questions: BTreeMap<NodeId, AbortOnDropHandle<()>> = BTreeMap::new();
     let mut has_warned = false;
-    while own.stored().id.settled().is_none() {
-        let electorate = shared.peer_jobs.call_now(|node| Electorate::of(node.replica())).await;
-        let Some(electorate) = electorate else { return };
-        let stored = own.stored();
-        let reported = agreement.borrow_and_update().clone();
-        if let Some(id) = reported.next_state(stored.id, &electorate, ClusterId::random) {
-            let next = StoredId { id, ..stored };
-            match file.write(next.clone()).await {
-                Ok(()) => {
-                    own.set_stored(next);
-                    if let IdState::Settled(id) = id {
-                        tracing::info!(target: LOG_TARGET, "the id of this cluster is {id}");
-                    }
-                    delay = RETRY_DELAY.0;
-                    continue;
+    while let Some(order) = orders.recv().await {
+        let id = match order {
+            IdOrder::Store(id) => id,
+            IdOrder::Ask(peer) => {
+                // Questions would pile up at a peer that does not answer.
+                if questions.get(&peer).is_none_or(AbortOnDropHandle::is_finished) {
+                    let asking = tokio::spawn(ask(peer, shared.clone()));
+                    questions.insert(peer, AbortOnDropHandle::new(asking));
                 }
-                // Unlike a write to the log, this one may be retried: it begins with a new file.
-                Err(error) if !has_warned => {
-                    tracing::warn!(target: LOG_TARGET, "the cluster id is not stored yet: {error}");
-                    has_warned = true;
-                }
-                Err(_) => (),
+                continue;
             }
-        } else {
-            let awaited = reported.awaited(stored.id, &electorate);
-            join_all(awaited.into_iter().map(|peer| ask(peer, &shared))).await;
-        }
-        delay = match timeout(delay, agreement.changed()).await {
-            Ok(_) => RETRY_DELAY.0,
-            Err(_) => (delay * 2).min(RETRY_DELAY.1),
         };
+        let next = StoredId { id, ..own.stored() };
+        let input = match file.write(next.clone()).await {
+            Ok(()) => {
+                own.set_stored(next);
+                if let IdState::Settled(id) = id {
+                    tracing::info!(target: LOG_TARGET, "the id of this cluster is {id}");
+                }
+                NodeInput::IdStored
+            }
+            Err(error) => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(target: LOG_TARGET, "the cluster id is not stored yet: {error}");
+                }
+                NodeInput::IdNotStored
+            }
+        };
+        shared.peer_jobs.push_now(Job::Input(input));
     }
 }
 
-/// Reads the current state of a peer. Its open connections only show that of their handshakes.
-async fn ask(peer: NodeId, shared: &Shared) {
+/// Reads the current state of a peer.
+async fn ask(peer: NodeId, shared: Shared) {
     let book = &shared.book;
     let me = &shared.identity;
     let Some(address) = book.address(peer) else { return };

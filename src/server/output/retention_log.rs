@@ -28,21 +28,25 @@ impl RetentionLog {
         RetentionLog { first, logged_at: None, causes: Causes::default(), hold: None }
     }
 
+    /// Records the causes of cuts, for the next line.
+    pub(crate) fn record_causes(&mut self, causes: Causes) {
+        self.causes.add(causes);
+    }
+
     /// Logs the cuts up to `first`, unless the last such line is recent.
-    pub(crate) fn log_cuts(&mut self, first: Slot, causes: Causes) {
-        if let Some(line) = self.cut_line(first, causes, Instant::now()) {
+    pub(crate) fn log_cuts(&mut self, first: Slot) {
+        if let Some(line) = self.cut_line(first, Instant::now()) {
             tracing::warn!(target: LOG_TARGET, first = first.0, "{line}");
         }
     }
 
     /// Logs the cuts that have no line yet, because the node stops.
-    pub(crate) fn log_last_cuts(&mut self, first: Slot, causes: Causes) {
+    pub(crate) fn log_last_cuts(&mut self, first: Slot) {
         self.logged_at = None;
-        self.log_cuts(first, causes);
+        self.log_cuts(first);
     }
 
-    fn cut_line(&mut self, first: Slot, causes: Causes, now: Instant) -> Option<String> {
-        self.causes.add(causes);
+    fn cut_line(&mut self, first: Slot, now: Instant) -> Option<String> {
         let is_recent = self.logged_at.is_some_and(|at| now - at < CUT_LINE_INTERVAL);
         if first <= self.first || is_recent {
             return None;
@@ -91,7 +95,8 @@ mod tests {
         let (mut log, start) = (RetentionLog::new(Slot(3)), Instant::now());
         let none = Causes::default();
         let mut line = |first, causes, seconds| {
-            let line = log.cut_line(Slot(first), causes, start + Duration::from_secs(seconds))?;
+            log.record_causes(causes);
+            let line = log.cut_line(Slot(first), start + Duration::from_secs(seconds))?;
             Some(line.replace("retention has cut the history from ", ""))
         };
         assert_eq!(line(3, none, 0), None);

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use super::{Commits, Counts, Meter, Stats};
 use crate::client::View;
-use crate::node::{Event, Output};
+use crate::node::{Event, NodeInput, Output};
 use crate::paxos::{ClientId, Command, NodeId, Observed, Observer, Record, RequestNumber, Slot};
 use crate::server::erased::ServerNode;
 use crate::server::event_loop::jobs::{Job, QueuedJob};
@@ -54,10 +54,10 @@ impl StatsRecorder {
     pub(crate) fn take(&mut self, waiting: &QueuedJob) {
         let Some(counters) = &mut self.0 else { return };
         match &waiting.job {
-            Job::Event(Event::Message(envelope)) => {
+            Job::Input(NodeInput::Event(Event::Message(envelope))) => {
                 *counters.counts.received.entry(envelope.from).or_default() += waiting.bytes as u64;
             }
-            Job::Event(Event::Kept(slot, _)) => {
+            Job::Input(NodeInput::Event(Event::Kept(slot, _))) => {
                 if let Some(began) = counters.snapshots.remove(slot) {
                     counters.counts.snapshots.add(began.elapsed());
                 }
@@ -77,7 +77,7 @@ impl StatsRecorder {
 
     /// Counts an output of the node.
     pub(crate) fn record_output(&mut self, output: &Output) {
-        let Some(Counters { counts, open, snapshots, .. }) = self.0.as_deref_mut() else {
+        let Some(Counters { counts, open, .. }) = self.0.as_deref_mut() else {
             return;
         };
         match output {
@@ -98,11 +98,15 @@ impl StatsRecorder {
                 let count = if is_busy { &mut counts.busy } else { &mut counts.rejected };
                 *count += u64::from(open.remove(&(*client, *number)).is_some());
             }
-            Output::Draft(snapshot) => {
-                snapshots.insert(snapshot.slot, Instant::now());
-            }
             Output::Differs(_) => counts.differences += 1,
             _ => (),
+        }
+    }
+
+    /// Begins to time the snapshot at this slot.
+    pub(crate) fn record_snapshot(&mut self, slot: Slot) {
+        if let Some(counters) = &mut self.0 {
+            counters.snapshots.insert(slot, Instant::now());
         }
     }
 

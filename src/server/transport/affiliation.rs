@@ -1,26 +1,23 @@
-//! The state that all handshakes of a node share: the evidence of its cluster, and the record of
-//! the members and strangers that it met. The decisions are made in `wire::cluster_id`,
+//! The evidence of its cluster that all handshakes of a node share. The node is told of each member
+//! and each stranger that they meet. The decisions are made in `wire::cluster_id`,
 //! `node::cluster_id` and `node::strangers`.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use tokio::sync::watch;
-
-use crate::node::cluster_id::IdAgreement;
-use crate::node::strangers::{Meeting, Strangers, Suspicion};
+use crate::node::NodeInput;
+use crate::node::cluster_id::Handshake;
+use crate::node::strangers::Meeting;
 use crate::paxos::{Incarnation, NodeId};
+use crate::server::event_loop::jobs::{Job, JobQueue};
 use crate::storage::wal::cluster_id::StoredId;
 use crate::wire::cluster_id::{Affiliation, StoreOrigin};
 use crate::wire::introduction::{Introduction, Stores};
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct OwnAffiliation {
     state: Mutex<State>,
-    agreement: watch::Sender<IdAgreement>,
-    /// The last stranger that raised a suspicion.
-    suspicion: watch::Sender<Option<(NodeId, Suspicion)>>,
-    started: Instant,
+    /// The queue of the node's event loop. A node that is still joining has none.
+    jobs: OnceLock<JobQueue>,
 }
 
 #[derive(Debug, Default)]
@@ -29,7 +26,6 @@ struct State {
     stored: StoredId,
     /// `None` for a node that has no store yet.
     store: Option<OwnStore>,
-    strangers: Strangers,
 }
 
 /// The store on which a node runs.
@@ -40,18 +36,12 @@ pub(crate) struct OwnStore {
     pub(crate) origin: StoreOrigin,
 }
 
-impl Default for OwnAffiliation {
-    fn default() -> OwnAffiliation {
-        OwnAffiliation {
-            state: Mutex::default(),
-            agreement: watch::Sender::default(),
-            suspicion: watch::Sender::default(),
-            started: Instant::now(),
-        }
-    }
-}
-
 impl OwnAffiliation {
+    /// Passes the results of all later handshakes to this queue.
+    pub(crate) fn report_to(&self, jobs: JobQueue) {
+        self.jobs.set(jobs).expect("a node has one event loop");
+    }
+
     pub(crate) fn set_store(&self, store: OwnStore) {
         self.state().store = Some(store);
     }
@@ -81,29 +71,20 @@ impl OwnAffiliation {
         mine: &Introduction,
         members: u16,
     ) {
-        self.state().strangers.on_accepted(peer);
-        self.agreement.send_if_modified(|agreement| {
-            let before = agreement.clone();
-            agreement.on_report(peer, theirs.affiliation.as_ref(), &mine.evidence(), members);
-            *agreement != before
-        });
+        self.report(NodeInput::Accepted(Box::new(Handshake::new(peer, theirs, mine, members))));
     }
 
-    /// Records a node of another cluster, as [`Strangers::on_stranger`] describes.
-    pub(super) fn on_stranger(&self, node: NodeId, meeting: Meeting, members: u16) {
-        let now_ms = self.started.elapsed().as_millis() as u64;
-        let suspicion = self.state().strangers.on_stranger(node, meeting, members, now_ms);
-        if suspicion != Suspicion::None {
-            self.suspicion.send_replace(Some((node, suspicion)));
+    /// Records a node of another cluster, which claims to be `node`.
+    pub(super) fn on_stranger(&self, node: NodeId, meeting: Meeting) {
+        self.report(NodeInput::Stranger(node, meeting));
+    }
+
+    fn report(&self, input: NodeInput) {
+        // The peer's messages join the same queue later, so a new store knows the id of the peer
+        // before their answers give it a vote.
+        if let Some(jobs) = self.jobs.get() {
+            jobs.push_now(Job::Input(input));
         }
-    }
-
-    pub(crate) fn agreement(&self) -> watch::Receiver<IdAgreement> {
-        self.agreement.subscribe()
-    }
-
-    pub(crate) fn suspicions(&self) -> watch::Receiver<Option<(NodeId, Suspicion)>> {
-        self.suspicion.subscribe()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

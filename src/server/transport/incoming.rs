@@ -225,7 +225,7 @@ fn check_cluster(
                 return Ok(());
             }
             let meeting = Meeting::Call { is_listed: book.is_listed(*from) };
-            book.affiliation.on_stranger(*from, meeting, me.members);
+            book.affiliation.on_stranger(*from, meeting);
             Err(format!("node {} calls, but {}", from.0, describe_stranger(theirs, &mine)))
         }
     }

@@ -276,11 +276,7 @@ impl Dialler {
                 }
                 Some(Ok(Answer::Stranger(why))) => {
                     self.warn_of_stranger(why);
-                    self.book.affiliation.on_stranger(
-                        self.peer.id,
-                        Meeting::Answer,
-                        self.me.members,
-                    );
+                    self.book.affiliation.on_stranger(self.peer.id, Meeting::Answer);
                     self.is_missed = !self.is_missed;
                 }
                 Some(Err(reason)) => {
