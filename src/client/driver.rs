@@ -22,6 +22,7 @@ use super::questions::PendingQuery;
 use super::relay::Relay;
 use super::route::Route;
 use super::router::{CONNECT_TIMEOUT, Dial, Hint, Inquiry, Router};
+use super::session::multiplexing::Call;
 use super::session::{Action, Session, Unanswered};
 use super::{ClientStatus, Lease, Notice, Options, Page, Refused};
 use crate::cluster::{Cluster, Member};
@@ -40,6 +41,8 @@ const REMOVED: &str = "it has left the cluster";
 pub(super) enum DriverRequest {
     Submit(RequestNumber, Unanswered),
     Ask(PendingQuery),
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "it serves the gateway"))]
+    Multiplex(Call),
     End {
         on_ended: oneshot::Sender<()>,
     },

@@ -339,10 +339,13 @@ impl Reader {
 }
 
 impl Writer {
-    /// Buffers a message for writing. Drops it if the node's protocol version lacks its kind.
+    /// Buffers a message for writing. Drops it if the node's protocol version lacks its kind, and
+    /// has no substitute.
     pub(super) fn enqueue(&mut self, message: &ToNode) {
         if message.is_known_to(self.protocol) {
             self.put(message);
+        } else if let ToNode::First(first) = message {
+            self.put(&first.without_slot());
         }
     }
 

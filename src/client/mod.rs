@@ -10,6 +10,7 @@
 //! - `session` tracks unanswered requests, `feed` a subscription, and `lease` the session's expiry.
 //! - `retry` computes retry timeouts, and `holdback` suppresses needless retries on a slow link.
 //! - `router` decides when to switch nodes, and `route` picks the next node.
+//! - `multiplexed` lets many short sessions share the connection of one client.
 //! - `inquiry` asks another member for the successor of a silent leader.
 //! - `driver` owns the connection (`link`), and `relay` sends requests through other nodes.
 //! - [`Probe`] queries one node, `admin` queries all, and [`Present`] discovers the members.
@@ -46,6 +47,8 @@ mod lease;
 #[doc(hidden)]
 pub mod leased;
 mod link;
+#[cfg(feature = "cli")]
+mod multiplexed;
 pub(crate) mod probe;
 mod questions;
 mod relay;
@@ -85,6 +88,8 @@ pub use error::{Error, ErrorKind};
 pub use lease::Lease;
 #[doc(hidden)]
 pub use link::LinkError;
+#[cfg(feature = "cli")]
+pub(crate) use multiplexed::MultiplexedSession;
 #[doc(hidden)]
 pub use probe::Probe;
 #[doc(hidden)]
@@ -270,6 +275,9 @@ impl Client {
     /// Submit the unanswered requests again in their original order: they then get the same
     /// numbers, and the cluster applies each once. Otherwise this works like
     /// [`Client::open_service`], for a session without a time to live.
+    ///
+    /// If `after` is 0 and the cluster has evicted the session long ago, the cluster takes it for a
+    /// new one, and applies its requests again.
     #[must_use]
     pub fn resume(service: &'static str, cluster: &Cluster, id: ClientId, after: u64) -> Client {
         Client::open_for(Some(service), cluster, id, Some(after), Options::default())

@@ -116,13 +116,13 @@ impl Relay {
     ) -> Option<ToNode> {
         // Only requests are relayed: a relay connection passes on no answers to queries, and no
         // pages.
-        let ToNode::Request(request) = message else { return Some(message) };
-        let picked = self.way.pick(&request, cluster).filter(|node| *node != here);
+        let Some(request) = message.request() else { return Some(message) };
+        let picked = self.way.pick(request, cluster).filter(|node| *node != here);
         let copies = self.copies.iter().copied().filter(|node| *node != here);
         let nodes: BTreeSet<NodeId> = copies.chain(picked).collect();
         let mut is_sent = false;
         for node in nodes {
-            let posted = self.post_to(node, &request, cluster, found);
+            let posted = self.post_to(node, &message, cluster, found);
             // A copy is an addition, and does not replace the request on the main connection.
             is_sent |= posted && picked == Some(node);
         }
@@ -134,14 +134,14 @@ impl Relay {
             // The observer may have stopped listening.
             let _ = observer.send((first_node, request.clone()));
         }
-        (!is_sent).then_some(ToNode::Request(request))
+        (!is_sent).then_some(message)
     }
 
     /// Sends a request to this node. Returns false if there is no such member.
     fn post_to(
         &mut self,
         node: NodeId,
-        request: &Request,
+        request: &ToNode,
         cluster: &Cluster,
         found: &BTreeMap<NodeId, String>,
     ) -> bool {
@@ -158,7 +158,7 @@ impl Relay {
             post
         });
         // If the node is too slow, the session sends the request again elsewhere.
-        let _ = post.try_send(ToNode::Post(request.clone()));
+        let _ = post.try_send(request.clone().into_post());
         true
     }
 

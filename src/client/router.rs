@@ -394,9 +394,9 @@ impl Router {
 
     /// Turns a request into a `Post`, which the node forwards, if the connected node is a follower.
     pub(crate) fn address(&self, message: ToNode) -> ToNode {
-        match (message, self.peer.as_ref().and_then(Peer::follows)) {
-            (ToNode::Request(request), Some(_)) => ToNode::Post(request),
-            (message, _) => message,
+        match self.peer.as_ref().and_then(Peer::follows) {
+            Some(_) => message.into_post(),
+            None => message,
         }
     }
 }

@@ -8,6 +8,8 @@
 //! But the cluster applies a session's requests without gaps, so the session sends a no-op under
 //! the withdrawn number if later requests wait. The cluster applies whichever copy arrives first.
 
+mod first_request;
+pub(super) mod multiplexing;
 #[cfg(feature = "sim")]
 pub(crate) mod stepped;
 #[cfg(test)]
@@ -29,13 +31,22 @@ use super::retry::{Latency, RetryTimer};
 use super::{Answer, Error, ErrorKind, IN_FLIGHT_MAX, Notice, Page, Reply};
 use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Slot};
 use crate::rsm::Shortage;
-use crate::wire::client::{Entry, FromNode, Outcome, Refusal, ToNode};
+use crate::wire::client::{Entry, FirstRequest, FromNode, Outcome, Refusal, ToNode};
+use first_request::Since;
+use multiplexing::{Call, Multiplexing};
 
 #[derive(Debug)]
 pub(super) struct Session {
     id: ClientId,
     requests: BTreeMap<RequestNumber, InFlight>,
+    /// The slot that all copies of request 1 name.
+    since: Since,
+    /// The connected node's slot below which all are decided; `None` if its release reports none.
+    decided: Option<Slot>,
+    /// Whether the connected node knows a leader.
+    has_leader: bool,
     queries: PendingQueries,
+    multiplexing: Multiplexing,
     feed: Option<Feed>,
     /// The highest first slot of the history that a node has reported.
     pub(super) first_slot: Arc<AtomicU64>,
@@ -119,7 +130,11 @@ impl Session {
         Session {
             id,
             requests: BTreeMap::new(),
+            since: Since::default(),
+            decided: None,
+            has_leader: false,
             queries: PendingQueries::default(),
+            multiplexing: Multiplexing::default(),
             feed: None,
             first_slot: Arc::default(),
             lost: false,
@@ -147,12 +162,35 @@ impl Session {
         }
         let timer = RetryTimer::new(self.latency, now);
         self.requests.insert(number, InFlight { request, timer });
-        self.request(number)
+        self.message(number)
     }
 
     /// Adds a new query, and returns the message to send now.
     pub(super) fn ask(&mut self, query: PendingQuery, now: Instant) -> ToNode {
         self.queries.ask(query, self.latency, now)
+    }
+
+    /// Adds a call for another session, and returns the message to send now.
+    pub(super) fn multiplex(&mut self, call: Call, now: Instant) -> Option<ToNode> {
+        let timer = RetryTimer::new(self.latency, now);
+        self.multiplexing.call(call, timer, self.recent_slot())
+    }
+
+    /// Records what a node has reported in its handshake, before anything is sent to it. `decided`
+    /// is `None` if its release is earlier than 0.6.0.
+    pub(super) fn on_handshake(&mut self, leader: Option<NodeId>, decided: Option<Slot>) {
+        self.has_leader = leader.is_some();
+        self.decided = decided;
+    }
+
+    /// Hands the calls for other sessions back, because the node cannot multiplex.
+    pub(super) fn refuse_multiplexing(&mut self) {
+        self.multiplexing.on_unsupported();
+    }
+
+    /// A recent slot below which all are decided, if the connected node knows one.
+    fn recent_slot(&self) -> Option<Slot> {
+        self.decided.filter(|_| self.has_leader)
     }
 
     /// Begins to end the session, and returns the message to send now.
@@ -213,6 +251,7 @@ impl Session {
             in_flight.timer.reset_backoff();
         }
         self.queries.reset_backoff();
+        self.multiplexing.reset_backoff();
     }
 
     /// Returns all unanswered requests, in the order of their numbers, and all unanswered queries.
@@ -240,7 +279,8 @@ impl Session {
     /// Whether only requests need a short timer. False if there is an open query, a lease, or a
     /// subscription that misses a page.
     pub(super) fn has_only_requests(&self) -> bool {
-        let has_queries = self.queries.are_open() || !self.on_ended.is_empty();
+        let has_queries =
+            self.queries.are_open() || self.multiplexing.is_waiting() || !self.on_ended.is_empty();
         self.feed.as_ref().is_none_or(Feed::is_steady)
             && !has_queries
             && self.lease_state.ttl().is_zero()
@@ -264,9 +304,10 @@ impl Session {
                 self.retried += u64::from(is_anew);
             }
         }
-        let requests = numbers.into_iter().filter_map(|number| self.request(number));
+        let requests = numbers.into_iter().filter_map(|number| self.message(number));
         let mut messages: Vec<ToNode> = requests.collect();
-        messages.extend(self.queries.where_due(should_resend));
+        messages.extend(self.queries.where_due(&mut should_resend));
+        messages.extend(self.multiplexing.where_due(self.recent_slot(), should_resend));
         messages
     }
 
@@ -286,7 +327,8 @@ impl Session {
 
     pub(super) fn awaited(&self) -> Awaited {
         let has_requests = self.needs(RequestNumber(0));
-        if has_requests || self.queries.are_open() || self.lease_state.is_waiting() {
+        let has_calls = self.queries.are_open() || self.multiplexing.is_waiting();
+        if has_requests || has_calls || self.lease_state.is_waiting() {
             Awaited::Answers
         } else if self.feed.as_ref().is_some_and(Feed::is_waiting) {
             // A subscriber counts as waiting, or it would stay with a node that is cut off.
@@ -309,9 +351,11 @@ impl Session {
     }
 
     /// Updates a held retry, whose caller may have gone since. Returns `None` if it is obsolete.
-    pub(super) fn refresh(&self, retry: ToNode) -> Option<ToNode> {
+    pub(super) fn refresh(&mut self, retry: ToNode) -> Option<ToNode> {
         match retry {
-            ToNode::Request(request) => self.request(request.number),
+            ToNode::Request(request) | ToNode::First(FirstRequest { request, .. }) => {
+                self.message(request.number)
+            }
             ToNode::Query { id, .. } | ToNode::Lease { id, .. } => {
                 self.queries.is_open(id).then_some(retry)
             }
@@ -325,7 +369,17 @@ impl Session {
 
     pub(super) fn on_message(&mut self, message: FromNode, now: Instant) -> Action {
         match message {
-            FromNode::Leader(leader) => Action::Leader(leader),
+            FromNode::Leader(leader) => {
+                self.has_leader = leader.is_some();
+                Action::Leader(leader)
+            }
+            FromNode::Decided(decided) => {
+                self.decided = Some(decided);
+                Action::Continue
+            }
+            FromNode::Multiplexed { session, event } => {
+                self.multiplexing.on_event(session, &event, &mut self.latency, now)
+            }
             FromNode::Queued(number) => self.on_queued(number),
             FromNode::Reply { number, slot, outcome } => match outcome {
                 Outcome::Applied(body) => {
@@ -399,8 +453,23 @@ impl Session {
         }
     }
 
-    /// Returns the message for an unanswered request, or `None` if it needs none.
-    fn request(&self, number: RequestNumber) -> Option<ToNode> {
+    /// Returns the message for an unanswered request, or `None` if it needs none or must wait.
+    fn message(&mut self, number: RequestNumber) -> Option<ToNode> {
+        let request = self.request(number)?;
+        if number != RequestNumber(1) {
+            return Some(ToNode::Request(request));
+        }
+        match self.since.on_send(self.recent_slot()) {
+            Some(since) => Some(ToNode::First(FirstRequest { since, is_post: false, request })),
+            // The node runs an earlier release, which could not check a slot anyway.
+            None if self.decided.is_none() => Some(ToNode::Request(request)),
+            // The node knows no leader, so it would reject the request.
+            None => None,
+        }
+    }
+
+    /// Returns an unanswered request, or `None` if it need not be sent.
+    fn request(&self, number: RequestNumber) -> Option<Request> {
         let (lowest, _) = self.requests.first_key_value()?;
         let unanswered = &self.requests.get(&number)?.request;
         let body = if !unanswered.is_withdrawn() {
@@ -411,7 +480,7 @@ impl Session {
         } else {
             return None;
         };
-        Some(ToNode::Request(Request {
+        Some(Request {
             client: self.id,
             number,
             // The cluster drops the stored replies below this number, so it must not pass a request
@@ -420,7 +489,7 @@ impl Session {
             ttl_ms: self.lease_state.ttl().as_millis() as u64,
             time_ms: 0,
             body: body.clone(),
-        }))
+        })
     }
 
     fn on_queued(&mut self, number: RequestNumber) -> Action {

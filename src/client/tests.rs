@@ -106,6 +106,7 @@ impl MockConnection {
                 ToNode::Post(_) | ToNode::KeepAlive { .. } | ToNode::Lease { .. } | ToNode::End => {
                     panic!("not from a session without a lease, that goes by the leader")
                 }
+                ToNode::First(_) | ToNode::Multiplexed { .. } => panic!("not to a scripted node"),
                 ToNode::Status { .. }
                 | ToNode::Order { .. }
                 | ToNode::Guests { .. }

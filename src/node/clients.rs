@@ -11,11 +11,33 @@ use super::reads::{self, ForwardedQuery, PendingRead, Response};
 use super::{Node, Output};
 use crate::paxos::{ClientId, Input, NodeId, ReadId, Rejection, Request, RequestNumber, Slot, Wal};
 use crate::rsm::{Outcome, Shortage, StateMachine};
-use crate::wire::client::{self, Refusal};
-use crate::wire::protocol::LEAVING;
+use crate::wire::client::{self, FirstRequest, Refusal};
+use crate::wire::protocol::{FIRST_REQUESTS, LEAVING};
 
 /// Requests and sessions.
 impl<W: Wal, M: StateMachine> Node<W, M> {
+    /// Admits the first request of a session, unless an earlier copy may have been applied in a
+    /// session that the table has forgotten.
+    pub(super) fn admit_first(
+        &mut self,
+        FirstRequest { since, is_post, request }: FirstRequest,
+        actions: &mut Vec<Action>,
+        outputs: &mut Vec<Output>,
+    ) {
+        let Request { client, number, .. } = request;
+        // The table only ever forgets more, so any node may refuse. A copy in the leader's queue
+        // has passed this check, and its reply will come.
+        if self.executor.sessions().may_have_forgotten(client, since)
+            && !self.replica.has_request_of(client)
+        {
+            outputs.push(Output::Rejected(client, number, Refusal::UnknownSession));
+        } else if is_post {
+            self.forward(request, Some(since), actions, outputs);
+        } else {
+            self.admit_request(request, actions, outputs);
+        }
+    }
+
     /// Answers a duplicate request from the session table, and proposes a new request.
     pub(super) fn admit_request(
         &mut self,
@@ -82,9 +104,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Forwards a client's request to the leader, without retries: the client resends it if lost.
+    /// `since` is the slot that a first request names.
     pub(super) fn forward(
         &mut self,
         request: Request,
+        since: Option<Slot>,
         actions: &mut Vec<Action>,
         outputs: &mut Vec<Output>,
     ) {
@@ -100,7 +124,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             Some(leader) if leader != self.replica.config().node && !is_settled => {
                 // A leader of an earlier release corrects no timestamps.
                 let request = self.clocks.with_corrected_time(request);
-                actions.push(Action::Send(leader, NodeMessage::Post(request)));
+                let message = match since {
+                    // This node may lag, so the leader checks the slot again.
+                    Some(since) if self.peers.versions.supports(leader, FIRST_REQUESTS) => {
+                        NodeMessage::First(FirstRequest { since, is_post: false, request })
+                    }
+                    Some(_) | None => NodeMessage::Post(request),
+                };
+                actions.push(Action::Send(leader, message));
             }
             // The table answers a settled request. The core queues any other, or refuses it.
             Some(_) | None => self.admit_request(request, actions, outputs),

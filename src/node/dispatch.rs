@@ -36,7 +36,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             Event::Request(request) => {
                 self.admit_request(self.executor.admit(request), actions, outputs);
             }
-            Event::Post(request) => self.forward(self.executor.admit(request), actions, outputs),
+            Event::Post(request) => {
+                self.forward(self.executor.admit(request), None, actions, outputs)
+            }
             Event::Query { id, body } => {
                 actions.push(self.route_read(PendingRead::Query(id, body)))
             }
@@ -204,6 +206,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ) -> Result<Vec<Action>, Error<W::Error>> {
         let node = self.replica.config().node;
         let mut actions = Vec::new();
+        let mut firsts = Vec::new();
         let mut posted = Vec::new();
         let mut ends = Vec::new();
         for notice in notices {
@@ -237,6 +240,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                         self.on_transfer_message(from, message, &mut actions)?;
                     }
                     Some(NodeMessage::Post(request)) => posted.push(request),
+                    Some(NodeMessage::First(first)) => firsts.push(first),
                     Some(NodeMessage::End(client)) => ends.push(client),
                     Some(NodeMessage::ForwardedQuery(id, query)) => {
                         let read = PendingRead::Follower(from, id, query);
@@ -277,6 +281,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         actions.extend(self.propose_due_commands().into_iter().map(Action::from));
         // Forwarded requests come last. The commands applied above may include them, and a request
         // that is in neither the session table nor the core's queue would be proposed again.
+        for first in firsts {
+            self.admit_first(first, &mut actions, outputs);
+        }
         for request in posted {
             self.admit_request(request, &mut actions, outputs);
         }

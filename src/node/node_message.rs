@@ -11,6 +11,7 @@ use super::reads::{ForwardedQuery, QueryId, Response};
 use super::reports::Report;
 use super::transfer::TransferMessage;
 use crate::paxos::{ClientId, Command, Input, NodeId, Request, Slot};
+use crate::wire::client::FirstRequest;
 use crate::wire::codec;
 
 /// A message from one node to another.
@@ -34,6 +35,9 @@ pub(super) enum NodeMessage {
     /// A message about connected clients, for nodes that support
     /// [`CONNECTED_CLIENTS`](crate::wire::protocol::CONNECTED_CLIENTS).
     Clients(ClientsMessage),
+    /// Like `Post`, for the first request of a session, and for nodes that support
+    /// [`FIRST_REQUESTS`](crate::wire::protocol::FIRST_REQUESTS).
+    First(FirstRequest),
 }
 
 /// The node's reaction to an event or a notice. Messages leave in the order of the actions that
@@ -78,6 +82,7 @@ pub(crate) fn decode_transfer(body: &[u8]) -> Option<TransferMessage> {
     match NodeMessage::decode(body)? {
         NodeMessage::TransferMessage(message) => Some(message),
         NodeMessage::Post(_)
+        | NodeMessage::First(_)
         | NodeMessage::ForwardedQuery(..)
         | NodeMessage::Response(..)
         | NodeMessage::End(_)

@@ -18,6 +18,7 @@ use crate::paxos::{ClientId, Commit, Committed, Envelope, Network, NodeId, Wal};
 use crate::rsm::StateMachine;
 use crate::rsm::frozen::FrozenCheckpoint;
 use crate::rsm::retention::Causes;
+use crate::wire::client::FirstRequest;
 use crate::wire::cluster_id::{ClusterId, IdState};
 
 /// The input of a node.
@@ -35,6 +36,8 @@ pub(crate) enum Step<W: Wal> {
 pub(crate) enum NodeInput {
     /// Any event but [`Event::Tick`] and [`Event::Clock`], which come as one [`NodeInput::Tick`].
     Event(Event),
+    /// Like [`Event::Request`] or [`Event::Post`], for a request that may begin a session.
+    First(FirstRequest),
     /// `elapsed` milliseconds have passed, and the wall clock shows `clock_ms` since 1970.
     Tick { elapsed: u64, clock_ms: u64 },
     /// No other input has arrived for a tick, so the node may [settle](Node::settle) its log.
@@ -152,6 +155,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 let is_time = matches!(event, Event::Tick { .. } | Event::Clock(_));
                 assert!(!is_time, "time passes only together with a reading of the clock");
                 self.admit(event, actions, outputs)?;
+            }
+            NodeInput::First(first) => {
+                let request = self.executor.admit(first.request);
+                self.admit_first(FirstRequest { request, ..first }, actions, outputs);
             }
             NodeInput::Tick { elapsed, clock_ms } => {
                 self.tick(elapsed, actions)?;

@@ -7,6 +7,7 @@
 //! A session with a time to live is *leased*. If the client is silent for that time, the leader
 //! proposes a command that ends the session. This module reads no clock. Ended sessions are
 //! remembered for a while, so that a late copy of their first request cannot start them again.
+//! An even later copy is refused before it is proposed (`SessionTable::may_have_forgotten`).
 
 use std::collections::BTreeMap;
 
@@ -22,8 +23,8 @@ pub use super::state::ExecutorState as Sessions;
 /// The maximum number of replies kept for one session. A client has fewer requests in flight.
 pub const REPLIES_MAX: usize = 1024;
 
-/// The number of slots for which an ended session is remembered. If a copy of request 1 arrives
-/// even later, it starts a new session, which ends after its own time to live.
+/// The number of slots for which an ended session is remembered. If a copy of request 1 is decided
+/// even later, it starts a new session, so a leader must not propose it.
 pub const ENDED_SLOTS: u64 = 1 << 16;
 
 /// The number of leased sessions at which the leader refuses new ones.
@@ -168,6 +169,26 @@ impl SessionTable {
     /// Whether a client's session has ended recently.
     pub(super) fn has_ended(&self, client: ClientId) -> bool {
         self.ended_at.contains_key(&client)
+    }
+
+    /// Whether the table may have had a session of this client, and lost all record of it. The
+    /// session did not begin below the slot `since`.
+    pub(super) fn may_have_forgotten(&self, client: ClientId, since: Slot) -> bool {
+        if self.table.contains_key(&client) || self.has_ended(client) {
+            return false;
+        }
+        // `remember` has dropped only the sessions that it had put below this slot.
+        let newest = self.ended.last_key_value().map_or(0, |(slot, _)| slot.0);
+        let horizon = Slot(newest.saturating_sub(ENDED_SLOTS));
+        if horizon == Slot(0) {
+            return false;
+        }
+        if since < horizon {
+            return true;
+        }
+        // `forget` may put a session far below the slot in which it went, but only if all slots in
+        // between are taken.
+        self.ended.range(horizon..=since).map(|(slot, _)| slot.0).eq(horizon.0..=since.0)
     }
 
     /// The number of sessions.
@@ -475,5 +496,40 @@ mod tests {
             sessions.end(Slot(slot), other.client).expect("it was begun");
             assert_eq!(sessions.has_ended(ClientId(5)), is_remembered);
         }
+    }
+
+    /// Begins a session in this slot.
+    fn begin(sessions: &mut SessionTable, slot: u64, client: u64, ttl_ms: u64) -> ClientId {
+        let request = Request { client: ClientId(client.into()), ttl_ms, ..request(1, 1) };
+        sessions.apply(Slot(slot), &request, |_| Bytes::new());
+        request.client
+    }
+
+    /// Fails if a session that the table has dropped counts as new, or if a session counts as
+    /// forgotten although it is known, or too young to have been dropped.
+    #[test]
+    fn a_dropped_session_is_not_taken_for_a_new_one() {
+        let (mut sessions, new) = (SessionTable::default(), ClientId(99));
+        let (expired, open) = (begin(&mut sessions, 10, 1, 70), begin(&mut sessions, 11, 2, 0));
+        sessions.end(Slot(12), expired);
+        assert!(!sessions.may_have_forgotten(new, Slot(0)), "nothing is dropped yet");
+        let recent = begin(&mut sessions, 13, 3, 70);
+        sessions.end(Slot(20 + ENDED_SLOTS), recent);
+        assert!(!sessions.has_ended(expired) && sessions.may_have_forgotten(expired, Slot(10)));
+        assert!(![open, recent].iter().any(|it| sessions.may_have_forgotten(*it, Slot(10))));
+        assert!(!sessions.may_have_forgotten(new, Slot(20)));
+    }
+
+    /// Fails if the age of a request is compared with [`ENDED_SLOTS`] alone. A mass eviction
+    /// remembers its last sessions under slots from before they began.
+    #[test]
+    fn a_session_that_was_evicted_with_many_others_is_dropped_early() {
+        let mut sessions = SessionTable::default();
+        let all: Vec<ClientId> = (0..100).map(|at| begin(&mut sessions, at, at, 0)).collect();
+        sessions.forget(Slot(100), &all);
+        let other = begin(&mut sessions, 101, 101, 70);
+        sessions.end(Slot(50 + ENDED_SLOTS), other);
+        assert!(!sessions.has_ended(all[99]) && sessions.may_have_forgotten(all[99], Slot(99)));
+        assert!(!sessions.may_have_forgotten(ClientId(500), Slot(101)));
     }
 }

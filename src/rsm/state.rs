@@ -107,6 +107,11 @@ impl ExecutorState {
         self.sessions.forget(slot, left);
     }
 
+    /// See [`SessionTable::may_have_forgotten`].
+    pub(crate) fn may_have_forgotten(&self, client: ClientId, since: Slot) -> bool {
+        self.sessions.may_have_forgotten(client, since)
+    }
+
     /// See [`SessionTable::tables`].
     pub(crate) fn tables(&self, bounds: SessionBounds) -> [TableUsage; 2] {
         self.sessions.tables(bounds)

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use super::clocks::ClockStatus;
+use super::multiplex::{SessionCall, SessionEvent};
 use super::retention::{RetentionHold, RetentionReport};
 use crate::paxos::{
     Ballot, Change, ClientId, Digest, Incarnation, Members, NodeId, Request, RequestNumber, Retain,
@@ -147,17 +148,62 @@ pub enum ToNode {
         /// An identifier that the answer repeats.
         id: u64,
     },
+    /// Like `Request` or `Post`, for the first request of a session.
+    First(FirstRequest),
+    /// A call for another session than that of the connection. Answered by `Multiplexed`.
+    Multiplexed {
+        /// The session. With TLS, it must belong to the certificate of the connection.
+        session: ClientId,
+        /// The call.
+        call: SessionCall,
+    },
+}
+
+/// The first request of a session. A node rejects it with [`Refusal::UnknownSession`] if an earlier
+/// copy may have begun a session that the cluster has forgotten since.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FirstRequest {
+    /// No copy of the request was decided below this slot. All copies name the same one.
+    pub since: Slot,
+    /// Whether a follower relays the request, as for [`ToNode::Post`].
+    pub is_post: bool,
+    /// The request.
+    pub request: Request,
 }
 
 impl ToNode {
     /// The client request in this message, if there is one.
     #[must_use]
     pub fn request(&self) -> Option<&Request> {
-        if let ToNode::Request(request) | ToNode::Post(request) = self {
-            Some(request)
-        } else {
-            None
+        match self {
+            ToNode::Request(request)
+            | ToNode::Post(request)
+            | ToNode::First(FirstRequest { request, .. }) => Some(request),
+            _ => None,
         }
+    }
+
+    /// Whether this is a request that a follower relays to the leader.
+    pub(crate) fn is_post(&self) -> bool {
+        matches!(self, ToNode::Post(_) | ToNode::First(FirstRequest { is_post: true, .. }))
+    }
+
+    /// Turns a request into one that a follower relays. Returns other messages unchanged.
+    pub(crate) fn into_post(self) -> ToNode {
+        match self {
+            ToNode::Request(request) => ToNode::Post(request),
+            ToNode::First(first) => ToNode::First(FirstRequest { is_post: true, ..first }),
+            other => other,
+        }
+    }
+}
+
+impl FirstRequest {
+    /// Returns the message for a node of an earlier release, which cannot check the slot.
+    pub(crate) fn without_slot(&self) -> ToNode {
+        let request = self.request.clone();
+        if self.is_post { ToNode::Post(request) } else { ToNode::Request(request) }
     }
 }
 
@@ -328,6 +374,15 @@ pub enum FromNode {
         id: u64,
         /// The reason why cuts wait, if they do.
         hold: Option<RetentionHold>,
+    },
+    /// Reports that all slots below this one are decided, whenever the log has grown by much.
+    Decided(Slot),
+    /// An event of a session for which the client has sent `Multiplexed`.
+    Multiplexed {
+        /// The session.
+        session: ClientId,
+        /// The event.
+        event: SessionEvent,
     },
 }
 

@@ -13,12 +13,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::client::{
-    ClockStatus, Entry, FromNode, NodeStatus, Order, Outcome, Refusal, Role, SnapshotPart, ToNode,
+    ClockStatus, Entry, FirstRequest, FromNode, NodeStatus, Order, Outcome, Refusal, Role,
+    SnapshotPart, ToNode,
 };
 use super::cluster_id::{Affiliation, ClusterId, IdState, StoreOrigin};
 use super::frame;
 use super::hello::{Caller, Greeting, Hello};
 use super::introduction::{Configuration, Introduction, Members, Place, ServiceVersions};
+use super::multiplex::{SessionCall, SessionEvent};
 use super::protocol::Since;
 use super::retention::{History, RetentionHold, RetentionReport};
 use crate::paxos::*;
@@ -78,8 +80,12 @@ fn no_format_has_changed() {
 fn the_released_protocols_are_closed() {
     let mut examples = Examples::default();
     [messages, records, to_node, from_node].iter().for_each(|add| add(&mut examples));
-    let released: Vec<(u16, usize)> = examples.1.into_iter().filter(|it| it.0 <= 5).collect();
-    assert_eq!(released, [(3, 56), (4, 14), (5, 5)], "a new variant needs a later protocol");
+    let released: Vec<(u16, usize)> = examples.1.into_iter().filter(|it| it.0 <= 7).collect();
+    assert_eq!(
+        released,
+        [(3, 56), (4, 14), (5, 5), (6, 17), (7, 4)],
+        "a new variant needs a later protocol"
+    );
 }
 
 const POLICY: RetentionPolicy = RetentionPolicy { max_age_ms: Some(5), max_bytes: Some(6) };
@@ -326,12 +332,15 @@ fn hellos(examples: &mut Examples) {
     let origin = StoreOrigin::Member;
     introduction.affiliation = Some(Affiliation::new(id, stores.clone(), stores, origin));
     examples.add("introduction with an affiliation", &introduction);
+    introduction.decided = Some(Slot(9));
+    examples.add("introduction with a decided slot", &introduction);
 }
 
 fn to_node(examples: &mut Examples) {
     let orders =
         [Order::Bomb(3), Order::Skip(2), Order::Heal, Order::Lose { to: NODE, percent: 10 }];
     let orders = orders.into_iter().map(|order| ToNode::Order { id: 6, order });
+    let multiplexed = |call| ToNode::Multiplexed { session: request().client, call };
     let others = [
         ToNode::Request(request()),
         ToNode::Subscribe { from: Slot(9) },
@@ -355,6 +364,10 @@ fn to_node(examples: &mut Examples) {
         ToNode::SetTimeBack { id: 17 },
         ToNode::Entry { id: 14, slot: Slot(9), from: 5 },
         ToNode::RetentionHold { id: 18 },
+        ToNode::First(FirstRequest { since: Slot(9), is_post: true, request: request() }),
+        multiplexed(SessionCall::Request { since: Slot(9), ttl_ms: 70, body: request().body }),
+        multiplexed(SessionCall::KeepAlive { id: 7 }),
+        multiplexed(SessionCall::End),
     ];
     for message in others.into_iter().chain(orders) {
         let name = match &message {
@@ -384,6 +397,12 @@ fn to_node(examples: &mut Examples) {
             ToNode::RetentionHold { .. } => "retention hold",
             ToNode::Clocks { .. } => "clocks",
             ToNode::SetTimeBack { .. } => "set time back",
+            ToNode::First(_) => "first",
+            ToNode::Multiplexed { call, .. } => match call {
+                SessionCall::Request { .. } => "multiplexed request",
+                SessionCall::KeepAlive { .. } => "multiplexed keep-alive",
+                SessionCall::End => "multiplexed end",
+            },
         };
         examples.add_versioned(&format!("to node {name}"), &message);
     }
@@ -396,8 +415,15 @@ fn from_node(examples: &mut Examples) {
     let entries = vec![Entry { slot: Slot(9), body: Bytes::from_static(b"entry") }];
     let part = SnapshotPart { total: 9, bytes: Bytes::from_static(b"part") };
     let history = History::new(POLICY, Slot(9), 2, 40);
+    let multiplexed = |event| FromNode::Multiplexed { session: request().client, event };
     let all = [
         FromNode::Leader(Some(NODE)),
+        FromNode::Decided(Slot(9)),
+        multiplexed(SessionEvent::Reply { slot: Slot(9), body: Some(request().body) }),
+        multiplexed(SessionEvent::Rejected(Refusal::Busy)),
+        multiplexed(SessionEvent::Alive { id: 7 }),
+        multiplexed(SessionEvent::Ended),
+        multiplexed(SessionEvent::Notified),
         FromNode::Queued(number),
         reply(Outcome::Applied(Bytes::from_static(b"done"))),
         reply(Outcome::Forgotten),
@@ -503,6 +529,14 @@ fn name_from_node(message: &FromNode) -> &'static str {
         FromNode::FirstSlot(_) => "first slot",
         FromNode::StateHashes { .. } => "state hashes",
         FromNode::Clocks { .. } => "clocks",
+        FromNode::Decided(_) => "decided",
+        FromNode::Multiplexed { event, .. } => match event {
+            SessionEvent::Reply { .. } => "multiplexed reply",
+            SessionEvent::Rejected(_) => "multiplexed rejected",
+            SessionEvent::Alive { .. } => "multiplexed alive",
+            SessionEvent::Ended => "multiplexed ended",
+            SessionEvent::Notified => "multiplexed notified",
+        },
     }
 }
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::cluster_id::{Affiliation, IdState};
 use super::codec::{self, Malformed};
 use super::protocol::{NEWEST, OF_RELEASE_0_3, OLDEST};
-use crate::paxos::{Config, Digest, Incarnation, NodeId};
+use crate::paxos::{Config, Digest, Incarnation, NodeId, Slot};
 
 /// The facts that one side of a connection reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,8 @@ pub struct Introduction {
     pub(crate) versions: Option<ServiceVersions>,
     /// The sender's evidence of its cluster. Earlier releases report none.
     pub(crate) affiliation: Option<Affiliation>,
+    /// A slot below which all slots are decided. Clients and earlier releases report none.
+    pub(crate) decided: Option<Slot>,
 }
 
 /// The versions of a node's service.
@@ -111,6 +113,7 @@ const RESTORED: u16 = 6;
 const CONFIGURATION: u16 = 7;
 const VERSIONS: u16 = 8;
 const AFFILIATION: u16 = 9;
+const DECIDED: u16 = 10;
 
 impl Introduction {
     /// Creates this program's introduction. A node passes the cluster's initial members.
@@ -135,6 +138,7 @@ impl Introduction {
             configuration: None,
             versions: None,
             affiliation: None,
+            decided: None,
         }
     }
 
@@ -223,6 +227,7 @@ impl From<Introduction> for Parts {
             configuration,
             versions,
             affiliation,
+            decided,
         } = introduction;
         let mut parts = vec![
             (PROTOCOL, codec::encode(&protocol)),
@@ -236,6 +241,7 @@ impl From<Introduction> for Parts {
         parts.extend(configuration.map(|it| (CONFIGURATION, codec::encode(&it))));
         parts.extend(versions.map(|it| (VERSIONS, codec::encode(&it))));
         parts.extend(affiliation.map(|it| (AFFILIATION, codec::encode(&it))));
+        parts.extend(decided.map(|it| (DECIDED, codec::encode(&it))));
         parts.into_iter().map(|(number, part)| (number, part.into())).collect()
     }
 }
@@ -257,6 +263,7 @@ impl TryFrom<Parts> for Introduction {
                 CONFIGURATION => introduction.configuration = Some(codec::decode(&part)?),
                 VERSIONS => introduction.versions = Some(codec::decode(&part)?),
                 AFFILIATION => introduction.affiliation = Some(codec::decode(&part)?),
+                DECIDED => introduction.decided = Some(codec::decode(&part)?),
                 _ => (),
             }
         }

@@ -13,6 +13,7 @@ pub mod drop;
 pub mod frame;
 pub mod hello;
 pub mod introduction;
+pub mod multiplex;
 pub mod protocol;
 pub(crate) mod reason;
 pub mod retention;

@@ -99,8 +99,14 @@ pub(crate) const AFFILIATIONS: u16 = 7;
 /// The first protocol in which a follower tells the leader which clients are connected to it.
 pub(crate) const CONNECTED_CLIENTS: u16 = 7;
 
-/// The newest protocol that this release supports. Protocols 3 to 6 are released and frozen.
-pub const NEWEST: u16 = 7;
+/// The first protocol in which the first request of a session names a slot that it cannot precede.
+pub(crate) const FIRST_REQUESTS: u16 = 8;
+
+/// The first protocol in which one connection carries the calls of many sessions.
+pub(crate) const MULTIPLEXING: u16 = 8;
+
+/// The newest protocol that this release supports. Protocols 3 to 7 are released and frozen.
+pub const NEWEST: u16 = 8;
 
 /// A message or value that only some protocol versions can decode.
 pub trait Since {
@@ -222,6 +228,8 @@ impl Since for ToNode {
             ToNode::Retention { order, .. } => order.as_ref().map_or(RETENTION, Retain::since),
             ToNode::RetentionHold { .. } => TIME_CHECKS,
             ToNode::Clocks { .. } | ToNode::SetTimeBack { .. } => REPORTS,
+            ToNode::First(_) => FIRST_REQUESTS,
+            ToNode::Multiplexed { .. } => MULTIPLEXING,
         }
     }
 }
@@ -256,6 +264,8 @@ impl Since for FromNode {
             }
             FromNode::Clocks { .. } => REPORTS,
             FromNode::RetentionHold { .. } => TIME_CHECKS,
+            FromNode::Decided(_) => FIRST_REQUESTS,
+            FromNode::Multiplexed { .. } => MULTIPLEXING,
         }
     }
 }

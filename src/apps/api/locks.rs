@@ -24,12 +24,11 @@ use super::caller::Caller;
 use super::error::{Code, Error};
 use super::input::{NoParams, Params, Segments, check_id, check_text, lossy};
 use super::rights::{Access, Area};
-use super::service::{CALL_TIMEOUT, ServiceClient, decode, unavailable};
+use super::service::{CALL_TIMEOUT, ServiceClient, decode, unavailable_for};
 use super::sse::{self, Output, RETRY_DELAY};
 use super::unused::{NoVersion, UnusedBody};
 use super::{Gateway, digest};
-use crate::client::{self, Client, ErrorKind};
-use crate::net::tls;
+use crate::client::{self, ErrorKind, MultiplexedSession};
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::client::TTL_DEFAULT;
 use crate::services::lock::markers::is_marker;
@@ -176,7 +175,6 @@ pub(super) async fn acquire(
     let until = Instant::now() + wait.min(ttl / 3).min(WAIT_MAX);
     let _permit = wait_ms.map(|_| gateway.waits.enter()).transpose()?;
     let hold = Hold::open(gateway.locks()?, &caller, &path, ttl)?;
-    let mut notices = hold.client.notices();
     hold.request(label, if wait_ms.is_some() { Mode::Queue } else { Mode::Now }).await?;
     loop {
         let waiting = match hold.renew().await {
@@ -184,7 +182,7 @@ pub(super) async fn acquire(
             other => return other,
         };
         tokio::select! {
-            Ok(_) = notices.recv() => {}
+            () = hold.session.notified() => {}
             () = sleep_until(until.min(Instant::now() + POLL_INTERVAL)) => {}
             () = gateway.interrupted(&caller) => return Err(waiting),
         }
@@ -235,7 +233,7 @@ pub(super) async fn release(
 ) -> Result<StatusCode, Error> {
     caller.may(Access::Write, Area::Locks)?;
     let hold = Hold::open(gateway.locks()?, &caller, &path, TTL_DEFAULT)?;
-    hold.call(hold.client.end()).await?;
+    hold.call(hold.session.end()).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -352,12 +350,11 @@ pub(super) fn lock_names(list: &str) -> Result<Vec<Bytes>, Error> {
 struct Hold<'a> {
     locks: &'a ServiceClient,
     names: Vec<Bytes>,
-    session: ClientId,
-    client: Client,
+    session: MultiplexedSession,
 }
 
 impl<'a> Hold<'a> {
-    /// Connects to the session. `ttl` has an effect only if this call begins the session.
+    /// Finds the session. `ttl` has an effect only if this call begins the session.
     fn open(
         locks: &'a ServiceClient,
         caller: &Caller,
@@ -368,14 +365,13 @@ impl<'a> Hold<'a> {
         let names = lock_names(&path.names)?;
         let parts = [b"hold", caller.name.as_bytes(), path.id.as_bytes()];
         let hash = digest(parts.into_iter().chain(names.iter().map(|name| &name[..])));
-        let session = tls::session_id(&locks.cluster().identity(), ClientId(hash));
-        Ok(Hold { locks, names, session, client: locks.open(session, ttl) })
+        Ok(Hold { locks, names, session: locks.multiplexed(ClientId(hash), ttl) })
     }
 
     /// Sends the lock request, the session's only command. A retry gets the cached reply.
     async fn request(&self, label: String, mode: Mode) -> Result<(), Error> {
         let ask = Ask::Lock { names: self.names.clone(), label: label.into(), mode };
-        let refusal = match self.call(self.client.call(ask.encode())).await {
+        let refusal = match self.call(self.session.call(ask.encode())).await {
             Ok(reply) => match decode(&reply.body.unwrap_or_default())? {
                 Said::Granted { .. } | Said::Queued { .. } => return Ok(()),
                 Said::Busy { name, by } => busy(&lossy(&name), by),
@@ -387,14 +383,14 @@ impl<'a> Hold<'a> {
             Err(error) => return Err(error),
         };
         // Ending the session may fail: it holds no lock, and expires anyway.
-        let _ = self.call(self.client.end()).await;
+        let _ = self.call(self.session.end()).await;
         Err(refusal)
     }
 
     /// Renews the lease, and then checks that the session holds all its locks.
     async fn renew(&self) -> Result<Json<Grant>, Error> {
-        self.call(self.client.keep_alive()).await?;
-        let mine = Question::Mine { session: self.session, after: None };
+        self.call(self.session.keep_alive()).await?;
+        let mine = Question::Mine { session: self.session.id(), after: None };
         // All names of a request fit into one page.
         let Answer::Mine { mut held, waits, .. } = self.locks.query(mine.encode()).await? else {
             return Err(Error::unexpected());
@@ -422,11 +418,11 @@ impl<'a> Hold<'a> {
         &self,
         call: impl Future<Output = Result<T, client::Error>>,
     ) -> Result<T, Error> {
-        match self.client.within(CALL_TIMEOUT, call).await {
+        match self.session.client().within(CALL_TIMEOUT, call).await {
             Some(Ok(done)) => Ok(done),
             Some(Err(error)) if error.kind() == ErrorKind::SessionEnded => Err(over()),
             Some(Err(error)) if error.is_lack_of_room() => Err(Code::Limit.with(error.to_string())),
-            Some(Err(_)) | None => Err(unavailable(&self.client)),
+            Some(Err(_)) | None => Err(unavailable_for(self.session.refusal())),
         }
     }
 }

@@ -23,6 +23,7 @@ mod backend;
 mod caller;
 mod charset;
 mod deadline;
+mod end_of_log;
 mod error;
 mod hook;
 mod input;

@@ -1,4 +1,5 @@
-//! The gateway's clients of one service. All calls share them, so their requests are pipelined.
+//! The gateway's clients of one service. All calls share them, so their requests are pipelined,
+//! and no call opens a connection.
 //!
 //! A request is never sent again after its call has failed or its caller has hung up. A late copy
 //! could arrive after the request's idempotency key has expired.
@@ -13,13 +14,15 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::deadline::LogClock;
+use super::end_of_log::{EndOfLog, Reading};
 use super::error::{Code, Error};
 use super::position::LogName;
 use crate::client::{
-    self, Client, ClientStatus, ClusterIdentity, ErrorKind, Lease, Options, Probe,
+    self, Client, ClientStatus, ClusterIdentity, ErrorKind, Lease, MultiplexedSession, Options,
+    Refused,
 };
 use crate::cluster::Cluster;
 use crate::paxos::{ClientId, Slot};
@@ -43,9 +46,6 @@ const SESSION_TTL: Duration = Duration::from_secs(60);
 /// The time for which the answer to a write waits for the name of the log.
 const LOG_HEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The delay between attempts to ask the leader for the end of the log.
-const PROBE_BACKOFF: Duration = Duration::from_millis(50);
-
 /// The time for which the name of the log is cached. A replaced store changes a part of the name.
 const LOG_NAME_TTL: Duration = Duration::from_secs(10);
 
@@ -68,6 +68,7 @@ pub(super) struct ServiceClient {
     log: Mutex<Option<CachedLogName>>,
     /// Lets one call at a time ask for the name of the log.
     naming: Semaphore,
+    end: EndOfLog,
     pub(super) clock: LogClock,
 }
 
@@ -97,6 +98,7 @@ impl ServiceClient {
             page_at,
             log: None.into(),
             naming: Semaphore::new(1),
+            end: EndOfLog::default(),
         }
     }
 
@@ -104,9 +106,15 @@ impl ServiceClient {
         &self.cluster
     }
 
-    /// Opens a client that no other call shares.
-    pub(super) fn open(&self, id: ClientId, ttl: Duration) -> Client {
-        Client::open_service(self.name, &self.cluster, id, Options { ttl, ..Options::default() })
+    /// Opens a client with a connection of its own.
+    pub(super) fn open(&self, ttl: Duration) -> Client {
+        let options = Options { ttl, ..Options::default() };
+        Client::open_service(self.name, &self.cluster, client::new_id(), options)
+    }
+
+    /// Returns a handle to the session with this id, which shares the reader's connection.
+    pub(super) fn multiplexed(&self, id: ClientId, ttl: Duration) -> MultiplexedSession {
+        self.client(&self.reader, Duration::ZERO).multiplexed(self.name, id, ttl)
     }
 
     /// Sends a command, and returns its slot and the reply.
@@ -180,30 +188,8 @@ impl ServiceClient {
     /// Returns the name of the log, and a slot above that of every acknowledged command.
     pub(super) async fn end_of_log(&self) -> Result<(LogName, Slot), Error> {
         let client = self.client(&self.reader, Duration::ZERO);
-        let ask = async || {
-            let mut reader = client.status();
-            let node = reader.borrow_and_update().connected?;
-            let probing = async {
-                let mut probe = Probe::find_node(&self.cluster, node, CALL_TIMEOUT).await.ok()?;
-                let status = probe.status_after_read().await.ok()??;
-                Some((status, probe.affiliation().id))
-            };
-            // A slow link gets all the time. The reader leaves a node that does not answer.
-            let (status, id_state) = tokio::select! {
-                answer = probing => answer?,
-                _ = reader.changed() => return None,
-            };
-            Some((status, id_state, reader))
-        };
-        let asking = async {
-            loop {
-                if let Some(found) = ask().await {
-                    return Ok(found);
-                }
-                sleep(PROBE_BACKOFF).await;
-            }
-        };
-        let (status, id_state, reader) =
+        let asking = async { Ok(self.end.read(&self.cluster, &client).await) };
+        let Reading { status, id_state, reader } =
             call_shared(&self.reader, &client, CALL_TIMEOUT, asking).await?;
         // Another member may have shown the id before this one has settled it.
         let id = ClusterIdentity::of(&self.cluster).id();
@@ -221,7 +207,7 @@ impl ServiceClient {
             client.status().borrow().lease == Lease::Over
                 || client.refusal().is_some_and(|refusal| refusal.is_final)
         });
-        Arc::clone(shared.get_or_insert_with(|| Arc::new(self.open(client::new_id(), ttl))))
+        Arc::clone(shared.get_or_insert_with(|| Arc::new(self.open(ttl))))
     }
 }
 
@@ -261,8 +247,13 @@ async fn call_shared<T>(
 }
 
 /// Returns the 503 error for a call that timed out or that the nodes refused.
-pub(super) fn unavailable(client: &Client) -> Error {
-    let cause = client.refusal().map_or_else(
+fn unavailable(client: &Client) -> Error {
+    unavailable_for(client.refusal())
+}
+
+/// Returns the 503 error for a call with this refusal, or without one for a call that timed out.
+pub(super) fn unavailable_for(refusal: Option<Refused>) -> Error {
+    let cause = refusal.map_or_else(
         || "no majority of the cluster has answered in time".to_owned(),
         |refusal| refusal.cause,
     );

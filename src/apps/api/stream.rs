@@ -44,6 +44,10 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time without an id after which a stream sends its position, if that has advanced.
 const POSITION_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The time for which a feed outlasts its last stream, so that a client that opens one short stream
+/// after another does not cost a connection each.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The number of feed chunks that are buffered for slow streams.
 const CHUNKS_MAX: usize = 32;
 
@@ -96,7 +100,7 @@ pub(super) struct Batch {
     pub(super) more: bool,
 }
 
-/// The subscription that streams share. It runs only while there are streams.
+/// The subscription that streams share. It runs while there are streams, and a while longer.
 #[derive(Debug)]
 pub(super) struct Feed {
     /// The channel of the running subscription, and the slot at which its next chunk begins.
@@ -342,8 +346,8 @@ impl Default for Feed {
 }
 
 impl Feed {
-    /// Runs the subscription until no stream is left, or until the nodes refuse the gateway
-    /// permanently. That happens after a restore from backup.
+    /// Runs the subscription until it has been idle for a while, or until the nodes refuse the
+    /// gateway permanently. That happens after a restore from backup.
     async fn run(
         &self,
         gateway: &Gateway,
@@ -352,7 +356,7 @@ impl Feed {
         from: Slot,
     ) -> Option<()> {
         let service = source.service(gateway).ok()?;
-        let (client, log) = (service.open(client::new_id(), Duration::ZERO), Mutex::new(log));
+        let (client, log) = (service.open(Duration::ZERO), Mutex::new(log));
         let encode = |page: client::Page| {
             let items = page.entries.iter().flat_map(|entry| source.decode(gateway, entry));
             let slots = page.first..page.next;
@@ -382,16 +386,23 @@ impl Feed {
         encode: impl Fn(client::Page) -> Chunk,
     ) -> Option<()> {
         let mut pages = client.subscribe(from).await.ok()?;
+        let mut used_at = Instant::now();
         while !client.refusal().is_some_and(|refusal| refusal.is_final) {
             let chunk = match timeout(RETRY_DELAY, pages.recv()).await {
                 Ok(page) => Some(encode(page?)),
                 Err(_) => None,
             };
             let mut running = lock(&self.running);
-            let (chunks, next) = running.as_mut().filter(|(it, _)| it.receiver_count() > 0)?;
+            let (chunks, next) = running.as_mut()?;
+            if chunks.receiver_count() > 0 {
+                used_at = Instant::now();
+            } else if used_at.elapsed() >= IDLE_TIMEOUT {
+                return None;
+            }
             if let Some(chunk) = chunk {
                 *next = chunk.slots.end;
-                chunks.send(Arc::new(chunk)).ok()?;
+                // There may be no stream.
+                let _ = chunks.send(Arc::new(chunk));
             }
         }
         None

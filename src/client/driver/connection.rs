@@ -14,6 +14,7 @@ use crate::client::router::CONNECT_TIMEOUT;
 use crate::client::session::{Action, Awaited, Session};
 use crate::paxos::NodeId;
 use crate::wire::client::{FromNode, NodeStatus, Refusal, ToNode};
+use crate::wire::protocol::MULTIPLEXING;
 
 /// The timeout for closing a connection on which the node sends pings but no answers. Such a
 /// connection works in one direction only.
@@ -64,6 +65,7 @@ impl<'d> Connection<'d> {
         let now = Instant::now();
         driver.router.on_connected((link.node, link.protocol()), link.leader, link.round_trip, now);
         driver.holdback.on_connected(link.round_trip, now);
+        driver.session.on_handshake(link.leader, link.introduction.decided);
         Connection {
             driver,
             id_watch: IdWatch::new(&link, now),
@@ -380,6 +382,10 @@ impl<'d> Connection<'d> {
     }
 
     fn send(&mut self, messages: impl IntoIterator<Item = ToNode>) {
+        // The node would ignore the calls for other sessions, and their callers would time out.
+        if self.link.protocol() < MULTIPLEXING {
+            self.driver.session.refuse_multiplexing();
+        }
         for message in messages {
             let message = self.driver.router.address(message);
             // `leave` must know whether a copy of a request may be in flight on another connection.
@@ -388,7 +394,7 @@ impl<'d> Connection<'d> {
                 self.driver.used += 1;
             }
             // A follower passes the request on over a connection of its own.
-            self.driver.used += u64::from(matches!(message, ToNode::Post(_)));
+            self.driver.used += u64::from(message.is_post());
             if !self.driver.dropper.drops() {
                 self.link.writer.enqueue(&message);
             }
@@ -403,7 +409,9 @@ fn to_message(session: &mut Session, request: DriverRequest, now: Instant) -> Op
         // The caller may have timed out while the client was disconnected.
         DriverRequest::Ask(query) if query.is_closed() => None,
         DriverRequest::KeepAlive { on_alive, .. } if on_alive.is_closed() => None,
+        DriverRequest::Multiplex(call) if call.on_result.is_closed() => None,
         DriverRequest::Ask(query) => Some(session.ask(query, now)),
+        DriverRequest::Multiplex(call) => session.multiplex(call, now),
         DriverRequest::End { on_ended } => session.end(on_ended, now),
         DriverRequest::KeepAlive { after, on_alive } => session.keep_alive(after, on_alive, now),
         DriverRequest::Subscribe { from, feed } => Some(session.subscribe(from, feed, now)),

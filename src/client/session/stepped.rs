@@ -187,8 +187,7 @@ impl Stepped {
 
     /// Iterates over the unanswered requests, without counting them as sent.
     pub(crate) fn unanswered(&self) -> impl Iterator<Item = Request> {
-        let messages = self.session.requests.keys().filter_map(|it| self.session.request(*it));
-        messages.filter_map(|message| message.request().cloned())
+        self.session.requests.keys().filter_map(|it| self.session.request(*it))
     }
 
     /// Returns the time at which the lease expires, if the session has one.

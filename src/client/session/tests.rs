@@ -233,3 +233,41 @@ fn a_subscriber_waits_for_entries() {
     harness.session.subscribe(Slot(0), pages, harness.now);
     assert_eq!(harness.session.awaited(), Awaited::Entries);
 }
+
+/// Returns the slot that each message names, if it is a first request.
+fn slots_named(messages: Vec<ToNode>) -> Vec<Option<u64>> {
+    let since = |it| if let ToNode::First(first) = it { Some(first.since.0) } else { None };
+    messages.into_iter().map(since).collect()
+}
+
+/// Fails if a retry of the first request names a later slot than its first copy: the leader would
+/// take a forgotten session for a new one. Also fails if the leader's refusal leaves a pipelined
+/// request waiting, or tells a caller that nothing was applied.
+#[test]
+fn every_copy_of_a_first_request_names_the_same_slot() {
+    let mut it = SessionHarness::new();
+    let mut replies = [it.submit(1).1, it.submit(2).1];
+    it.session.on_handshake(Some(NodeId(0)), Some(Slot(30)));
+    it.on_message(FromNode::Decided(Slot(40)));
+    assert_eq!(slots_named(it.session.on_connected(it.now)), [Some(40), None]);
+    it.session.on_handshake(Some(NodeId(1)), Some(Slot(90_000)));
+    assert_eq!(slots_named(it.session.on_connected(it.now)), [Some(40), None]);
+    it.on_message(FromNode::Rejected { number: RequestNumber(1), why: Refusal::UnknownSession });
+    for reply in &mut replies {
+        let error = reply.try_recv().expect("an outcome").expect_err("no success");
+        assert!(error.may_have_been_applied());
+    }
+}
+
+/// Fails if a first request names the slot of a node that is cut off. The leader would refuse a
+/// request that it has never seen.
+#[test]
+fn a_first_request_waits_for_a_node_that_knows_a_leader() {
+    let mut it = SessionHarness::new();
+    let _reply = it.submit(1);
+    it.session.on_handshake(None, Some(Slot(30)));
+    assert_eq!(it.session.on_connected(it.now), []);
+    it.on_message(FromNode::Decided(Slot(90_000)));
+    it.on_message(FromNode::Leader(Some(NodeId(1))));
+    assert_eq!(slots_named(it.session.resend_all(it.now)), [Some(90_000)]);
+}

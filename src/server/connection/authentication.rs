@@ -3,7 +3,7 @@
 use tokio::net::TcpStream;
 
 use crate::net::tls::{self, Certificate, Peer, Stream, Tls};
-use crate::paxos::Change;
+use crate::paxos::{Change, ClientId};
 use crate::rsm::{self, Guard};
 use crate::server::transport::incoming::Refused;
 use crate::wire::hello::Caller;
@@ -50,18 +50,25 @@ pub(crate) fn identify(
     };
     let peer = tls.authenticate(certificate.clone(), claim)?;
     let name = certificate.name().ok_or_else(|| Reason::NoHostName.format(&[]))?;
-    if let Caller::Client { client } = caller
-        && !tls::owns(&name, *client)
-    {
-        return Err(Reason::OtherSession.format(&[&name]));
+    let principal = Principal { name, peer, tls: tls.clone() };
+    if let Caller::Client { client } = caller {
+        principal.must_own(*client)?;
     }
-    Ok(Some(Principal { name, peer, tls: tls.clone() }))
+    Ok(Some(principal))
 }
 
 impl Principal {
     /// Checks that this client may send a command. The error is the reason for a refusal.
     pub(crate) fn may_send(&self, guard: Guard, command: &[u8]) -> Result<(), String> {
         self.as_caller(|caller| guard(caller, command))
+    }
+
+    /// Checks that a session belongs to this client. The error is the reason for a refusal.
+    pub(super) fn must_own(&self, session: ClientId) -> Result<(), String> {
+        match tls::owns(&self.name, session) {
+            true => Ok(()),
+            false => Err(Reason::OtherSession.format(&[&self.name])),
+        }
     }
 
     /// Checks that this client is an admin. `what` names the operation in the error.

@@ -5,6 +5,7 @@
 
 use std::io::Cursor;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -14,12 +15,14 @@ use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 use super::authentication::Principal;
 use super::download::Download;
+use super::multiplexed::MultiplexedSessions;
 use super::reply_queue::ReplyQueue;
 use super::requests::RequestHandler;
 use super::subscription::Subscription;
 use crate::net::dns::limit_unsent;
 use crate::net::tls::{ReadHalf, Stream as Connection};
 use crate::paxos::{ClientId, NodeId, Slot};
+use crate::rsm::sessions::ENDED_SLOTS;
 use crate::server::Shared;
 use crate::server::event_loop::jobs::{Job, PageFilter};
 use crate::server::event_loop::progress::Liveness;
@@ -31,6 +34,10 @@ use crate::wire::frame;
 /// The maximum number of bytes that wait unsent in the socket of a client. By default, the kernel
 /// takes megabytes of pages, and on a slow link each answer would wait behind them.
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
+
+/// The growth of the log, in slots, after which a client is told the decided slot. A session's
+/// first request names that slot, so it must lag by much less than [`ENDED_SLOTS`].
+const DECIDED_STEP: u64 = ENDED_SLOTS / 16;
 
 /// Serves a client with this protocol version until the connection ends. `leader` is the leader
 /// that the greeting named, and `principal` the owner of the client's certificate.
@@ -65,12 +72,25 @@ pub(crate) async fn serve(
         leader,
         configuration: 0,
         first_slot: Slot(0),
+        decided: Slot(0),
         beats: 0,
     };
     let denied = Principal::denied(principal.clone());
     let download = Download::default();
-    let handler =
-        RequestHandler { client, principal, shared, replies: replies.clone(), subscribe, download };
+    let on_closed = move |session| {
+        // An error means that the queue is closed, because the node is stopping.
+        let _ = jobs.push_now(Job::Disconnected(session));
+    };
+    let multiplexed = MultiplexedSessions::new(on_closed.clone(), Instant::now());
+    let handler = RequestHandler {
+        client,
+        principal,
+        shared,
+        replies: replies.clone(),
+        subscribe,
+        download,
+        multiplexed,
+    };
     let outcome = tokio::select! {
         why = denied => Err(why),
         outcome = read_requests(stream, handler) => outcome,
@@ -78,8 +98,7 @@ pub(crate) async fn serve(
         outcome = replies.write_rest() => outcome,
     };
     replies.close();
-    // An error means that the queue is closed, because the node is stopping.
-    let _ = jobs.push_now(Job::Disconnected(client));
+    on_closed(client);
     outcome
 }
 
@@ -128,6 +147,8 @@ struct UpdateSender {
     configuration: u32,
     /// The first slot of the history that was last reported to the client.
     first_slot: Slot,
+    /// The decided slot that was last reported to the client.
+    decided: Slot,
     beats: u64,
 }
 
@@ -170,9 +191,15 @@ impl UpdateSender {
         self.replies.send(&FromNode::Members { id: 0, result }).then_some(())
     }
 
-    /// Reports a new leader or first slot to the client. Sends a ping if nothing else was sent
-    /// since the event loop's last liveness signal.
+    /// Reports a new leader, first slot or decided slot to the client. Sends a ping if nothing else
+    /// was sent since the event loop's last liveness signal.
     fn send_liveness(&mut self, liveness: Liveness) -> bool {
+        // This comes before the leader, because a client trusts the slot of a node that knows one.
+        let decided = self.shared.book.decided();
+        if decided >= self.decided.plus(DECIDED_STEP) {
+            self.decided = decided;
+            self.replies.send(&FromNode::Decided(decided));
+        }
         if liveness.leader != self.leader {
             self.leader = liveness.leader;
             if !self.replies.send(&FromNode::Leader(liveness.leader)) {

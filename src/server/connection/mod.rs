@@ -5,7 +5,8 @@
 //! each of its messages, and `registry` lists all clients. Replies go through a `reply_queue`; the
 //! `bulk_sender` writes large batches.
 //! `subscription` streams the archive to one client, and `shared_pages` caches pages for all.
-//! `download` serves a snapshot or a long entry in parts.
+//! `download` serves a snapshot or a long entry in parts. `multiplexed` tracks the other sessions
+//! that a client makes calls for.
 
 pub(super) mod accept;
 pub(super) mod authentication;
@@ -13,6 +14,7 @@ pub(super) mod bulk_sender;
 pub(super) mod client;
 mod download;
 pub(super) mod limits;
+mod multiplexed;
 pub(super) mod refusals;
 pub(super) mod registry;
 pub(super) mod reply_queue;

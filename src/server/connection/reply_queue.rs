@@ -11,6 +11,7 @@
 //! A message that exceeds the frame limit is replaced just before sending (`substitutes`). The
 //! replicated state keeps the whole reply, so that state is the same on nodes of all releases.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -19,11 +20,12 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::net::tls::WriteHalf;
-use crate::paxos::RequestNumber;
+use crate::paxos::{ClientId, RequestNumber};
 use crate::server::transport::frame_queue::FrameQueue;
 use crate::wire::client::{FromNode, Outcome, Refusal};
 use crate::wire::drop::Dropper;
 use crate::wire::frame;
+use crate::wire::multiplex::SessionEvent;
 use crate::wire::protocol::Since;
 use crate::wire::retention;
 
@@ -46,7 +48,17 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The queue of replies to one client. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct ReplyQueue(Arc<Shared>);
+pub(crate) struct ReplyQueue {
+    shared: Arc<Shared>,
+    /// The session that the replies are for, unless it is the connection's own.
+    multiplexed: Option<Arc<Multiplexed>>,
+}
+
+#[derive(Debug)]
+struct Multiplexed {
+    session: ClientId,
+    is_closed: AtomicBool,
+}
 
 #[derive(Debug)]
 struct Shared {
@@ -113,15 +125,23 @@ impl ReplyQueue {
             expected_bytes: EXPECTED_BYTES_FIRST,
         }));
         let (wake_writer, drained, written) = (Notify::new(), Notify::new(), Notify::new());
-        ReplyQueue(Arc::new(Shared { protocol, socket, outbox, wake_writer, drained, written }))
+        let shared = Arc::new(Shared { protocol, socket, outbox, wake_writer, drained, written });
+        ReplyQueue { shared, multiplexed: None }
     }
 
+    /// Returns a queue for the replies to another session, over the same connection.
+    pub(super) fn multiplexed(&self, session: ClientId) -> ReplyQueue {
+        let multiplexed = Multiplexed { session, is_closed: AtomicBool::new(false) };
+        ReplyQueue { shared: Arc::clone(&self.shared), multiplexed: Some(Arc::new(multiplexed)) }
+    }
+
+    /// Whether both queues write to one connection.
     pub(crate) fn is_same(&self, other: &ReplyQueue) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.shared, &other.shared)
     }
 
     pub(crate) fn protocol(&self) -> u16 {
-        self.0.protocol
+        self.shared.protocol
     }
 
     /// Adds an answer, and writes it. Returns false if the client is gone.
@@ -131,7 +151,12 @@ impl ReplyQueue {
 
     /// Queues a message for the next `flush`. Returns false if the client is gone.
     pub(crate) fn add(&self, message: &FromNode) -> bool {
-        self.add_framed(message, frame::framed(message))
+        let Some(multiplexed) = &self.multiplexed else {
+            return self.add_framed(message, frame::framed(message));
+        };
+        let Some(event) = SessionEvent::of(message) else { return true };
+        let message = FromNode::Multiplexed { session: multiplexed.session, event };
+        self.add_framed(&message, frame::framed(&message))
     }
 
     /// Like [`add`](ReplyQueue::add), for a message that is encoded already.
@@ -142,8 +167,9 @@ impl ReplyQueue {
         if let FromNode::Answer { result, .. } = message {
             outbox.on_answer(result.is_ok().then_some(framed.len()));
         }
-        if !message.is_known_to(self.0.protocol) {
-            let known = denials(message).into_iter().filter(|it| it.is_known_to(self.0.protocol));
+        if !message.is_known_to(self.shared.protocol) {
+            let known =
+                denials(message).into_iter().filter(|it| it.is_known_to(self.shared.protocol));
             known.for_each(|denial| outbox.push(frame::framed(&denial)));
             return true;
         }
@@ -154,7 +180,8 @@ impl ReplyQueue {
             outbox.push(framed);
             return true;
         }
-        let (bytes, (what, substitutes)) = (framed.len(), substitutes(message, self.0.protocol));
+        let (bytes, (what, substitutes)) =
+            (framed.len(), substitutes(message, self.shared.protocol));
         if std::mem::replace(&mut outbox.too_long, bytes) != bytes {
             tracing::error!(
                 target: LOG_TARGET,
@@ -162,7 +189,7 @@ impl ReplyQueue {
                 frame::ANSWER_BYTES_MAX
             );
         }
-        let known = substitutes.iter().filter(|it| it.is_known_to(self.0.protocol));
+        let known = substitutes.iter().filter(|it| it.is_known_to(self.shared.protocol));
         known.for_each(|substitute| outbox.push(frame::framed(substitute)));
         true
     }
@@ -173,13 +200,13 @@ impl ReplyQueue {
         let Some(outbox) = open.as_mut() else { return false };
         match outbox.frames.flush() {
             Ok(false) => (),
-            Ok(true) => self.0.wake_writer.notify_one(),
+            Ok(true) => self.shared.wake_writer.notify_one(),
             Err(_) => {
                 *open = None;
-                self.0.wake_writer.notify_one();
+                self.shared.wake_writer.notify_one();
             }
         }
-        self.0.written.notify_one();
+        self.shared.written.notify_one();
         open.is_some()
     }
 
@@ -189,12 +216,17 @@ impl ReplyQueue {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.outbox().is_none()
+        let is_closed = |it: &Arc<Multiplexed>| it.is_closed.load(Ordering::Acquire);
+        self.multiplexed.as_ref().is_some_and(is_closed) || self.outbox().is_none()
     }
 
-    /// Drops all answers, because the connection has ended.
+    /// Drops all answers, because the connection has ended. For a multiplexed session, only marks
+    /// the queue as closed, so that the event loop drops it.
     pub(crate) fn close(&self) {
-        *self.outbox() = None;
+        match &self.multiplexed {
+            Some(multiplexed) => multiplexed.is_closed.store(true, Ordering::Release),
+            None => *self.outbox() = None,
+        }
     }
 
     /// Counts a query towards the window, until the node's answer or refusal is added.
@@ -207,14 +239,14 @@ impl ReplyQueue {
     /// Waits until the next message of the client may be read. Only one task may wait here.
     pub(crate) async fn wait_for_window(&self) {
         while self.outbox().as_ref().is_some_and(Outbox::is_window_full) {
-            self.0.written.notified().await;
+            self.shared.written.notified().await;
         }
     }
 
     /// Waits until the backlog of unwritten replies is empty.
     pub(crate) async fn wait_until_drained(&self) {
         while self.outbox().as_ref().is_some_and(|outbox| outbox.frames.has_backlog()) {
-            self.0.drained.notified().await;
+            self.shared.drained.notified().await;
         }
     }
 
@@ -229,8 +261,8 @@ impl ReplyQueue {
                 return Ok(());
             };
             tokio::select! {
-                () = self.0.wake_writer.notified() => (),
-                ready = timeout(WRITE_TIMEOUT, self.0.socket.writable()), if has_backlog => {
+                () = self.shared.wake_writer.notified() => (),
+                ready = timeout(WRITE_TIMEOUT, self.shared.socket.writable()), if has_backlog => {
                     let mut open = self.outbox();
                     let outbox = match (open.as_mut(), ready) {
                         (Some(outbox), Ok(Ok(()))) => outbox,
@@ -241,10 +273,10 @@ impl ReplyQueue {
                     };
                     match outbox.frames.write() {
                         Ok(true) => (),
-                        Ok(false) => self.0.drained.notify_one(),
+                        Ok(false) => self.shared.drained.notify_one(),
                         Err(_) => return Ok(()),
                     }
-                    self.0.written.notify_one();
+                    self.shared.written.notify_one();
                 }
             }
         }
@@ -252,7 +284,7 @@ impl ReplyQueue {
 
     fn outbox(&self) -> MutexGuard<'_, Option<Outbox>> {
         // A panic never leaves a partial frame, so lock poisoning is ignored.
-        self.0.outbox.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.outbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -281,6 +313,10 @@ fn substitutes(message: &FromNode, protocol: u16) -> (String, Vec<FromNode>) {
             let exact = FromNode::ReplyTooLong { number, slot };
             let reply = if exact.is_known_to(protocol) { exact } else { forgotten };
             (format!("the reply of slot {slot}"), vec![reply])
+        }
+        FromNode::Multiplexed { session, event: SessionEvent::Reply { slot, .. } } => {
+            let event = SessionEvent::Reply { slot, body: None };
+            (format!("the reply of slot {slot}"), vec![FromNode::Multiplexed { session, event }])
         }
         FromNode::Answer { id, .. } => {
             ("the answer to a query".to_owned(), vec![FromNode::AnswerTooLong { id }])

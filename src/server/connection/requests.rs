@@ -12,18 +12,22 @@
 // A new request must not compile until it has an arm.
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
+use std::time::Instant;
+
 use tokio::sync::{mpsc, oneshot};
 
 use super::authentication::Principal;
 use super::download::{self, Download};
+use super::multiplexed::MultiplexedSessions;
 use super::reply_queue::ReplyQueue;
-use crate::node::Event;
-use crate::paxos::{Change, ClientId, Digest, Members, Request, Slot};
+use crate::node::{Event, NodeInput};
+use crate::paxos::{Change, ClientId, Digest, Members, Request, RequestNumber, Slot};
 use crate::rsm::call::Call;
 use crate::server::Shared;
 use crate::server::event_loop::jobs::{Job, PageFilter};
 use crate::server::membership::reconfiguration::current_members;
-use crate::wire::client::{FromNode, NoChange, Order, Refusal, SnapshotPart, ToNode};
+use crate::wire::client::{FirstRequest, FromNode, NoChange, Order, Refusal, SnapshotPart, ToNode};
+use crate::wire::multiplex::{SessionCall, SessionEvent};
 
 /// The state of one connection that its requests use. The methods return `None` if the connection
 /// must end: the node is stopping, lacks the requested data, or cannot write to the client.
@@ -36,12 +40,15 @@ pub(super) struct RequestHandler {
     pub(super) subscribe: mpsc::Sender<(Slot, PageFilter)>,
     /// The snapshot or the long entry that the client is reading.
     pub(super) download: Download,
+    pub(super) multiplexed: MultiplexedSessions,
 }
 
 /// The last step in the handling of a message.
 enum Action {
-    /// Queues this event for the node. The event loop sends the replies.
-    Forward(Event),
+    /// Queues this input for the node. The event loop sends the replies.
+    Forward(NodeInput),
+    /// Like `Forward`, for this multiplexed session.
+    ForwardFor(ClientId, NodeInput),
     /// Sends this answer to the client.
     Answer(FromNode),
     /// Streams the archive from this slot on.
@@ -53,8 +60,12 @@ impl RequestHandler {
     /// Handles one message, which arrived in a frame of this size.
     pub(super) async fn handle(&mut self, message: ToNode, bytes: usize) -> Option<()> {
         match self.dispatch(message, bytes).await? {
-            Action::Forward(event) => {
-                self.shared.jobs.push(Job::Client(event, self.replies.clone()), bytes).await
+            Action::Forward(input) => {
+                self.shared.jobs.push(Job::Client(input, self.replies.clone()), bytes).await
+            }
+            Action::ForwardFor(session, input) => {
+                let replies = self.multiplexed.on_call(session, &self.replies, Instant::now());
+                self.shared.jobs.push(Job::Client(input, replies), bytes).await
             }
             Action::Answer(answer) => self.replies.send(&answer).then_some(()),
             Action::Subscribe(from, filter) => self.subscribe.send((from, filter)).await.ok(),
@@ -68,18 +79,33 @@ impl RequestHandler {
         let client = self.client;
         let jobs = &self.shared.jobs;
         let action = match message {
-            ToNode::Request(request) => self.guard(request, Event::Request),
-            ToNode::Post(request) => self.guard(request, Event::Post),
-            ToNode::KeepAlive { id } => Action::Forward(Event::KeepAlive { client, id }),
-            ToNode::End => Action::Forward(Event::End(client)),
-            ToNode::Leave => Action::Forward(Event::Leave(client)),
-            ToNode::Lease { id, session } => Action::Forward(Event::Lease { id, session }),
+            ToNode::Request(request) => self.guard(request, |it| Event::Request(it).into()),
+            ToNode::Post(request) => self.guard(request, |it| Event::Post(it).into()),
+            ToNode::First(FirstRequest { since, is_post, request }) => self
+                .guard(request, |request| {
+                    NodeInput::First(FirstRequest { since, is_post, request })
+                }),
+            ToNode::Multiplexed { session, call } => match self.admit_call(session, call) {
+                Ok(input) => Action::ForwardFor(session, input),
+                Err(why) => {
+                    let event = SessionEvent::Rejected(Refusal::Denied(why));
+                    Action::Answer(FromNode::Multiplexed { session, event })
+                }
+            },
+            ToNode::KeepAlive { id } => Action::Forward(Event::KeepAlive { client, id }.into()),
+            ToNode::End => Action::Forward(Event::End(client).into()),
+            ToNode::Leave => Action::Forward(Event::Leave(client).into()),
+            ToNode::Lease { id, session } => Action::Forward(Event::Lease { id, session }.into()),
             ToNode::Query { id, body } => {
                 // A short query may have a long answer, so it counts towards the window already.
                 self.replies.expect_answer();
-                Action::Forward(Event::Query { id, body })
+                Action::Forward(Event::Query { id, body }.into())
             }
-            ToNode::Pulse => Action::Ignore,
+            ToNode::Pulse => {
+                // Without this, the last sessions of a client that has fallen idle would stay.
+                self.multiplexed.expire(Instant::now());
+                Action::Ignore
+            }
             // A witness has no archive. The client then calls another node.
             ToNode::Subscribe { .. } | ToNode::SubscribeRaw { .. } if self.shared.is_witness => {
                 return None;
@@ -172,16 +198,40 @@ impl RequestHandler {
         Some(action)
     }
 
-    /// Forwards a request as `event`, unless the service's guard denies this client the command.
-    fn guard(&self, request: Request, event: impl FnOnce(Request) -> Event) -> Action {
-        if let Some(principal) = &self.principal {
-            let call = Call::of("guard").by(self.client);
-            if let Err(why) = call.run(|| principal.may_send(self.shared.guard, &request.body)) {
+    /// Forwards a request as `input`, unless the service's guard denies this client the command.
+    fn guard(&self, request: Request, input: impl FnOnce(Request) -> NodeInput) -> Action {
+        match self.may_send(&request) {
+            Ok(()) => Action::Forward(input(request)),
+            Err(why) => {
                 let why = Refusal::Denied(why);
-                return Action::Answer(FromNode::Rejected { number: request.number, why });
+                Action::Answer(FromNode::Rejected { number: request.number, why })
             }
         }
-        Action::Forward(event(request))
+    }
+
+    fn may_send(&self, request: &Request) -> Result<(), String> {
+        let Some(principal) = &self.principal else { return Ok(()) };
+        let call = Call::of("guard").by(request.client);
+        call.run(|| principal.may_send(self.shared.guard, &request.body))
+    }
+
+    /// Returns the node's input for a call of a multiplexed session, or the reason for a denial.
+    fn admit_call(&self, client: ClientId, call: SessionCall) -> Result<NodeInput, String> {
+        // The handshake has checked only the session of the hello against the certificate.
+        if let Some(principal) = &self.principal {
+            principal.must_own(client)?;
+        }
+        Ok(match call {
+            SessionCall::Request { since, ttl_ms, body } => {
+                let number = RequestNumber(1);
+                let request =
+                    Request { client, number, low_water: number, ttl_ms, time_ms: 0, body };
+                self.may_send(&request)?;
+                NodeInput::First(FirstRequest { since, is_post: true, request })
+            }
+            SessionCall::KeepAlive { id } => Event::KeepAlive { client, id }.into(),
+            SessionCall::End => Event::End(client).into(),
+        })
     }
 
     /// Checks that the client is an admin. `what` names the operation in the error.

@@ -12,7 +12,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::node::Event;
+use crate::node::NodeInput;
 
 /// The maximum time that new requests wait for the votes on earlier ones, on a fast disk.
 const VOTES_DELAY: Duration = Duration::from_millis(1);
@@ -35,7 +35,7 @@ const FULL_BYTES: usize = 256 << 10;
 /// Buffers client events, and decides when to release them as a batch.
 #[derive(Debug)]
 pub(crate) struct Batcher {
-    events: Vec<Event>,
+    events: Vec<NodeInput>,
     bytes: usize,
     /// The time at which the last batch was released.
     released_at: Instant,
@@ -66,10 +66,10 @@ impl Batcher {
     }
 
     /// Adds an event to the batch. `bytes` is the size of its message.
-    pub(crate) fn add(&mut self, event: Event, bytes: usize) {
+    pub(crate) fn add(&mut self, event: impl Into<NodeInput>, bytes: usize) {
         self.expected = self.expected.saturating_sub(1);
         self.bytes += bytes;
-        self.events.push(event);
+        self.events.push(event.into());
     }
 
     /// Records that a client got a reply, and may send its next request soon.
@@ -107,7 +107,7 @@ impl Batcher {
     }
 
     /// Returns the batch, or nothing while the batch should wait for votes or for more events.
-    pub(crate) fn take(&mut self, is_deciding: bool) -> Vec<Event> {
+    pub(crate) fn take(&mut self, is_deciding: bool) -> Vec<NodeInput> {
         let waited = self.released_at.elapsed();
         if is_deciding {
             // Assume a slow decision until one is measured: overlapping batches would hide it.
@@ -134,7 +134,7 @@ impl Batcher {
     }
 
     /// Returns the whole batch without waiting.
-    pub(crate) fn take_all(&mut self) -> Vec<Event> {
+    pub(crate) fn take_all(&mut self) -> Vec<NodeInput> {
         self.pauses.clear();
         (self.expected, self.bytes, self.is_undecided) = (0, 0, true);
         self.released_at = Instant::now();
@@ -145,6 +145,7 @@ impl Batcher {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::Event;
 
     /// Fails if requests wait for votes that do not come, or if they do not wait at all.
     #[test]

@@ -33,7 +33,7 @@ pub(crate) enum Job {
     /// An input from a peer, or from a thread or task of this node.
     Input(NodeInput),
     /// An event from a client, with the queue for the replies to that client.
-    Client(Event, ReplyQueue),
+    Client(NodeInput, ReplyQueue),
     /// A request for a page of the archive from this slot on.
     Page(Slot, PageFilter, oneshot::Sender<Page>),
     /// A call of the node, for a request that is answered within one turn of the loop.

@@ -320,9 +320,9 @@ impl EventLoop {
                 }
                 inputs.push(input);
             }
-            Job::Client(event, reply) => {
-                let event = self.route(event, reply);
-                self.batcher.add(event, bytes);
+            Job::Client(input, reply) => {
+                let input = self.route(input, reply);
+                self.batcher.add(input, bytes);
             }
             Job::Page(from, filter, answer) => self.defer(move |this| {
                 let page = match filter {
@@ -369,7 +369,7 @@ impl EventLoop {
         } else {
             self.batcher.take(self.node.replica().is_deciding())
         };
-        self.handle(batch.into_iter().map(NodeInput::Event).collect())
+        self.handle(batch)
     }
 
     /// Ends a loop iteration: publishes the node's state, and runs the deferred jobs.
@@ -441,8 +441,20 @@ impl EventLoop {
         self.bulk_sender.flush(&mut self.unflushed);
     }
 
-    /// Records the reply queue for a client's event, and returns the event for the node.
-    fn route(&mut self, event: Event, reply: ReplyQueue) -> Event {
+    /// Records the reply queue for a client's input, and returns the input for the node.
+    fn route(&mut self, input: NodeInput, reply: ReplyQueue) -> NodeInput {
+        match input {
+            NodeInput::Event(event) => self.route_event(event, reply).into(),
+            NodeInput::First(mut first) => {
+                self.routes.insert(first.request.client, reply);
+                first.request = with_timestamp(first.request);
+                NodeInput::First(first)
+            }
+            other => other,
+        }
+    }
+
+    fn route_event(&mut self, event: Event, reply: ReplyQueue) -> Event {
         let client = match &event {
             Event::Request(request) | Event::Post(request) => request.client,
             Event::KeepAlive { client, .. } | Event::End(client) => *client,
@@ -618,6 +630,9 @@ impl EventLoop {
             self.refusals.log(&self.node);
             self.recorder.publish(&self.node, &self.network);
         }
+        // A node that catches up reports the slot that it has heard of, since its own is outdated.
+        let replica = self.node.replica();
+        self.book.set_decided(replica.decided().plus(replica.lag()));
         self.publisher.publish(self.node.readable(), self.leader(), is_beat);
     }
 

@@ -12,7 +12,7 @@ use crate::paxos::{ClientId, Command, NodeId, Observed, Observer, Record, Reques
 use crate::server::erased::ServerNode;
 use crate::server::event_loop::jobs::{Job, QueuedJob};
 use crate::server::event_loop::peer_network::PeerNetwork;
-use crate::wire::client::{Outcome, Refusal, Role};
+use crate::wire::client::{FirstRequest, Outcome, Refusal, Role};
 
 /// The event loop's counters, or nothing if the server has no meter.
 pub(crate) struct StatsRecorder(Option<Box<Counters>>);
@@ -62,11 +62,15 @@ impl StatsRecorder {
                     counters.counts.snapshots.add(began.elapsed());
                 }
             }
-            Job::Client(Event::Request(request) | Event::Post(request), _) => {
+            Job::Client(
+                NodeInput::Event(Event::Request(request) | Event::Post(request))
+                | NodeInput::First(FirstRequest { request, .. }),
+                _,
+            ) => {
                 let arrived = waiting.arrived.unwrap_or_else(Instant::now);
                 counters.open.entry((request.client, request.number)).or_insert(arrived);
             }
-            Job::Client(Event::Query { .. }, _) => counters.counts.reads += 1,
+            Job::Client(NodeInput::Event(Event::Query { .. }), _) => counters.counts.reads += 1,
             Job::Disconnected(client) => {
                 let all = (*client, RequestNumber(0))..=(*client, RequestNumber(u64::MAX));
                 counters.open.extract_if(all, |_, _| true).for_each(drop);

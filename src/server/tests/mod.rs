@@ -2,6 +2,7 @@
 
 mod bad_clients;
 mod extremes;
+mod first_requests;
 mod large_states;
 mod long_replies;
 mod panics;

@@ -22,16 +22,19 @@ use super::{TEST_TIMEOUT, TestServers};
 use crate::client::{Client, LinkError, Probe};
 use crate::cluster::Cluster;
 use crate::net::tls::authority::{Authority, Owner, Pair, read_certificate};
-use crate::net::tls::{self, Mode, Tls};
+use crate::net::tls::{self, BoundId, Mode, Tls};
 use crate::paxos::{ClientId, Incarnation, NodeId, Request, RequestNumber, Slot};
 use crate::server::transport::Frames;
 use crate::server::transport::address_book::AddressBook;
 use crate::server::transport::incoming::Identity;
 use crate::server::transport::outgoing::ask_for_introduction;
 use crate::storage::wal::MemoryWal;
-use crate::wire::client::{Order, Refusal, ToNode};
+use crate::wire::client::{FromNode, Order, Refusal, ToNode};
 use crate::wire::frame;
 use crate::wire::hello::{Caller, Greeting, Hello, is_lasting};
+use crate::wire::introduction::Introduction;
+use crate::wire::multiplex::{SessionCall, SessionEvent};
+use crate::wire::protocol::NEWEST;
 use crate::wire::reason::Reason;
 
 const DAY: Duration = Duration::from_hours(24);
@@ -521,4 +524,37 @@ async fn an_abandoned_handshake_is_no_refusal() {
     TcpStream::connect(address).await.expect("listens").write_all(&[22]).await.expect("connected");
     let (socket, _) = listener.accept().await.expect("a caller");
     assert!(node.accept(socket, false).await.expect("no refusal").is_none());
+}
+
+/// Fails if a client can end, renew or begin another client's session through its own connection.
+#[tokio::test]
+async fn a_client_multiplexes_only_its_own_sessions() {
+    let ca = TestAuthority::of("lanes");
+    let servers = ca.servers(1, Mode::Require, "");
+    let [ann, bob] = ["ann", "bob"].map(|it| read(&ca.issue(it, Owner::Client), &servers.cluster));
+    let stream =
+        tls::connect(&servers.cluster.nodes[0].address, Some(&ann)).await.expect("trusted");
+    let mut frames = Frames::new(stream, frame::codec(1 << 20));
+    let hello = BoundId::new(Some(&ann), ClientId(1)).hello("lanes").speaking(NEWEST);
+    frames.feed(frame::seal(&hello)).await.expect("connected");
+    frames.send(frame::seal(&Introduction::own(None))).await.expect("connected");
+    for _greeting_and_introduction in 0..2 {
+        frames.next().await.expect("welcome").expect("a frame");
+    }
+    for (owner, is_denied) in [(&bob, true), (&ann, false)] {
+        let session = BoundId::new(Some(owner), ClientId(2)).get();
+        let end = ToNode::Multiplexed { session, call: SessionCall::End };
+        frames.send(frame::seal(&end)).await.expect("connected");
+        let answering = async {
+            loop {
+                let bytes = frames.next().await.expect("open").expect("a frame");
+                if let Ok(FromNode::Multiplexed { event, .. }) = frame::open(&bytes) {
+                    return event;
+                }
+            }
+        };
+        let event = timeout(TEST_TIMEOUT, answering).await.expect("in time");
+        assert_eq!(matches!(event, SessionEvent::Rejected(Refusal::Denied(_))), is_denied);
+    }
+    servers.stop().await;
 }

@@ -18,6 +18,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -29,7 +30,7 @@ use super::incoming::Identity;
 use super::tally::Tally;
 use crate::cluster::Member;
 use crate::net::tls::Tls;
-use crate::paxos::{self, AcceptorState, Digest, Incarnation, NodeId};
+use crate::paxos::{self, AcceptorState, Digest, Incarnation, NodeId, Slot};
 use crate::wire::cluster_id::StoreOrigin;
 use crate::wire::introduction::{
     Configuration, Connections, Introduction, Members, Place, ServiceVersions, Stores,
@@ -55,6 +56,8 @@ pub struct AddressBook {
     silence: Option<Duration>,
     service: &'static str,
     versions: watch::Sender<ServiceVersions>,
+    /// A slot below which all slots are decided.
+    decided: AtomicU64,
     /// Whether the state needs time checks, which programs before release 0.5.0 cannot follow.
     needs_time_checks: watch::Sender<bool>,
     /// The state with which the cluster began, if it was restored from a backup.
@@ -158,6 +161,7 @@ impl AddressBook {
             silence: None,
             service: "",
             versions: watch::Sender::new(ServiceVersions::FIRST),
+            decided: AtomicU64::new(0),
             needs_time_checks: watch::Sender::new(false),
             restored: None,
             tls: None,
@@ -369,6 +373,7 @@ impl AddressBook {
         let recorded = entries.iter().filter_map(|(node, entry)| Some((*node, entry.newest?)));
         introduction.affiliation = Some(self.affiliation.with_stores(Stores(recorded.collect())));
         introduction.versions = Some(*self.versions.borrow());
+        introduction.decided = Some(self.decided());
         let ends = self.tls.as_ref().map(|tls| tls.ends().duration_since(UNIX_EPOCH));
         introduction.connections = Some(Connections {
             links: self.links.get(),
@@ -390,6 +395,16 @@ impl AddressBook {
         });
         let (number, next_id, places) = (members.number, members.next_id, places.collect());
         Some(Configuration { number, next_id, seats: places })
+    }
+
+    /// Records that all slots below this one are decided.
+    pub(crate) fn set_decided(&self, decided: Slot) {
+        self.decided.fetch_max(decided.0, Ordering::Release);
+    }
+
+    /// Returns a slot below which all slots are decided.
+    pub(crate) fn decided(&self) -> Slot {
+        Slot(self.decided.load(Ordering::Acquire))
     }
 
     /// Sets the service versions that this node reports.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use serde::Serialize;
 use tokio::sync::{Notify, watch};
 
-use super::Hub;
 use super::cached::Cached;
 use super::frames::{Action, ToPage};
 use super::lines::LineCache;
@@ -100,14 +99,14 @@ pub(super) async fn send_names(room: &RoomClient, out: &Out) -> Result<(), Strin
 
 /// Carries out an action that only a moderator may take. The caller has checked that right.
 pub(super) async fn act(
-    (hub, room): (&Hub, &RoomClient),
+    room: &RoomClient,
     by: Actor,
     id: &str,
     action: Action,
 ) -> Result<(), String> {
     // Apply exactly once: a late retry could free a reclaimed name, or undo a later switch.
     let once = async |id: &str, command: Command| {
-        let reply = session::once((all::NAME, &hub.clusters.chat), id, command.encode()).await?;
+        let reply = session::once((all::NAME, &room.0), id, command.encode()).await?;
         room::reply(&reply).map(drop)
     };
     let measure = measure(room, action).await?;

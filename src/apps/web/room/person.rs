@@ -371,10 +371,10 @@ impl<'a> UserActions<'a> {
                     NewPoll { question, choices, for_ms: Some(seconds.saturating_mul(1000)) };
                 Command::Open { by, key: None, poll }
             }
-            action => return moderation::act((self.hub, room), by, &id.text, action).await,
+            action => return moderation::act(room, by, &id.text, action).await,
         };
         // Apply exactly once: a late retry could open a second poll.
-        let reply = session::once((all::NAME, &self.hub.clusters.chat), &id.text, command.encode());
+        let reply = session::once((all::NAME, &room.0), &id.text, command.encode());
         room::reply(&reply.await.map_err(sentence)?).map(drop).map_err(sentence)
     }
 }

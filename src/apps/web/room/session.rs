@@ -1,6 +1,8 @@
 //! Client sessions whose ids a page has chosen. Any gateway can resume such a session, and the
 //! cluster applies each of its requests once.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::admission::Secret;
@@ -56,12 +58,12 @@ impl Session {
 }
 
 /// Sends an action's command in a session of its own, whose id derives from the action's id. The
-/// command is therefore applied once, even if it is retried later or at another gateway.
+/// command is therefore applied once, even if it is retried later or at another gateway. The
+/// session shares the connection of `carrier`.
 pub(super) async fn once(
-    (service, cluster): (&'static str, &Cluster),
+    (service, carrier): (&'static str, &Client),
     action: &str,
     command: Bytes,
 ) -> Result<Reply, client::Error> {
-    let client = Client::resume(service, cluster, own_id("action", action), 0);
-    client.call(command).await
+    carrier.multiplexed(service, own_id("action", action), Duration::ZERO).call(command).await
 }

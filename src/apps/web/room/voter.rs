@@ -217,7 +217,8 @@ impl<'a> Voter<'a> {
             VoterRequest::Open { id, question, seconds } => {
                 let for_ms = Some(seconds.saturating_mul(1000));
                 let open = Ask::Open { question: question.clone(), for_ms }.encode();
-                let opening = session::once((Service::Poll.name(), self.cluster), &id.text, open);
+                let carrier = self.client()?.carrier();
+                let opening = session::once((Service::Poll.name(), carrier), &id.text, open);
                 let time_limit = Terms::default().patience;
                 let reply =
                     timeout(time_limit, opening).await.map_err(|_| Error::Silent(time_limit))?;

@@ -73,6 +73,12 @@ impl PollClient {
         PollClient { session, notices }
     }
 
+    /// The client whose connection other sessions may share.
+    #[cfg(feature = "cli")]
+    pub(crate) fn carrier(&self) -> &crate::client::Client {
+        self.session.client()
+    }
+
     /// Waits for the service's next notice. Notices can be lost or repeated. Cancel safe.
     pub async fn recv(&mut self) -> Told {
         self.notices.recv().await
