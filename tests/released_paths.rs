@@ -398,6 +398,20 @@ fn every_path_that_0_4_has_added_can_be_imported() {
     { use indelible::wire::retention::{History, RetentionReport}; }
 }
 
+/// Fails to compile if an item of release 0.5.0 is renamed, moved or made private without an alias.
+#[test]
+#[rustfmt::skip]
+#[allow(unused_imports)]
+fn every_path_that_0_5_has_added_can_be_imported() {
+    { use indelible::{ClientId, ClusterId, Entry, NodeError, NodeStatus, Pace, Role,
+        __forward_methods, __forward_state_machine, __unless_listed}; }
+    { use indelible::client::{ErrorKind, expect_id}; }
+    { use indelible::paxos::TimeCheck; }
+    { use indelible::rsm::{forward, forward_state_machine}; }
+    { use indelible::rsm::forward::{Bytes, forward_state_machine, methods, unless_listed}; }
+    { use indelible::wire::retention::RetentionHold; }
+}
+
 /// Fails to compile if a new private field takes away an auto trait that the release had.
 #[test]
 fn the_archive_may_cross_a_panic_boundary() {

@@ -30,9 +30,14 @@ pub(super) fn tests() -> Vec<Trial> {
 }
 
 async fn stores(version: &str) -> Result<(), Failed> {
-    let cluster = without_stores(version, "team")?;
+    let mut cluster = without_stores(version, "team")?;
     for node in NODES {
         fs::rename(cluster.path(&format!("team-{}", node.0)), cluster.store(node))?;
+    }
+    // Releases have a cluster id from 0.5.0 on.
+    if let Some(id) = recorded(&cluster)?["id"][0].as_str() {
+        cluster.up().await?;
+        assert_eq!(cluster.wait_for_id().await?, id);
     }
     goes_on(cluster).await
 }
@@ -56,6 +61,11 @@ fn without_stores(version: &str, name: &str) -> Result<TestCluster, Failed> {
     Ok(cluster)
 }
 
+/// Returns the answers of the release.
+fn recorded(cluster: &TestCluster) -> Result<Value, Failed> {
+    Ok(serde_json::from_str(&fs::read_to_string(cluster.path("team.json"))?)?)
+}
+
 /// Reads all pages of a route, from the first slot that is kept.
 async fn read_all(http: &Http, path: &str, field: &str) -> Result<Value, Failed> {
     let mut items = Vec::new();
@@ -71,7 +81,7 @@ async fn read_all(http: &Http, path: &str, field: &str) -> Result<Value, Failed>
 }
 
 async fn goes_on(mut cluster: TestCluster) -> Result<(), Failed> {
-    let recorded: Value = serde_json::from_str(&fs::read_to_string(cluster.path("team.json"))?)?;
+    let recorded = recorded(&cluster)?;
     cluster.up().await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
@@ -79,7 +89,10 @@ async fn goes_on(mut cluster: TestCluster) -> Result<(), Failed> {
     // Releases have topics and retention from 0.4.0 on.
     if !recorded["topics"].is_null() {
         assert_eq!(http.call("GET /v1/topics").await?.ok()["topics"], recorded["topics"]);
-        assert_eq!(read_all(http, "/v1/topics/*/events", "events").await?, recorded["events"]);
+        // From 0.5.0 on, a kept event from below the cut comes first.
+        let events = ["kept", "events"].iter().filter_map(|part| recorded[part].as_array());
+        let events: Vec<&Value> = events.flatten().collect();
+        assert_eq!(read_all(http, "/v1/topics/*/events", "events").await?, json!(events));
         http.call("GET /v1/lines?from=0").await?.fails("410 gone");
         cluster.command("retention").run()?.prints(0, "--max-bytes 10GB")?;
     }

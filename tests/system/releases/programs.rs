@@ -40,6 +40,14 @@ pub(crate) fn tests() -> Vec<Trial> {
                 async |it, key, old, new| Ok(write(it, key, old, new).await?),
             )
         }),
+        test("releases::programs::the_kv_example_of_0_5_survives_a_restart", || {
+            use kv_0_5::{Kv, read, write};
+            kv(
+                Kv::default,
+                async |it| Ok(read(it, "colour").await?),
+                async |it, key, old, new| Ok(write(it, key, old, new).await?),
+            )
+        }),
     ]
 }
 
@@ -79,6 +87,11 @@ pub(crate) mod kv_0_3;
 #[path = "../../released/0.4.0/api/kv_example.rs"]
 #[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
 pub(super) mod kv_0_4;
+
+#[rustfmt::skip]
+#[path = "../../released/0.5.0/api/kv_example.rs"]
+#[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
+mod kv_0_5;
 
 /// Runs the service and the client functions of the example. Its `main` has fixed ports, and is
 /// only compiled. Fails if a restart no longer reaches `restore` of a service of that time.

@@ -38,10 +38,10 @@ pub(super) struct Engine {
 impl Engine {
     /// Creates the programs of the image, and a checkout of another user with umask 077.
     pub(super) fn new(data: PathBuf) -> Result<Engine, Failed> {
-        let release = released::release("0.3.0");
-        let old = if release.is_built() { release.program } else { PROGRAM };
+        let oldest_built = released::since("0.3.0").iter().find(|release| release.is_built());
+        let old = oldest_built.map_or(PROGRAM, |release| release.program);
         image::install(&data)?;
-        image::add_program(&data, old.as_ref(), "indelible-0.3")?;
+        image::add_program(&data, old.as_ref(), "indelible-old")?;
         fs::create_dir(data.join("packaging"))?;
         fs::copy(format!("{ROOT}/packaging/compose.yaml"), data.join("packaging/compose.yaml"))?;
         give(&data.join("packaging"), OWNER)?;

@@ -89,7 +89,7 @@ async fn repeat(mut engine: Engine) -> Result<(), Failed> {
     engine.up().await
 }
 
-/// Starts the nodes as the compose file of release 0.3.0 does, with its program if that is built.
+/// Starts the nodes as the compose file of release 0.3.0 does, with the oldest built release.
 /// Fails if the variables describe another cluster than the cluster file of that release.
 async fn upgrade(mut engine: Engine) -> Result<(), Failed> {
     let nodes = ["node0", "node1", "node2"];
@@ -97,7 +97,7 @@ async fn upgrade(mut engine: Engine) -> Result<(), Failed> {
     let file = format!("cluster = \"room\"\nservice = \"all\"\n{}", members.collect::<String>());
     for node in nodes {
         engine.exec(node, "tee /var/lib/indelible/cluster.toml")?.run_with(&file)?.success()?;
-        engine.services[node]["entrypoint"] = json!(["indelible-0.3"]);
+        engine.services[node]["entrypoint"] = json!(["indelible-old"]);
         engine.services[node]["environment"] = json!({
             "INDELIBLE_CLUSTER_FILE": "/var/lib/indelible/cluster.toml",
             "INDELIBLE_STORE": "/var/lib/indelible/store",
