@@ -15,9 +15,9 @@ use tokio::time::timeout;
 use crate::support::{Child, PROGRAM, Run, TIMEOUT, TestCluster, command, until};
 
 /// A process of `indelible web --api`. It keeps its port over restarts.
-pub(super) struct ApiGateway {
-    pub(super) process: Child,
-    pub(super) http: Http,
+pub(crate) struct ApiGateway {
+    pub(crate) process: Child,
+    pub(crate) http: Http,
     command: Command,
     log: PathBuf,
     _ports: Ports,
@@ -25,37 +25,37 @@ pub(super) struct ApiGateway {
 
 /// A client that opens a connection for each call.
 #[derive(Clone)]
-pub(super) struct Http {
-    pub(super) address: String,
+pub(crate) struct Http {
+    pub(crate) address: String,
     /// Header lines, each with its line end.
     headers: String,
 }
 
 #[derive(Debug)]
-pub(super) struct Answer {
-    pub(super) status: u16,
+pub(crate) struct Answer {
+    pub(crate) status: u16,
     /// The status line and the headers, in lower case.
-    pub(super) head: String,
-    pub(super) body: String,
+    pub(crate) head: String,
+    pub(crate) body: String,
 }
 
 /// An open stream of events.
-pub(super) struct EventStream(BufReader<TcpStream>);
+pub(crate) struct EventStream(BufReader<TcpStream>);
 
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Event {
-    pub(super) name: String,
-    pub(super) id: String,
-    pub(super) data: Value,
+pub(crate) struct Event {
+    pub(crate) name: String,
+    pub(crate) id: String,
+    pub(crate) data: Value,
 }
 
 impl ApiGateway {
-    pub(super) async fn start(cluster: &TestCluster, flags: &str) -> Result<ApiGateway, Failed> {
+    pub(crate) async fn start(cluster: &TestCluster, flags: &str) -> Result<ApiGateway, Failed> {
         ApiGateway::start_with(cluster, flags, &[]).await
     }
 
     /// Like [`ApiGateway::start`], with these environment variables.
-    pub(super) async fn start_with(
+    pub(crate) async fn start_with(
         cluster: &TestCluster,
         flags: &str,
         variables: &[(&str, &str)],
@@ -64,7 +64,7 @@ impl ApiGateway {
     }
 
     /// Like [`ApiGateway::start_with`], with any program, such as that of a release.
-    pub(super) async fn start_program(
+    pub(crate) async fn start_program(
         program: &str,
         cluster: &TestCluster,
         flags: &str,
@@ -84,7 +84,7 @@ impl ApiGateway {
     }
 
     /// Kills the process, and starts another.
-    pub(super) async fn kill_and_restart(&mut self) -> Result<(), Failed> {
+    pub(crate) async fn kill_and_restart(&mut self) -> Result<(), Failed> {
         self.process.kill()?;
         self.process.wait()?;
         self.process = self.command.start()?;
@@ -99,22 +99,22 @@ impl ApiGateway {
         .await
     }
 
-    pub(super) fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 }
 
 impl Http {
     /// Returns a client that also sends this header.
-    pub(super) fn with(&self, header: &str) -> Http {
+    pub(crate) fn with(&self, header: &str) -> Http {
         Http { address: self.address.clone(), headers: format!("{}{header}\r\n", self.headers) }
     }
 
-    pub(super) fn bearer(&self, secret: &str) -> Http {
+    pub(crate) fn bearer(&self, secret: &str) -> Http {
         self.with(&format!("Authorization: Bearer {secret}"))
     }
 
-    pub(super) fn key(&self, key: &str) -> Http {
+    pub(crate) fn key(&self, key: &str) -> Http {
         self.with(&format!("Idempotency-Key: {key}"))
     }
 
@@ -141,14 +141,14 @@ impl Http {
     }
 
     /// Makes one call.
-    pub(super) async fn try_send(&self, request: &str, body: &[u8]) -> io::Result<Answer> {
+    pub(crate) async fn try_send(&self, request: &str, body: &[u8]) -> io::Result<Answer> {
         let (mut answer, EventStream(mut socket)) = self.begin(request, body).await?;
         timeout(TIMEOUT, socket.read_to_string(&mut answer.body)).await??;
         Ok(answer)
     }
 
     /// Makes a call, and repeats it after 503, which a busy machine can cause.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         request: &str,
         body: impl AsRef<[u8]>,
@@ -159,17 +159,17 @@ impl Http {
         .await
     }
 
-    pub(super) async fn call(&self, request: &str) -> Result<Answer, Failed> {
+    pub(crate) async fn call(&self, request: &str) -> Result<Answer, Failed> {
         self.send(request, "").await
     }
 
     /// Adds a line, and returns its slot.
-    pub(super) async fn append(&self, text: &str) -> Result<u64, Failed> {
+    pub(crate) async fn append(&self, text: &str) -> Result<u64, Failed> {
         Ok(self.send("POST /v1/lines", text).await?.ok()["slot"].as_u64().ok_or("no slot")?)
     }
 
     /// Reads the whole log, in pages of this size.
-    pub(super) async fn lines(&self, limit: usize) -> Result<Vec<Value>, Failed> {
+    pub(crate) async fn lines(&self, limit: usize) -> Result<Vec<Value>, Failed> {
         let (mut lines, mut from) = (Vec::new(), Value::from(0));
         loop {
             let page = self.call(&format!("GET /v1/lines?from={from}&limit={limit}")).await?.ok();
@@ -187,12 +187,12 @@ impl Http {
     }
 
     /// Opens a stream of lines. Fails unless the answer is 200.
-    pub(super) async fn follow(&self, query: &str) -> io::Result<EventStream> {
+    pub(crate) async fn follow(&self, query: &str) -> io::Result<EventStream> {
         self.stream(&format!("/v1/lines{query}")).await
     }
 
     /// Opens the stream of any route.
-    pub(super) async fn stream(&self, path: &str) -> io::Result<EventStream> {
+    pub(crate) async fn stream(&self, path: &str) -> io::Result<EventStream> {
         let accepting = self.with("Accept: text/event-stream");
         let (answer, stream) = accepting.begin(&format!("GET {path}"), b"").await?;
         if answer.status != 200 || !answer.head.contains("x-accel-buffering: no") {
@@ -205,23 +205,23 @@ impl Http {
 impl Answer {
     /// Checks that the status is 200, and returns the JSON.
     #[track_caller]
-    pub(super) fn ok(&self) -> Value {
+    pub(crate) fn ok(&self) -> Value {
         assert_eq!(self.status, 200, "{}", self.body);
         self.json()
     }
 
     /// Checks status and code, as in `409 busy`, and returns the message.
     #[track_caller]
-    pub(super) fn fails(&self, expected: &str) -> String {
+    pub(crate) fn fails(&self, expected: &str) -> String {
         assert_eq!(self.error(), expected, "{}", self.body);
         self.json()["message"].as_str().expect("a message").to_owned()
     }
 
-    pub(super) fn error(&self) -> String {
+    pub(crate) fn error(&self) -> String {
         format!("{} {}", self.status, self.json()["error"].as_str().unwrap_or_default())
     }
 
-    pub(super) fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         let is_json = self.head.contains("content-type: application/json");
         serde_json::from_str(&self.body).ok().filter(|_| is_json).unwrap_or_default()
     }
@@ -230,7 +230,7 @@ impl Answer {
 impl EventStream {
     /// Returns the next event of the log, or `None` at the end of the stream. A busy machine can
     /// cause reports about the majority at any time.
-    pub(super) async fn next(&mut self) -> Result<Option<Event>, Failed> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Event>, Failed> {
         let reading = async {
             loop {
                 let event = self.next_of_any_kind().await?;
@@ -244,7 +244,7 @@ impl EventStream {
 
     /// Like [`next_or_position`](EventStream::next_or_position), but skips `position`, which may
     /// come at any time.
-    pub(super) async fn next_of_any_kind(&mut self) -> Result<Option<Event>, Failed> {
+    pub(crate) async fn next_of_any_kind(&mut self) -> Result<Option<Event>, Failed> {
         let reading = async {
             loop {
                 let event = self.next_or_position().await?;
@@ -257,7 +257,7 @@ impl EventStream {
     }
 
     /// Returns the next complete event, or `None` at the end of the stream.
-    pub(super) async fn next_or_position(&mut self) -> Result<Option<Event>, Failed> {
+    pub(crate) async fn next_or_position(&mut self) -> Result<Option<Event>, Failed> {
         let reading = async {
             let mut event = Event::default();
             loop {
@@ -275,7 +275,7 @@ impl EventStream {
         Ok(timeout(TIMEOUT, reading).await.map_err(|_| "the stream has no event, and no end")?)
     }
 
-    pub(super) async fn event(&mut self) -> Result<Event, Failed> {
+    pub(crate) async fn event(&mut self) -> Result<Event, Failed> {
         Ok(self.next().await?.ok_or("the stream has ended")?)
     }
 }

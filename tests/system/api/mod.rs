@@ -6,7 +6,7 @@ mod comparison;
 mod conditions;
 mod deadlines;
 mod gaps;
-mod http_client;
+pub(crate) mod http_client;
 mod limits;
 mod locks;
 mod outages;

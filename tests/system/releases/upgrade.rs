@@ -212,5 +212,5 @@ impl Upgrade {
 
 /// Runs a command of this program on the cluster.
 async fn run(cluster: &TestCluster, program: &str, line: &str) -> Result<Output, Failed> {
-    command(program, line).arg(&cluster.flag).current_dir(cluster.folder()).run_async().await
+    released::command_on(program, cluster, line).run_async().await
 }

@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::LazyLock;
 
 use libtest_mimic::Failed;
 
-use super::{Run, command, entries};
+use super::{Run, TestCluster, command, entries};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -77,6 +78,13 @@ pub(crate) fn release(version: &str) -> &'static Release {
 
 pub(crate) fn newest() -> &'static Release {
     all().last().expect("the table has rows")
+}
+
+/// Like [`TestCluster::command`], with any program, such as that of a release.
+pub(crate) fn command_on(program: &str, cluster: &TestCluster, line: &str) -> Command {
+    let mut command = command(program, line);
+    command.arg(&cluster.flag).current_dir(cluster.folder());
+    command
 }
 
 fn fixtures(version: &str) -> PathBuf {

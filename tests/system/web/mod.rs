@@ -1,6 +1,6 @@
 //! Tests of the web gateway and its pages, over WebSockets and in a browser.
 
-mod gateway;
+pub(crate) mod gateway;
 mod live;
 pub(crate) mod pages;
 mod replay;

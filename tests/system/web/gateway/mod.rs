@@ -22,7 +22,7 @@ mod export;
 mod moderation;
 mod room;
 mod service;
-mod tab;
+pub(crate) mod tab;
 
 use tab::{Web, random_id};
 

@@ -23,22 +23,22 @@ use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async_with_conf
 use crate::support::{Child, Run, TIMEOUT, TestCluster, indelible, until};
 
 /// A running `indelible web`. Dropping this value kills it.
-pub(super) struct Web {
-    pub(super) child: Child,
-    pub(super) port: u16,
+pub(crate) struct Web {
+    pub(crate) child: Child,
+    pub(crate) port: u16,
     log: NamedTempFile,
     _ports: Ports,
 }
 
 impl Web {
     /// Starts a gateway for these clusters, with these flags.
-    pub(super) fn of(clusters: &[&TestCluster], flags: &str) -> Result<Web, Failed> {
+    pub(crate) fn of(clusters: &[&TestCluster], flags: &str) -> Result<Web, Failed> {
         let files = clusters.iter().map(|cluster| cluster.cluster_file());
         Web::start(indelible(&format!("web {flags} -f")).args(files))
     }
 
     /// Starts a command on a free port, and waits until it listens.
-    pub(super) fn start(command: &mut Command) -> Result<Web, Failed> {
+    pub(crate) fn start(command: &mut Command) -> Result<Web, Failed> {
         let (ports, log) = (Ports::reserve(1)?, NamedTempFile::new()?);
         let port = ports.port(0);
         command.arg(format!("--listen=127.0.0.1:{port}"));
@@ -49,16 +49,16 @@ impl Web {
         Ok(web)
     }
 
-    pub(super) fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    pub(super) async fn wait_for_log(&self, text: &str) -> Result<(), Failed> {
+    pub(crate) async fn wait_for_log(&self, text: &str) -> Result<(), Failed> {
         until(text, async || Ok(self.log().contains(text))).await
     }
 
     /// Sends a request with these header lines, and returns the whole response.
-    pub(super) async fn http(&self, request: &str, headers: &str) -> Result<String, Failed> {
+    pub(crate) async fn http(&self, request: &str, headers: &str) -> Result<String, Failed> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port)).await?;
         let host = format!("Host: 127.0.0.1:{}\r\nConnection: close", self.port);
         stream
@@ -70,12 +70,12 @@ impl Web {
     }
 
     /// Opens a tab whose hello has these fields, beside those of a new session.
-    pub(super) async fn tab(&self, fields: Value) -> Result<Tab, Failed> {
+    pub(crate) async fn tab(&self, fields: Value) -> Result<Tab, Failed> {
         self.tab_with(&[], fields).await
     }
 
     /// Like [`Web::tab`], with these headers.
-    pub(super) async fn tab_with(
+    pub(crate) async fn tab_with(
         &self,
         headers: &[(&'static str, &str)],
         fields: Value,
@@ -108,22 +108,22 @@ impl Web {
     }
 }
 
-pub(super) fn random_id() -> String {
+pub(crate) fn random_id() -> String {
     format!("{:032x}", fastrand::u128(..))
 }
 
 /// An open tab. Dropping this value closes its connection.
-pub(super) struct Tab {
-    pub(super) sink: SplitSink<WebSocketStream<MaybeTlsStream<TcpStream>>, Message>,
+pub(crate) struct Tab {
+    pub(crate) sink: SplitSink<WebSocketStream<MaybeTlsStream<TcpStream>>, Message>,
     messages: mpsc::UnboundedReceiver<Value>,
     reader: JoinHandle<()>,
     /// The received messages that the test has not consumed yet.
-    pub(super) unread: Vec<Value>,
+    pub(crate) unread: Vec<Value>,
     said: u64,
 }
 
 impl Tab {
-    pub(super) async fn send(&mut self, message: Value) -> Result<(), Failed> {
+    pub(crate) async fn send(&mut self, message: Value) -> Result<(), Failed> {
         Ok(self.sink.send(Message::text(message.to_string())).await?)
     }
 
@@ -152,7 +152,7 @@ impl Tab {
     }
 
     /// Takes the first message of a kind whose value meets a condition, and returns the value.
-    pub(super) async fn when(
+    pub(crate) async fn when(
         &mut self,
         kind: &str,
         condition: impl Fn(&Value) -> bool,
@@ -165,18 +165,18 @@ impl Tab {
     }
 
     /// Takes the first message of a kind, and returns its value.
-    pub(super) async fn next(&mut self, kind: &str) -> Result<Value, Failed> {
+    pub(crate) async fn next(&mut self, kind: &str) -> Result<Value, Failed> {
         self.when(kind, |_| true).await
     }
 
     /// Sends a message, and returns the value of the next one of a kind.
-    pub(super) async fn call(&mut self, message: Value, kind: &str) -> Result<Value, Failed> {
+    pub(crate) async fn call(&mut self, message: Value, kind: &str) -> Result<Value, Failed> {
         self.send(message).await?;
         self.next(kind).await
     }
 
     /// Waits until the gateway closes the connection, and returns the unread messages.
-    pub(super) async fn rest(mut self) -> Result<Vec<Value>, Failed> {
+    pub(crate) async fn rest(mut self) -> Result<Vec<Value>, Failed> {
         let deadline = Instant::now() + TIMEOUT;
         while let Some(message) = timeout_at(deadline, self.messages.recv()).await? {
             self.unread.push(message);
@@ -185,19 +185,19 @@ impl Tab {
     }
 
     /// Sends a line, and returns its slot or the reason for its refusal.
-    pub(super) async fn say(&mut self, name: &str, text: &str) -> Result<Value, Failed> {
+    pub(crate) async fn say(&mut self, name: &str, text: &str) -> Result<Value, Failed> {
         self.said += 1;
         self.send(json!({ "say": [self.said, name, text] })).await?;
         self.take("taken", |it| Some(it.get("taken").or(it.get("refused"))?[1].clone())).await
     }
 
     /// Sends an action, and returns null or the reason for its refusal.
-    pub(super) async fn act(&mut self, action: Value) -> Result<Value, Failed> {
+    pub(crate) async fn act(&mut self, action: Value) -> Result<Value, Failed> {
         Ok(self.call(json!({ "do": [random_id(), action] }), "done").await?[1].clone())
     }
 
     /// Takes the lines up to the one with this text.
-    pub(super) async fn lines_until(&mut self, text: &str) -> Result<Vec<Value>, Failed> {
+    pub(crate) async fn lines_until(&mut self, text: &str) -> Result<Vec<Value>, Failed> {
         let mut lines: Vec<Value> = Vec::new();
         while !lines.iter().any(|line| line[2] == text) {
             lines.extend(self.next("lines").await?[2].as_array().into_iter().flatten().cloned());
@@ -206,7 +206,7 @@ impl Tab {
     }
 
     /// Waits for a first open poll that meets a condition, and returns it.
-    pub(super) async fn poll(
+    pub(crate) async fn poll(
         &mut self,
         condition: impl Fn(&Value) -> bool,
     ) -> Result<Value, Failed> {
