@@ -37,7 +37,7 @@ use std::process::{Command, ExitCode};
 
 use libtest_mimic::{Arguments, Trial};
 
-use crate::support::{durations, isolation, need, processes, scale};
+use crate::support::{durations, health, isolation, need, processes, scale};
 
 /// The main function of this binary as a child process.
 type Role = fn(&[String]) -> ExitCode;
@@ -149,11 +149,16 @@ fn run_role(name: &str, rest: &[String]) -> ExitCode {
         eprintln!("no role is called {name}");
         return ExitCode::from(USAGE);
     };
-    role(rest)
+    let status = role(rest);
+    // Some roles play the scenario of a test, with its cluster.
+    let Some(findings) = health::findings() else { return status };
+    eprintln!("{findings}");
+    ExitCode::FAILURE
 }
 
 fn tests() -> Vec<Trial> {
     let parts = [
+        health::tests(),
         isolation::tests(),
         need::tests(),
         processes::tests(),

@@ -163,6 +163,12 @@ impl LocalCluster {
         self.nodes[usize::from(node.0)].program = Some(program.to_owned());
     }
 
+    /// Moves a node to this address from its next start on. The cluster file keeps the old one.
+    #[doc(hidden)]
+    pub fn set_address(&mut self, node: NodeId, address: String) {
+        self.places[usize::from(node.0)].address = address;
+    }
+
     /// Changes the election timeout, for nodes that are started from now on.
     ///
     /// # Errors

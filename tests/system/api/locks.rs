@@ -1,42 +1,33 @@
-//! Lock holds through the HTTP API on a `lock` cluster, with and without certificates.
+//! Lock holds through the HTTP API in the recommended shape, and on a `lock` cluster without TLS.
 
-use std::fs;
-
+use indelible::cluster::Service;
 use libtest_mimic::Failed;
 use serde_json::json;
 
 use super::http_client::{ApiGateway, Http};
-use super::{formatted, running};
+use super::running;
 use crate::support::exit::BUSY;
-use crate::support::{Run, TestCluster, until};
+use crate::support::{Run, TestCluster, only, options, until};
 
 pub(super) async fn plain() -> Result<(), Failed> {
-    let cluster = running("lock", 1).await?;
-    let gateway = holds(&cluster, "").await?;
+    let mut cluster = TestCluster::plaintext(options(1), only(Service::Lock))?;
+    cluster.up().await?;
+    let gateway = holds(&cluster).await?;
     gateway.http.call("GET /v1/lines").await?.fails("404 no_service");
     expiry(&gateway.http).await
 }
 
 /// Fails if the gateway asks about a session under the id that it has without a certificate.
 pub(super) async fn encrypted() -> Result<(), Failed> {
-    let mut cluster = formatted("lock", 1)?;
-    let file = fs::read_to_string(cluster.cluster_file())?;
-    fs::write(cluster.cluster_file(), format!("{file}\n[tls]\nadmins = [\"ops\"]\n"))?;
-    cluster.command("certs make --out certs").run()?.success()?;
-    cluster.offline("certs client ops --out certs").run()?.success()?;
-    let certs = format!("--certs={}", cluster.path("certs/node-0").display());
-    cluster.set_flags(&[&certs]);
-    cluster.start_all()?;
-    holds(&cluster, "--certs=certs/client-ops").await.map(drop)
+    holds(&running("all", 1).await?).await.map(drop)
 }
 
 /// Fails if a call trusts the stored reply, answers with the caller's time to live, takes a lock
 /// when it renews, or finds a hold only at the gateway that began it.
-async fn holds(cluster: &TestCluster, flags: &str) -> Result<ApiGateway, Failed> {
-    let gateways =
-        (ApiGateway::start(cluster, flags).await?, ApiGateway::start(cluster, flags).await?);
+async fn holds(cluster: &TestCluster) -> Result<ApiGateway, Failed> {
+    let gateways = (ApiGateway::start(cluster, "").await?, ApiGateway::start(cluster, "").await?);
     let (one, other) = (&gateways.0.http, &gateways.1.http);
-    let run = |line: &str| cluster.command(&format!("{line} {flags}")).run();
+    let run = |line: &str| cluster.command(line).run();
 
     let grant = one.call("PUT /v1/locks/b,a/holds/1?ttl_ms=600000&name=ann").await?.ok();
     let token = grant["token"].as_u64().ok_or("no token")?;
@@ -97,7 +88,7 @@ async fn holds(cluster: &TestCluster, flags: &str) -> Result<ApiGateway, Failed>
 /// Fails if replicas with one name look alike, if a label hides the caller's name, or if a stream
 /// misses a change of the holder or repeats a state.
 pub(super) async fn watch() -> Result<(), Failed> {
-    let cluster = running("lock", 1).await?;
+    let cluster = running("all", 1).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
     let mut stream = http.stream("/v1/locks/lead").await?;

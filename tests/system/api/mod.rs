@@ -34,7 +34,7 @@ use self::http_client::ApiGateway;
 use crate::support::exit::{CONFIG, MISSING, USAGE};
 use crate::support::need::Need::{Browser, Program, Released, Root};
 use crate::support::released::release;
-use crate::support::{Run, TIMEOUT, TestCluster, options, test, test_if, until};
+use crate::support::{Run, TIMEOUT, TestCluster, only, options, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let mut tests = vec![
@@ -125,13 +125,12 @@ pub(crate) fn tests() -> Vec<Trial> {
     tests
 }
 
+/// Creates a cluster that runs `all`, or the single service of this name.
 fn formatted(service: &str, nodes: u16) -> Result<TestCluster, Failed> {
-    TestCluster::new(options(nodes), |cluster| match service {
-        "all" => cluster.with_all_services(),
-        "lock" => Cluster { service: Service::Lock, ..cluster },
-        "poll" => Cluster { service: Service::Poll, ..cluster },
-        _ => cluster,
-    })
+    match Service::ALL.into_iter().find(|single| single.name() == service) {
+        Some(single) => TestCluster::new(options(nodes), only(single)),
+        None => TestCluster::new(options(nodes), Cluster::with_all_services),
+    }
 }
 
 async fn running(service: &str, nodes: u16) -> Result<TestCluster, Failed> {

@@ -9,8 +9,8 @@ use libtest_mimic::Failed;
 
 use super::http_client::{ApiGateway, EventStream};
 use super::running;
-use crate::support::Run;
 use crate::support::throttle::Throttle;
+use crate::support::{Run, certificates};
 
 /// The gateway reaches only one node of three, and that node keeps its connections alive. Fails if
 /// the stream does not report the lost majority, if a report moves the stream's position, or if the
@@ -73,10 +73,16 @@ pub(super) async fn burst() -> Result<(), Failed> {
 pub(super) async fn long_queue() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
     let node: SocketAddr = cluster.address(NodeId(0)).parse()?;
-    let link = Throttle::start(0, node.port(), 100 << 20, Duration::from_millis(200))?;
+    let link = Throttle::between(
+        SocketAddr::new(node.ip(), 0),
+        node,
+        100 << 20,
+        Duration::from_millis(200),
+    )?;
     let mut remote = cluster.cluster().clone();
     remote.nodes[0].address = link.address().to_string();
     remote.write(&cluster.cluster_file())?;
+    certificates::name_admin(&cluster.cluster_file())?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     gateway.http.call("GET /v1/lines").await?.ok();
     let reads = (0..240).map(|_| gateway.http.try_send("GET /v1/lines", b""));

@@ -25,6 +25,7 @@ async fn read_until(stream: &mut EventStream, text: &str) -> Result<(), Failed> 
 pub(super) async fn isolated_leader() -> Result<(), Failed> {
     let options = Options { allow_faults: true, ..options(3) };
     let mut cluster = TestCluster::new(options, |cluster| cluster.with_all_services())?;
+    cluster.expect_faults();
     cluster.up().await?;
     let (gateway, printed) = (ApiGateway::start(&cluster, "").await?, cluster.path("printed"));
     let mut follow = cluster.command("chat --follow");

@@ -55,7 +55,7 @@ async fn backup(version: &str) -> Result<(), Failed> {
 /// Returns a cluster of this name, with the released files in its folder.
 fn without_stores(version: &str, name: &str) -> Result<TestCluster, Failed> {
     let named = |it: Cluster| Cluster { name: name.to_owned(), ..it }.with_all_services();
-    let mut cluster = TestCluster::new(options(3), named)?;
+    let mut cluster = TestCluster::plaintext(options(3), named)?;
     unpack(version, "team", cluster.folder())?;
     NODES.into_iter().try_for_each(|node| cluster.wipe(node))?;
     Ok(cluster)

@@ -42,8 +42,9 @@ const ALL: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 /// digits. The cluster runs `all`, whose restore needs the most steps.
 async fn manual() -> Result<(), Failed> {
     const PAGE: &str = "docs/lost-majority.md";
+    // The commands of the page have no certificates.
     let named = |it| Cluster { name: "room".to_owned(), ..it }.with_all_services();
-    let mut cluster = TestCluster::new(options(3), named)?;
+    let mut cluster = TestCluster::plaintext(options(3), named)?;
     cluster.up().await?;
     cluster.command("chat --name=ann").run_with("hello\nhow are you?\nsee you\n")?.success()?;
     cluster.ready(TIMEOUT).await?;

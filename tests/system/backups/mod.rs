@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indelible::apps::demo::proof;
-use indelible::cluster::Service;
+use indelible::cluster::{Cluster, Service};
 use indelible::paxos::{NodeId, Slot};
 use indelible::services::lock::client::{LockClient, Outcome, Terms, Want};
 use indelible::tools::load::storm::Storm;
@@ -22,7 +22,7 @@ use crate::support::final_checks::{self, kill_and_audit};
 use crate::support::history::{ChatWriter, PACE};
 use crate::support::need::Need;
 use crate::support::{
-    PROGRAM, Run, TIMEOUT, TestCluster, command, indelible, options, test, test_if, until,
+    PROGRAM, Run, TIMEOUT, TestCluster, command, indelible, only, options, test, test_if, until,
 };
 
 mod from_stores;
@@ -91,7 +91,7 @@ async fn chat() -> Result<(), Failed> {
     assert_eq!(fs::read_dir(&folder)?.count(), 1, "nothing is left of it");
     cluster.kill_all(&[0, 1, 2].map(NodeId));
 
-    let mut cluster = restored(Service::Chat, 3, &file, "")?;
+    let mut cluster = restored(|it| it, 3, &file, "--first-slot=1000000000")?;
     cluster.set_flags(&PACE);
     cluster.up().await?;
     let mut writer = ChatWriter::new(&cluster);
@@ -111,10 +111,13 @@ async fn chat() -> Result<(), Failed> {
 /// Fails if an empty store waits for peers that refuse its handshake, or if the sound members name
 /// no remedy that keeps their writes.
 async fn emptied() -> Result<(), Failed> {
-    let old = TestCluster::running(1, &[]).await?;
+    // Only the chat may be restored at the slot at which its backup ends.
+    let mut old = TestCluster::new(options(1), only(Service::Chat))?;
+    old.up().await?;
     old.send("before\n")?;
     old.command("backup --to backup").run()?.success()?;
-    let (mut cluster, lost) = (restored(Service::Chat, 3, &old.path("backup"), "")?, NodeId(2));
+    let (mut cluster, lost) =
+        (restored(only(Service::Chat), 3, &old.path("backup"), "")?, NodeId(2));
     cluster.set_flags(&["--init", "--ballast=0"]);
     cluster.up().await?;
     cluster.send("after\n")?;
@@ -170,7 +173,7 @@ async fn tokens() -> Result<(), Failed> {
 }
 
 async fn lock_cluster(nodes: u16, flags: &[&str]) -> Result<TestCluster, Failed> {
-    let mut cluster = TestCluster::new(options(nodes), |it| it.with_service(Service::Lock))?;
+    let mut cluster = TestCluster::new(options(nodes), only(Service::Lock))?;
     cluster.set_flags(flags);
     cluster.up().await?;
     Ok(cluster)
@@ -179,13 +182,13 @@ async fn lock_cluster(nodes: u16, flags: &[&str]) -> Result<TestCluster, Failed>
 /// Restores a backup of locks with the suggested first slot. Checks that the new cluster grants the
 /// locks `late` and `held` with tokens above this one.
 async fn grants_above(last: Slot, file: &Path) -> Result<(), Failed> {
-    let refused = restored(Service::Lock, 1, file, "");
+    let refused = restored(only(Service::Lock), 1, file, "");
     let refused = refused.err().and_then(|failed| failed.message().map(str::to_owned));
     let refused = refused.ok_or("restored without a first slot")?;
     assert!(refused.contains(&format!("got {USAGE}:")), "{refused}");
     let (_, first) = refused.split_once("--first-slot ").ok_or("no suggestion")?;
     let first = format!("--first-slot={}", first.split(' ').next().unwrap_or_default());
-    let mut cluster = restored(Service::Lock, 1, file, &first)?;
+    let mut cluster = restored(only(Service::Lock), 1, file, &first)?;
     cluster.up().await?;
     let mut client = LockClient::open(cluster.cluster(), terms());
     for lock in ["late", "held"] {
@@ -217,8 +220,13 @@ fn size(folder: &Path) -> u64 {
 }
 
 /// Creates a cluster whose stores are restored from this backup, and checks the backup.
-fn restored(service: Service, nodes: u16, file: &Path, flags: &str) -> Result<TestCluster, Failed> {
-    let mut cluster = TestCluster::new(options(nodes), |cluster| cluster.with_service(service))?;
+fn restored(
+    shape: impl FnOnce(Cluster) -> Cluster,
+    nodes: u16,
+    file: &Path,
+    flags: &str,
+) -> Result<TestCluster, Failed> {
+    let mut cluster = TestCluster::new(options(nodes), shape)?;
     indelible("backup --check").arg(file).run()?.success()?;
     for node in (0..nodes).map(NodeId) {
         cluster.wipe(node)?;

@@ -41,9 +41,9 @@ pub(super) async fn write_check_and_restore() -> Result<(), Failed> {
         shell(&cluster, line).run()?.prints(0, ", 3 entries, ")?;
     }
 
-    let hall = cluster.cluster().to_toml().replace(&cluster.cluster().name, "hall");
+    let hall = cluster.cluster().to_toml().replace(cluster.cluster().short_name(), "hall");
     fs::write(cluster.path("hall.toml"), hall)?;
-    let restore = "indelible restore - -f hall.toml --id 0 --ballast 0 --store new/store";
+    let restore = "indelible restore - -f hall.toml --id 0 --ballast 0 --store new/store --first-slot 1000000";
     for reader in ["indelible backup --check -", restore] {
         let line = format!("head -c -1 room.backup | {reader}");
         shell(&cluster, &line).run()?.fails(DISK, "it is cut short")?;

@@ -12,7 +12,9 @@ use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{BUSY, CONFIG, DISK, EXISTS, MISSING, UNAVAILABLE, USAGE};
-use crate::support::{Child, PROGRAM, Run, TIMEOUT, TestCluster, command, options, test, until};
+use crate::support::{
+    Child, PROGRAM, Run, TIMEOUT, TestCluster, command, only, options, test, until,
+};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -83,7 +85,7 @@ async fn huge_files() -> Result<(), Failed> {
 async fn mistakes() -> Result<(), Failed> {
     let refused = command(PROGRAM, "status").env("INDELIBLE_LOG_FORMAT", "bad").run()?;
     assert_eq!(refused.err.matches("INDELIBLE_LOG_FORMAT=bad").count(), 1);
-    let mut cluster = TestCluster::new(options(1), |it| it.with_service(Service::Lock))?;
+    let mut cluster = TestCluster::new(options(1), only(Service::Lock))?;
     cluster.up().await?;
     let remove = |id: &str| {
         let mut remove = command(PROGRAM, &format!("remove {id} -f"));

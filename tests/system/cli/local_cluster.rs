@@ -70,8 +70,15 @@ async fn log(client: &mut Driven) -> Result<String, Failed> {
     }
 }
 
+/// Starts a cluster as the master program does: the chat alone, without TLS.
+async fn running(nodes: u16) -> Result<TestCluster, Failed> {
+    let mut cluster = TestCluster::plaintext(options(nodes), |it| it)?;
+    cluster.up().await?;
+    Ok(cluster)
+}
+
 async fn leader_dies() -> Result<(), Failed> {
-    let mut cluster = TestCluster::running(3, &[]).await?;
+    let mut cluster = running(3).await?;
     let mut client = cluster.start_client("ann")?;
     client.send(Bytes::from_static(b"before")).await?;
     assert!(client.hand_over(TIMEOUT).await?);
@@ -96,7 +103,7 @@ async fn leader_dies() -> Result<(), Failed> {
 }
 
 async fn long_log() -> Result<(), Failed> {
-    let cluster = TestCluster::running(1, &[]).await?;
+    let cluster = running(1).await?;
     let mut writer = cluster.start_client("w")?;
     let mut expected = String::new();
     for slot in 0..60 {
@@ -112,7 +119,7 @@ async fn long_log() -> Result<(), Failed> {
 }
 
 async fn stopped() -> Result<(), Failed> {
-    let mut cluster = TestCluster::running(3, &[]).await?;
+    let mut cluster = running(3).await?;
     let leader = cluster.leader().await.expect("a leader");
     cluster.stop(leader);
     assert!(cluster.is_alive(leader));
@@ -126,7 +133,7 @@ async fn stopped() -> Result<(), Failed> {
 async fn dropped() -> Result<(), Failed> {
     let base = data()?;
     let mut cluster =
-        TestCluster::new(Options { data: base.path().into(), ..options(3) }, |it| it)?;
+        TestCluster::plaintext(Options { data: base.path().into(), ..options(3) }, |it| it)?;
     cluster.up().await?;
     let mut client = cluster.start_client("ann")?;
     let nodes = [0, 1, 2].map(NodeId);
@@ -142,7 +149,7 @@ async fn dropped() -> Result<(), Failed> {
 }
 
 async fn cannot_start() -> Result<(), Failed> {
-    let mut cluster = TestCluster::running(1, &[]).await?;
+    let mut cluster = running(1).await?;
     let node = NodeId(0);
     cluster.kill(node);
     std::fs::remove_dir_all(cluster.store(node)).expect("its store");
@@ -184,7 +191,7 @@ impl Drop for Middle {
 }
 
 async fn parent_dies() -> Result<(), Failed> {
-    let cluster = TestCluster::formatted(1)?;
+    let cluster = TestCluster::plaintext(options(1), |it| it)?;
     let mut middle = Middle::start(&cluster, "$$").await?;
     // Only the client opens its files, so it needs some time until it runs.
     let line = || std::fs::read(format!("/proc/{}/cmdline", middle.child));
@@ -196,13 +203,13 @@ async fn parent_dies() -> Result<(), Failed> {
 }
 
 async fn other_parent() -> Result<(), Failed> {
-    let cluster = TestCluster::formatted(1)?;
+    let cluster = TestCluster::plaintext(options(1), |it| it)?;
     let middle = Middle::start(&cluster, "1").await?;
     until("the child's end", async || Ok(!is_running(middle.child))).await
 }
 
 async fn input_ends() -> Result<(), Failed> {
-    let mut cluster = TestCluster::formatted(1)?;
+    let mut cluster = TestCluster::plaintext(options(1), |it| it)?;
     let mut node = cluster.node(NodeId(0), "").start_tied()?;
     until("the node answers", async || Ok(cluster.status(NodeId(0)).await.is_some())).await?;
     drop(node.stdin.take());

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indelible::client::{Client, Ticket};
+use indelible::cluster::Service;
 use indelible::paxos::{ClientId, NodeId, Slot};
 use indelible::services::chat::Message;
 use indelible::wire::client::NodeStatus;
@@ -18,7 +19,7 @@ use indelible::wire::drop::Loss;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::history::all_show;
-use crate::support::{TIMEOUT, TestCluster, scale, test, until};
+use crate::support::{TIMEOUT, TestCluster, only, options, scale, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -43,7 +44,9 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Starts a cluster of three whose nodes leave these slots empty in the first view.
 async fn start_cluster(skip: &[u64], share: f64) -> Result<TestCluster, Failed> {
-    let mut cluster = TestCluster::formatted(3)?;
+    // With `all`, the supervisor of polls would take some of the slots.
+    let mut cluster = TestCluster::new(options(3), only(Service::Chat))?;
+    cluster.expect_faults();
     let mut flags: Vec<String> = skip.iter().map(|slot| format!("--skip-slot={slot}")).collect();
     flags.extend([format!("--drop={share}"), format!("--drop-seed={}", scale::seed())]);
     cluster.set_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>());

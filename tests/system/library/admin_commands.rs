@@ -5,13 +5,17 @@ use std::fs;
 use std::future::pending;
 use std::process::Command;
 
+use indelible::cluster::Service;
 use indelible::tools::local::ports::Ports;
 use indelible::{Archive, Client, Cluster, Context, NodeId, StateMachine, Storage, server};
 use libtest_mimic::{Failed, Trial};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
-use crate::support::{Child, Run, TIMEOUT, TestCluster, command, exit, options, test, until};
+use super::for_own_service;
+use crate::support::{
+    Child, Run, TIMEOUT, TestCluster, command, exit, isolation, only, options, test, until,
+};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -41,7 +45,7 @@ const ALL: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 /// Fails if a command takes the cluster, its stores or its backup for chat, if a refused command
 /// leaves a store or a member behind, or if a command that needs no state machine is refused.
 async fn application() -> Result<(), Failed> {
-    let mut cluster = TestCluster::formatted(3)?;
+    let mut cluster = for_own_service(3)?;
     let mut nodes = ALL.iter().map(|node| kv(&cluster, *node)).collect::<Result<Vec<_>, _>>()?;
     // More slots than between two snapshots of these nodes.
     set(&cluster, 150).await?;
@@ -75,7 +79,7 @@ async fn application() -> Result<(), Failed> {
     let audit = cluster.offline("audit --no-replay --json node-0 node-1").run()?.json();
     assert!(audit["verdict"] == "proved" && audit["slots"]["decided"] != 0, "{audit}");
 
-    let (mut restored, node) = (TestCluster::formatted(1)?, NodeId(0));
+    let (mut restored, node) = (for_own_service(1)?, NodeId(0));
     restored.wipe(node)?;
     let mut restore = restored.on_store(node, "restore --id=0 --ballast=0");
     restore.arg(cluster.path("kv.backup")).run()?.success()?;
@@ -88,7 +92,7 @@ async fn application() -> Result<(), Failed> {
 /// Fails if the program records `chat`, in a new store or in one of release 0.2.0: the application
 /// could not start on it again.
 async fn mistaken_start() -> Result<(), Failed> {
-    let (mut cluster, node) = (TestCluster::formatted(1)?, NodeId(0));
+    let (mut cluster, node) = (for_own_service(1)?, NodeId(0));
     let record = cluster.store(node).join(RECORD);
     cluster.up().await?;
     cluster.shut_down(node).await?;
@@ -112,7 +116,7 @@ async fn witness() -> Result<(), Failed> {
     let witness = NodeId(2);
     let mut cluster = TestCluster::new(options(3), |mut cluster: Cluster| {
         cluster.nodes[2].witness = true;
-        cluster
+        only(Service::Chat)(cluster)
     })?;
     let ports = Ports::reserve(1)?;
     cluster.restart(&[witness]).await?;
@@ -131,6 +135,12 @@ async fn witness() -> Result<(), Failed> {
     cluster.command("remove 2").run_async().await?.success()?;
     let _joined = cluster.spawn(NodeId(3), &mut join(&cluster, &ports, "--witness"))?;
     until("the new witness votes", async || Ok(votes(&cluster, NodeId(3)).await)).await
+}
+
+/// Creates a cluster for members that run in this process. It has no TLS, because a process has one
+/// certificate for each cluster.
+fn in_this_process(nodes: u16) -> Result<TestCluster, Failed> {
+    TestCluster::plaintext(options(nodes), |cluster| cluster)
 }
 
 /// A state machine with the default name.
@@ -154,7 +164,7 @@ impl StateMachine for Nameless {
 
 /// Fails if an empty name passes for chat in `join`, or gets into a store or a backup.
 async fn nameless() -> Result<(), Failed> {
-    let (cluster, ports) = (TestCluster::formatted(1)?, Ports::reserve(1)?);
+    let (cluster, ports) = (in_this_process(1)?, Ports::reserve(1)?);
     let storage = Storage::open(&cluster.store(NodeId(0)))?;
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let member =
@@ -207,7 +217,7 @@ fn run_hidden(cluster: &TestCluster, id: u16, machine: Hidden) -> Result<JoinHan
 
 /// Fails if `verify` compares lines of chat, only commands and replies, or only checkpoints.
 async fn compare_states() -> Result<(), Failed> {
-    let cluster = TestCluster::formatted(3)?;
+    let cluster = in_this_process(3)?;
     let verify = async |flags| cluster.command(&format!("verify {flags}")).run_async().await;
     let (_first, second) =
         (run_hidden(&cluster, 0, Hidden(0))?, run_hidden(&cluster, 1, Hidden(0))?);
@@ -248,9 +258,8 @@ fn kv(cluster: &TestCluster, node: NodeId) -> Result<Child, Failed> {
 
 /// Returns the command that adds the next member.
 fn join(cluster: &TestCluster, ports: &Ports, flags: &str) -> Command {
-    let (id, port) = (cluster.cluster().members(), ports.port(0));
-    cluster
-        .on_store(NodeId(id), &format!("join {id} --ballast=0 --address=127.0.0.1:{port} {flags}"))
+    let (id, address) = (cluster.cluster().members(), isolation::address(ports.port(0)));
+    cluster.on_store(NodeId(id), &format!("join {id} --ballast=0 --address={address} {flags}"))
 }
 
 /// Sets one key to each number from 1 to `last`.

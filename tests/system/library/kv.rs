@@ -24,8 +24,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::for_own_service;
 use crate::releases::programs::kv_0_3 as released;
-use crate::support::{Child, TIMEOUT, TestCluster, command, scale, test, until};
+use crate::support::{Child, TIMEOUT, TestCluster, certificates, command, scale, test, until};
 
 #[path = "../../../examples/kv.rs"]
 #[allow(dead_code, missing_docs, unreachable_pub, reason = "a program, used in parts here")]
@@ -75,6 +76,7 @@ async fn run_node(words: &[String]) -> Result<(), Box<dyn Error>> {
     tied::die_with(tied.trim_start_matches("--tied=").parse()?)?;
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let cluster = Cluster::read(Path::new(file))?;
+    certificates::install_own(&cluster, Path::new(file))?;
     let storage = Storage::open_or_format(Path::new(folder), &cluster, NodeId(id.parse()?))?;
     let options = server::Options { pace: PACE, ..server::Options::of(&storage) };
     Ok(server::run(&cluster, options, storage, Kv::default(), std::future::pending()).await?)
@@ -107,7 +109,7 @@ fn released_snapshots() -> Result<(), Failed> {
 
 /// Starts a cluster whose nodes format their own stores.
 fn start() -> Result<(TestCluster, [Option<Child>; NODES]), Failed> {
-    let mut cluster = TestCluster::formatted(NODES as u16)?;
+    let mut cluster = for_own_service(NODES as u16)?;
     (0..NODES as u16).try_for_each(|id| cluster.wipe(NodeId(id)))?;
     let nodes = [Some(spawn(&cluster, 0)?), Some(spawn(&cluster, 1)?), Some(spawn(&cluster, 2)?)];
     Ok((cluster, nodes))

@@ -20,7 +20,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
 use super::kv::example::{Kv, read, write};
-use crate::support::{Run, TIMEOUT, TestCluster, data, entries, exit, test, until};
+use crate::support::{Run, TIMEOUT, TestCluster, data, entries, exit, options, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -171,7 +171,7 @@ fn install(cluster: Cluster, cluster_file: PathBuf, certs: PathBuf) -> Result<()
 
 /// Fails if a member serves plaintext after `install`, with its own certificate or another.
 async fn installed_certificate() -> Result<(), Failed> {
-    let (local, node) = (TestCluster::formatted(1)?, NodeId(0));
+    let (local, node) = (TestCluster::plaintext(options(1), |it| it)?, NodeId(0));
     let cluster = local.cluster();
     local.command("certs make --out certs").run()?.success()?;
     local.offline("certs client ann --out certs").run()?.success()?;

@@ -7,7 +7,10 @@ mod manual;
 pub(crate) mod state_machines;
 pub(crate) mod versions;
 
-use libtest_mimic::Trial;
+use indelible::cluster::Service;
+use libtest_mimic::{Failed, Trial};
+
+use crate::support::{TestCluster, only, options};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let parts = [
@@ -18,4 +21,9 @@ pub(crate) fn tests() -> Vec<Trial> {
         versions::tests(),
     ];
     parts.into_iter().flatten().collect()
+}
+
+/// Creates a cluster for an application's own service, whose file leaves `service` at its default.
+fn for_own_service(nodes: u16) -> Result<TestCluster, Failed> {
+    TestCluster::new(options(nodes), only(Service::Chat))
 }

@@ -13,7 +13,8 @@ use indelible::{Archive, Client, Cluster, Context, NodeId, StateMachine, Storage
 use libtest_mimic::{Failed, Trial};
 use tokio::time::timeout;
 
-use crate::support::{Child, Run, TIMEOUT, TestCluster, command, test, until};
+use super::for_own_service;
+use crate::support::{Child, Run, TIMEOUT, TestCluster, certificates, command, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![test("library::versions::a_service_is_upgraded_node_by_node", rolling_upgrade)]
@@ -89,6 +90,7 @@ async fn run_node(words: &[String]) -> Result<(), Box<dyn Error>> {
     }
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let (cluster, storage) = (Cluster::read(Path::new(file))?, Storage::open(Path::new(store))?);
+    certificates::install_own(&cluster, Path::new(file))?;
     let pace = Pace { snapshot_slots: 8, margin_slots: 0, checkpoint_slots: 2, ..Pace::default() };
     let options = server::Options { pace, ..server::Options::of(&storage) };
     let machine = Votes { newest: newest.parse()?, yes: 0, no: None };
@@ -97,7 +99,10 @@ async fn run_node(words: &[String]) -> Result<(), Box<dyn Error>> {
 
 fn program(cluster: &TestCluster, node: u16, newest: u32) -> Result<Command, Failed> {
     let mut role = command(std::env::current_exe()?, &format!("--role votes-node {newest}"));
-    role.arg(cluster.store(NodeId(node))).arg(cluster.cluster_file());
+    cluster
+        .as_node(NodeId(node), &mut role)
+        .arg(cluster.store(NodeId(node)))
+        .arg(cluster.cluster_file());
     Ok(role)
 }
 
@@ -128,7 +133,7 @@ fn format_of(file: &Path) -> Result<u8, Failed> {
 /// active version is lost in a transfer, a restart or a backup. Also fails if an older program runs
 /// on after the activation.
 async fn rolling_upgrade() -> Result<(), Failed> {
-    let mut cluster = TestCluster::formatted(3)?;
+    let mut cluster = for_own_service(3)?;
     let identity =
         |cluster: &TestCluster, id| format_of(&cluster.store(NodeId(id)).join("identity"));
     let mut nodes = [start(&cluster, 0, 1)?, start(&cluster, 1, 1)?, start(&cluster, 2, 1)?];
@@ -165,7 +170,7 @@ async fn rolling_upgrade() -> Result<(), Failed> {
     assert_eq!([identity(&cluster, 0)?, identity(&cluster, 2)?], [3, 3]);
 
     cluster.when_available("backup --to votes.backup").await?.success()?;
-    let mut restored = TestCluster::formatted(1)?;
+    let mut restored = for_own_service(1)?;
     restored.wipe(NodeId(0))?;
     let mut restore = restored.on_store(NodeId(0), "restore --id=0 --ballast=0");
     restore.arg(cluster.path("votes.backup")).run()?.success()?;

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::support::exit::{CONFIG, UNAVAILABLE, USAGE};
 use crate::support::history::PACE;
-use crate::support::{Run, TIMEOUT, TestCluster, test, until};
+use crate::support::{Run, TIMEOUT, TestCluster, isolation, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -69,7 +69,9 @@ async fn remove_leader() -> Result<(), Failed> {
     let table = output(&cluster, "members").await?;
     assert!(table.contains("configuration 1, from slot ") && table.contains("--write"), "{table}");
     let status = output(&cluster, "status").await?;
-    let rows = status.lines().filter(|line| line.contains("127.0.0.1"));
+    let [first, second, ..] = isolation::host(NodeId(0)).octets();
+    let network = format!("{first}.{second}.0.");
+    let rows = status.lines().filter(|line| line.contains(&network));
     assert!(!status.contains("no answer") && rows.count() == 2, "{status}");
     // A slow sync at the successor may outlast the timeout of one attempt.
     cluster.when_available("handover").await?.success()?;
@@ -92,7 +94,7 @@ async fn remove_leader() -> Result<(), Failed> {
 async fn join() -> Result<(), Failed> {
     let cluster = TestCluster::running(3, &PACE).await?;
     let (new, ports) = (NodeId(3), Ports::reserve(1)?);
-    let (address, taken) = (format!("127.0.0.1:{}", ports.port(0)), cluster.address(NodeId(1)));
+    let (address, taken) = (isolation::address(ports.port(0)), cluster.address(NodeId(1)));
     let cases = [
         ("4", &*address, USAGE, "the next id is 3, not 4. Ids are never used again"),
         ("1", &*address, USAGE, "node 1 is a member already. If its disk is lost, "),

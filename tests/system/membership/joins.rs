@@ -4,6 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::time::Duration;
 
+use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
@@ -11,7 +12,7 @@ use libtest_mimic::{Failed, Trial};
 use crate::support::exit::{CONFIG, DISK, EXISTS, MISSING, UNAVAILABLE, USAGE};
 use crate::support::history::{ChatWriter, PACE};
 use crate::support::throttle::Throttle;
-use crate::support::{Child, Output, Run, TestCluster, entries, test, until};
+use crate::support::{Child, Output, Run, TestCluster, entries, isolation, options, test, until};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
@@ -36,7 +37,9 @@ async fn expect(
     status: i32,
     text: &str,
 ) -> Result<Output, Failed> {
-    cluster.command(line).run_async().await?.fails(status, text)
+    // Each line is `join ID ..` or `replace ID ..`.
+    let node = NodeId(line.split(' ').nth(1).ok_or("an id")?.parse()?);
+    cluster.as_node(node, &mut cluster.command(line)).run_async().await?.fails(status, text)
 }
 
 /// Starts the node [`NEW`] with `join` and these flags.
@@ -94,9 +97,11 @@ async fn bad_flags() -> Result<(), Failed> {
 async fn unreachable() -> Result<(), Failed> {
     let cluster = TestCluster::running(1, &PACE).await?;
     let ports = Ports::reserve(6)?;
-    let at = |index| format!("127.0.0.1:{}", ports.port(index));
+    let at = |index| isolation::address(ports.port(index));
     let _silent = TcpListener::bind(at(4))?;
-    let member = cluster.address(NodeId(0)).replace("127.0.0.1", "localhost");
+    // The member's address in another spelling: its host as one number.
+    let host = isolation::host(NodeId(0));
+    let member = cluster.address(NodeId(0)).replace(&host.to_string(), &host.to_bits().to_string());
     let refused = async |listen: usize, address: String, cause: &str| {
         let line = format!("join 1 --store=new --listen={} --address={address}", at(listen));
         let what = format!("nothing has changed: node 0 cannot reach this node at {address}");
@@ -140,7 +145,7 @@ async fn proxy() -> Result<(), Failed> {
 /// Fails if a node gets a place with a certificate that the members refuse, or if the check of the
 /// address does not use TLS.
 async fn certificates() -> Result<(), Failed> {
-    let mut cluster = TestCluster::formatted(1)?;
+    let mut cluster = TestCluster::plaintext(options(1), Cluster::with_all_services)?;
     // The member trusts only the first of these authorities.
     for out in ["certs", "foreign"] {
         cluster.command(&format!("certs make --out={out}")).run()?.success()?;

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::support::gateway::Gateway;
 use crate::support::simulated_page::SimulatedPage;
-use crate::support::{Child, Run, TIMEOUT, TestCluster, options, test, until};
+use crate::support::{Child, Run, TIMEOUT, TestCluster, isolation, options, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -51,7 +51,7 @@ async fn repeat(
 
 /// Adds the member `new` at this port, and then removes the member `old`.
 async fn replace(cluster: &TestCluster, old: u16, new: u16, port: u16) -> Result<Child, Failed> {
-    let address = format!("127.0.0.1:{port}");
+    let address = isolation::address(port);
     let mut join =
         cluster.on_store(NodeId(new), &format!("join {new} --address={address} --ballast=0"));
     let node = cluster.spawn(NodeId(new), &mut join)?;
@@ -111,7 +111,7 @@ async fn polls() -> Result<(), Failed> {
     let joined = replace(&cluster, 0, 1, ports.port(0)).await?;
     cluster.kill(NodeId(0));
     drop(joined);
-    let [old, new] = [0, 1].map(|index| format!("127.0.0.1:{}", ports.port(index)));
+    let [old, new] = [0, 1].map(|index| isolation::address(ports.port(index)));
     fs::write(
         cluster.path(PRESENT),
         fs::read_to_string(cluster.path(PRESENT))?.replace(&old, &new),

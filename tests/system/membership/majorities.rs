@@ -8,7 +8,7 @@ use libtest_mimic::{Failed, Trial};
 use super::commands::output;
 use crate::support::exit::DISK;
 use crate::support::history::{ChatWriter, PACE};
-use crate::support::{Child, TestCluster, test};
+use crate::support::{Child, TestCluster, isolation, test};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
@@ -23,7 +23,7 @@ const JOINER: NodeId = NodeId(3);
 
 /// Starts [`JOINER`] with this command, at the first of these ports.
 fn start(cluster: &TestCluster, line: &str, ports: &Ports) -> Result<Child, Failed> {
-    let address = format!("--address=127.0.0.1:{}", ports.port(0));
+    let address = format!("--address={}", isolation::address(ports.port(0)));
     cluster.spawn(JOINER, cluster.on_store(JOINER, line).arg(address))
 }
 

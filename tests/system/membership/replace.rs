@@ -23,7 +23,8 @@ use crate::support::exit::{CONFIG, DISK, EXISTS, USAGE};
 use crate::support::history::{self, ChatWriter, PACE};
 use crate::support::need::Need;
 use crate::support::{
-    PROGRAM, Run, TIMEOUT, TestCluster, command, final_checks, master, scale, test, test_if, until,
+    PROGRAM, Run, TIMEOUT, TestCluster, command, final_checks, isolation, master, scale, test,
+    test_if, until,
 };
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -210,7 +211,8 @@ async fn asks() -> Result<(), Failed> {
     let mut cluster = TestCluster::formatted(3)?;
     cluster.restart(&[NodeId(0), VICTIM]).await?;
     let ports = Ports::reserve(1)?;
-    let flags = format!("-f cluster.toml --store=new --address=127.0.0.1:{}", ports.port(0));
+    let flags =
+        format!("-f cluster.toml --store=new --address={}", isolation::address(ports.port(0)));
     let mut terminal = command("timeout", "60 script --quiet --return /dev/null --command");
     terminal.arg(format!("'{PROGRAM}' replace 1 {flags}")).current_dir(cluster.folder());
     let output = terminal.run_with("n\n")?.prints(1, "Node 1 runs and answers at")?;

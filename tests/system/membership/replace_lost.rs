@@ -12,7 +12,7 @@ use libtest_mimic::{Failed, Trial};
 use crate::support::exit::{CONFIG, DISK, USAGE};
 use crate::support::final_checks::kill_and_audit;
 use crate::support::http::{get, wait_for};
-use crate::support::{Run, TIMEOUT, TestCluster, test, until};
+use crate::support::{Run, TIMEOUT, TestCluster, isolation, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -212,7 +212,7 @@ async fn lost_majority() -> Result<(), Failed> {
 async fn reconfigured() -> Result<(), Failed> {
     let (mut cluster, _http) = running().await?;
     let ports = Ports::reserve(1)?;
-    let address = format!("127.0.0.1:{}", ports.port(0));
+    let address = isolation::address(ports.port(0));
     let joined = NodeId(3);
     let flags = FLAGS.join(" ");
     cluster.node(joined, &flags).run_async().await?.fails(USAGE, "`indelible join 3")?;

@@ -17,7 +17,7 @@ use libtest_mimic::{Failed, Trial};
 use tokio::time::sleep;
 
 use crate::support::exit::CONFIG;
-use crate::support::{Child, Run, TIMEOUT, TestCluster, block_on, scale, test, until};
+use crate::support::{Child, Run, TIMEOUT, TestCluster, block_on, isolation, scale, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -236,7 +236,7 @@ impl Members {
             return self.start_with(id, &format!("node --id={id} -f cluster.toml"));
         }
         // A member in the file must still answer a node that joins.
-        let address = format!("127.0.0.1:{}", self.ports.port(usize::from(id)));
+        let address = isolation::address(self.ports.port(usize::from(id)));
         self.start_with(id, &format!("join {id} --address={address} --ballast=0 -f present.toml"))
     }
 

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use indelible::paxos::NodeId;
-use indelible::tools::local::{LocalCluster, Place};
+use indelible::tools::local::Place;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::need::Need;
@@ -51,8 +51,7 @@ async fn in_namespaces() -> Result<(), Failed> {
     command("ip", "link set lo up").env("PATH", &path).run()?.success()?;
     let place = |host| Place { address: format!("{host}:{PORT}"), enter: Vec::new() };
     let places = ["anna", "bert.example", "carl.example"].map(place).into();
-    let mut cluster =
-        TestCluster::from(LocalCluster::format_at(options(3), places, |config| config)?);
+    let mut cluster = TestCluster::at(options(3), places, |config| config)?;
     for (name, text) in [
         ("hosts", "127.0.0.1 localhost\n127.0.1.1 anna\n"),
         ("resolv.conf", "nameserver 127.0.0.1\noptions timeout:30 attempts:2\n"),
@@ -86,8 +85,7 @@ async fn in_namespaces() -> Result<(), Failed> {
 /// Fails if a node exits because its own name does not resolve yet, or ignores signals meanwhile.
 async fn late_name(hosts: &Path) -> Result<(), Failed> {
     let places = vec![Place { address: format!("late.example:{PORT}"), enter: Vec::new() }];
-    let mut cluster =
-        TestCluster::from(LocalCluster::format_at(options(1), places, |config| config)?);
+    let mut cluster = TestCluster::at(options(1), places, |config| config)?;
     let waits = |cluster: &TestCluster| cluster.log(NodeId(0)).matches("This node retries").count();
     cluster.start(NodeId(0))?;
     until("the node waits", async || Ok(waits(&cluster) == 1)).await?;

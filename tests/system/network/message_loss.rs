@@ -35,6 +35,7 @@ async fn play(nodes: u16, share: f64) -> Result<(), Failed> {
     let seed = scale::seed();
     let flags = [format!("--drop={share}"), format!("--drop-seed={seed}")];
     let mut cluster = TestCluster::running(nodes, &[&flags[0], &flags[1]]).await?;
+    cluster.expect_faults();
     let started = Instant::now();
     let storm = Storm::lossy(cluster.cluster(), 2, Loss::new(share, seed).ok_or("a share")?);
     let wanted: Vec<String> = (0..LINES).map(|number| format!("line {number}")).collect();

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::support::gateway::Gateway;
 use crate::support::simulated_page::SimulatedPage;
 use crate::support::throttle::Throttle;
-use crate::support::{Run, TIMEOUT, TestCluster, indelible, test};
+use crate::support::{Run, TIMEOUT, TestCluster, certificates, indelible, test};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -53,10 +53,11 @@ impl Remote {
     fn to(cluster: &LocalCluster) -> Result<Remote, Failed> {
         let mut via_link = cluster.cluster().clone();
         let node: SocketAddr = via_link.nodes[0].address.parse()?;
-        let link = Throttle::start(0, node.port(), BYTES_PER_SECOND, DELAY)?;
+        let link = Throttle::between(SocketAddr::new(node.ip(), 0), node, BYTES_PER_SECOND, DELAY)?;
         via_link.nodes[0].address = link.address().to_string();
         let file = cluster.folder().join(format!("remote-{}.toml", link.address().port()));
         via_link.write(&file)?;
+        certificates::name_admin(&file)?;
         Ok(Remote { link, file })
     }
 }

@@ -7,7 +7,6 @@ use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use indelible::services::poll::client::PollClient;
 use indelible::tools::local::ports::Ports;
-use indelible::tools::local::{LocalCluster, Place};
 use libtest_mimic::{Failed, Trial};
 use tempfile::TempDir;
 
@@ -33,22 +32,17 @@ const FIRST: NodeId = NodeId(0);
 /// A cluster of all services, whose first node has a clock that can leap, and serves metrics.
 struct LeapingCluster {
     cluster: TestCluster,
-    /// The port of the metrics, followed by those of the nodes.
+    /// The port of the metrics.
     ports: Ports,
     faults: TempDir,
 }
 
 impl LeapingCluster {
     async fn running(nodes: u16) -> Result<LeapingCluster, Failed> {
-        let (ports, faults) = (Ports::reserve(1 + usize::from(nodes))?, data()?);
-        let preload = preloading(&faults)?;
-        let place = |node: u16| {
-            let port = ports.port(1 + usize::from(node));
-            Place { enter: preload(node).into(), ..Place::loopback(port) }
-        };
-        let places = (0..nodes).map(place).collect();
-        let mut cluster: TestCluster =
-            LocalCluster::format_at(options(nodes), places, Cluster::with_all_services)?.into();
+        let (ports, faults) = (Ports::reserve(1)?, data()?);
+        let mut cluster =
+            TestCluster::wrapped(options(nodes), preloading(&faults)?, Cluster::with_all_services)?;
+        cluster.expect_faults();
         cluster.set_flags_of(FIRST, &[&format!("--http=127.0.0.1:{}", ports.port(0))]);
         cluster.up_led_by_first().await?;
         Ok(LeapingCluster { cluster, ports, faults })

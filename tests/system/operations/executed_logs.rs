@@ -131,7 +131,7 @@ fn files() -> Result<(), Failed> {
 }
 
 async fn views() -> Result<(), Failed> {
-    let cluster = TestCluster::by_addresses(3)?;
+    let cluster = TestCluster::formatted(3)?;
     let mut nodes = vec![start(&cluster, 2)?];
     until("one node answers", async || Ok(statuses(&cluster).await?.len() == 1)).await?;
     cluster.command("verify").run()?.prints(UNAVAILABLE, "does not answer")?;
@@ -154,7 +154,7 @@ async fn views() -> Result<(), Failed> {
 }
 
 async fn killed() -> Result<(), Failed> {
-    let cluster = TestCluster::by_addresses(3)?;
+    let cluster = TestCluster::formatted(3)?;
     let mut nodes =
         [Some(start(&cluster, 0)?), Some(start(&cluster, 1)?), Some(start(&cluster, 2)?)];
     agreed(&cluster, 3).await?;
@@ -204,7 +204,7 @@ async fn killed() -> Result<(), Failed> {
 }
 
 async fn foreign() -> Result<(), Failed> {
-    let cluster = TestCluster::by_addresses(3)?;
+    let cluster = TestCluster::formatted(3)?;
     // Nothing is executed yet, so the node can refuse the file only after the first message.
     let other = cluster.path("other.log");
     fs::write(&other, "0 bob: I was here\n")?;
@@ -253,7 +253,7 @@ async fn holes() -> Result<(), Failed> {
 }
 
 async fn full() -> Result<(), Failed> {
-    let (small, cluster) = (SmallDisk::mount(1)?, TestCluster::by_addresses(3)?);
+    let (small, cluster) = (SmallDisk::mount(1)?, TestCluster::formatted(3)?);
     let log = small.path().join("0.log");
     let _nodes = [start_over(&cluster, 0, &log)?, start(&cluster, 1)?, start(&cluster, 2)?];
     agreed(&cluster, 3).await?;

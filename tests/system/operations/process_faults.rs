@@ -75,7 +75,7 @@ async fn deaf() -> Result<(), Failed> {
     let (_reader, writer) = std::io::pipe()?;
     let full = File::options().write(true).open("/dev/full")?;
     for (name, stderr) in [("a pipe", OwnedFd::from(writer)), ("a full disk", full.into())] {
-        let cluster = TestCluster::by_addresses(1)?;
+        let cluster = TestCluster::formatted(1)?;
         let node = cluster.node(NODE, "--log=trace").stderr(stderr).start_tied()?;
         leads(&cluster).await?;
         for _ in 0..3 {
@@ -87,7 +87,7 @@ async fn deaf() -> Result<(), Failed> {
 }
 
 async fn probes() -> Result<(), Failed> {
-    let (cluster, status_calls) = (TestCluster::by_addresses(1)?, 30);
+    let (cluster, status_calls) = (TestCluster::formatted(1)?, 30);
     let node = start(&cluster, &mut cluster.node(NODE, "")).await?;
     for _ in 0..status_calls {
         drop(TcpStream::connect(cluster.address(NODE))?);
@@ -99,7 +99,7 @@ async fn probes() -> Result<(), Failed> {
 }
 
 async fn rotation() -> Result<(), Failed> {
-    let cluster = TestCluster::by_addresses(1)?;
+    let cluster = TestCluster::formatted(1)?;
     let (log, old) = (cluster.path("room.log"), cluster.path("room.log.1"));
     // The node runs as under a supervisor of daemons: without a terminal, in its own process group.
     let start =
@@ -136,7 +136,7 @@ async fn rotation() -> Result<(), Failed> {
 }
 
 async fn foreign() -> Result<(), Failed> {
-    let cluster = TestCluster::by_addresses(1)?;
+    let cluster = TestCluster::formatted(1)?;
     let notes = cluster.path("notes.json");
     for text in ["{\"budget\": 12000, \"people\": [\"ann\", \"bob\"]}", "a\nb\nc", "# Notes\n"] {
         for flag in ["--log-file=notes.json", "--trace=notes.json"] {
@@ -152,7 +152,7 @@ async fn foreign() -> Result<(), Failed> {
 
 /// The program `script` provides the terminal, so killing `script` closes the terminal.
 async fn terminal() -> Result<(), Failed> {
-    let cluster = TestCluster::by_addresses(1)?;
+    let cluster = TestCluster::formatted(1)?;
     let store = format!("--store={}", cluster.store(NODE).display());
     for (nohup, survives) in [("", false), ("nohup ", true)] {
         let mut script = command("script", "-q -c");

@@ -31,7 +31,8 @@ pub(super) fn tests() -> Vec<Trial> {
 /// is refused by a cluster without either.
 async fn backup(release: &Release) -> Result<(), Failed> {
     for order in ["--before=2", "--max-age=90d"] {
-        let cluster = TestCluster::running(1, &[]).await?;
+        let mut cluster = TestCluster::plaintext(options(1), |it| it)?;
+        cluster.up().await?;
         cluster.send("one\ntwo\nthree\n")?;
         let back_up = async |file: &str| {
             let mut backup = command(release.program, "backup --to");
@@ -51,7 +52,7 @@ async fn backup(release: &Release) -> Result<(), Failed> {
 /// upgrade or never, if the release then runs a member, or if it cannot make and read a backup.
 async fn time_checks(release: &Release) -> Result<(), Failed> {
     const LAST: NodeId = NodeId(2);
-    let mut cluster = TestCluster::formatted(3)?;
+    let mut cluster = TestCluster::plaintext(options(3), |it| it)?;
     cluster.set_program_of(LAST, Path::new(release.program));
     cluster.up_led_by_first().await?;
     let retention = |cluster: &TestCluster| cluster.command("retention").run()?.success();
@@ -94,7 +95,7 @@ async fn time_checks(release: &Release) -> Result<(), Failed> {
 /// accept them, or if it is not activated after the upgrade of that witness.
 async fn witness(release: &Release) -> Result<(), Failed> {
     const WITNESS: NodeId = NodeId(2);
-    let mut cluster = TestCluster::new(options(3), Cluster::with_all_services)?;
+    let mut cluster = TestCluster::plaintext(options(3), Cluster::with_all_services)?;
     cluster.set_witness(WITNESS)?;
     for (program, version) in [(release.program, 2), (PROGRAM, 3)] {
         cluster.kill(WITNESS);

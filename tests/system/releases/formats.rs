@@ -112,7 +112,7 @@ async fn large_backup() -> Result<(), Failed> {
 /// Returns a cluster of this name without a store. Its folder has the files of that name.
 fn unpacked(name: &str, shape: impl FnOnce(Cluster) -> Cluster) -> Result<TestCluster, Failed> {
     let named = |it| shape(Cluster { name: name.to_owned(), ..it });
-    let mut cluster = TestCluster::new(options(1), named)?;
+    let mut cluster = TestCluster::plaintext(options(1), named)?;
     unpack_archive("0.4.0", "formats", name, cluster.folder())?;
     cluster.wipe(NODE)?;
     Ok(cluster)

@@ -28,7 +28,7 @@ use rustix::process::Signal;
 
 use crate::support::need::Need;
 use crate::support::released::{self, checksums, unpack};
-use crate::support::{Child, Run, TestCluster, command, indelible, test_if, until};
+use crate::support::{Child, Run, TestCluster, command, indelible, options, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let xz = &[Need::Program("xz")];
@@ -185,7 +185,7 @@ struct Fixture {
 
 impl Fixture {
     fn unpack(version: &str, name: &'static str) -> Result<Fixture, Failed> {
-        let cluster = TestCluster::formatted(3)?;
+        let cluster = TestCluster::plaintext(options(3), |it| it)?;
         unpack(version, name, cluster.folder())?;
         let mut listed = fs::read_to_string(cluster.path(&format!("{name}.toml")))?;
         let ids = listed.lines().filter_map(|line| line.strip_prefix("id = ")).map(str::parse);

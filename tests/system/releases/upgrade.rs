@@ -102,7 +102,7 @@ async fn upgrade(release: &Release) -> Result<(), Failed> {
 async fn start(release: &Release) -> Result<Upgrade, Failed> {
     let released = release.program;
     let mut cluster =
-        TestCluster::new(Options { program: released.into(), ..options(NODES) }, |it| it)?;
+        TestCluster::plaintext(Options { program: released.into(), ..options(NODES) }, |it| it)?;
     cluster.command("certs make --out=certs").run()?.success()?;
     for id in 0..NODES {
         cluster.wipe(NodeId(id))?;

@@ -7,12 +7,15 @@ use std::io::{PipeReader, Write};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use indelible::cluster::Service;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 use rexpect::process::WaitStatus;
 use rexpect::session::{PtySession, spawn_command};
 
-use crate::support::{Output, Run, TIMEOUT, TestCluster, exit, indelible, scale, test, until};
+use crate::support::{
+    Output, Run, TIMEOUT, TestCluster, exit, indelible, only, options, scale, test, until,
+};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -100,7 +103,7 @@ fn assert_once(log: &[String], texts: &[&str]) {
 
 /// Fails if output bypasses the line editor, or if a line is echoed when it is sent.
 async fn line_survives() -> Result<(), Failed> {
-    let cluster = TestCluster::running(3, &[]).await?;
+    let cluster = TestCluster::chat_alone(3, &[]).await?;
     let mut ann = ann(&cluster, &[])?;
     let (before, _) = ann.exp_regex("-- replica [012], primary [012], view [0-9]+")?;
     assert!(before.contains(DIMMED), "{before:?}");
@@ -132,7 +135,7 @@ async fn line_survives() -> Result<(), Failed> {
 /// Fails if a second request is sent before the first is answered, if a line gets a new number
 /// after a change of primary, or if the terminal is not restored.
 async fn quorum_goes() -> Result<(), Failed> {
-    let mut cluster = TestCluster::running(3, &[]).await?;
+    let mut cluster = TestCluster::chat_alone(3, &[]).await?;
     let first = cluster.wait_for_leader().await?;
     let other = NodeId((first.0 + 1) % 3);
     let mut ann = ann(&cluster, &[])?;
@@ -169,7 +172,7 @@ async fn quorum_goes() -> Result<(), Failed> {
 /// Fails if the client leaves without a message or with status 0, or if it uses styles despite
 /// NO_COLOR.
 async fn leaving() -> Result<(), Failed> {
-    let cluster = TestCluster::formatted(3)?;
+    let cluster = TestCluster::new(options(3), only(Service::Chat))?;
     let mut ann = ann(&cluster, &[("NO_COLOR", "1")])?;
     let (before, _) = ann.exp_regex("-- no replica answers; no quorum since [0-9:]{8}Z")?;
     assert!(!before.contains(DIMMED), "{before:?}");
@@ -187,7 +190,7 @@ async fn leaving() -> Result<(), Failed> {
 
 /// Fails if status lines have styles on every terminal.
 async fn dumb() -> Result<(), Failed> {
-    let cluster = TestCluster::formatted(3)?;
+    let cluster = TestCluster::new(options(3), only(Service::Chat))?;
     let mut ann = ann(&cluster, &[("TERM", "dumb")])?;
     let mut shown = ann.exp_string("no quorum since")?;
     ann.send("a line\n")?;
@@ -204,7 +207,7 @@ async fn dumb() -> Result<(), Failed> {
 /// Fails if the time limit starts only at the end of the input, if no warning appears before the
 /// input ends, or if the reader of standard input delays the end.
 async fn open_pipe() -> Result<(), Failed> {
-    let cluster = TestCluster::formatted(3)?;
+    let cluster = TestCluster::new(options(3), only(Service::Chat))?;
     // The client reads no more than its maximum of 256 undecided lines.
     let report = give_up(&cluster, 300, "3s").await?;
     let [first, second] = report.lines().collect::<Vec<_>>()[..] else {
@@ -236,7 +239,7 @@ async fn give_up(cluster: &TestCluster, lines: u32, wait: &str) -> Result<String
 /// number, or if a resend is not counted.
 async fn batch() -> Result<(), Failed> {
     const COUNT: u64 = 2000;
-    let mut cluster = TestCluster::running(3, &[]).await?;
+    let mut cluster = TestCluster::chat_alone(3, &[]).await?;
     let mut command = chat(&cluster, &format!("--batch {COUNT} --size 40 --clients 4 --json"));
     let killing = async {
         until("the batch gets on", async || Ok(applied(&mut cluster).await >= COUNT / 4)).await?;
@@ -269,7 +272,7 @@ async fn batch() -> Result<(), Failed> {
 /// Fails if the client ends at the first line that is too long, if it sends the rest of such a
 /// line, or if the exit status is 0.
 async fn too_long() -> Result<(), Failed> {
-    let cluster = TestCluster::running(3, &[]).await?;
+    let cluster = TestCluster::chat_alone(3, &[]).await?;
     let before: String = (0..250).map(|line| format!("before {line}\n")).collect();
     let long = "x".repeat(10 << 20);
     let input = format!("{before}{long}\nafter\n{long}");
@@ -293,7 +296,7 @@ async fn too_long() -> Result<(), Failed> {
 /// is no quorum, or if the client waits for a first line that will never come.
 async fn so_far() -> Result<(), Failed> {
     let count = scale::count(1000, 5000);
-    let cluster = TestCluster::running(3, &[]).await?;
+    let cluster = TestCluster::chat_alone(3, &[]).await?;
     assert_eq!(piped(chat(&cluster, ""), "").await?.success()?, "", "an empty log");
     let long = "x".repeat(2000);
     let input: String = (0..count).map(|line| format!("{line} {long}\n")).collect();
@@ -335,7 +338,7 @@ async fn read_late(cluster: &TestCluster, input: &str) -> Result<String, Failed>
 /// Fails if the log counts as empty when no node answers, or if a part of the log from a minority
 /// counts as success.
 async fn no_end() -> Result<(), Failed> {
-    let mut cluster = TestCluster::formatted(3)?;
+    let mut cluster = TestCluster::new(options(3), only(Service::Chat))?;
     let Output { status, out, err, .. } = piped(chat(&cluster, "--wait=1s"), "").await?;
     assert_eq!((status, &*out), (exit::UNAVAILABLE, ""));
     assert!(err.starts_with("indelible: no quorum answers: the log may have more lines"), "{err}");
@@ -352,7 +355,7 @@ async fn no_end() -> Result<(), Failed> {
 /// Fails if the state machine that wraps the room does not forward the room's checks, or if a line
 /// is printed unescaped.
 async fn one_line() -> Result<(), Failed> {
-    let cluster = TestCluster::running(3, &[]).await?;
+    let cluster = TestCluster::chat_alone(3, &[]).await?;
     let input = pipe("I \x1b[2Jpay\n")?;
     let output = chat(&cluster, "").arg("--name=x: hi\n1 bob").stdin(input).run_async().await?;
     assert_eq!((output.status, &*output.err), (0, ""));
@@ -363,7 +366,7 @@ async fn one_line() -> Result<(), Failed> {
 /// Fails if every cause is reported as "no quorum", or if the client waits long for a cluster that
 /// will never match.
 async fn refused() -> Result<(), Failed> {
-    let cluster = TestCluster::running(3, &[]).await?;
+    let cluster = TestCluster::chat_alone(3, &[]).await?;
     let file = cluster.cluster_file().display().to_string();
     let text = std::fs::read_to_string(&file)?;
     let name = format!("cluster = \"{}\"", cluster.cluster().name);

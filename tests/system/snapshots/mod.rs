@@ -33,8 +33,8 @@ fn behind_link(
 ) -> Result<(Throttle, Ports), Failed> {
     let listed: SocketAddr = cluster.address(node).parse()?;
     let ports = Ports::reserve(1)?;
-    let link = Throttle::start(listed.port(), ports.port(0), bytes_per_second, delay)?;
-    let direct = SocketAddr::new(link.address().ip(), ports.port(0));
+    let direct = SocketAddr::new(listed.ip(), ports.port(0));
+    let link = Throttle::between(listed, direct, bytes_per_second, delay)?;
     cluster.set_flags_of(node, &[&format!("--listen={direct}")]);
     Ok((link, ports))
 }

@@ -98,7 +98,7 @@ async fn full() -> Result<(), Failed> {
 /// still accept all writes. Fails if the node does not check that its files are still in place.
 async fn deleted() -> Result<(), Failed> {
     for is_busy in [true, false] {
-        let (cluster, mut messages) = (TestCluster::by_addresses(1)?, Messages::default());
+        let (cluster, mut messages) = (TestCluster::formatted(1)?, Messages::default());
         let (mut node, store) = (start(&mut cluster.node(NODE, ""))?, cluster.store(NODE));
         messages.send(&cluster, 10).await?;
         if is_busy {
@@ -140,7 +140,7 @@ async fn failed_high_water() -> Result<(), Failed> {
 /// the third area fails: only the checkpointer thread writes that often. Fails if the log notices
 /// the checkpointer's error only when it needs the next area.
 async fn failed_mover() -> Result<(), Failed> {
-    let (cluster, mut messages) = (TestCluster::by_addresses(1)?, Messages::default());
+    let (cluster, mut messages) = (TestCluster::formatted(1)?, Messages::default());
     let mut strace = command("strace", "-D -f -qq -o /dev/null -e trace=pwrite64");
     strace.args(["-e", "inject=pwrite64:error=EIO:when=400"]);
     let mut node = start(
@@ -184,6 +184,7 @@ async fn lives(
     only: Option<&str>,
     check: impl Fn(&str, Range<u64>) -> Result<(), String>,
 ) -> Result<u64, Failed> {
+    // The checks read the answers in the traced system calls, which TLS would encrypt.
     let (cluster, mut messages) = (TestCluster::by_addresses(1)?, Messages::default());
     let mut answered = 0;
     for point in points {

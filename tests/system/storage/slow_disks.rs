@@ -7,7 +7,6 @@ use indelible::client::Client;
 use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use indelible::services::chat::Message;
-use indelible::tools::local::{LocalCluster, Place, ports::Ports};
 use libtest_mimic::{Failed, Trial};
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -36,25 +35,19 @@ struct Faulty {
     cluster: TestCluster,
     client: Client,
     faults: TempDir,
-    _ports: Ports,
 }
 
 impl Faulty {
     /// Starts the nodes, and makes node 0 the leader.
     async fn start(election: Duration) -> Result<Faulty, Failed> {
-        let (ports, faults) = (Ports::reserve(3)?, data()?);
+        let faults = data()?;
         let enter = preloading(&faults)?;
-        let place = |node: u16| Place {
-            enter: enter(node).into(),
-            ..Place::loopback(ports.port(node.into()))
-        };
-        let places = (0..3).map(place).collect();
-        let mut cluster: TestCluster =
-            LocalCluster::format_at(options(3), places, |cluster| Cluster { election, ..cluster })?
-                .into();
+        let mut cluster =
+            TestCluster::wrapped(options(3), enter, |cluster| Cluster { election, ..cluster })?;
+        cluster.expect_faults();
         cluster.up_led_by_first().await?;
         let client = Client::connect(cluster.cluster());
-        let faulty = Faulty { cluster, client, faults, _ports: ports };
+        let faulty = Faulty { cluster, client, faults };
         faulty.write(TIMEOUT).await?;
         Ok(faulty)
     }

@@ -26,7 +26,8 @@ impl Authority {
         folder: &str,
         valid: Range<SystemTime>,
     ) -> Result<(), Failed> {
-        let mut params = CertificateParams::new([format!("node-0.{}", cluster.cluster().name)])?;
+        let mut params =
+            CertificateParams::new([format!("node-0.{}", cluster.cluster().short_name())])?;
         (params.not_before, params.not_after) = (valid.start.into(), valid.end.into());
         let (key, folder) = (KeyPair::generate()?, cluster.path(folder));
         fs::create_dir_all(&folder)?;

@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 use indelible::apps::demo::proof;
 use indelible::paxos::NodeId;
 use indelible::tools::load::storm::{Acknowledgement, Storm};
-use indelible::tools::local::LocalCluster;
 use libtest_mimic::Failed;
 
-use super::{PROGRAM, Run, indelible};
+use super::{PROGRAM, Run, TestCluster, indelible};
 
 /// Waits for this number of further acknowledgements, and returns the time this took.
 pub(crate) async fn more(storm: &Storm, count: usize, limit: Duration) -> Result<Duration, Failed> {
@@ -30,7 +29,7 @@ pub(crate) async fn more(storm: &Storm, count: usize, limit: Duration) -> Result
 /// acknowledged messages.
 pub(crate) async fn prove(
     storm: Storm,
-    cluster: &mut LocalCluster,
+    cluster: &mut TestCluster,
     timeout: Duration,
 ) -> Result<usize, Failed> {
     let acknowledged = settle(storm, cluster, timeout).await?;
@@ -42,7 +41,7 @@ pub(crate) async fn prove(
 /// Stops the load, and waits until the cluster is idle.
 pub(crate) async fn settle(
     storm: Storm,
-    cluster: &mut LocalCluster,
+    cluster: &mut TestCluster,
     timeout: Duration,
 ) -> Result<Vec<Acknowledgement>, Failed> {
     let acknowledged = storm.end(timeout).await;
@@ -67,9 +66,10 @@ pub(crate) fn verify(cluster_file: &Path) -> Result<(), Failed> {
 
 /// Kills all nodes, and audits their disks, which must hold all acknowledged messages.
 pub(crate) fn disks(
-    cluster: &mut LocalCluster,
+    cluster: &mut TestCluster,
     acknowledged: &[Acknowledgement],
 ) -> Result<(), Failed> {
+    cluster.check_health();
     let all = cluster.alive();
     cluster.kill_all(&all);
     proof::prove(Path::new(PROGRAM), cluster, acknowledged)?;
@@ -77,8 +77,9 @@ pub(crate) fn disks(
 }
 
 /// Kills all nodes, and audits their disks.
-pub(crate) fn kill_and_audit(cluster: &mut LocalCluster) -> Result<(), Failed> {
+pub(crate) fn kill_and_audit(cluster: &mut TestCluster) -> Result<(), Failed> {
     let nodes: Vec<NodeId> = cluster.cluster().nodes.iter().map(|member| member.id).collect();
+    cluster.check_health();
     cluster.kill_all(&nodes);
     let stores = nodes.iter().map(|node| cluster.store(*node));
     indelible("audit -f").arg(cluster.cluster_file()).args(stores).run()?.success().map(drop)

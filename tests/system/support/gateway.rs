@@ -1,7 +1,8 @@
 //! `indelible web` as a child process, for tests with pages.
 
+use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use libtest_mimic::Failed;
@@ -29,9 +30,10 @@ impl Gateway {
         others: &[u16],
     ) -> Result<Gateway, Failed> {
         let mut command = indelible("web");
+        let folder = files.first().and_then(|file| file.parent()).ok_or("a cluster file")?;
         command.args(files);
         command.args(others.iter().map(|other| format!("--others=127.0.0.1:{other}")));
-        Gateway::listen(command, port)
+        Gateway::listen(command, port, folder)
     }
 
     /// Like [`Gateway::start`], for one cluster and with these flags.
@@ -40,14 +42,19 @@ impl Gateway {
         port: u16,
         flags: &str,
     ) -> Result<Gateway, Failed> {
-        Gateway::listen(cluster.command(&format!("web {flags}")), port)
+        Gateway::listen(cluster.command(&format!("web {flags}")), port, cluster.folder())
     }
 
-    fn listen(mut command: Command, port: u16) -> Result<Gateway, Failed> {
+    /// The log goes into the folder of a cluster, whose final checks read it.
+    fn listen(mut command: Command, port: u16, folder: &Path) -> Result<Gateway, Failed> {
+        let log = folder.join(format!("gateway-{port}.log"));
+        command.stderr(File::options().create(true).append(true).open(&log)?);
         command.arg(format!("--listen=127.0.0.1:{port}")).stdout(Stdio::piped());
         let mut gateway = Gateway(command.start()?);
         let out = gateway.0.stdout.take().ok_or("a pipe")?;
-        let line = BufReader::new(out).lines().next().ok_or("the gateway ended")??;
+        let line = BufReader::new(out).lines().next();
+        let line =
+            line.ok_or_else(|| format!("the gateway ended: {:?}", fs::read_to_string(log)))??;
         assert_eq!(line, format!("The room is open at http://127.0.0.1:{port}/"));
         Ok(gateway)
     }

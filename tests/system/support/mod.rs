@@ -3,10 +3,11 @@
 //! - [`test`] and [`test_if`] make a test of an async function.
 //! - [`until`] waits for a condition.
 //! - [`indelible`] makes a command, and [`Run`] runs it.
-//! - [`TestCluster`] is a cluster of processes in a temporary folder.
+//! - [`TestCluster`] is a cluster of processes in a temporary folder, with mutual TLS and all services.
 
 pub(crate) mod authority;
 pub(crate) mod browser;
+pub(crate) mod certificates;
 pub(crate) mod checkers;
 mod cluster;
 pub(crate) mod durations;
@@ -38,7 +39,7 @@ use indelible::tools::local::Pause;
 use libtest_mimic::{Failed, Trial};
 use tokio::task::LocalSet;
 
-pub(crate) use self::cluster::{TestCluster, options};
+pub(crate) use self::cluster::{TestCluster, health, only, options};
 use self::need::Need;
 pub(crate) use self::program::{Child, Output, PROGRAM, Run, command, exit, indelible};
 

@@ -42,6 +42,11 @@ impl Process {
         stat(self.pid).is_some_and(|stat| stat.started == self.started && runs(stat))
     }
 
+    /// Returns whether a signal has stopped the process.
+    pub(crate) fn is_stopped(self) -> bool {
+        stat(self.pid).is_some_and(|stat| stat.started == self.started && stat.state == "T")
+    }
+
     pub(crate) fn descendants(self) -> Vec<Process> {
         let mut found = vec![self];
         let all = all();

@@ -8,7 +8,7 @@ use std::process::{self, Command, ExitStatus, Stdio};
 use libtest_mimic::Failed;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{TIMEOUT, until};
+use super::{TIMEOUT, certificates, until};
 
 /// The program under test. `make test` selects the release build. `cargo test` uses the debug
 /// build, which checks for overflows and takes twice the time.
@@ -35,8 +35,9 @@ pub(crate) fn indelible(line: &str) -> Command {
     command(PROGRAM, line)
 }
 
-/// Returns a command without input and without `INDELIBLE_` variables. `line` is split at white
-/// space, so add absolute paths with [`Command::arg`].
+/// Returns a command without input and without the user's `INDELIBLE_` variables. Once the test has
+/// a cluster with TLS, the command gets the admin's certificate. `line` is split at white space, so
+/// add absolute paths with [`Command::arg`].
 pub(crate) fn command(program: impl AsRef<OsStr>, line: &str) -> Command {
     let mut command = Command::new(program);
     command.args(line.split_whitespace()).stdin(Stdio::null());
@@ -45,6 +46,7 @@ pub(crate) fn command(program: impl AsRef<OsStr>, line: &str) -> Command {
             command.env_remove(name);
         }
     }
+    command.envs(certificates::of_admin().map(|folder| (certificates::VARIABLE, folder)));
     command
 }
 

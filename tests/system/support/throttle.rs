@@ -1,11 +1,11 @@
-//! A TCP proxy on loopback that limits the bandwidth, adds a delay, and counts the bytes.
+//! A TCP proxy that limits the bandwidth, adds a delay, and counts the bytes.
 //!
 //! All connections through one proxy share its bandwidth, in each direction separately. The proxy
 //! reads no faster than it forwards, so a sender that is too fast fills its own socket. It uses the
 //! standard library only, because benchmarks include this file too.
 
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
@@ -33,15 +33,26 @@ struct Link {
 }
 
 impl Throttle {
-    /// Forwards connections from the port `listen` (0 for any) to the port `target`. Each direction
-    /// has this bandwidth and this delay, so a round trip takes twice the delay.
+    /// Like [`Throttle::between`], for two ports on the loopback address.
     pub(crate) fn start(
         listen: u16,
         target: u16,
         bytes_per_second: u64,
         delay: Duration,
     ) -> io::Result<Throttle> {
-        let listener = TcpListener::bind(("127.0.0.1", listen))?;
+        let [listen, target] = [listen, target].map(|port| (Ipv4Addr::LOCALHOST, port).into());
+        Throttle::between(listen, target, bytes_per_second, delay)
+    }
+
+    /// Forwards connections from `listen` (port 0 for any) to `target`. Each direction has this
+    /// bandwidth and this delay, so a round trip takes twice the delay.
+    pub(crate) fn between(
+        listen: SocketAddr,
+        target: SocketAddr,
+        bytes_per_second: u64,
+        delay: Duration,
+    ) -> io::Result<Throttle> {
+        let listener = TcpListener::bind(listen)?;
         let link = Arc::new(Link {
             bytes_per_second,
             delay,
@@ -83,8 +94,8 @@ impl Link {
         self.is_closed.load(Ordering::Relaxed)
     }
 
-    fn connect(self: &Arc<Link>, caller: TcpStream, target: u16) -> io::Result<()> {
-        let target = TcpStream::connect(("127.0.0.1", target))?;
+    fn connect(self: &Arc<Link>, caller: TcpStream, target: SocketAddr) -> io::Result<()> {
+        let target = TcpStream::connect(target)?;
         let ends = [(caller.try_clone()?, target.try_clone()?), (target, caller)];
         for (direction, (from, to)) in ends.into_iter().enumerate() {
             to.set_nodelay(true)?;

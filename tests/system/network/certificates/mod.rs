@@ -9,6 +9,7 @@ mod files;
 
 use std::fs;
 
+use indelible::cluster::Cluster;
 use indelible::net::tls::{self, Mode, Tls};
 use indelible::paxos::NodeId;
 use indelible::tools::load::storm::Storm;
@@ -16,7 +17,7 @@ use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::exit::{CONFIG, FORBIDDEN};
-use crate::support::{Output, Run, TIMEOUT, TestCluster, final_checks, test, until};
+use crate::support::{Output, Run, TIMEOUT, TestCluster, final_checks, options, test, until};
 
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
@@ -121,7 +122,7 @@ async fn stolen_key() -> Result<(), Failed> {
     until("the thief reads along", async || Ok(has_read(&cluster, "public"))).await?;
 
     let denial = "tls_name = \"second-2\"\n[tls]\ndenied = [\"OLD\"]";
-    let denial = denial.replace("OLD", &format!("node-2.{}", cluster.cluster().name));
+    let denial = denial.replace("OLD", &format!("node-2.{}", cluster.cluster().short_name()));
     fs::write(&file, text.replace("[tls]", &denial))?;
     renew(&cluster, &ops, &NODES[..2], 1).await?;
     encrypted_links(&cluster, 2).await?;
@@ -137,9 +138,9 @@ async fn stolen_key() -> Result<(), Failed> {
     send(&cluster, "again\n", "60s")?.prints(0, "secret").map(drop)
 }
 
-/// Creates a cluster and its certificates, and installs one for the clients of this process.
+/// Creates a cluster without TLS and its certificates, and installs one for the clients of this process.
 fn format() -> Result<(TestCluster, Tls), Failed> {
-    let cluster = TestCluster::formatted(3)?;
+    let cluster = TestCluster::plaintext(options(3), Cluster::with_all_services)?;
     let (file, certs) = (cluster.cluster_file(), cluster.path("certs"));
     let text = fs::read_to_string(&file)?;
     // The clients of the storm have several names.

@@ -144,6 +144,7 @@ impl Case {
     async fn play(self, data: PathBuf) -> Result<(), Failed> {
         let hosts = Hosts::make(super::NODES)?;
         let mut cluster = format_cluster(&hosts, &data)?;
+        cluster.expect_faults();
         cluster.set_election(ELECTION_TIMEOUT)?;
         cluster.up_led_by_first().await?;
         let storm = load(&cluster, CLIENTS);

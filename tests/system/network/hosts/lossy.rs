@@ -41,6 +41,7 @@ pub(super) fn play(wanted: &str, data: &Path) -> Option<Scenario> {
 async fn lose(percent: u16, messages: usize, data: PathBuf) -> Result<(), Failed> {
     let hosts = Hosts::make(super::NODES)?;
     let mut cluster = format_cluster(&hosts, &data)?;
+    cluster.expect_faults();
     cluster.set_election(ELECTION_TIMEOUT)?;
     cluster.up().await?;
     hosts.lose(f64::from(percent) / 100.0)?;

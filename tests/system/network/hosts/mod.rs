@@ -141,7 +141,7 @@ fn act(words: &[String]) -> Result<(), Failed> {
 /// Creates a node on each host, and starts none of them.
 fn format_cluster(hosts: &Hosts, data: &Path) -> Result<TestCluster, Failed> {
     let options = Options { data: data.to_owned(), ..options(NODES) };
-    Ok(LocalCluster::format_at(options, hosts.places(), |cluster| cluster)?.into())
+    TestCluster::at(options, hosts.places(), |cluster| cluster)
 }
 
 /// Starts clients that keep sending. At the quick level they send few messages, because these

@@ -40,6 +40,7 @@ pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
 async fn fail(data: &Path) -> Result<(), Failed> {
     let hosts = Hosts::make(super::NODES)?;
     let mut cluster = format_cluster(&hosts, data)?;
+    cluster.expect_faults();
     cluster.set_election(ELECTION_TIMEOUT)?;
     cluster.up().await?;
     let storm = load(&cluster, CLIENTS);

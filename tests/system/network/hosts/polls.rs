@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use indelible::paxos::NodeId;
-use indelible::tools::local::{LocalCluster, Options, Place};
+use indelible::tools::local::{Options, Place};
 use libtest_mimic::Failed;
 use tokio::time::sleep;
 
@@ -95,8 +95,8 @@ impl PollCluster {
         let places = hosts.places();
         let members = places[..usize::from(MEMBERS)].to_vec();
         let options = Options { data: data.to_owned(), ..options(MEMBERS) };
-        let mut cluster =
-            TestCluster::from(LocalCluster::format_at(options, members, voters::shape)?);
+        let mut cluster = TestCluster::at(options, members, voters::shape)?;
+        cluster.expect_faults();
         cluster.set_election(ELECTION_TIMEOUT)?;
         cluster.up_led_by_first().await?;
         let roles = wait_for_primary_and_backup(&poll_client(&cluster)).await?;

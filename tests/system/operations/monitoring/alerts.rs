@@ -5,14 +5,14 @@
 //! name its cluster.
 
 use std::fs;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, SystemTime};
 
 use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use indelible::tools::load::storm::Storm;
+use indelible::tools::local::Options;
 use indelible::tools::local::ports::Ports;
-use indelible::tools::local::{LocalCluster, Options, Place};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -52,7 +52,7 @@ pub(super) fn tests() -> Vec<Trial> {
 /// The two clusters. The nodes of `cluster` have `faults.c` preloaded, and few file descriptors.
 struct AlertClusters {
     cluster: TestCluster,
-    /// The ports of the nodes, followed by their monitoring ports.
+    /// The monitoring ports of the nodes.
     ports: Ports,
     faults: TempDir,
     healthy: (TestCluster, Ports),
@@ -61,17 +61,19 @@ struct AlertClusters {
 impl AlertClusters {
     /// Starts the healthy cluster only. `enter` comes before the command of each faulty node.
     async fn new(nodes: u16, enter: &[&str]) -> Result<AlertClusters, Failed> {
-        let (ports, faults) = (Ports::reserve(2 * usize::from(nodes))?, data()?);
+        let (ports, faults) = (Ports::reserve(nodes.into())?, data()?);
         let preload = preloading(&faults)?;
-        let place = |node: u16| {
+        let enter = |node: u16| {
             let words = enter.iter().chain(&["prlimit", "--nofile=200"]).map(ToString::to_string);
-            let enter = words.chain(preload(node)).collect();
-            Place { enter, ..Place::loopback(ports.port(node.into())) }
+            words.chain(preload(node)).collect()
         };
         let options = Options { allow_faults: true, ..options(nodes) };
-        let named = |cluster| Cluster { name: "faulty".to_owned(), ..cluster };
-        let cluster =
-            LocalCluster::format_at(options, (0..nodes).map(place).collect(), named)?.into();
+        let named = |cluster: Cluster| Cluster {
+            name: cluster.name.replace(cluster.short_name(), "faulty"),
+            ..cluster
+        };
+        let cluster = TestCluster::wrapped(options, enter, named)?;
+        cluster.expect_faults();
         let port = Ports::reserve(1)?;
         let mut scene =
             AlertClusters { cluster, ports, faults, healthy: (start(1, &port).await?, port) };
@@ -85,7 +87,7 @@ impl AlertClusters {
     }
 
     fn http(&self, node: NodeId) -> u16 {
-        self.ports.port(self.cluster.cluster().nodes.len() + usize::from(node.0))
+        self.ports.port(node.0.into())
     }
 
     /// Starts the nodes, and scrapes them once they are ready.
@@ -312,7 +314,8 @@ async fn certificate() -> Result<(), Failed> {
 /// after an election.
 async fn nobody_leads() -> Result<(), Failed> {
     let mut scene = AlertClusters::new(2, &[]).await?;
-    let fault = format!("connect-{}", scene.ports.port(0));
+    let first: SocketAddr = scene.cluster.address(NodeId(0)).parse()?;
+    let fault = format!("connect-{}", first.port());
     scene.inject(NodeId(1), &fault)?;
     let cluster = &mut scene.cluster;
     cluster.restart(&[NodeId(0), NodeId(1)]).await?;

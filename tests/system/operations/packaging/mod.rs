@@ -14,7 +14,7 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::support::authority::Authority;
 use crate::support::need::{self, Need};
-use crate::support::{PROGRAM, Run, TestCluster, command, data, entries, indelible, test};
+use crate::support::{PROGRAM, Run, TestCluster, command, data, entries, indelible, options, test};
 
 const UNIT: &str = include_str!("../../../../packaging/indelible@.service");
 const GATEWAY_UNIT: &str = include_str!("../../../../packaging/indelible-web.service");
@@ -171,7 +171,7 @@ async fn restarts() -> Result<(), Failed> {
     );
     let prevented = UNIT.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus="));
     let prevented: Vec<&str> = prevented.ok_or("no list of statuses")?.split(' ').collect();
-    let mut cluster = TestCluster::formatted(2)?;
+    let mut cluster = TestCluster::plaintext(options(2), |it| it)?;
     cluster.restart(&[NodeId(1)]).await?;
     fs::create_dir(cluster.path("mount-point"))?;
     let (day, now) = (Duration::from_hours(24), SystemTime::now());

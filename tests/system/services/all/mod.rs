@@ -25,7 +25,9 @@ use tokio::time::timeout;
 use self::room::Room;
 use crate::support::need::Need;
 use crate::support::voters::{self, Voter, poll_client};
-use crate::support::{Run, TIMEOUT, TestCluster, exit, options, released, test, test_if, until};
+use crate::support::{
+    Run, TIMEOUT, TestCluster, exit, isolation, options, released, test, test_if, until,
+};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let xz = &[Need::Program("xz")];
@@ -150,7 +152,7 @@ async fn three_services() -> Result<(), Failed> {
         Ok(probe.status().await.is_ok_and(|status| status.votes))
     };
     until("the new store votes", async || votes(leader).await).await?;
-    let join = format!("join 3 --ballast=0 --address=127.0.0.1:{}", ports.port(0));
+    let join = format!("join 3 --ballast=0 --address={}", isolation::address(ports.port(0)));
     let joined = cluster.spawn(NodeId(3), &mut cluster.on_store(NodeId(3), &join))?;
     let polls = poll_client(&cluster);
     until("both are backups", async || Ok(polls.office().await?.backups.len() == 3)).await?;
@@ -315,7 +317,7 @@ async fn library() -> Result<(), Failed> {
 /// Fails if the names of members have the suffix of the identity, if the supervisor lacks a right,
 /// or if a client that is no admin gets the raw archive.
 async fn certificates() -> Result<(), Failed> {
-    let cluster = formatted(1)?;
+    let cluster = TestCluster::plaintext(options(1), Cluster::with_all_services)?;
     let listed = fs::read_to_string(cluster.cluster_file())?;
     fs::write(cluster.cluster_file(), format!("{listed}\n[tls]\nadmins = [\"ops\"]\n"))?;
     output(&cluster, "certs make --out certs")?;

@@ -66,7 +66,7 @@ async fn blanks() -> Result<(), Failed> {
     kill_and_audit(&mut cluster)
 }
 
-/// Starts a cluster that runs the lock service.
+/// Starts a cluster whose clients in this process use the lock service.
 pub(crate) async fn running(nodes: u16, flags: &[&str]) -> Result<TestCluster, Failed> {
     let mut cluster =
         TestCluster::new(options(nodes), |cluster| cluster.with_service(Service::Lock))?;

@@ -16,7 +16,7 @@ use crate::support::exit::{CONFIG, MISSING, USAGE};
 use crate::support::history::PACE;
 use crate::support::need::Need;
 use crate::support::{
-    Run, TIMEOUT, TestCluster, entries, final_checks, options, test, test_if, until,
+    Run, TIMEOUT, TestCluster, entries, final_checks, only, options, test, test_if, until,
 };
 
 pub(super) fn tests() -> Vec<Trial> {
@@ -174,7 +174,7 @@ async fn refusals() -> Result<(), Failed> {
     until("node 2 is known", async || Ok(beyond().await?.err.contains("the log ends at"))).await?;
     cluster.command("retention --max-bytes=10").run()?.fails(USAGE, "Add a unit")?;
 
-    let mut polls = TestCluster::new(options(1), |it| it.with_service(Service::Poll))?;
+    let mut polls = TestCluster::new(options(1), only(Service::Poll))?;
     polls.up().await?;
     polls.command("retention --max-age=1d").run()?.fails(CONFIG, "owes its clients").map(drop)
 }

@@ -15,7 +15,9 @@ use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
 
 use crate::support::need::Need;
-use crate::support::{Run, TestCluster, command, data, exit, indelible, options, test, test_if};
+use crate::support::{
+    Run, TestCluster, command, data, exit, indelible, only, options, test, test_if,
+};
 
 mod benchmarks;
 mod export;
@@ -258,7 +260,7 @@ async fn limits() -> Result<(), Failed> {
 /// if a page goes on with its old lines or session at a new gateway, or if a page of the same log
 /// must start afresh.
 async fn another_log() -> Result<(), Failed> {
-    let mut old = running(|cluster| cluster).await?;
+    let mut old = running(only(Service::Chat)).await?;
     let web = Web::of(&[&old], "")?;
     let session = random_id();
     let mut ann = web.tab(json!({ "session": session })).await?;
@@ -292,8 +294,8 @@ async fn another_log() -> Result<(), Failed> {
 /// out of polls after a second tab has closed, or if a question after an outage does not open
 /// exactly one poll.
 async fn poll_cluster() -> Result<(), Failed> {
-    let chat = running(|cluster| cluster).await?;
-    let mut polls = running(|cluster| cluster.with_service(Service::Poll)).await?;
+    let chat = running(only(Service::Chat)).await?;
+    let mut polls = running(only(Service::Poll)).await?;
     let web = Web::of(&[&chat, &polls], "")?;
     let mut ann = web.tab(json!({ "name": "ann" })).await?;
     let mut sam = web.tab(json!({ "name": "sam", "secret": "one" })).await?;

@@ -192,7 +192,7 @@ async fn moderators() -> Result<(), Failed> {
 /// Fails if the refusal of an API gateway speaks only of the page, or if a failed reload of the
 /// certificate ends the gateway or stays out of its metrics.
 async fn certificate() -> Result<(), Failed> {
-    let mut cluster = TestCluster::new(options(1), Cluster::with_all_services)?;
+    let mut cluster = TestCluster::plaintext(options(1), Cluster::with_all_services)?;
     let file = fs::read_to_string(cluster.cluster_file())?;
     fs::write(cluster.cluster_file(), format!("{file}\n[tls]\nadmins = [\"ops\"]\n"))?;
     cluster.command("certs make --out certs").run()?.success()?;

@@ -16,7 +16,7 @@ use crate::support::gateway::Gateway;
 use crate::support::need::Need;
 use crate::support::simulated_page::SimulatedPage;
 use crate::support::{
-    Run, TIMEOUT, TestCluster, checkers, data, indelible, options, scale, test, test_if,
+    Run, TIMEOUT, TestCluster, checkers, data, indelible, only, options, scale, test, test_if,
 };
 
 mod daily;
@@ -73,9 +73,9 @@ pub(crate) fn tests() -> Vec<Trial> {
     ]
 }
 
-/// Starts a cluster of this service.
+/// Starts a cluster of this service alone.
 async fn running(service: Service, nodes: u16) -> Result<TestCluster, Failed> {
-    let shape = |it: Cluster| Cluster { election: ELECTION_DEFAULT, ..it.with_service(service) };
+    let shape = |it: Cluster| Cluster { election: ELECTION_DEFAULT, ..only(service)(it) };
     let mut cluster = TestCluster::new(options(nodes), shape)?;
     cluster.up().await?;
     Ok(cluster)
@@ -102,7 +102,7 @@ const PAGES: u64 = 5;
 /// Fails if a gateway numbers the lines itself, or if a session begins anew at another gateway.
 async fn storm() -> Result<(), Failed> {
     let mut rng = Rng::with_seed(scale::seed());
-    let mut cluster = running(Service::Chat, 3).await?;
+    let mut cluster = TestCluster::running(3, &[]).await?;
     let ports = Ports::reserve(2)?;
     let ports = [ports.port(0), ports.port(1)];
     let lines = scale::page_lines();
@@ -193,7 +193,7 @@ fn shows(text: &str) -> String {
 /// again while its line has no answer. Both pages then show the log, each line once. Fails if a
 /// page does not find the other gateway, forgets a line at its end, or draws a line twice.
 async fn tabs() -> Result<(), Failed> {
-    let mut cluster = running(Service::Chat, 3).await?;
+    let mut cluster = running_all(3).await?;
     let ports = Ports::reserve(2)?;
     let (one, two) = (ports.port(0), ports.port(1));
     let first = Gateway::start(&[&cluster], one, &[two])?;

@@ -1,17 +1,27 @@
 //! The cluster of a test: a [`LocalCluster`] with commands, waits, and nodes that the test starts
 //! itself.
+//!
+//! A cluster has the shape that the manual recommends: mutual TLS, the service `all`, and addresses
+//! outside 127.x where the test has [its own network](super::isolation). A test about another shape
+//! says so with [`only`], [`TestCluster::plaintext`] or [`TestCluster::by_addresses`].
 
+pub(crate) mod health;
+
+use std::cell::Cell;
 use std::fs::File;
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
-use indelible::cluster::Cluster;
+use indelible::cluster::{Cluster, Service};
 use indelible::paxos::NodeId;
-use indelible::tools::local::{LocalCluster, Options};
+use indelible::tools::local::ports::Ports;
+use indelible::tools::local::{LocalCluster, Options, Place};
 use libtest_mimic::Failed;
 
-use super::{Child, Output, PROGRAM, Run, TIMEOUT, exit, indelible, until};
+use super::certificates::{self, Certificates};
+use super::{Child, Output, PROGRAM, Run, TIMEOUT, exit, indelible, isolation, until};
 
 /// The number of log lines that a failure quotes.
 const LOG_TAIL_LINES: usize = 20;
@@ -28,16 +38,30 @@ pub(crate) fn options(nodes: u16) -> Options {
     }
 }
 
+/// Returns the shape of a cluster that runs this service alone.
+pub(crate) fn only(service: Service) -> impl Fn(Cluster) -> Cluster {
+    move |cluster| Cluster { name: cluster.short_name().to_owned(), service, ..cluster }
+}
+
 /// A cluster of processes in a temporary folder, with all methods of [`LocalCluster`]. Dropping
-/// this value kills the nodes and removes the folder.
+/// this value runs the final checks, kills the nodes and removes the folder.
 pub(crate) struct TestCluster {
     local: LocalCluster,
     /// The flag that names the cluster in commands.
     pub(crate) flag: String,
+    /// `None` in a cluster without TLS.
+    certificates: Option<Certificates>,
+    /// `None` if the test has chosen the addresses.
+    ports: Option<Ports>,
+    /// The addresses to which nodes have moved.
+    moved_to: Vec<String>,
+    /// Whether the test has started a node with [`TestCluster::spawn`].
+    has_spawned: Cell<bool>,
+    expected: health::Expected,
 }
 
 impl TestCluster {
-    /// Starts a chat cluster whose nodes have these flags, and waits until it is ready.
+    /// Starts a cluster whose nodes have these flags, and waits until it is ready.
     pub(crate) async fn running(nodes: u16, flags: &[&str]) -> Result<TestCluster, Failed> {
         let mut cluster = TestCluster::formatted(nodes)?;
         cluster.set_flags(flags);
@@ -45,17 +69,18 @@ impl TestCluster {
         Ok(cluster)
     }
 
-    /// Creates a chat cluster, and starts none of its nodes.
+    /// Creates a cluster, and starts none of its nodes.
     pub(crate) fn formatted(nodes: u16) -> Result<TestCluster, Failed> {
         TestCluster::new(options(nodes), |cluster| cluster)
     }
 
-    /// Like [`TestCluster::formatted`], but commands name the cluster by its addresses alone.
-    pub(crate) fn by_addresses(nodes: u16) -> Result<TestCluster, Failed> {
-        let default_name = |cluster| Cluster { name: "room".to_owned(), ..cluster };
-        let local = LocalCluster::format_as(options(nodes), default_name)?;
-        let addresses: Vec<&str> = local.cluster().nodes.iter().map(|it| &*it.address).collect();
-        Ok(TestCluster { flag: format!("--replicas={}", addresses.join(",")), local })
+    /// Like [`TestCluster::running`], for a test that names slots. With `all`, the supervisor of
+    /// polls writes to the log, too.
+    pub(crate) async fn chat_alone(nodes: u16, flags: &[&str]) -> Result<TestCluster, Failed> {
+        let mut cluster = TestCluster::new(options(nodes), only(Service::Chat))?;
+        cluster.set_flags(flags);
+        cluster.up().await?;
+        Ok(cluster)
     }
 
     /// Like [`TestCluster::formatted`], with any options. `shape` changes the cluster file.
@@ -63,9 +88,115 @@ impl TestCluster {
         options: Options,
         shape: impl FnOnce(Cluster) -> Cluster,
     ) -> Result<TestCluster, Failed> {
-        // Names in certificates have lower case.
-        let named = |it: Cluster| shape(Cluster { name: it.name.to_lowercase(), ..it });
-        Ok(LocalCluster::format_as(options, named)?.into())
+        TestCluster::wrapped(options, |_| Vec::new(), shape)
+    }
+
+    /// Like [`TestCluster::new`]. `enter` returns the words before the command of each node.
+    pub(crate) fn wrapped(
+        options: Options,
+        enter: impl Fn(u16) -> Vec<String>,
+        shape: impl FnOnce(Cluster) -> Cluster,
+    ) -> Result<TestCluster, Failed> {
+        let ports = Ports::reserve(options.nodes.into())?;
+        let place = |node: u16| Place {
+            address: format!("{}:{}", isolation::host(NodeId(node)), ports.port(node.into())),
+            enter: enter(node),
+        };
+        let places = (0..options.nodes).map(place).collect();
+        let mut cluster = TestCluster::at(options, places, shape)?;
+        cluster.ports = Some(ports);
+        Ok(cluster)
+    }
+
+    /// Like [`TestCluster::new`], with the nodes at these places.
+    pub(crate) fn at(
+        options: Options,
+        mut places: Vec<Place>,
+        shape: impl FnOnce(Cluster) -> Cluster,
+    ) -> Result<TestCluster, Failed> {
+        if isolation::has_old_shape() {
+            let local = LocalCluster::format_at(options, places, |it| shape(lower_case(it)))?;
+            return Ok(TestCluster::of(local, None));
+        }
+        let certificates = Certificates::new();
+        for (node, place) in (0..).map(NodeId).zip(&mut places) {
+            // A variable, and no flag, because tests replace the flags of nodes.
+            let folder = certificates.folder_of(node);
+            let variable = format!("{}={}", certificates::VARIABLE, folder.display());
+            place.enter.splice(..0, ["env".to_owned(), variable]);
+        }
+        let all = |cluster| shape(lower_case(cluster).with_all_services());
+        let local = LocalCluster::format_at(options, places, all)?;
+        certificates::name_admin(&local.cluster_file())?;
+        certificates.install(local.cluster(), &local.cluster_file())?;
+        Ok(TestCluster::of(local, Some(certificates)))
+    }
+
+    /// Creates a cluster without TLS on the loopback address. It runs the chat alone, unless `shape`
+    /// selects other services.
+    pub(crate) fn plaintext(
+        options: Options,
+        shape: impl FnOnce(Cluster) -> Cluster,
+    ) -> Result<TestCluster, Failed> {
+        let local = LocalCluster::format_as(options, |cluster| shape(lower_case(cluster)))?;
+        Ok(TestCluster::of(local, None))
+    }
+
+    /// Like [`TestCluster::plaintext`], but commands name the cluster by its addresses alone. Without
+    /// a cluster file, it has the default name and service, and could have no admin.
+    pub(crate) fn by_addresses(nodes: u16) -> Result<TestCluster, Failed> {
+        let default_name = |cluster| Cluster { name: "room".to_owned(), ..cluster };
+        let mut cluster = TestCluster::plaintext(options(nodes), default_name)?;
+        let addresses: Vec<&str> = cluster.cluster().nodes.iter().map(|it| &*it.address).collect();
+        cluster.flag = format!("--replicas={}", addresses.join(","));
+        Ok(cluster)
+    }
+
+    fn of(local: LocalCluster, certificates: Option<Certificates>) -> TestCluster {
+        TestCluster {
+            flag: format!("--cluster-file={}", local.cluster_file().display()),
+            local,
+            certificates,
+            ports: None,
+            moved_to: Vec::new(),
+            has_spawned: Cell::new(false),
+            expected: health::Expected::default(),
+        }
+    }
+
+    /// Like [`LocalCluster::set_election`], but the file keeps its admin.
+    pub(crate) fn set_election(&mut self, election: Duration) -> Result<(), Failed> {
+        self.local.set_election(election)?;
+        self.name_admin()
+    }
+
+    /// Like [`LocalCluster::set_witness`], but the file keeps its admin.
+    pub(crate) fn set_witness(&mut self, node: NodeId) -> Result<(), Failed> {
+        self.local.set_witness(node)?;
+        self.name_admin()
+    }
+
+    /// Like [`LocalCluster::list_places`], but the file keeps its admin.
+    pub(crate) fn list_places(&mut self) -> Result<(), Failed> {
+        self.local.list_places()?;
+        self.name_admin()
+    }
+
+    fn name_admin(&self) -> Result<(), Failed> {
+        match self.certificates {
+            Some(_) => certificates::name_admin(&self.cluster_file()),
+            None => Ok(()),
+        }
+    }
+
+    /// Like [`LocalCluster::relocate`], but the node stays on its host.
+    pub(crate) fn relocate(&mut self, node: NodeId) -> Result<(), Failed> {
+        let Some(ports) = &self.ports else { return Ok(self.local.relocate(node)?) };
+        let mut free = ports.others().map(|port| format!("{}:{port}", isolation::host(node)));
+        let address = free.find(|it| !self.moved_to.contains(it)).ok_or("no port to move to")?;
+        self.moved_to.push(address.clone());
+        self.local.set_address(node, address);
+        Ok(())
     }
 
     /// Starts all nodes that do not run, and waits until the cluster is ready.
@@ -106,6 +237,9 @@ impl TestCluster {
     pub(crate) fn offline(&self, line: &str) -> Command {
         let mut command = indelible(line);
         command.current_dir(self.folder());
+        if self.certificates.is_none() {
+            command.env_remove(certificates::VARIABLE);
+        }
         command
     }
 
@@ -116,11 +250,19 @@ impl TestCluster {
         command
     }
 
-    /// Like [`TestCluster::command`], with `--store` for a node. The node need not be a member.
+    /// Like [`TestCluster::command`], with the store and the certificate of a node. The node need not be a member.
     pub(crate) fn on_store(&self, node: NodeId, line: &str) -> Command {
         let mut command = self.command(line);
-        command.arg("--store").arg(self.store(node));
+        self.as_node(node, &mut command).arg("--store").arg(self.store(node));
         command
+    }
+
+    /// Gives a command the certificate of a node, in place of that of the admin.
+    pub(crate) fn as_node<'c>(&self, node: NodeId, command: &'c mut Command) -> &'c mut Command {
+        match &self.certificates {
+            Some(all) => command.env(certificates::VARIABLE, all.issue(self.cluster(), node)),
+            None => command.env_remove(certificates::VARIABLE),
+        }
     }
 
     /// Returns the command that runs a node, with these flags only.
@@ -131,8 +273,11 @@ impl TestCluster {
     /// Starts a command that runs a node, and appends its standard error to the log of that node.
     /// The caller owns the process: methods such as `kill` and `is_alive` do not see it.
     pub(crate) fn spawn(&self, node: NodeId, command: &mut Command) -> Result<Child, Failed> {
+        self.has_spawned.set(true);
         let log = self.store(node).with_extension("log");
-        command.stderr(File::options().create(true).append(true).open(log)?).start_tied()
+        self.as_node(node, command)
+            .stderr(File::options().create(true).append(true).open(log)?)
+            .start_tied()
     }
 
     /// Runs a command, and retries while its exit status says that the cluster is unavailable.
@@ -154,11 +299,7 @@ impl TestCluster {
     /// Waits until `status` shows one cluster id for all members, and returns it.
     pub(crate) async fn wait_for_id(&self) -> Result<String, Failed> {
         until("all members have the id", async || {
-            let rows = self.command("status --json").run_async().await?.json();
-            let id = &rows[0]["cluster_id"];
-            let is_shared =
-                rows.as_array().is_some_and(|it| it.iter().all(|it| it["cluster_id"] == *id));
-            Ok(if is_shared { id.as_str().map(str::to_owned) } else { None })
+            Ok(shared_id(&self.command("status --json").run_async().await?))
         })
         .await
     }
@@ -223,10 +364,16 @@ impl TestCluster {
     }
 }
 
-impl From<LocalCluster> for TestCluster {
-    fn from(local: LocalCluster) -> TestCluster {
-        TestCluster { flag: format!("--cluster-file={}", local.cluster_file().display()), local }
-    }
+/// Returns the cluster id in the output of `status --json`, if all members have it.
+fn shared_id(status: &Output) -> Option<String> {
+    let rows = status.json();
+    let id = rows[0]["cluster_id"].as_str()?;
+    rows.as_array()?.iter().all(|row| row["cluster_id"] == id).then(|| id.to_owned())
+}
+
+/// Names in certificates have lower case.
+fn lower_case(cluster: Cluster) -> Cluster {
+    Cluster { name: cluster.name.to_lowercase(), ..cluster }
 }
 
 impl Deref for TestCluster {
