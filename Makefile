@@ -19,6 +19,7 @@ RELEASES := tests/released/releases.txt
 
 .PHONY: build run demo test all-tests test-build test-subject seeds cases lint lint-scripts tools \
 	quick check licenses soak sim api-schema bench-api bench-room bench-retention bench-topics \
+	bench-holds bench-failover \
 	sabotage bench bench-growth bench-transfer bench-state bench-waits bench-peers \
 	bench-check rivals man released released-all dist clean help
 
@@ -173,7 +174,7 @@ bench-state:
 bench-waits: COUNTS := full
 bench-waits: build
 	$(TEST) --test system -- --bench --format terse --skip services::all:: --skip web::gateway:: \
-		--skip snapshots::retention::
+		--skip snapshots::retention:: --skip api::many_holds::
 	$(TEST) --test system -- --test-threads 1 network::hosts::cuts::
 
 ## Compares Indelible with its peers (Debian 13: etcd-server, zookeeper, nats-server).
@@ -205,6 +206,15 @@ bench-room: build
 ## Measures appends to topics, and reads of a rare one (INDELIBLE_SECONDS, INDELIBLE_EVENTS).
 bench-topics: build
 	$(TEST) --test system -- --bench --format terse api::topics::
+
+## Keeps 10,000 holds for three minutes (INDELIBLE_HOLDS, INDELIBLE_SECONDS). Run it as root.
+# Root gets a network namespace with addresses outside 127.x, where closed ports stay blocked.
+bench-holds: build
+	$(TEST) --test system -- --bench --format terse api::many_holds::
+
+## Measures the pause after the leader falls silent, with TLS and without.
+bench-failover: build
+	$(TEST) --test system -- --bench --format terse consensus::failover_pause::
 
 RETAINED_MB ?= 50
 ## Writes ten times --max-bytes through three nodes, with kills: RETAINED_MB=200.

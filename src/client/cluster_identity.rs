@@ -63,7 +63,8 @@ impl ClusterIdentity {
         self.dial_with(NEWEST, address, None, timeout).await
     }
 
-    /// Like [`ClusterIdentity::dial`], but for a session, and tries the given protocol version first.
+    /// Like [`ClusterIdentity::dial`], but for a session, and tries the given protocol version
+    /// first.
     pub(super) async fn dial_with(
         &self,
         protocol: u16,

@@ -45,7 +45,8 @@ pub enum Failed {
     /// The other end does not speak TLS: it says so, or has sent other data.
     #[error("{}", Reason::NoTls.format(&[]))]
     Plain,
-    /// The other end does not accept our certificate, or is too crowded. Holds the reason as a sentence.
+    /// The other end does not accept our certificate, or is too crowded. Holds the reason as a
+    /// sentence.
     #[error("{0}")]
     Refused(String),
     /// We do not accept the certificate of the other end. Holds the reason as a sentence.

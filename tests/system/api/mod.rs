@@ -4,11 +4,13 @@ mod chaos;
 mod clients;
 mod comparison;
 mod conditions;
+mod connections;
 mod deadlines;
 mod gaps;
 pub(crate) mod http_client;
 mod limits;
 mod locks;
+mod many_holds;
 mod outages;
 mod page;
 mod partitions;
@@ -122,6 +124,8 @@ pub(crate) fn tests() -> Vec<Trial> {
     tests.extend(released::tests());
     tests.extend(comparison::tests());
     tests.extend(retries::tests());
+    tests.extend(connections::tests());
+    tests.extend(many_holds::tests());
     tests
 }
 

@@ -1,6 +1,7 @@
 //! Tests of safety and progress while nodes are killed, restarted or diverge.
 
 mod divergence;
+mod failover_pause;
 mod handovers;
 mod kills_in_turn;
 mod random_kills;
@@ -13,6 +14,7 @@ use libtest_mimic::Trial;
 pub(crate) fn tests() -> Vec<Trial> {
     let parts = [
         divergence::tests(),
+        failover_pause::tests(),
         handovers::tests(),
         kills_in_turn::tests(),
         random_kills::tests(),
