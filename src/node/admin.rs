@@ -1,12 +1,15 @@
-//! The orders of an admin. They come outside of steps, because each is answered at once. An order
-//! that needs the log is proposed with the next batch of inputs.
+//! The orders of an admin. They come between steps, because each is accepted or refused at once.
+//! The next batch of inputs proposes an accepted order, whatever that batch brings, unless the node
+//! loses its leadership first.
 
+use super::condition::Condition;
 use super::retention_orders::{Plan, Planner};
 use super::{NoSuccessor, Node, Unchanged, handover, membership};
-use crate::paxos::{Change, Input, Members, NodeId, Retain, Wal};
+use crate::paxos::{CannotPropose, Change, Members, NodeId, Retain, Wal};
 use crate::rsm::frozen::FrozenSnapshot;
 use crate::rsm::{Snapshot, StateMachine};
 use crate::wire::client::{NoChange, Refusal};
+use crate::wire::protocol::CHANGING;
 use crate::wire::retention::RetentionReport;
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
@@ -26,7 +29,17 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ///
     /// Fails, without any effect, if the change is not possible now.
     pub fn members_after(&self, change: &Change) -> Result<Members, Unchanged> {
-        membership::members_after(change, &self.replica, &self.peers.versions, self.now)
+        let unaware = self.peers.unaware_of(CHANGING, self.replica.config(), &self.executor);
+        membership::members_after(change, &self.replica, &unaware, self.now)
+    }
+
+    /// Proposes the members that [`members_after`](Node::members_after) has returned.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the change is no longer possible, which a step in between may cause.
+    pub(crate) fn change_members(&mut self, members: Members) -> Result<(), Unchanged> {
+        if self.replica.begin_change(members) { Ok(()) } else { Err(Unchanged::Busy) }
     }
 
     /// Returns a snapshot of everything that this node has applied, for a backup.
@@ -50,12 +63,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(snapshot)
     }
 
-    /// Checks that this node has a state, and that the archive belongs to it.
-    pub(super) fn check_has_state(&self) -> Result<(), Refusal> {
-        if self.transfers.is_receiving() || self.replica.lacks_state() || self.is_witness() {
-            return Err(Refusal::Busy);
-        }
-        Ok(())
+    fn check_has_state(&self) -> Result<(), Refusal> {
+        if self.condition() == Condition::Whole { Ok(()) } else { Err(Refusal::Busy) }
     }
 
     /// Reports the history at the leader, and what an order would leave of it.
@@ -63,22 +72,31 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ///
     /// # Errors
     ///
-    /// If this node does not lead, or if the service, a member or the clocks rule the order out.
+    /// If this node cannot propose, or if the service, a member or the clocks rule the order out.
     pub(crate) fn retain(
         &mut self,
         order: Option<Retain>,
         is_preview: bool,
     ) -> Result<RetentionReport, NoChange> {
+        let node = self.replica.config().node.0;
+        let not_now = |_| NoChange { why: format!("node {node} does not lead now"), passes: true };
+        match self.replica.check_can_propose() {
+            // A leader that hands over has applied all earlier orders, so its report is current.
+            Ok(_) | Err(CannotPropose::HandingOver) => (),
+            Err(why) => return Err(not_now(why)),
+        }
         let planner = Planner {
-            replica: &self.replica,
+            config: self.replica.config(),
             executor: &self.executor,
-            versions: &self.peers.versions,
+            peers: &self.peers,
             time_checks: &self.time_checks,
             time_ms: self.clocks.time_ms(),
         };
         let Plan { command, report } = planner.plan(order)?;
-        if !is_preview {
-            self.pending_inputs.extend(command.map(Input::Own));
+        if let Some(command) = command
+            && !is_preview
+        {
+            self.replica.proposer().map_err(not_now)?.propose(command);
         }
         Ok(report)
     }
@@ -89,8 +107,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ///
     /// Says why this node cannot propose the command now.
     pub(crate) fn set_time_back(&mut self) -> Result<(), String> {
-        let proposal = self.clocks.set_back(&self.replica, &self.executor, &self.peers)?;
-        self.pending_inputs.push(proposal);
+        let node = self.replica.config().node.0;
+        let not_now = |_| format!("node {node} does not lead: try again");
+        let mut proposer = self.replica.proposer().map_err(not_now)?;
+        let config = proposer.replica().config();
+        proposer.propose(self.clocks.set_back(config, &self.executor, &self.peers)?);
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -98,8 +98,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         // the members to upgrade as this node sees them, so it cannot be part of the state.
         let Some(version) = self.executor.missing_version(slot, command) else { return reply };
         let active = self.executor.version();
-        let why =
-            self.versions.explain_refusal(version, active, &self.replica, &self.peers.contact);
+        let why = self.versions.explain_refusal(version, active, &self.replica, &self.peers);
         Call::of("refusal").at(slot).run(|| self.executor.machine().refusal(command, &why)).into()
     }
 }

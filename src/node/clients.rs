@@ -5,14 +5,14 @@
 
 use bytes::Bytes;
 
-use super::limits::knows_shortages;
+use super::condition::Condition;
 use super::node_message::{Action, NodeMessage};
 use super::reads::{self, ForwardedQuery, PendingRead, Response};
 use super::{Node, Output};
 use crate::paxos::{ClientId, Input, NodeId, ReadId, Rejection, Request, RequestNumber, Slot, Wal};
 use crate::rsm::{Outcome, Shortage, StateMachine};
 use crate::wire::client::{self, FirstRequest, Refusal};
-use crate::wire::protocol::{FIRST_REQUESTS, LEAVING};
+use crate::wire::protocol::{FIRST_REQUESTS, LEAVING, SHORTAGES};
 
 /// Requests and sessions.
 impl<W: Wal, M: StateMachine> Node<W, M> {
@@ -83,23 +83,23 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         let applied = last.unwrap_or(RequestNumber(0));
         let config = self.replica.config();
-        let versions = &self.peers.versions;
+        let peers = &self.peers;
         // A retry gets no slot, so it would leave the evictions waiting in the core. A member of an
         // earlier release could not apply them.
         if self.replica.is_next_request(client, number, applied)
-            && knows_shortages(config, &self.executor, versions)
+            && peers.all_know(SHORTAGES, config, &self.executor)
         {
             let due = self.evictions.take_due(&self.replica, &self.executor);
             actions.extend(due.into_iter().map(|client| Action::from(Input::Left(client))));
         }
         let request = self.clocks.with_corrected_time(request);
-        if self.limits.lacks_room_for_session(&request, &self.replica, &self.executor, versions) {
+        if self.limits.lacks_room_for_session(&request, &self.replica, &self.executor, peers) {
             // Only a refusal in the log keeps a late copy of the request from being applied. Like
             // any first request it opens the session, which must not stay in the table.
             let body = Shortage::Sessions.stand_in();
             return actions.push(Action::ProposeAndEnd(Request { body, ..request }));
         }
-        let request = self.limits.limit(request, config, &self.executor, versions);
+        let request = self.limits.limit(request, config, &self.executor, peers);
         actions.push(Input::Propose { request, applied }.into());
     }
 
@@ -163,15 +163,27 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             // A client numbers its keep-alives from 1, so it ignores an `Alive` with this id.
             return Some(self.route_read(PendingRead::Alive(client, 0)));
         }
+        Some(Action::End(client))
+    }
+
+    /// Proposes the end of a session, or tells its client to try again.
+    pub(super) fn propose_end(&mut self, client: ClientId, outputs: &mut Vec<Output>) {
         // A leader tracks leases only once a slot is decided in its ballot. Until then it could not
         // record that the end is proposed, and might renew the session.
-        if self.leasing.confirmed_ballot(&self.replica).is_none() {
-            outputs.push(Output::Rejected(client, RequestNumber(0), Refusal::Busy));
-            return None;
+        let is_confirmed = self.leasing.confirmed_ballot(&self.replica).is_some();
+        match self.replica.proposer() {
+            Ok(mut proposer) if is_confirmed => {
+                // `None` if the end is proposed already: the client is answered when that is
+                // applied. Also `None`, and no answer, for a session without a lease, which this
+                // command cannot end.
+                if let Some(end) = self.leasing.end(client) {
+                    proposer.propose(end);
+                }
+            }
+            Ok(_) | Err(_) => {
+                outputs.push(Output::Rejected(client, RequestNumber(0), Refusal::Busy))
+            }
         }
-        // `None` if the end is proposed already: the client is answered when that is applied. Also
-        // `None`, and no answer, for a session without a lease, which this command cannot end.
-        self.leasing.end(client).map(Action::from)
     }
 
     /// Asks the core to remove a departing client's session along with the next proposed request.
@@ -245,7 +257,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Answers a query, unless it asks for entries that are cut.
     fn query(&self, query: &[u8]) -> Result<Bytes, Refusal> {
         // The state was dropped for a transfer, and its archive is gone.
-        if self.replica.lacks_state() {
+        if self.condition() == Condition::Dropped {
             return Err(Refusal::Busy);
         }
         self.executor.archive().unless_cut(|| self.executor.query(query)).map_err(Refusal::Gone)

@@ -8,10 +8,10 @@
 //! majority time, or is 0 while that time is unknown. A minority of wrong clocks thus neither moves
 //! log time ahead nor stops it, provided that a majority of right ones reports.
 
-use super::Peers;
 use super::membership::list;
+use super::peers::{Peers, Unaware};
 use super::reports::Reports;
-use crate::paxos::{Ballot, Command, Config, Input, NodeId, Replica, Request};
+use crate::paxos::{Ballot, Command, Config, NodeId, Request};
 use crate::rsm::{Executor, StateMachine};
 use crate::wire::clocks::{ClockStatus, WRONG_MS};
 use crate::wire::protocol::REPORTS;
@@ -143,25 +143,21 @@ impl Clocks {
         })
     }
 
-    /// Proposes to set log time back to the majority time, on an admin's order.
+    /// Returns the command that sets log time back to the majority time, on an admin's order.
     ///
     /// # Errors
     ///
-    /// Says why this node cannot propose the command now.
+    /// Says why the members or the clocks rule the command out.
     pub(super) fn set_back<M: StateMachine>(
         &self,
-        replica: &Replica,
+        config: &Config,
         executor: &Executor<M>,
         peers: &Peers,
-    ) -> Result<Input, String> {
-        let config = replica.config();
-        // The core would drop the command silently.
-        if !replica.is_ready() {
-            return Err(format!("node {} does not lead: try again", config.node.0));
-        }
-        let awaited = peers.versions.present_without(config, REPORTS);
-        // After an earlier command of this protocol, only programs that know it can run a member.
-        if !awaited.is_empty() && !executor.is_extended() {
+    ) -> Result<Command, String> {
+        let Unaware { older, unheard } = peers.unaware_of(REPORTS, config, executor);
+        let mut awaited = [older, unheard].concat();
+        awaited.sort_unstable();
+        if !awaited.is_empty() {
             let nodes = if awaited.len() > 1 { "nodes" } else { "node" };
             return Err(format!(
                 "every member must know this command: upgrade, start or remove {nodes} {}",
@@ -173,27 +169,25 @@ impl Clocks {
         if !status.is_some_and(|status| status.is_agreed) {
             return Err("the clocks of no majority agree: set them right first".to_owned());
         }
-        Ok(Input::Own(Command::SetTime(self.time_ms())))
+        Ok(Command::SetTime(self.time_ms()))
     }
 
     /// Sets the log time of a backup back, if the members' clocks agree that it is ahead. The clock
     /// of the machine that made the backup has only raised the question.
     pub(super) fn set_back_after_restore<M: StateMachine>(
         &mut self,
-        replica: &Replica,
+        ballot: Ballot,
+        config: &Config,
         executor: &Executor<M>,
         reports: &Reports,
-    ) -> Option<Input> {
-        // In any other case, log time goes back only on an admin's order. Until the leader is
-        // ready, the core would drop the command, which is proposed only once per ballot.
-        if !executor.retention().may_be_ahead() || !replica.is_ready() {
+    ) -> Option<Command> {
+        // In any other case, log time goes back only on an admin's order.
+        if !executor.retention().may_be_ahead() {
             return None;
         }
-        // A leader that campaigns again is ready too, but would drop the command when it wins.
-        let ballot = replica.tenure()?.ballot;
         // Log time goes back only on the word of a majority of prompt clocks that agree, and only
         // if it is far enough ahead to count as wrong. Otherwise a later call looks again.
-        let status = self.status(replica.config(), reports, executor.time_ms())?;
+        let status = self.status(config, reports, executor.time_ms())?;
         if !status.is_agreed || status.log_ahead_ms <= WRONG_MS {
             return None;
         }
@@ -202,7 +196,7 @@ impl Clocks {
             return None;
         }
         self.set_back_in = Some(ballot);
-        Some(Input::Own(Command::SetTime(self.time_ms())))
+        Some(Command::SetTime(self.time_ms()))
     }
 }
 

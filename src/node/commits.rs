@@ -29,7 +29,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         assert!(!self.persister.holds_notices(), "an event sees all decided commands applied");
         // These go first: the core must know of an installed snapshot before it decides a slot.
         actions.splice(0..0, self.pending_inputs.drain(..).map(Action::from));
-        self.stage(actions, network)?;
+        self.stage(actions, network, outputs)?;
         // The driver starts a due commit first, so that the disk works while the node proceeds.
         if self.persister.is_due() {
             return Ok(());
@@ -148,7 +148,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             if actions.is_empty() {
                 return Ok(self.flush_archive()?);
             }
-            self.stage(actions, network)?;
+            self.stage(actions, network, outputs)?;
             // The caller starts the commit and calls again, so the sync overlaps the rest.
             if self.persister.is_due() {
                 break;
@@ -162,13 +162,19 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         &mut self,
         actions: Vec<Action>,
         network: &mut impl Network,
+        outputs: &mut Vec<Output>,
     ) -> Result<(), Error<W::Error>> {
         // The flush ends the batch, so that all its requests share one proposal.
-        let steps = actions.into_iter().chain([Input::Flush.into()]).map(|action| match action {
-            Action::Step(input) => self.replica.step(input),
-            Action::Send(to, message) => self.replica.send_opaque(to, message.encode()),
-            Action::ProposeAndEnd(request) => self.replica.propose_and_end(request),
-            Action::Relearn(first, commands) => self.replica.relearn(first, commands),
+        let actions = actions.into_iter().chain([Input::Flush.into()]);
+        let steps = actions.filter_map(|action| match action {
+            Action::Step(input) => Some(self.replica.step(input)),
+            Action::Send(to, message) => Some(self.replica.send_opaque(to, message.encode())),
+            Action::ProposeAndEnd(request) => Some(self.replica.propose_and_end(request)),
+            Action::Relearn(first, commands) => Some(self.replica.relearn(first, commands)),
+            Action::End(client) => {
+                self.propose_end(client, outputs);
+                None
+            }
         });
         let mut effects = steps.reduce(Effects::then).expect("a flush at least");
         self.observer.inspect(&self.replica);

@@ -7,7 +7,7 @@
 //!
 //! Duplicate wake-ups from two leaders are harmless: the second finds the deadline already handled.
 
-use crate::paxos::{Ballot, Command, Input};
+use crate::paxos::{Ballot, Command};
 
 /// The last wake-up of a node.
 #[derive(Clone, Debug, Default)]
@@ -22,13 +22,13 @@ struct Wakeup {
 }
 
 impl Deadlines {
-    /// Proposes a wake-up if the deadline has passed. `ballot` is that of this confirmed leader.
-    pub(super) fn propose(
+    /// Returns a wake-up if the deadline has passed. `ballot` is that of this confirmed leader.
+    pub(super) fn due_wakeup(
         &mut self,
         deadline_ms: u64,
         clock_ms: u64,
         ballot: Ballot,
-    ) -> Option<Input> {
+    ) -> Option<Command> {
         // The clock is 0 while too few members report theirs, and then nothing is due.
         if clock_ms < deadline_ms {
             return None;
@@ -40,7 +40,7 @@ impl Deadlines {
             return None;
         }
         self.proposed = Some(wakeup);
-        Some(Input::Own(Command::Wake(clock_ms)))
+        Some(Command::Wake(clock_ms))
     }
 
     /// Forgets the last wake-up, because log time went back: a later deadline may equal its own.

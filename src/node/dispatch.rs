@@ -209,6 +209,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let mut firsts = Vec::new();
         let mut posted = Vec::new();
         let mut ends = Vec::new();
+        let mut has_proposed = false;
         for notice in notices {
             match notice {
                 Notice::Decided(slot, command) => {
@@ -249,10 +250,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                     Some(NodeMessage::Response(id, response)) => {
                         self.reads.on_response(id, response, self.replica.config());
                     }
-                    Some(NodeMessage::WantSnapshot) => {
-                        let proposal = self.compaction.propose_snapshot(&self.replica, self.now);
-                        actions.extend(proposal.map(Action::from));
-                    }
+                    Some(NodeMessage::WantSnapshot) => has_proposed |= self.propose_snapshot(),
                     Some(NodeMessage::Clients(message)) => self.evictions.on_message(from, message),
                     // Reports are taken out before the core. A message that cannot be decoded is
                     // from a later release, and counts as lost.
@@ -276,9 +274,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             }
         }
         let passed = self.executor.take_checkpoints();
-        // Before the proposals: a new leader drops its own commands until it has applied enough.
+        // Before the proposals: a new leader cannot propose until it has applied enough.
         self.replica.record_applied(self.executor.applied(), passed);
-        actions.extend(self.propose_due_commands().into_iter().map(Action::from));
+        self.leasing.track(&self.replica, &self.executor);
+        has_proposed |= self.propose_due_commands();
         // Forwarded requests come last. The commands applied above may include them, and a request
         // that is in neither the session table nor the core's queue would be proposed again.
         for first in firsts {
@@ -295,25 +294,36 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             }
         }
         self.answer_forwarded(outputs);
+        // Any batch of actions ends with a flush. Without one, the commands would wait for a tick.
+        if has_proposed && actions.is_empty() {
+            actions.push(Input::Flush.into());
+        }
         Ok(actions)
     }
 
-    /// Returns the commands that a leader issues by itself.
-    fn propose_due_commands(&mut self) -> Vec<Input> {
-        let Node { replica, executor, peers, .. } = self;
-        let time_ms = self.clocks.time_ms();
-        let mut inputs = self.leasing.expire(replica, executor);
-        inputs.extend(self.clocks.set_back_after_restore(replica, executor, &peers.reports));
+    /// Proposes the commands that a leader issues by itself. Returns whether any was due.
+    fn propose_due_commands(&mut self) -> bool {
+        let Node { replica, executor, peers, clocks, .. } = self;
+        // Each command stays due, for a later step or for the next leader.
+        let Ok(mut proposer) = replica.proposer() else { return false };
+        let ballot = proposer.ballot();
+        let replica = proposer.replica();
+        let config = replica.config();
+        let time_ms = clocks.time_ms();
+        let mut commands = self.leasing.due_commands(ballot, replica, executor);
+        commands.extend(clocks.set_back_after_restore(ballot, config, executor, &peers.reports));
         // The first check ends the cuts by log time alone, so it precedes a wake-up for one.
-        inputs.extend(self.time_checks.propose(time_ms, replica, executor, &peers.versions));
+        commands.extend(self.time_checks.due_check(time_ms, ballot, config, executor, peers));
         // Only a confirmed leader: one that is cut off would queue wake-ups that its successor has
         // already decided.
         if let Some(deadline_ms) = executor.deadline()
-            && let Some(ballot) = self.leasing.confirmed_ballot(replica)
+            && self.leasing.confirmed_ballot(replica).is_some()
         {
-            inputs.extend(self.deadlines.propose(deadline_ms, time_ms, ballot));
+            commands.extend(self.deadlines.due_wakeup(deadline_ms, time_ms, ballot));
         }
-        inputs.extend(self.versions.propose_activation(replica, executor, peers));
-        inputs
+        commands.extend(self.versions.due_activation(ballot, replica, executor, peers));
+        let is_any_due = !commands.is_empty();
+        commands.into_iter().for_each(|command| proposer.propose(command));
+        is_any_due
     }
 }

@@ -65,7 +65,9 @@ pub enum Event {
     /// [`Node::successor`](super::Node::successor) chooses a suitable one.
     Handover(NodeId),
     /// Asks the leader to propose this new configuration.
-    /// [`Node::members_after`](super::Node::members_after) builds and validates it.
+    /// [`Node::members_after`](super::Node::members_after) builds and validates it. An earlier
+    /// event may have made it impossible: if the [core](super::Node::replica) is then neither
+    /// changing nor changed, the change has not begun.
     Change(Members),
     /// Installs a configuration that applies from the given slot on. A new node gets this from the
     /// cluster that it joins.

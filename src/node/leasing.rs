@@ -19,7 +19,7 @@
 
 use super::Output;
 use super::leases::Leases;
-use crate::paxos::{Ballot, ClientId, Command, Input, Replica, RequestNumber};
+use crate::paxos::{Ballot, ClientId, Command, Replica, RequestNumber};
 use crate::rsm::{Executor, Sessions, StateMachine};
 use crate::wire::client::Refusal;
 
@@ -45,16 +45,12 @@ impl Leasing {
         self.leases.remove(client);
     }
 
-    /// Tracks leases if this node is a confirmed leader, and proposes the end of expired sessions.
-    pub(super) fn expire<M: StateMachine>(
-        &mut self,
-        replica: &Replica,
-        executor: &Executor<M>,
-    ) -> Vec<Input> {
+    /// Tracks the leases for as long as this node is a confirmed leader.
+    pub(super) fn track<M: StateMachine>(&mut self, replica: &Replica, executor: &Executor<M>) {
         // Only the leader gets the keep-alives, so on any other node live sessions would expire.
         let Some(tenure) = replica.tenure() else {
             self.leases.leave();
-            return Vec::new();
+            return;
         };
         if self.leases.ballot() != Some(tenure.ballot) {
             // Another leader may have renewed the leases since this node's earlier leadership.
@@ -62,10 +58,22 @@ impl Leasing {
             // The leader is confirmed by the first slot that it decides. The slots that it has
             // adopted must be applied too, since they may open or end sessions.
             if executor.applied() < tenure.first.plus(tenure.adopted.max(1)) {
-                return self.confirm_leadership(tenure.ballot, replica, executor);
+                return;
             }
             self.noop_ballot = None;
             self.leases.enter(tenure.ballot, executor.sessions().leased());
+        }
+    }
+
+    /// Returns the ends of the expired sessions, or the no-op that confirms the leader of `ballot`.
+    pub(super) fn due_commands<M: StateMachine>(
+        &mut self,
+        ballot: Ballot,
+        replica: &Replica,
+        executor: &Executor<M>,
+    ) -> Vec<Command> {
+        if self.confirmed_ballot(replica).is_none() {
+            return self.confirm_leadership(ballot, replica, executor).into_iter().collect();
         }
         let mut ends = Vec::new();
         while let Some((client, ttl_ms)) = self.leases.overdue() {
@@ -76,38 +84,36 @@ impl Leasing {
                 continue;
             }
             self.leases.begin_end(client);
-            ends.push(Input::Own(Command::End(client)));
+            ends.push(Command::End(client));
         }
         ends
     }
 
-    /// Proposes a no-op to confirm the leadership of `ballot`, if nothing else will.
+    /// Returns a no-op to confirm the leadership of `ballot`, if nothing else will.
     fn confirm_leadership<M: StateMachine>(
         &mut self,
         ballot: Ballot,
         replica: &Replica,
         executor: &Executor<M>,
-    ) -> Vec<Input> {
+    ) -> Option<Command> {
         // Only leases and deadlines need a confirmed leader. Without them, no slot is spent.
         let has_leases = executor.sessions().leased().next().is_some();
         if !has_leases && executor.deadline().is_none() {
-            return Vec::new();
+            return None;
         }
-        // Until the leader is ready, the core would drop the no-op, which is not proposed twice.
         // A pending request confirms the leader as well. `outstanding` counts only requests, so
         // without `noop_ballot` each call would add a no-op until the first is applied.
-        let is_idle = replica.is_ready() && replica.outstanding() == 0;
-        if !is_idle || self.noop_ballot == Some(ballot) {
-            return Vec::new();
+        if replica.outstanding() > 0 || self.noop_ballot == Some(ballot) {
+            return None;
         }
         self.noop_ballot = Some(ballot);
-        vec![Input::Own(Command::Noop)]
+        Some(Command::Noop)
     }
 
-    /// Proposes the end of a session at its client's request. Returns `None` if the end is proposed
+    /// Returns the end of a session at its client's request. Returns `None` if the end is proposed
     /// already, or if the session has no lease. The caller must be a confirmed leader.
-    pub(super) fn end(&mut self, client: ClientId) -> Option<Input> {
-        self.leases.begin_end(client).then_some(Input::Own(Command::End(client)))
+    pub(super) fn end(&mut self, client: ClientId) -> Option<Command> {
+        self.leases.begin_end(client).then_some(Command::End(client))
     }
 
     /// Answers a keep-alive, after a quorum has confirmed that this node led when it arrived.

@@ -10,21 +10,13 @@
 
 use bytes::Bytes;
 
-use super::Peers;
-use super::peer_versions::PeerVersions;
+use super::peers::{Liveness, Peers};
 use super::reports::Reports;
 use crate::paxos::{Config, NodeId, Replica, Request};
 use crate::rsm::call::Call;
 use crate::rsm::sessions::SessionBounds;
 use crate::rsm::{Executor, Shortage, StateMachine};
 use crate::wire::protocol::SHORTAGES;
-
-/// The silence after which a member counts as down, in election timeouts.
-const SILENCE_ELECTIONS: u64 = 4;
-
-/// The age up to which a report shows that its sender runs. A new leader has had no other message
-/// from the members outside its quorum.
-const REPORT_AGE_MS: u64 = 2500;
 
 /// A node's knowledge about the room that is left.
 #[derive(Clone, Debug)]
@@ -79,12 +71,8 @@ impl Limits {
     }
 
     fn count_members_with_space(&self, config: &Config, peers: &Peers) -> usize {
-        let silence_max = config.timing.election_ticks * SILENCE_ELECTIONS;
-        let has_reported =
-            |peer| peers.reports.of(peer).is_some_and(|it| it.age_ms < REPORT_AGE_MS);
         // The space of a member that is down cannot take the writes of the last majority.
-        let runs =
-            |peer: &NodeId| peers.contact.silence(*peer) < silence_max || has_reported(*peer);
+        let runs = |peer: &NodeId| peers.liveness(*peer, config) != Liveness::Down;
         let running = config.peers().filter(runs).chain([config.node]);
         running.filter(|node| !self.is_member_short(*node, config, &peers.reports)).count()
     }
@@ -98,7 +86,7 @@ impl Limits {
         request: &Request,
         replica: &Replica,
         executor: &Executor<M>,
-        versions: &PeerVersions,
+        peers: &Peers,
     ) -> bool {
         // Sessions without a lease are always admitted, since they can be evicted.
         let opens_lease = request.number.0 == 1 && request.ttl_ms > 0;
@@ -112,7 +100,7 @@ impl Limits {
         // too, but may yet adopt a copy from another's log.
         let is_new =
             replica.is_leading() && replica.is_ready() && !replica.has_request_of(request.client);
-        is_new && knows_shortages(replica.config(), executor, versions)
+        is_new && peers.all_know(SHORTAGES, replica.config(), executor)
     }
 
     /// Returns the request to propose: the given one, or its stand-in.
@@ -121,11 +109,11 @@ impl Limits {
         request: Request,
         config: &Config,
         executor: &Executor<M>,
-        versions: &PeerVersions,
+        peers: &Peers,
     ) -> Request {
         // While a member may not know stand-ins, nothing is refused despite the shortage.
         if let Some(shortage) = self.shortage(&request, executor.machine())
-            && knows_shortages(config, executor, versions)
+            && peers.all_know(SHORTAGES, config, executor)
         {
             self.is_refusing |= shortage == Shortage::Disk;
             return Request { body: shortage.stand_in(), ..request };
@@ -147,16 +135,6 @@ impl Limits {
         }
         call("shortage").run(|| machine.shortage(*client, body))
     }
-}
-
-/// Whether all members know stand-ins and evictions.
-pub(super) fn knows_shortages<M: StateMachine>(
-    config: &Config,
-    executor: &Executor<M>,
-    versions: &PeerVersions,
-) -> bool {
-    // Under a later version of the service, no member can run an earlier release.
-    versions.all(config, SHORTAGES) || executor.has_activations()
 }
 
 #[cfg(test)]

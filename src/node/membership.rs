@@ -10,10 +10,9 @@
 
 use super::compaction::weigh;
 use super::handover::Obstacle;
-use super::peer_versions::PeerVersions;
+use super::peers::Unaware;
 use crate::paxos::members::Impossible;
 use crate::paxos::{Change, Config, Members, NodeId, Replica, Slot};
-use crate::wire::protocol::CHANGING;
 
 /// The time after a node's start, in election timeouts, within which all live members should have
 /// connected and reported their release.
@@ -31,7 +30,7 @@ pub enum Unchanged {
     /// The change is invalid for the current members.
     #[error(transparent)]
     Impossible(#[from] Impossible),
-    /// Another reconfiguration is in progress, or this leader is not ready yet.
+    /// Another reconfiguration or a handover is in progress, or this leader is not ready yet.
     #[error("another change is under way")]
     Busy,
     /// Fault injection has left these slots empty.
@@ -65,11 +64,11 @@ impl Unchanged {
     }
 }
 
-/// Validates a change, and returns the new members.
+/// Validates a change, and returns the new members. The `unaware` nodes may know no changes.
 pub(super) fn members_after(
     change: &Change,
     replica: &Replica,
-    versions: &PeerVersions,
+    unaware: &Unaware,
     now: u64,
 ) -> Result<Members, Unchanged> {
     let config = replica.config();
@@ -77,7 +76,7 @@ pub(super) fn members_after(
     if !replica.is_leading() {
         return Err(Unchanged::NotLeading(config.node));
     }
-    check_releases(change, config, versions, now)?;
+    check_releases(change, config, unaware, now)?;
     let members = replica.members_after(change)?;
     // The new members take over once all earlier slots are decided, which an empty one never is.
     if let Some((from, to)) = replica.holes().first() {
@@ -85,7 +84,7 @@ pub(super) fn members_after(
     }
     // The new members follow from the current ones, so no other change may be undecided. A leader
     // that is not ready may still find one among the slots that it has adopted.
-    if replica.is_changing() || !replica.is_ready() {
+    if replica.check_can_propose().is_err() {
         return Err(Unchanged::Busy);
     }
     match change {
@@ -105,29 +104,20 @@ pub(super) fn members_after(
 fn check_releases(
     change: &Change,
     config: &Config,
-    versions: &PeerVersions,
+    unaware: &Unaware,
     now: u64,
 ) -> Result<(), Unchanged> {
-    // After one reconfiguration, no member can run a release that knows none, so a leader that has
-    // just started need not wait to learn the releases.
-    if config.configuration() > 0 {
-        return Ok(());
+    // The member that leaves need not understand the change.
+    let stays = |node: &&NodeId| *change != Change::Remove(**node);
+    if let Some(node) = unaware.older.iter().find(stays) {
+        return Err(Unchanged::EarlierRelease(*node));
     }
+    // Later, a member that has not connected counts as dead, and must not block the change.
     let is_starting = now < config.timing.election_ticks * CONNECT_ELECTIONS;
-    for node in versions.without(config, CHANGING) {
-        // The member that leaves need not understand the change.
-        if *change == Change::Remove(node) {
-            continue;
-        }
-        if versions.has_connected(node) {
-            return Err(Unchanged::EarlierRelease(node));
-        }
-        // Later, a member that has not connected counts as dead, and must not block the change.
-        if is_starting {
-            return Err(Unchanged::Unheard(node, config.node));
-        }
+    match unaware.unheard.iter().find(stays) {
+        Some(node) if is_starting => Err(Unchanged::Unheard(*node, config.node)),
+        Some(_) | None => Ok(()),
     }
-    Ok(())
 }
 
 /// Checks that a learner has all slots from before it joined, and lags only a little.

@@ -1,10 +1,12 @@
 //! A complete node without sockets: the Paxos core, the write-ahead log and the state machine.
 //!
-//! For each batch of events, a node steps the Paxos core and sends the messages that need no sync.
+//! For each batch of inputs, a node steps the Paxos core and sends the messages that need no sync.
 //! The node then makes **one** commit to its log, sends the remaining messages, and applies the
-//! decided commands. The server or the simulator collects the events, and [`Node::handle`] does the
-//! rest, blocking only on the disk. Events that arrive during one commit share the next (group
-//! commit). The server keeps working during a slow commit (see `commits`).
+//! decided commands. Inputs that arrive during one commit share the next (group commit).
+//!
+//! The server and the simulator drive a node through one function, `Node::step`, which returns all
+//! work for the disk and for other threads. [`Node::handle`] is a blocking adapter for programs
+//! that bring their own loop.
 //!
 //! [`Node`] owns the core, the log, the executor and the components below, and is the only one that
 //! calls them. A component has private state. It takes events, reads what it is lent, and returns
@@ -12,14 +14,16 @@
 //!
 //! | methods of `Node` | subject |
 //! |---|---|
-//! | this file | opening a node |
+//! | this file, `settings` | opening a node |
+//! | `step`, `adapter` | the input and the output of a node; the public way to drive it |
 //! | `commits` | the steps around a commit |
 //! | `dispatch` | routes each event, each tick, and each notice of the core |
 //! | `clients` | requests, reads and keep-alives |
 //! | `apply` | applies decided commands, and produces the replies |
 //! | `snapshots` | carries out what `compaction` and `transfer` decide |
 //! | `repair` | the loss of slots by a damaged snapshot or spilled file |
-//! | `admin` | the orders of an admin and of the server |
+//! | `admin` | the orders of an admin |
+//! | `condition` | whether the node has a usable state |
 //! | `status` | read-only access |
 //!
 //! | components | subject |
@@ -33,17 +37,15 @@
 //! | `evictions` | removal of the sessions that their clients have abandoned |
 //! | `versions` | activation of a new version of the service |
 //! | `disk_watch` | detection of a slow or hanging disk |
+//! | `peers` | whether a peer runs, and whether all members know a feature |
 //! | `peer_versions`, `last_contact`, `reports` | each peer's protocol, last message and report |
-//!
-//! | owned by the server or the simulator | subject |
-//! |---|---|
 //! | `cluster_id` | the agreement on the id of the cluster |
-//! | `free_space` | whether the disk is almost full |
 //! | `strangers` | what nodes of another cluster mean for an empty store |
+//! | `free_space` | whether the disk is almost full; the driver owns this one, and measures |
 //!
 //! | without state | subject |
 //! |---|---|
-//! | `event`, `node_message`, [`trace`] | inputs and outputs of a node |
+//! | `event`, `node_message`, [`trace`] | events, outputs, and messages between nodes |
 //! | `storage`, `recovery`, `snapshot_codec` | opening a store, and recovery at the start |
 //! | `membership`, `handover`, `retention_orders` | the checks of an admin's orders |
 //! | `witness` | a member without a state machine |
@@ -58,6 +60,7 @@ mod clocks;
 pub(crate) mod cluster_id;
 mod commits;
 mod compaction;
+mod condition;
 mod deadlines;
 mod disk_watch;
 mod dispatch;
@@ -72,6 +75,7 @@ mod limits;
 mod membership;
 mod node_message;
 mod peer_versions;
+mod peers;
 mod reads;
 mod recovery;
 mod repair;
@@ -104,13 +108,11 @@ use compaction::{Compaction, Spill};
 use deadlines::Deadlines;
 use disk_watch::DiskWatch;
 use evictions::Evictions;
-use last_contact::LastContact;
 use leasing::Leasing;
 use limits::Limits;
-use peer_versions::PeerVersions;
+use peers::Peers;
 use reads::Reads;
 use recovery::{Recovered, check_missing, recover, recover_without_state};
-use reports::Reports;
 use strangers::Strangers;
 use time_checks::TimeChecks;
 use transfer::Transfers;
@@ -179,14 +181,6 @@ pub struct Node<W, M> {
     id_agreement: IdAgreement,
     strangers: Strangers,
     peers: Peers,
-}
-
-/// The facts about the other members that are not in the log.
-#[derive(Clone, Debug, Default)]
-struct Peers {
-    versions: PeerVersions,
-    contact: LastContact,
-    reports: Reports,
 }
 
 impl<W: Wal, M: StateMachine> Node<W, M> {

@@ -50,6 +50,8 @@ pub(super) enum Action {
     Send(NodeId, NodeMessage),
     /// Proposes the first request of a session, and the session's end right after it.
     ProposeAndEnd(Request),
+    /// Proposes the end of a session, behind the requests that came before it.
+    End(ClientId),
     /// Gives the core decided commands from the spilled log, from this slot on.
     Relearn(Slot, Vec<Command>),
 }

@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use super::condition::Condition;
 use super::node_message::Action;
 use super::{Node, SnapshotJob};
 use crate::paxos::Wal;
@@ -25,7 +26,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Returns the next slots that this node lacks, if one of its spilled files has them.
     pub(super) fn relearn_spilled(&mut self) -> Result<Option<Action>, ArchiveError> {
         // A snapshot is about to replace the state, so the commands would be dropped or pile up.
-        let awaits_snapshot = self.replica.lacks_state() || self.transfers.is_installing();
+        let awaits_snapshot =
+            matches!(self.condition(), Condition::Dropped | Condition::Installing);
         if !self.is_repairing() || awaits_snapshot {
             return Ok(None);
         }
@@ -37,10 +39,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     /// Takes a snapshot if the stored one has lost the slots that lead from it to the log.
     pub(super) fn cover_lost_slots(&mut self) -> Result<(), Arc<ArchiveError>> {
-        // During a transfer, the archive does not belong to the applied state.
-        let has_state =
-            !self.is_witness() && !self.replica.lacks_state() && !self.transfers.is_receiving();
-        if !has_state || !self.compaction.on_repair_tick(&self.replica, self.executor.applied()) {
+        if self.condition() != Condition::Whole
+            || !self.compaction.on_repair_tick(&self.replica, self.executor.applied())
+        {
             return Ok(());
         }
         self.executor.reset_growth();

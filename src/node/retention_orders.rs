@@ -5,15 +5,15 @@
 use bytes::Bytes;
 
 use super::membership::list;
-use super::peer_versions::PeerVersions;
-use super::time_checks::{self, TimeChecks};
-use crate::paxos::{Command, Replica, Retain, Slot};
+use super::peers::{Peers, Unaware};
+use super::time_checks::TimeChecks;
+use crate::paxos::{Command, Config, Retain, Slot};
 use crate::rsm::call::Call;
 use crate::rsm::retention::{LogTime, Retention, Waiting};
 use crate::rsm::{Executor, StateMachine};
 use crate::wire::client::NoChange;
 use crate::wire::clocks::{WRONG_MS, span};
-use crate::wire::protocol::RETENTION;
+use crate::wire::protocol::{RETENTION, TIME_CHECKS};
 use crate::wire::retention::{History, RetentionHold, RetentionReport};
 
 /// The number of places at which the existing history is dated, and the bytes read at each.
@@ -36,9 +36,9 @@ pub(super) fn hold(retention: &Retention) -> Option<RetentionHold> {
 
 /// The parts of a node that an order is checked against.
 pub(super) struct Planner<'a, M> {
-    pub(super) replica: &'a Replica,
+    pub(super) config: &'a Config,
     pub(super) executor: &'a Executor<M>,
-    pub(super) versions: &'a PeerVersions,
+    pub(super) peers: &'a Peers,
     pub(super) time_checks: &'a TimeChecks,
     /// The time for a command that the node proposes now; 0 while too few members report.
     pub(super) time_ms: u64,
@@ -53,12 +53,6 @@ pub(super) struct Plan {
 impl<M: StateMachine> Planner<'_, M> {
     /// Checks an order, and computes its effect. Without an order, only reports the history.
     pub(super) fn plan(&self, order: Option<Retain>) -> Result<Plan, NoChange> {
-        // Only a ready leader has applied all earlier orders. A reconfiguration may add a member
-        // whose release it does not know yet.
-        if !self.replica.is_ready() || self.replica.is_changing() {
-            let why = format!("node {} does not lead now", self.replica.config().node.0);
-            return Err(NoChange { why, passes: true });
-        }
         let applied = self.executor.applied();
         let current = self.history(self.executor.retention());
         let Some(order) = order else {
@@ -74,16 +68,14 @@ impl<M: StateMachine> Planner<'_, M> {
     /// Checks that the service and all members can follow an order.
     fn check_support(&self) -> Result<(), String> {
         Call::of("check_cut").run(|| self.executor.machine().check_cut())?;
-        let older: Vec<_> = self.versions.without(self.replica.config(), RETENTION).collect();
-        // After an earlier command of this protocol, only programs that know it can run a member.
-        if older.is_empty() || self.executor.is_extended() {
+        let unaware = self.peers.unaware_of(RETENTION, self.config, self.executor);
+        if unaware.is_empty() {
             return Ok(());
         }
-        let has_connected = |node| self.versions.has_connected(node);
-        let (older, silent): (Vec<_>, Vec<_>) = older.iter().partition(|it| has_connected(**it));
+        let Unaware { older, unheard } = unaware;
         // A silent member may be up to date, so those that are known to be older are named first.
         let step = if older.is_empty() { "start or remove" } else { "upgrade" };
-        let nodes = if older.is_empty() { silent } else { older };
+        let nodes = if older.is_empty() { unheard } else { older };
         let plural = if nodes.len() > 1 { "s" } else { "" };
         Err(format!(
             "retention needs release 0.4.0 or later on every member: {step} node{plural} {}",
@@ -120,7 +112,7 @@ impl<M: StateMachine> Planner<'_, M> {
         };
         self.check_clocks()?;
         // A member of release 0.4.0 knows only the plain order, and cuts by log time alone.
-        if !time_checks::are_known(self.replica.config(), self.executor, self.versions) {
+        if !self.peers.all_know(TIME_CHECKS, self.config, self.executor) {
             return Ok(Command::Retain(order));
         }
         // Inside a time check, the order cuts by the clocks' time, and not by log time alone.

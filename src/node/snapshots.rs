@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use super::condition::Condition;
 use super::node_message::{Action, NodeMessage};
 use super::transfer::{
     Installing, LocalState, Progress, Room, StoredState, Supply, TransferMessage,
@@ -106,13 +107,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             self.pending_inputs.push(trim);
         }
         self.pending_inputs.extend(self.compaction.continue_trim(self.now));
-        // Reports are the only messages between two followers.
-        let silence = |peer| {
-            let report_age = self.peers.reports.of(peer).map_or(u64::MAX, |last| last.age_ms);
-            self.peers.contact.silence(peer).min(report_age)
-        };
         // A receiver that has caught up may have held the last trim back.
-        if self.transfers.expire_receivers(self.now, silence) {
+        if self.transfers.expire_receivers(self.now, |peer| self.peers.silence(peer)) {
             self.trim();
         }
     }
@@ -140,11 +136,22 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(match self.compaction.request_snapshot(cut, &self.replica, self.now) {
             // Only the leader can order a snapshot, which all replicas then take at the same slot.
             Some(leader) if leader == self.replica.config().node => {
-                self.compaction.propose_snapshot(&self.replica, self.now).map(Action::from)
+                self.propose_snapshot();
+                None
             }
             Some(leader) => Some(Action::Send(leader, NodeMessage::WantSnapshot)),
             None => None,
         })
+    }
+
+    /// Proposes that all replicas take a snapshot. Returns whether a command was queued.
+    pub(super) fn propose_snapshot(&mut self) -> bool {
+        // A member that still needs the snapshot asks again.
+        let Ok(mut proposer) = self.replica.proposer() else { return false };
+        let order = self.compaction.order_snapshot(proposer.replica().config(), self.now);
+        let Some(command) = order else { return false };
+        proposer.propose(command);
+        true
     }
 
     /// Flushes the buffered archive entries if they exceed a chunk. Returns any earlier read error.
@@ -165,7 +172,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     pub(super) fn reached(&self) -> Slot {
         // The slots that were decided before the state was dropped are never reported again. A
         // snapshot below them would leave a gap in the applied slots.
-        if self.replica.lacks_state() {
+        if self.condition() == Condition::Dropped {
             return self.replica.decided();
         }
         self.executor.applied().max(self.compaction.snapshot_slot())

@@ -1,5 +1,6 @@
-//! Read-only access to a node: its status, its applied entries, and its parts for tests.
+//! Read-only access to a node: its status, its applied entries, and its parts.
 
+use super::condition::Condition;
 use super::{Node, retention_orders, time_checks, versions};
 use crate::paxos::{Digest, NodeId, Replica, Slot, Wal};
 use crate::rsm::call::Call;
@@ -72,12 +73,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.is_witness() && self.compaction.is_witness_log_long(&self.replica)
     }
 
-    /// Whether every member is known to support at least this protocol version. A command that the
-    /// version introduced may be proposed only while this is true. A member's version is known only
-    /// if the member has connected since this node started.
+    /// Whether every member and learner is known to support at least this protocol version. A
+    /// command that the version introduced may be proposed only while this is true. A node's
+    /// version is known if it has connected since this node started, or if the log needs it.
     #[must_use]
     pub fn all_speak(&self, protocol: u16) -> bool {
-        self.peers.versions.all(self.replica.config(), protocol)
+        self.peers.all_know(protocol, self.replica.config(), &self.executor)
     }
 
     /// The versions of the service that this node reports.
@@ -149,7 +150,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     pub(crate) fn readable(&self) -> Slot {
         // Without a state, every page is empty and makes no progress. A subscription fetches while
         // it is below this slot, so with `applied` it would send empty pages in a busy loop.
-        if self.replica.lacks_state() { Slot(0) } else { self.applied() }
+        if self.condition() == Condition::Dropped { Slot(0) } else { self.applied() }
     }
 
     /// Returns a page of the archive that starts at a slot, and the slot where the next page
@@ -173,7 +174,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
     fn read_entries(&self, from: Slot, bytes_max: usize) -> (Slot, Vec<Entry>) {
         // The archive no longer belongs to the applied slots. The reader waits for the transfer.
-        if self.replica.lacks_state() {
+        if self.condition() == Condition::Dropped {
             return (from, Vec::new());
         }
         let archive = self.executor.archive();
@@ -209,17 +210,17 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// `None` on a witness, and while a transfer replaces the state.
     pub(crate) fn state_hashes(&self) -> Option<(Vec<Digest>, FrozenCheckpoint)> {
         // A transfer changes the archive, whose extent is part of the hash.
-        let has_state = self.check_has_state().is_ok();
+        let has_state = self.condition() == Condition::Whole;
         has_state.then(|| (self.replica.checkpoints(), self.executor.hash_state()))
     }
 
-    /// The Paxos core, for tests and the simulator.
+    /// The Paxos core, read-only: the members, the leadership and the log in memory.
     #[must_use]
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
 
-    /// The log, for tests and the simulator.
+    /// The write-ahead log.
     #[must_use]
     pub fn wal(&self) -> &W {
         self.persister.wal()

@@ -157,6 +157,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 self.admit(event, actions, outputs)?;
             }
             NodeInput::First(first) => {
+                self.is_settled = false;
                 let request = self.executor.admit(first.request);
                 self.admit_first(FirstRequest { request, ..first }, actions, outputs);
             }

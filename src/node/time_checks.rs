@@ -3,8 +3,8 @@
 //! Only that time ages the history and the rows of the service (`rsm::aging`). Checks take slots,
 //! so there are none while nothing ages. Every replica measures, so a failover loses no time.
 
-use super::peer_versions::PeerVersions;
-use crate::paxos::{Ballot, Command, Config, Input, Replica, Retain, Slot, TimeCheck};
+use super::peers::Peers;
+use crate::paxos::{Ballot, Command, Config, Retain, Slot, TimeCheck};
 use crate::rsm::aging::CHECK_INTERVAL_MS_MIN;
 use crate::rsm::machine::ELAPSE_INTERVAL_MS;
 use crate::rsm::{Executor, StateMachine};
@@ -40,31 +40,26 @@ impl TimeChecks {
         }
     }
 
-    /// Proposes a check if one is due at `time_ms`, the time for this node's proposals.
-    pub(super) fn propose<M: StateMachine>(
+    /// Returns a check if one is due at `time_ms`, the time for this node's proposals.
+    pub(super) fn due_check<M: StateMachine>(
         &mut self,
         time_ms: u64,
-        replica: &Replica,
+        ballot: Ballot,
+        config: &Config,
         executor: &Executor<M>,
-        versions: &PeerVersions,
-    ) -> Option<Input> {
-        // Unless this node is a ready leader, the core drops the check silently, and `proposed`
-        // would prevent another in this ballot. A reconfiguration may add a member whose release
-        // this leader does not know yet.
-        if !replica.is_ready() || replica.is_changing() || !self.is_due(time_ms, executor) {
+        peers: &Peers,
+    ) -> Option<Command> {
+        if !self.is_due(time_ms, executor) {
             return None;
         }
-        // A leader that campaigns again is ready, but has no tenure. The core would drop its check
-        // when the new ballot begins.
-        let proposal =
-            Proposal { ballot: replica.tenure()?.ballot, previous: last_check_slot(executor) };
+        let proposal = Proposal { ballot, previous: last_check_slot(executor) };
         // A check stays due until it is applied. Only a new ballot may have lost it. A member of
         // release 0.4.0 could not accept a check, so none is proposed until all are upgraded.
-        if self.proposed == Some(proposal) || !are_known(replica.config(), executor, versions) {
+        if self.proposed == Some(proposal) || !peers.all_know(TIME_CHECKS, config, executor) {
             return None;
         }
         self.proposed = Some(proposal);
-        Some(Input::Own(Command::TimeCheck(self.check(time_ms, None))))
+        Some(Command::TimeCheck(self.check(time_ms, None)))
     }
 
     fn is_due<M: StateMachine>(&self, time_ms: u64, executor: &Executor<M>) -> bool {
@@ -100,16 +95,6 @@ pub(super) fn next_check_ms<M: StateMachine>(executor: &Executor<M>) -> Option<u
 fn next_rows_check_ms<M: StateMachine>(executor: &Executor<M>) -> Option<u64> {
     let last_ms = executor.retention().last_check().map_or(0, |last| last.time_ms);
     executor.has_expiring_rows().then(|| last_ms.saturating_add(ELAPSE_INTERVAL_MS))
-}
-
-/// Whether every member and learner can apply a check.
-pub(super) fn are_known<M: StateMachine>(
-    config: &Config,
-    executor: &Executor<M>,
-    versions: &PeerVersions,
-) -> bool {
-    // Once the state needs checks, an older program is refused, so a silent member has no say.
-    executor.needs_time_checks() || versions.present_without(config, TIME_CHECKS).is_empty()
 }
 
 fn last_check_slot<M: StateMachine>(executor: &Executor<M>) -> Option<Slot> {

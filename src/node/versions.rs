@@ -12,16 +12,13 @@
 
 use std::collections::BTreeMap;
 
-use super::last_contact::LastContact;
 use super::membership::list;
-use super::{Peers, time_checks};
-use crate::paxos::{Ballot, Command, Config, Input, NodeId, Replica};
+use super::peers::{Liveness, Peers};
+use crate::paxos::{Ballot, Command, Config, NodeId, Replica};
 use crate::rsm::versions::FIRST_VERSION;
 use crate::rsm::{Executor, StateMachine};
 use crate::wire::introduction::ServiceVersions;
-
-/// The silence after which a member counts as down, in election timeouts.
-const SILENCE_ELECTIONS: u64 = 2;
+use crate::wire::protocol::TIME_CHECKS;
 
 /// The versions that the members know, and this node's last proposal.
 #[derive(Clone, Debug, Default)]
@@ -51,32 +48,28 @@ impl Versions {
         self.reported.insert(peer, newest);
     }
 
-    /// Proposes the newest version that all members know, at most once per version and ballot.
-    pub(super) fn propose_activation<M: StateMachine>(
+    /// Activates the newest version that all members know, at most once per version and ballot.
+    pub(super) fn due_activation<M: StateMachine>(
         &mut self,
+        ballot: Ballot,
         replica: &Replica,
         executor: &Executor<M>,
         peers: &Peers,
-    ) -> Option<Input> {
+    ) -> Option<Command> {
         let ServiceVersions { active, newest } = own(replica.config(), executor);
-        // The test of `newest` only saves the work below. A leader that is not ready may not have
-        // applied the last activation, and the core would drop its command silently. A
-        // reconfiguration may add a member whose version this leader does not know yet.
-        if newest <= active || !replica.is_ready() || replica.is_changing() {
+        // This only saves the work below.
+        if newest <= active {
             return None;
         }
-        // A leader that campaigns again is ready, but has no tenure. The core would drop its
-        // command when the new ballot begins.
-        let ballot = replica.tenure()?.ballot;
         let mut version = newest;
         for peer in others(replica.config()) {
             // A member that is down may return with any program.
-            let known = self.current_report(peer, replica, &peers.contact);
+            let known = self.current_report(peer, replica, peers);
             version = version.min(known.unwrap_or(FIRST_VERSION));
         }
         // A witness suits every version, but one of release 0.4.0 could not accept a time check.
         if let Some(first) = executor.elapses_from()
-            && !time_checks::are_known(replica.config(), executor, &peers.versions)
+            && !peers.all_know(TIME_CHECKS, replica.config(), executor)
         {
             version = version.min(first - 1);
         }
@@ -86,7 +79,7 @@ impl Versions {
             return None;
         }
         self.proposed = Some(proposal);
-        Some(Input::Own(Command::Activate(version)))
+        Some(Command::Activate(version))
     }
 
     /// Says why a command that needs `version` was refused, and what its client can do.
@@ -95,7 +88,7 @@ impl Versions {
         version: u32,
         active: u32,
         replica: &Replica,
-        contact: &LastContact,
+        peers: &Peers,
     ) -> String {
         let mut older = Vec::new();
         let mut silent = Vec::new();
@@ -105,7 +98,7 @@ impl Versions {
                 // A peer that is both older and down needs the upgrade: a start would not do.
                 if self.reported.get(&peer).is_some_and(|last| *last < version) {
                     older.push(peer);
-                } else if self.current_report(peer, replica, contact).is_none() {
+                } else if self.current_report(peer, replica, peers).is_none() {
                     silent.push(peer);
                 }
             }
@@ -124,15 +117,9 @@ impl Versions {
     }
 
     /// The newest version of a peer; `None` if it seems to be down.
-    fn current_report(
-        &self,
-        peer: NodeId,
-        replica: &Replica,
-        contact: &LastContact,
-    ) -> Option<u32> {
-        let silence_max = replica.config().timing.election_ticks * SILENCE_ELECTIONS;
+    fn current_report(&self, peer: NodeId, replica: &Replica, peers: &Peers) -> Option<u32> {
         // Only a leader can judge silence, because followers send each other no messages.
-        if replica.is_leading() && contact.silence(peer) >= silence_max {
+        if replica.is_leading() && peers.liveness(peer, replica.config()) != Liveness::Up {
             return None;
         }
         self.reported.get(&peer).copied()

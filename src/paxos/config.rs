@@ -209,7 +209,7 @@ impl Config {
     }
 
     /// The learners, except this node.
-    pub(super) fn learners(&self) -> Vec<NodeId> {
+    pub(crate) fn learners(&self) -> Vec<NodeId> {
         let Some(changed) = &self.changed else { return Vec::new() };
         let seats = changed.members.seats.iter();
         seats.filter(|it| !it.votes && it.id != self.node).map(|member| member.id).collect()

@@ -214,6 +214,7 @@ pub use message::*;
 pub use notice::{Notice, ReadId, Rejection};
 #[doc(hidden)]
 pub use observer::{Listener, Observed, Observer};
+pub(crate) use replica::proposer::CannotPropose;
 pub(crate) use replica::status::Takeover;
 #[doc(hidden)]
 pub use replica::status::Tenure;

@@ -9,6 +9,7 @@
 
 pub(super) mod acceptor;
 pub(super) mod learner;
+pub(super) mod proposer;
 mod reconfiguration;
 mod snapshot_source;
 pub(super) mod status;
@@ -49,7 +50,8 @@ pub enum Input {
         /// The number of the last applied request of the same session; 0 if there is no session.
         applied: RequestNumber,
     },
-    /// Queues a command that the leader itself issues. Ignored if this node does not lead.
+    /// Queues a command that the leader itself issues. Ignored unless this node [is
+    /// ready](Replica::is_ready), and lost if its ballot ends first. A `Node` needs no such input.
     Own(Command),
     /// A linearizable read arrived.
     Read(ReadId),
@@ -81,8 +83,8 @@ pub enum Input {
     Left(ClientId),
     /// Transfers leadership to this peer. Ignored if this node does not lead.
     Handover(NodeId),
-    /// Proposes these members as the next configuration. Ignored if this node does not lead, or if
-    /// their number is not the next one.
+    /// Proposes these members as the next configuration. Ignored unless this node is a ready leader
+    /// without holes, a handover or another change, and their number is the next one.
     Change(Members),
     /// A peer or the operator reports that these members decide all slots from the given one on.
     Members(Slot, Members),
@@ -156,8 +158,7 @@ impl Replica {
     ///
     /// If a bug breaks an invariant of this replica. Invalid messages are ignored.
     pub fn step(&mut self, input: Input) -> Effects {
-        let mut fx = Effects::of_step(self.config.node, self.steps);
-        self.steps += 1;
+        let mut fx = self.next_effects();
         // The store may have lost votes or been replaced, so no answer of it may count any more.
         if self.is_stopped() {
             return fx;
@@ -179,7 +180,8 @@ impl Replica {
             Input::Hold(below) => self.on_hold(below, &mut fx),
             Input::Transfer(to, body) => fx.send(to, Transfer { body }),
             Input::Handover(successor) => self.begin_handover(successor),
-            Input::Change(members) => self.begin_change(members),
+            // A step has no result. Its caller learns the outcome from `is_changing`.
+            Input::Change(members) => _ = self.begin_change(members),
             // A founding store may be a wiped volume. It takes on no state until it is confirmed.
             Input::Members(..) if self.is_founding() => (),
             Input::Members(at, members) => self.on_members(at, members, &mut fx),
@@ -200,11 +202,17 @@ impl Replica {
         fx
     }
 
+    /// Counts a step, and returns its empty effects.
+    fn next_effects(&mut self) -> Effects {
+        let fx = Effects::of_step(self.config.node, self.steps);
+        self.steps += 1;
+        fx
+    }
+
     /// Returns the effect of sending a message of the layer above, which changes nothing here. The
     /// message keeps its place among those of the steps, and waits for the same commit.
     pub(crate) fn send_opaque(&mut self, to: NodeId, body: Bytes) -> Effects {
-        let mut fx = Effects::of_step(self.config.node, self.steps);
-        self.steps += 1;
+        let mut fx = self.next_effects();
         if !self.is_stopped() {
             fx.send(to, Transfer { body });
         }

@@ -141,11 +141,6 @@ impl<M: StateMachine> Executor<M> {
         versions::newest(&self.machine)
     }
 
-    /// Whether the log has activated any version of the service.
-    pub(crate) fn has_activations(&self) -> bool {
-        self.state.activations.has_any()
-    }
-
     /// Checks that this program can apply the command of the next slot.
     ///
     /// # Errors

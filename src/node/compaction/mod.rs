@@ -2,11 +2,13 @@
 //! history.
 //!
 //! [`Compaction`] is told of applied commands, durable snapshots and ticks, and returns what the
-//! node should do. It never waits for the disk. A new snapshot is a [`PendingSnapshot`] for the
-//! snapshot writer thread. That thread syncs the archive, then the snapshot, and reports
-//! [`Event::Kept`]. Only then is the log trimmed, and only below the *older* of the two stored
-//! snapshots, minus a margin for lagging replicas. Within its size limit, the log also retains the
-//! slots that the receiver of a transfer still needs.
+//! node should do. It never waits for the disk. A new snapshot is a [`SnapshotJob`] for the driver,
+//! which syncs the archive, then the snapshot, and reports [`Event::Kept`].
+//!
+//! A slot leaves the write-ahead log only once it is durable elsewhere: below the *older* of the
+//! two stored snapshots, or in the spilled log. A witness trims by the snapshots of the replicas. A
+//! trim spares a margin for lagging replicas. Within its size limit, the log or the spilled log
+//! also retains the slots that the receiver of a transfer still needs.
 //!
 //! | file | subject |
 //! |---|---|
@@ -233,8 +235,8 @@ impl Compaction {
             self.log_limit.force_next();
         }
         // The expected size includes the growth of the state, except in three cases. Before the
-        // first snapshot it stays 0, so that nothing is spilled: a restart refuses a trimmed log
-        // without a snapshot. During a write, the growth counts from a snapshot of unknown size.
+        // first snapshot it stays 0, so that a log is spilled only beside a snapshot that peers can
+        // fetch. During a write, the growth counts from a snapshot of unknown size.
         // And a node that cannot spill may have a witness, which limits its log by the size of a
         // stored snapshot. Rarer snapshots could exceed that limit, and make it fetch copies.
         if self.newest.is_some() && !self.is_writing() && self.spill.is_possible(config) {
@@ -432,14 +434,11 @@ impl Compaction {
         self.reclaim.may_ask(election_ticks, self.newest_bytes(), now).then_some(leader)
     }
 
-    /// Proposes a snapshot. Requests of several members within an election timeout share one.
-    pub(super) fn propose_snapshot(&mut self, replica: &Replica, now: u64) -> Option<Input> {
-        let election_ticks = replica.config().timing.election_ticks;
-        // The core drops the proposal of a node that is not ready, so that must not begin a pause.
-        if !replica.is_ready() || !self.reclaim.may_propose(election_ticks, now) {
-            return None;
-        }
-        Some(Input::Own(Command::Retain(Retain::Snapshot)))
+    /// Returns the command that makes a snapshot due. Requests of several members within an
+    /// election timeout share one.
+    pub(super) fn order_snapshot(&mut self, config: &Config, now: u64) -> Option<Command> {
+        let is_due = self.reclaim.may_propose(config.timing.election_ticks, now);
+        is_due.then_some(Command::Retain(Retain::Snapshot))
     }
 
     /// Whether a stored snapshot needs entries that are cut by now, and a new one can replace it.

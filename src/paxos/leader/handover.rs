@@ -1,8 +1,8 @@
 //! Handover (leadership transfer): a leader makes a peer its successor, without a timeout.
 //!
-//! The leader stops proposing, waits until all its proposals are decided, and then sends a
-//! Handover. The successor campaigns at once, without a pre-vote, and the old leader steps down
-//! when it promises the new ballot. Safety does not depend on this file.
+//! The leader proposes its own queued commands and then no more, waits until all its proposals are
+//! decided, and sends a Handover. The successor campaigns at once, without a pre-vote, and the old
+//! leader steps down when it promises the new ballot. Safety does not depend on this file.
 //!
 //! Requests that arrive meanwhile wait in the leader's queue. If the handover times out, the leader
 //! proposes them. Otherwise their clients retry at the new leader.

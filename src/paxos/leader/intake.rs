@@ -149,6 +149,11 @@ impl Intake {
         self.waiting.push_back(Waiting::Own(command));
     }
 
+    /// Whether a command that the leader itself issued is queued.
+    pub(crate) fn has_own(&self) -> bool {
+        self.waiting.iter().any(|waiting| matches!(waiting, Waiting::Own(_)))
+    }
+
     /// Drops the queued commands that the leader itself issued. Their cause may no longer hold in
     /// the next ballot.
     pub(crate) fn drop_own(&mut self) {

@@ -11,8 +11,8 @@ use crate::paxos::command::{ClientId, Command, Request, RequestNumber};
 use crate::paxos::durable::Effects;
 use crate::paxos::message::{Accept, Accepted, Decide, Echo, Heartbeat};
 use crate::paxos::notice::{Notice, ReadId, Rejection};
+use crate::paxos::replica::Replica;
 use crate::paxos::replica::validation::SKIP_MAX;
-use crate::paxos::replica::{Input, Replica};
 use crate::paxos::stores::voting::Admission;
 
 impl Replica {
@@ -115,13 +115,22 @@ impl Replica {
 
     fn next_run(&mut self) -> Option<Accept> {
         let decided = self.learner.decided();
-        // New commands must follow the adopted ones (L2). A handover waits until nothing is in
-        // flight, which under load would never happen.
-        if !self.is_ready() || self.is_handing_over() {
+        // New commands must follow the adopted ones (L2).
+        if !self.is_ready() {
             return None;
         }
         let Leadership::Lead(lead) = &mut self.leadership else { return None };
-        if let Some(closing) = &mut lead.closing {
+        // Clients retry their requests in the next ballot, but nobody repeats an accepted order. So
+        // the queue is proposed up to the leader's last own command before the ballot ends.
+        let is_ending = lead.handover.is_some() || matches!(lead.closing, Some(Closing::Due(_)));
+        let is_draining = is_ending && lead.intake.has_own();
+        // A handover waits until nothing is in flight, which under load would never happen.
+        if lead.handover.is_some() && !is_draining {
+            return None;
+        }
+        if let Some(closing) = &mut lead.closing
+            && (!is_draining || matches!(closing, Closing::Proposed))
+        {
             // Nothing follows a proposed reconfiguration: the new members decide the next slot.
             let Closing::Due(members) = closing else { return None };
             if lead.commander.room(&self.config.limits, decided) == 0 {
@@ -142,7 +151,9 @@ impl Replica {
                 return None;
             }
             let next = lead.commander.next();
-            let skipped = self.config.next_skipped(lead.ballot, next);
+            // A hole would block the reconfiguration that is due.
+            let may_skip = lead.closing.is_none();
+            let skipped = self.config.next_skipped(lead.ballot, next).filter(|_| may_skip);
             // A slot is skipped only when a command waits to be proposed above it.
             if skipped == Some(next) && lead.intake.is_command_next() {
                 lead.commander.skip(1);
@@ -151,7 +162,8 @@ impl Replica {
             // A run is contiguous, so it must end before the next slot to skip.
             let slots = skipped.map_or(slots, |end| slots.min(end.since(next)));
             match lead.intake.next(room, slots)? {
-                Next::Skip(count) => lead.commander.skip(count),
+                Next::Skip(count) if may_skip => lead.commander.skip(count),
+                Next::Skip(_) => (),
                 Next::Commands(commands) => {
                     assert!(commands.len() as u64 <= slots, "R5: a run fits the window");
                     lead.intake.record_proposed(lead.commander.next(), &commands);
@@ -327,22 +339,6 @@ impl Replica {
         } else {
             fx.notify(Notice::Rejected(client, number, Rejection::NotLeader(self.leader())));
         }
-    }
-
-    /// Proposes the first request of a session, and the session's end right after it.
-    pub(crate) fn propose_and_end(&mut self, request: Request) -> Effects {
-        let client = request.client;
-        // A later request that has overtaken the first would come between the two. Its reply would
-        // promise a lease that the end breaks.
-        if let Some(intake) = self.leadership.intake_mut() {
-            intake.drop_early(client);
-        }
-        let fx = self.step(Input::Propose { request, applied: RequestNumber(0) });
-        // The queue is full, and the client will send the request again.
-        if !self.has_request_of(client) {
-            return fx;
-        }
-        fx.then(self.step(Input::Own(Command::End(client))))
     }
 
     /// Whether this leader would queue a request, in a session whose last applied one is `applied`.

@@ -20,8 +20,8 @@ use crate::paxos::ballot::{Ballot, NodeId, Slot};
 use crate::paxos::config::Timing;
 use crate::paxos::durable::{Effects, Record};
 use crate::paxos::election::Election;
+use crate::paxos::leader::Leadership;
 use crate::paxos::leader::intake::Intake;
-use crate::paxos::leader::{Closing, Leadership};
 use crate::paxos::members::{Change, Impossible, Members};
 use crate::paxos::message::{Decide, Handover, Message, PreVote, Removed};
 use crate::paxos::notice::Notice;
@@ -62,22 +62,6 @@ impl Replica {
         members.stores = known.filter(|(node, _)| members.member(*node).is_some()).collect();
         members.stores.sort_unstable();
         Ok(members)
-    }
-
-    /// Queues a reconfiguration, if this node is a ready leader and its log has no holes.
-    pub(crate) fn begin_change(&mut self, members: Members) {
-        // A list that was derived from older members could undo a change, or differ from the
-        // current members in more than one node.
-        let is_next = members.number == self.config.configuration() + 1;
-        let is_free = self.is_ready() && !self.is_handing_over() && !self.is_changing();
-        // Nodes enter a configuration only with every earlier slot, so a hole would block them all.
-        if let Leadership::Lead(lead) = &mut self.leadership
-            && is_next
-            && is_free
-            && lead.commander.holes().is_empty()
-        {
-            lead.closing = Some(Closing::Due(members));
-        }
     }
 
     /// Whether this node is a member and knows every slot before the current configuration.

@@ -339,9 +339,7 @@ impl EventLoop {
                 inputs.extend(begun.map(NodeInput::Event));
             }
             Job::Change(seen, change, done) => {
-                let begun =
-                    self.reconfigurations.begin(&self.node, &self.book, seen, &change, done);
-                inputs.extend(begun.map(NodeInput::Event));
+                self.reconfigurations.begin(&mut self.node, &self.book, seen, &change, done);
             }
             Job::Disconnected(client) => self.defer(move |this| {
                 // If the client has reconnected, the route belongs to its new connection.

@@ -51,7 +51,8 @@ impl LeadershipTransfers {
     /// Answers all waiting requests if the leadership transfer has ended.
     pub(crate) fn answer(&mut self, node: &ServerNode) {
         let replica = node.replica();
-        if self.0.is_empty() || replica.is_handing_over() {
+        // A reconfiguration ends the transfer with a campaign, after which this node may lead on.
+        if self.0.is_empty() || replica.is_handing_over() || replica.is_campaigning() {
             return;
         }
         let me = replica.config().node.0;
@@ -100,5 +101,41 @@ pub(crate) async fn then_hand_over(
             tracing::info!(target: LOG_TARGET, "this node stops as the leader: {why}")
         }
         Ok(None) | Err(_) => (),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::{Node, RecoveredFiles};
+    use crate::paxos::{
+        Config, Envelope, Incarnation, PreVoteAnswer, Record, Seal, Slot, Timing, Wal,
+    };
+    use crate::rsm::machine::Stateless;
+    use crate::server::erased::{AnyMachine, AnyWal};
+    use crate::storage::wal::MemoryWal;
+
+    /// Fails if a transfer counts as done while the old leader campaigns, as it does after a change
+    /// of members.
+    #[test]
+    fn a_campaign_of_the_old_leader_is_no_success() {
+        let (me, peer, incarnation) = (NodeId(0), NodeId(1), Incarnation(1));
+        let mut config = Config::new(me, incarnation, 3, Timing::from_election(400));
+        config.recalls = false;
+        let mut wal = MemoryWal::default();
+        wal.commit(&[Record::Incarnation { node: peer, incarnation }]).expect("memory takes all");
+        let machine: AnyMachine = Box::new(Stateless);
+        let node = Node::open(config, AnyWal::new(wal), RecoveredFiles::default(), machine);
+        let mut node = node.expect("it opens");
+        let seal = Seal { incarnation, known: Vec::new() };
+        let yes = PreVoteAnswer { round: 1, yes: true, promised: None, decided: Slot(0), seal };
+        let yes = Event::Message(Envelope { from: peer, to: me, message: yes.into() });
+        node.handle([Event::Tick { elapsed: 1000 }, yes], &mut Vec::new()).expect("no error");
+        assert!(node.replica().is_campaigning());
+
+        let (done, mut outcome) = oneshot::channel();
+        let mut transfers = LeadershipTransfers(vec![(peer, done)]);
+        transfers.answer(&node);
+        assert_eq!(outcome.try_recv(), Err(oneshot::error::TryRecvError::Empty));
     }
 }

@@ -3,7 +3,7 @@
 use tokio::sync::oneshot;
 
 use crate::cluster::is_address;
-use crate::node::{Event, Unchanged};
+use crate::node::Unchanged;
 use crate::paxos::{Change, Members, Slot};
 use crate::server::erased::ServerNode;
 use crate::server::transport::address_book::AddressBook;
@@ -17,15 +17,15 @@ type Done = oneshot::Sender<Result<(Slot, Members), NoChange>>;
 pub(crate) struct Reconfigurations(Option<(Members, Done)>);
 
 impl Reconfigurations {
-    /// Returns the event that begins a membership change, or sends the refusal to `done`.
+    /// Begins a membership change, or sends the refusal to `done`.
     pub(crate) fn begin(
         &mut self,
-        node: &ServerNode,
+        node: &mut ServerNode,
         book: &AddressBook,
         seen: u32,
         change: &Change,
         done: Done,
-    ) -> Option<Event> {
+    ) {
         let present = node.replica().config().configuration();
         let members = match node.members_after(change) {
             _ if present != seen => Err(transient_error(format!(
@@ -35,21 +35,19 @@ impl Reconfigurations {
             Ok(members) => with_addresses(members, change, book),
             Err(why) => Err(why.into()),
         };
-        match members {
-            Ok(members) => {
-                self.0 = Some((members.clone(), done));
-                Some(Event::Change(members))
-            }
-            Err(why) => {
-                // Send errors are ignored: they mean that the requester is gone.
-                let _ = done.send(Err(why));
-                None
-            }
+        let begun = members.and_then(|members| {
+            node.change_members(members.clone())?;
+            Ok(members)
+        });
+        match begun {
+            Ok(members) => self.0 = Some((members, done)),
+            // Send errors are ignored: they mean that the requester is gone.
+            Err(why) => _ = done.send(Err(why)),
         }
     }
 
-    /// Answers the waiting request once the change is decided, or once this node stops leading and
-    /// can no longer know the outcome.
+    /// Answers the waiting request once the change is decided, or once the ballot has ended and
+    /// this node can no longer know the outcome.
     pub(crate) fn answer(&mut self, node: &ServerNode) {
         let replica = node.replica();
         let config = replica.config();
@@ -57,7 +55,7 @@ impl Reconfigurations {
         let result = if config.configuration() >= members.number {
             let is_same = config.present() == *members;
             is_same.then(|| (config.since(), members.clone())).ok_or("another change was decided")
-        } else if replica.is_leading() {
+        } else if replica.is_changing() {
             return;
         } else {
             Err("the leader changed meanwhile: see `indelible members` for the outcome")
