@@ -2,7 +2,6 @@
 //!
 //! `make soak` makes the same calls with that program, in `api::retries` and `cut_history`.
 
-use indelible::cluster::Cluster;
 use indelible::paxos::{ClientId, NodeId};
 use indelible::wire::client::{FromNode, Refusal, SnapshotPart, ToNode};
 use indelible::wire::frame;
@@ -28,8 +27,7 @@ pub(super) fn tests() -> Vec<Trial> {
 /// Fails if a retry misses a key whose quotes the release has kept, or the line that the release
 /// has made of a message for the webhook.
 async fn retries() -> Result<(), Failed> {
-    let mut cluster = TestCluster::new(options(1), Cluster::with_all_services)?;
-    cluster.up().await?;
+    let cluster = TestCluster::running(1, &[]).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
 
@@ -48,7 +46,9 @@ async fn retries() -> Result<(), Failed> {
 /// decode, or if it gets none without them.
 async fn backup() -> Result<(), Failed> {
     for order in ["--before=2", "--max-age=90d"] {
-        let cluster = TestCluster::running(1, &[]).await?;
+        let mut cluster = TestCluster::plaintext(options(1), |cluster| cluster)?;
+        cluster.expect_warnings(&["retention has cut the history"]);
+        cluster.up().await?;
         cluster.send("one\ntwo\nthree\n")?;
         assert!(ask_for_snapshot(&cluster).await?.is_ok());
         cluster.when_available(&format!("retention {order}")).await?.success()?;

@@ -1,4 +1,4 @@
-//! A cluster of `all` goes from release 0.5.0 to this program, and back again.
+//! A cluster of `all` under TLS goes from release 0.5.0 to this program, and back again.
 //!
 //! This program adds no stored format and no service version. So the release must find all that
 //! this program has written: in snapshots, in the log, in a state transfer and in a backup.
@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::Path;
 
-use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use indelible::tools::local::Options;
 use libtest_mimic::{Failed, Trial};
@@ -85,11 +84,22 @@ async fn there_and_back(release: &Release) -> Result<(), Failed> {
 /// Starts a cluster of a released program, on stores that it has formatted.
 async fn start(program: &str) -> Result<TestCluster, Failed> {
     let options = Options { program: program.into(), ..options(3) };
-    let mut cluster = TestCluster::new(options, Cluster::with_all_services)?;
+    let mut cluster = TestCluster::new(options, |cluster| cluster)?;
+    // Some callers of 0.5.0 do not bind their client id to their certificate.
+    cluster.expect_warnings(&["did not begin this session"]);
     for node in NODES {
         cluster.wipe(node)?;
         let format = format!("format --id={0} --store=node-{0} --ballast=0", node.0);
         command_on(program, &cluster, &format).run()?.success()?;
+    }
+    // For that reason, 0.5.0 settles its id reliably only in plaintext.
+    cluster.set_flags(&["--tls=off"]);
+    cluster.start_all()?;
+    for node in NODES {
+        cluster.wait_for_log(node, "the id of this cluster is").await?;
+    }
+    for node in NODES {
+        cluster.shut_down(node).await?;
     }
     cluster.set_flags(&history::PACE);
     cluster.up().await?;
