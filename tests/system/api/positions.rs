@@ -132,6 +132,7 @@ pub(super) async fn upgrade() -> Result<(), Failed> {
 pub(super) async fn cut_history() -> Result<(), Failed> {
     for service in ["chat", "all"] {
         let cluster = running(service, 1).await?;
+        cluster.expect_warnings(&["retention has cut the history"]);
         cluster.send("one\ntwo\n")?;
         let gateway = ApiGateway::start(&cluster, "").await?;
         let first = gateway.http.call("GET /v1/lines").await?.ok()["lines"][1]["slot"].clone();

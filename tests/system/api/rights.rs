@@ -10,6 +10,7 @@ use super::running;
 /// Fails if a route lacks its check or checks another right, or if a stream outlives its right.
 pub(super) async fn narrow_tokens() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
+    cluster.expect_warnings(&["refused a webhook"]);
     let routes = [
         ("read room", "GET /v1/lines"),
         ("write room", "POST /v1/lines"),

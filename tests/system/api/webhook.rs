@@ -11,6 +11,7 @@ use crate::support::until;
 pub(super) async fn refusals_are_logged() -> Result<(), Failed> {
     const ALERT: &str = r#"{"text":"disk full"}"#;
     let cluster = running("all", 1).await?;
+    cluster.expect_warnings(&["refused a webhook"]);
     std::fs::write(cluster.path("tokens"), "alerts hunter2-a\nboard hunter2-b read\n")?;
     let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
     let http = &gateway.http;

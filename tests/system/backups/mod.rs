@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use indelible::apps::demo::proof;
-use indelible::cluster::{Cluster, Service};
+use indelible::cluster::Service;
 use indelible::paxos::{NodeId, Slot};
 use indelible::services::lock::client::{LockClient, Outcome, Terms, Want};
 use indelible::tools::load::storm::Storm;
@@ -55,7 +55,7 @@ const KILL_BYTES: u64 = 200 << 10;
 /// A backup is taken under load, and its source replica dies meanwhile. The restored cluster must
 /// have each line that was acknowledged before, trim its log, and replace a member.
 async fn chat() -> Result<(), Failed> {
-    let mut cluster = TestCluster::running(3, &PACE).await?;
+    let mut cluster = TestCluster::chat_alone(3, &PACE).await?;
     ChatWriter::new(&cluster).say_long(120).await?;
     let storm = Storm::start(cluster.cluster(), 4);
     final_checks::more(&storm, 100, TIMEOUT).await?;
@@ -91,7 +91,7 @@ async fn chat() -> Result<(), Failed> {
     assert_eq!(fs::read_dir(&folder)?.count(), 1, "nothing is left of it");
     cluster.kill_all(&[0, 1, 2].map(NodeId));
 
-    let mut cluster = restored(|it| it, 3, &file, "--first-slot=1000000000")?;
+    let mut cluster = restored(Service::Chat, 3, &file, "")?;
     cluster.set_flags(&PACE);
     cluster.up().await?;
     let mut writer = ChatWriter::new(&cluster);
@@ -111,13 +111,10 @@ async fn chat() -> Result<(), Failed> {
 /// Fails if an empty store waits for peers that refuse its handshake, or if the sound members name
 /// no remedy that keeps their writes.
 async fn emptied() -> Result<(), Failed> {
-    // Only the chat may be restored at the slot at which its backup ends.
-    let mut old = TestCluster::new(options(1), only(Service::Chat))?;
-    old.up().await?;
+    let old = TestCluster::chat_alone(1, &[]).await?;
     old.send("before\n")?;
     old.command("backup --to backup").run()?.success()?;
-    let (mut cluster, lost) =
-        (restored(only(Service::Chat), 3, &old.path("backup"), "")?, NodeId(2));
+    let (mut cluster, lost) = (restored(Service::Chat, 3, &old.path("backup"), "")?, NodeId(2));
     cluster.set_flags(&["--init", "--ballast=0"]);
     cluster.up().await?;
     cluster.send("after\n")?;
@@ -182,13 +179,13 @@ async fn lock_cluster(nodes: u16, flags: &[&str]) -> Result<TestCluster, Failed>
 /// Restores a backup of locks with the suggested first slot. Checks that the new cluster grants the
 /// locks `late` and `held` with tokens above this one.
 async fn grants_above(last: Slot, file: &Path) -> Result<(), Failed> {
-    let refused = restored(only(Service::Lock), 1, file, "");
+    let refused = restored(Service::Lock, 1, file, "");
     let refused = refused.err().and_then(|failed| failed.message().map(str::to_owned));
     let refused = refused.ok_or("restored without a first slot")?;
     assert!(refused.contains(&format!("got {USAGE}:")), "{refused}");
     let (_, first) = refused.split_once("--first-slot ").ok_or("no suggestion")?;
     let first = format!("--first-slot={}", first.split(' ').next().unwrap_or_default());
-    let mut cluster = restored(only(Service::Lock), 1, file, &first)?;
+    let mut cluster = restored(Service::Lock, 1, file, &first)?;
     cluster.up().await?;
     let mut client = LockClient::open(cluster.cluster(), terms());
     for lock in ["late", "held"] {
@@ -220,13 +217,8 @@ fn size(folder: &Path) -> u64 {
 }
 
 /// Creates a cluster whose stores are restored from this backup, and checks the backup.
-fn restored(
-    shape: impl FnOnce(Cluster) -> Cluster,
-    nodes: u16,
-    file: &Path,
-    flags: &str,
-) -> Result<TestCluster, Failed> {
-    let mut cluster = TestCluster::new(options(nodes), shape)?;
+fn restored(service: Service, nodes: u16, file: &Path, flags: &str) -> Result<TestCluster, Failed> {
+    let mut cluster = TestCluster::new(options(nodes), only(service))?;
     indelible("backup --check").arg(file).run()?.success()?;
     for node in (0..nodes).map(NodeId) {
         cluster.wipe(node)?;

@@ -152,6 +152,7 @@ async fn taken() -> Result<(), Failed> {
 
 async fn foreign_bytes() -> Result<(), Failed> {
     let cluster = TestCluster::formatted(1)?;
+    cluster.expect_warnings(&["it does not speak this protocol"]);
     let node = start(&cluster).await?;
     let strangers: [&[u8]; 5] = [
         b"GET / HTTP/1.1\r\n\r\n",

@@ -124,6 +124,7 @@ async fn set_back() -> Result<(), Failed> {
     cluster.shut_down(FIRST).await?;
     output(cluster, "backup --to=cold.backup --from-store=node-0")?;
     let mut new = TestCluster::new(options(1), Cluster::with_all_services)?;
+    new.expect_faults();
     new.wipe(FIRST)?;
     let restore = |flags: &str| {
         let line = format!("restore --id=0 --ballast=0 {flags}");

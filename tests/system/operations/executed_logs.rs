@@ -204,7 +204,7 @@ async fn killed() -> Result<(), Failed> {
 }
 
 async fn foreign() -> Result<(), Failed> {
-    let cluster = TestCluster::formatted(3)?;
+    let cluster = TestCluster::by_addresses(3)?;
     // Nothing is executed yet, so the node can refuse the file only after the first message.
     let other = cluster.path("other.log");
     fs::write(&other, "0 bob: I was here\n")?;
@@ -254,6 +254,7 @@ async fn holes() -> Result<(), Failed> {
 
 async fn full() -> Result<(), Failed> {
     let (small, cluster) = (SmallDisk::mount(1)?, TestCluster::formatted(3)?);
+    cluster.expect_faults();
     let log = small.path().join("0.log");
     let _nodes = [start_over(&cluster, 0, &log)?, start(&cluster, 1)?, start(&cluster, 2)?];
     agreed(&cluster, 3).await?;

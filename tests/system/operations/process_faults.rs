@@ -99,7 +99,7 @@ async fn probes() -> Result<(), Failed> {
 }
 
 async fn rotation() -> Result<(), Failed> {
-    let cluster = TestCluster::formatted(1)?;
+    let cluster = TestCluster::by_addresses(1)?;
     let (log, old) = (cluster.path("room.log"), cluster.path("room.log.1"));
     // The node runs as under a supervisor of daemons: without a terminal, in its own process group.
     let start =
@@ -152,7 +152,7 @@ async fn foreign() -> Result<(), Failed> {
 
 /// The program `script` provides the terminal, so killing `script` closes the terminal.
 async fn terminal() -> Result<(), Failed> {
-    let cluster = TestCluster::formatted(1)?;
+    let cluster = TestCluster::by_addresses(1)?;
     let store = format!("--store={}", cluster.store(NODE).display());
     for (nohup, survives) in [("", false), ("nohup ", true)] {
         let mut script = command("script", "-q -c");

@@ -50,6 +50,7 @@ async fn majority() -> Result<(), Failed> {
 async fn ballast() -> Result<(), Failed> {
     const NODE: NodeId = NodeId(0);
     let mut cluster = TestCluster::formatted(1)?;
+    cluster.expect_warnings(&["ballast is missing", "ballast was missing"]);
     let disk = SmallDisk::mount(128)?;
     cluster.wipe(NODE)?;
     std::os::unix::fs::symlink(disk.path(), cluster.store(NODE))?;

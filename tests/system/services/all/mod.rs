@@ -233,6 +233,7 @@ async fn hiding() -> Result<(), Failed> {
 /// reader's zone, or accepts `--times` on a cluster without times.
 async fn chat() -> Result<(), Failed> {
     let cluster = running(1).await?;
+    cluster.expect_warnings(&["connection ended: this is cluster"]);
     let room = Room::open(&cluster);
     room.claim("Bob").await?;
     room.block("eve").await?;

@@ -24,16 +24,21 @@ use crate::support::{Run, TIMEOUT, certificates, isolation, test};
 /// The pause between two questions for the cluster id.
 const ID_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Parts of the warnings that a busy machine causes without any fault: a process or a disk is late,
-/// and others take it for failed.
-const CAUSED_BY_LOAD: &[&str] = &[
+/// Parts of the warnings that need no fault. Most come from a busy machine: a process or a disk is
+/// late, and others take it for failed.
+const ALWAYS_EXPECTED: &[&str] = &[
     "this node no longer leads",
     "this node hands over: its disk is much slower",
     "blocked this node for",
     "this node needs another snapshot",
     "the log of this witness holds",
     "the trace file ends here, because its disk is too slow",
-    // A member starts late.
+    // A caller has given up, or is late itself.
+    "connection ended: Connection reset by peer",
+    "does not read",
+    // A member starts late, or joins.
+    "this node is a learner from slot",
+    "this node votes from slot",
     "this store is new, and votes only after",
     "all members have answered: this node votes",
     "this member votes from now on",
@@ -135,7 +140,7 @@ impl Drop for TestCluster {
         if !std::thread::panicking() {
             self.check_health();
         }
-        // A test without TLS by default makes its own certificates, which need not be valid.
+        // A test that begins without TLS makes its own certificates, which need not be valid.
         if self.certificates.is_some() {
             record(self.unexpected(is_refusal));
         }
@@ -169,10 +174,10 @@ fn log_lines(folder: &Path) -> Vec<String> {
     lines
 }
 
-/// Whether a line is a warning or an error that a busy machine cannot explain.
+/// Whether a line is a warning or an error that is not always expected.
 fn is_warning(line: &str) -> bool {
     let has_level = line.split_whitespace().take(3).any(|word| matches!(word, "WARN" | "ERROR"));
-    has_level && !CAUSED_BY_LOAD.iter().any(|part| line.contains(part))
+    has_level && !ALWAYS_EXPECTED.iter().any(|part| line.contains(part))
 }
 
 /// Whether a line says that either end of a connection has refused the certificate of the other.

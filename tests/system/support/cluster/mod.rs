@@ -8,6 +8,7 @@
 pub(crate) mod health;
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
@@ -53,8 +54,8 @@ pub(crate) struct TestCluster {
     certificates: Option<Certificates>,
     /// `None` if the test has chosen the addresses.
     ports: Option<Ports>,
-    /// The addresses to which nodes have moved.
-    moved_to: Vec<String>,
+    /// The present address of each node that has moved.
+    moved_to: BTreeMap<NodeId, String>,
     /// Whether the test has started a node with [`TestCluster::spawn`].
     has_spawned: Cell<bool>,
     expected: health::Expected,
@@ -158,7 +159,7 @@ impl TestCluster {
             local,
             certificates,
             ports: None,
-            moved_to: Vec::new(),
+            moved_to: BTreeMap::new(),
             has_spawned: Cell::new(false),
             expected: health::Expected::default(),
         }
@@ -192,9 +193,14 @@ impl TestCluster {
     /// Like [`LocalCluster::relocate`], but the node stays on its host.
     pub(crate) fn relocate(&mut self, node: NodeId) -> Result<(), Failed> {
         let Some(ports) = &self.ports else { return Ok(self.local.relocate(node)?) };
-        let mut free = ports.others().map(|port| format!("{}:{port}", isolation::host(node)));
-        let address = free.find(|it| !self.moved_to.contains(it)).ok_or("no port to move to")?;
-        self.moved_to.push(address.clone());
+        let is_taken = |address: &String| {
+            self.moved_to.values().any(|taken| taken == address)
+                || self.cluster().nodes.iter().any(|member| member.address == *address)
+        };
+        let mut all = ports.others().map(|port| format!("{}:{port}", isolation::host(node)));
+        let address = all.find(|address| !is_taken(address)).ok_or("no port to move to")?;
+        drop(all);
+        self.moved_to.insert(node, address.clone());
         self.local.set_address(node, address);
         Ok(())
     }
@@ -275,6 +281,10 @@ impl TestCluster {
     pub(crate) fn spawn(&self, node: NodeId, command: &mut Command) -> Result<Child, Failed> {
         self.has_spawned.set(true);
         let log = self.store(node).with_extension("log");
+        // The node restarts, which its log need not show.
+        if log.exists() {
+            self.expect_faults();
+        }
         self.as_node(node, command)
             .stderr(File::options().create(true).append(true).open(log)?)
             .start_tied()

@@ -193,7 +193,7 @@ fn shows(text: &str) -> String {
 /// again while its line has no answer. Both pages then show the log, each line once. Fails if a
 /// page does not find the other gateway, forgets a line at its end, or draws a line twice.
 async fn tabs() -> Result<(), Failed> {
-    let mut cluster = running_all(3).await?;
+    let mut cluster = running(Service::Chat, 3).await?;
     let ports = Ports::reserve(2)?;
     let (one, two) = (ports.port(0), ports.port(1));
     let first = Gateway::start(&[&cluster], one, &[two])?;
