@@ -63,10 +63,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     fn encode_due_snapshots(&mut self, outputs: &mut Vec<Output>) -> Result<(), Arc<ArchiveError>> {
-        #[cfg(feature = "sim")]
-        if self.has_side_calls {
-            *outputs = self.with_drafts(std::mem::take(outputs));
-        }
         for job in self.due_snapshots() {
             let bytes = job.run_in_memory()?;
             let snapshot = PendingSnapshot { slot: job.slot(), archive: job.archive(), bytes };

@@ -82,8 +82,6 @@ mod repair;
 mod reports;
 mod retention_orders;
 mod settings;
-#[cfg(feature = "sim")]
-mod side_calls;
 pub(crate) mod snapshot_codec;
 mod snapshots;
 mod status;
@@ -127,12 +125,7 @@ pub(crate) use status::Page;
 pub(crate) use step::{Host, NodeInput, Ready, Step};
 pub(crate) use storage::open_log;
 #[cfg(feature = "sim")]
-#[allow(unused_imports, reason = "the simulator is about to use `is_report`")]
-pub(crate) use {
-    evictions::ClientsMessage, node_message::decode_clients_message, reports::is_report,
-};
-#[cfg(feature = "sim")]
-pub(crate) use {node_message::decode_transfer, transfer::TransferMessage};
+pub(crate) use {node_message::decode_transfer, reports::is_report, transfer::TransferMessage};
 
 pub use compaction::{LOG_BYTES, Pace, PendingSnapshot};
 pub use event::{Event, Output};
@@ -163,9 +156,6 @@ pub struct Node<W, M> {
     held_snapshots: Vec<HeldSnapshot>,
     /// Whether the log was settled after the last message or request.
     is_settled: bool,
-    /// See `side_calls`.
-    #[cfg(feature = "sim")]
-    has_side_calls: bool,
 
     compaction: Compaction,
     transfers: Transfers,
@@ -297,8 +287,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             pending_inputs,
             held_snapshots: Vec::new(),
             is_settled: false,
-            #[cfg(feature = "sim")]
-            has_side_calls: false,
             compaction,
             transfers: Transfers::new(pace.chunk_bytes, timing),
             reads: Reads::default(),

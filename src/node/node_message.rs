@@ -93,10 +93,3 @@ pub(crate) fn decode_transfer(body: &[u8]) -> Option<TransferMessage> {
         | NodeMessage::Clients(_) => None,
     }
 }
-
-/// Decodes the body of a message, if it is about connected clients.
-#[cfg(feature = "sim")]
-pub(crate) fn decode_clients_message(body: &[u8]) -> Option<ClientsMessage> {
-    let NodeMessage::Clients(message) = NodeMessage::decode(body)? else { return None };
-    Some(message)
-}

@@ -153,7 +153,6 @@ fn interval_ms(config: &Config) -> u64 {
 
 /// Whether a message is a report.
 #[cfg(feature = "sim")]
-#[allow(dead_code, reason = "the simulator is about to use it")]
 pub(crate) fn is_report(envelope: &Envelope) -> bool {
     report_in(envelope).is_some()
 }

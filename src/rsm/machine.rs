@@ -299,10 +299,10 @@ impl<'a> Context<'a> {
 }
 
 /// A state machine without state, for tests of the layers below the services.
-#[cfg(any(test, feature = "sim"))]
+#[cfg(test)]
 pub(crate) struct Stateless;
 
-#[cfg(any(test, feature = "sim"))]
+#[cfg(test)]
 impl StateMachine for Stateless {
     fn apply(&mut self, _context: &mut Context<'_>, _command: &[u8]) -> Vec<u8> {
         Vec::new()

@@ -16,9 +16,9 @@
 //! | `lock` | the workload and the invariants of the lock service, in every second seed |
 //! | `poll` | the workload and the invariants of the poll service, in every fourth seed |
 //! | `topics` | the workload and the invariants of topics, in the seeds that have locks |
-//! | `twins` | a second run, of two clusters with one name, in every eighth seed |
-//! | `sessions` | a second run, of a tiny session table, in another eighth of the seeds |
-//! | `report` | the counts and the trace of a run |
+//! | `sessions` | the workload and the invariants of a tiny session table, in one of 16 seeds |
+//! | `twins` | a second run, of two clusters with one name, in one of eight seeds |
+//! | `report` | the counts, the effects and the trace of a run |
 //! | [`explore`] | model checking: every interleaving of events in a small cluster |
 //! | `tests` | chosen scenarios that random seeds would rarely reach |
 //!
@@ -47,6 +47,8 @@ pub use report::Report;
 pub use report::observer::{Observation, ObservationSink};
 pub use report::trace::{HEADING, Line, Sink, Sinks, Tracer};
 pub use run::{Findings, Total, run, run_in, run_many, run_observed, run_traced};
+#[cfg_attr(not(feature = "cli"), allow(unused_imports, reason = "they serve `sim --pairs`"))]
+pub(crate) use {report::effects::Pairs, run::run_many_counting};
 
 #[doc(hidden)]
 pub use crate::compat::sim::*;

@@ -21,6 +21,15 @@ impl<E> Queue<E> {
         self.planned.push(Reverse(Planned { at, order: self.order, event }));
     }
 
+    /// Removes and returns the first event, if it is planned for `now` or earlier.
+    pub(crate) fn pop_due(&mut self, now: u64) -> Option<E> {
+        let Reverse(first) = self.planned.peek()?;
+        if first.at > now {
+            return None;
+        }
+        self.pop().map(|(_, event)| event)
+    }
+
     pub(crate) fn pop(&mut self) -> Option<(u64, E)> {
         self.planned.pop().map(|Reverse(planned)| (planned.at, planned.event))
     }

@@ -4,10 +4,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::faults::scenario::Scenario;
 use super::report::Report;
+use super::report::effects::{Effects, Pairs};
 use super::report::observer::ObservationSink;
 use super::report::trace::Sinks;
+use super::twins;
 use super::world::World;
-use super::{sessions, twins};
 
 /// Runs the simulation under the scenario that the seed draws, and its second run, if any.
 ///
@@ -26,7 +27,7 @@ pub fn run(seed: u64) -> Report {
 /// Panics like [`run`].
 #[must_use]
 pub fn run_in(seed: u64, scenario: Scenario) -> Report {
-    run_world(World::new(seed, scenario, Sinks::default()))
+    run_world(&mut World::new(seed, scenario, Sinks::default()))
 }
 
 /// Like [`run_in`], and reports every event to `sinks`. Also makes the seed's second run, if any,
@@ -36,10 +37,14 @@ pub fn run_in(seed: u64, scenario: Scenario) -> Report {
 ///
 /// Panics like [`run`].
 #[must_use]
-pub fn run_traced(seed: u64, scenario: Scenario, mut sinks: Sinks) -> Report {
+pub fn run_traced(seed: u64, scenario: Scenario, sinks: Sinks) -> Report {
+    run_seed(seed, scenario, sinks).0
+}
+
+fn run_seed(seed: u64, scenario: Scenario, mut sinks: Sinks) -> (Report, Effects) {
     twins::run(seed, sinks.sink.as_mut());
-    sessions::run(seed, sinks.sink.as_mut());
-    run_world(World::new(seed, scenario, sinks))
+    let mut world = World::new(seed, scenario, sinks);
+    (run_world(&mut world), world.effects)
 }
 
 /// Like [`run_traced`], but reports every observation to `sink`. Returns the panic message if the
@@ -54,14 +59,13 @@ pub fn run_observed(
     sink: ObservationSink,
 ) -> Result<Report, String> {
     catch_panic(|| {
-        let report = run_world(World::new(seed, scenario, sink));
+        let report = run_world(&mut World::new(seed, scenario, sink));
         twins::run(seed, None);
-        sessions::run(seed, None);
         report
     })
 }
 
-fn run_world(mut world: World) -> Report {
+fn run_world(world: &mut World) -> Report {
     world.run_with_faults();
     if !world.end_with_bare_majority() {
         world.run_with_lasting_faults();
@@ -136,12 +140,25 @@ impl Total {
 pub fn run_many(
     seeds: impl IntoIterator<Item = u64>,
     members: Option<u16>,
+    go_on: impl FnMut(&Total) -> bool,
+) -> Findings {
+    run_many_counting(seeds, members, &mut Pairs::default(), go_on)
+}
+
+/// Like [`run_many`], and adds the effects of each successful run to `pairs`.
+pub(crate) fn run_many_counting(
+    seeds: impl IntoIterator<Item = u64>,
+    members: Option<u16>,
+    pairs: &mut Pairs,
     mut go_on: impl FnMut(&Total) -> bool,
 ) -> Findings {
     let mut findings = Findings::default();
     for seed in seeds {
-        match catch_panic(|| run_traced(seed, Scenario::draw(seed, members), Sinks::default())) {
-            Ok(report) => findings.total.add(&report),
+        match catch_panic(|| run_seed(seed, Scenario::draw(seed, members), Sinks::default())) {
+            Ok((report, effects)) => {
+                findings.total.add(&report);
+                pairs.add(effects);
+            }
             Err(why) => {
                 findings.failed = Some((seed, why));
                 return findings;

@@ -176,11 +176,13 @@ impl ToNode {
     /// The client request in this message, if there is one.
     #[must_use]
     pub fn request(&self) -> Option<&Request> {
-        match self {
-            ToNode::Request(request)
-            | ToNode::Post(request)
-            | ToNode::First(FirstRequest { request, .. }) => Some(request),
-            _ => None,
+        if let ToNode::Request(request)
+        | ToNode::Post(request)
+        | ToNode::First(FirstRequest { request, .. }) = self
+        {
+            Some(request)
+        } else {
+            None
         }
     }
 
@@ -191,10 +193,12 @@ impl ToNode {
 
     /// Turns a request into one that a follower relays. Returns other messages unchanged.
     pub(crate) fn into_post(self) -> ToNode {
-        match self {
-            ToNode::Request(request) => ToNode::Post(request),
-            ToNode::First(first) => ToNode::First(FirstRequest { is_post: true, ..first }),
-            other => other,
+        if let ToNode::Request(request) = self {
+            ToNode::Post(request)
+        } else if let ToNode::First(first) = self {
+            ToNode::First(FirstRequest { is_post: true, ..first })
+        } else {
+            self
         }
     }
 }

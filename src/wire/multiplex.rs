@@ -57,6 +57,7 @@ pub enum SessionEvent {
 
 impl SessionEvent {
     /// Returns the event for a message to the session, or `None` if the session needs none.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "it makes no call with another answer")]
     pub(crate) fn of(message: &FromNode) -> Option<SessionEvent> {
         Some(match message {
             FromNode::Reply { number: RequestNumber(1), slot, outcome } => match outcome {

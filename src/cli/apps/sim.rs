@@ -12,7 +12,7 @@ use std::time::Instant;
 use super::replay;
 use crate::cli::common::exit::{Failure, Status};
 use crate::paxos::{Incarnation, NodeId};
-use crate::sim::{self, Findings, Scenario, Total, explore};
+use crate::sim::{self, Findings, Pairs, Scenario, Total, explore};
 use crate::storage::wal;
 use crate::tools::audit;
 
@@ -33,6 +33,7 @@ use crate::tools::audit;
 Examples:
   indelible sim --seed 12 --nodes 3
   indelible sim --count 20000
+  indelible sim --count 20000 --pairs
   indelible sim --wal --count 20000")]
 pub(crate) struct SimArgs {
     /// Seed of the run, or of the first of many
@@ -47,6 +48,9 @@ pub(crate) struct SimArgs {
     /// Number of threads for --count. By default one for each core
     #[arg(long, env = "INDELIBLE_SIM_JOBS")]
     jobs: Option<NonZeroUsize>,
+    /// With --count, also print how many runs had each pair of features and faults
+    #[arg(long, env = "INDELIBLE_SIM_PAIRS", requires = "count", conflicts_with = "wal")]
+    pairs: bool,
     /// Write the trace of each node to a file in this folder, for `indelible audit --trace`:
     /// `N.trace`, or `N-2.trace` for the second store of node N
     #[arg(long, env = "INDELIBLE_SIM_TRACE", value_name = "FOLDER")]
@@ -172,8 +176,12 @@ fn run_many(args: &SimArgs, count: u64) -> Result<(), Failure> {
     std::panic::set_hook(Box::new(|_| ()));
     let began = Instant::now();
     let total = Mutex::new(Total::default());
+    let pairs = Mutex::new(Pairs::default());
     let failed = search(args, count, |seeds, stop| {
-        let found = sim::run_many(seeds, args.nodes, |_| !stop.load(Ordering::Acquire));
+        let mut met = Pairs::default();
+        let found =
+            sim::run_many_counting(seeds, args.nodes, &mut met, |_| !stop.load(Ordering::Acquire));
+        pairs.lock().unwrap_or_else(PoisonError::into_inner).join(&met);
         let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
         total.join(&found.total);
         progress(&total, count, &began);
@@ -183,7 +191,12 @@ fn run_many(args: &SimArgs, count: u64) -> Result<(), Failure> {
     let findings = Findings { total, failed };
     drop(std::panic::take_hook());
     let seconds = began.elapsed().as_secs_f64();
-    let line = if args.json { as_json(&findings, seconds) } else { summary(&findings, seconds) };
+    let pairs = args.pairs.then(|| pairs.into_inner().unwrap_or_else(PoisonError::into_inner));
+    let line = match pairs {
+        _ if args.json => as_json(&findings, pairs.as_ref(), seconds),
+        Some(pairs) => format!("{pairs}\n{}", summary(&findings, seconds)),
+        None => summary(&findings, seconds),
+    };
     writeln!(std::io::stdout(), "{line}").map_err(|error| Failure::system(&error))?;
     match findings.failed {
         None => Ok(()),
@@ -339,9 +352,9 @@ fn summary(findings: &Findings, seconds: f64) -> String {
     )
 }
 
-fn as_json(findings: &Findings, seconds: f64) -> String {
+fn as_json(findings: &Findings, pairs: Option<&Pairs>, seconds: f64) -> String {
     let (total, sum) = (findings.total, findings.total.sum);
-    serde_json::json!({
+    let mut json = serde_json::json!({
         "runs": total.runs,
         "seconds": seconds,
         "events": sum.events,
@@ -371,8 +384,15 @@ fn as_json(findings: &Findings, seconds: f64) -> String {
         "unjudged": sum.unjudged,
         "trace": format!("{:016x}", sum.trace),
         "failed": failed_as_json(findings.failed.as_ref()),
-    })
-    .to_string()
+    });
+    if let Some(pairs) = pairs {
+        let rows = pairs.sorted().into_iter().map(|pair| {
+            let names = pair.effects.map(|effect| effect.name());
+            serde_json::json!({ "pair": names, "runs": pair.runs, "cannot_meet": pair.excluded })
+        });
+        json["pairs"] = rows.collect();
+    }
+    json.to_string()
 }
 
 fn failed_as_json(failed: Option<&Failed>) -> serde_json::Value {

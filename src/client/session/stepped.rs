@@ -17,7 +17,7 @@ use crate::client::questions::PendingQuery;
 pub(crate) use crate::client::route::Route;
 pub(crate) use crate::client::router::{CONNECT_TIMEOUT, Router};
 use crate::client::{Answer, Error, IN_FLIGHT_MAX, Lease, Notice, Page, Reply};
-use crate::paxos::{ClientId, Request, RequestNumber, Slot};
+use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Slot};
 use crate::wire::client::{FromNode, ToNode};
 
 /// The maximum number of unread pages. It is small, so that streams pause.
@@ -145,6 +145,11 @@ impl Stepped {
     /// Begins to end the session, and returns the message to send now.
     pub(crate) fn end(&mut self, now_ms: u64) -> Option<ToNode> {
         self.session.end(oneshot::channel().0, self.at(now_ms))
+    }
+
+    /// Records the leader and the decided slot that the connected node reports.
+    pub(crate) fn on_status(&mut self, leader: Option<NodeId>, decided: Option<Slot>) {
+        self.session.on_handshake(leader, decided);
     }
 
     /// Returns the messages for a new connection.

@@ -56,11 +56,6 @@ impl LogLimit {
         }
     }
 
-    #[cfg(feature = "sim")]
-    pub(super) fn treat_snapshots_as_large(&mut self) {
-        self.small_bytes = 0;
-    }
-
     /// Counts an applied command. Returns whether a snapshot is due after its slot.
     pub(super) fn count(&mut self, slot: Slot, command: &Command) -> bool {
         self.counted += command.weight() as u64;

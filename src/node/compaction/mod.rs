@@ -151,13 +151,6 @@ impl Compaction {
         self.log_limit = LogLimit::new(self.pace, log_bytes, self.small_bytes);
     }
 
-    /// Treats even tiny snapshots as large.
-    #[cfg(feature = "sim")]
-    pub(super) fn treat_snapshots_as_large(&mut self) {
-        self.log_limit.treat_snapshots_as_large();
-        self.log_limit.set_snapshot_bytes(self.newest_bytes());
-    }
-
     /// Counts the commands that were applied since the newest snapshot. Without them, the next
     /// snapshot would be due at another slot than on the replicas that have not restarted.
     pub(super) fn count_log(&mut self, log: &AcceptorState, archive: &Archive, applied: Slot) {
@@ -259,12 +252,6 @@ impl Compaction {
     /// Registers a snapshot for the writer. The archive must be flushed.
     pub(super) fn begin_write(&mut self, job: SnapshotJob) {
         self.pending.push(job);
-    }
-
-    /// The job of the pending snapshot at this slot.
-    #[cfg(feature = "sim")]
-    pub(super) fn job(&self, slot: Slot) -> Option<&SnapshotJob> {
-        self.pending.iter().find(|job| job.slot() == slot)
     }
 
     /// Records that the snapshot at `slot` is durable. The store has kept only it and `older`.

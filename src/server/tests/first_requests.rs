@@ -48,9 +48,9 @@ async fn a_first_request_is_refused_once_its_session_may_be_forgotten() {
     let mut late = RawClient::speaking(&servers, client, NEWEST).await;
     late.send(&ToNode::First(FirstRequest { since: Slot(0), is_post: false, request })).await;
     let answer = loop {
-        match late.receive::<FromNode>().await.expect("an answer") {
-            answer @ (FromNode::Reply { .. } | FromNode::Rejected { .. }) => break answer,
-            _ => (),
+        let message = late.receive::<FromNode>().await.expect("an answer");
+        if matches!(message, FromNode::Reply { .. } | FromNode::Rejected { .. }) {
+            break message;
         }
     };
     assert_eq!(answer, FromNode::Rejected { number, why: Refusal::UnknownSession });

@@ -25,19 +25,21 @@ impl World {
         self.check_backup();
         let members = self.scenario.members;
         let is_there = |node: &NodeId| {
-            let is_gone = self.machines[usize::from(node.0)].gone.is_some();
+            let is_gone = self.cluster[*node].gone.is_some();
             let is_diverged = self.divergence.is_wrong(*node);
-            let disk = self.disk(*node);
+            let disk = &self.cluster[*node].disk;
             let is_sound = !is_diverged && !disk.is_rolled_back() && !disk.is_reformatted();
-            !is_gone && is_sound && self.is_present(*node) && !self.has_gap_in_files(*node)
+            !is_gone
+                && is_sound
+                && self.cluster.is_present(*node)
+                && !self.cluster[*node].has_gap_in_files()
         };
-        let nodes: Vec<NodeId> = self.members().filter(is_there).collect();
+        let nodes: Vec<NodeId> = self.cluster.ids().filter(is_there).collect();
         let read = |node: &NodeId| {
-            let archive =
-                without_logging(|| self.machines[usize::from(node.0)].archive.read_only());
+            let archive = without_logging(|| self.cluster[*node].archive.read_only());
             let archive =
                 archive.unwrap_or_else(|why| panic!("{node} would not start again: {why}"));
-            (*node, self.disk(*node).records(), archive)
+            (*node, self.cluster[*node].disk.records(), archive)
         };
         let stores: Vec<_> = nodes.iter().map(read).collect();
         let books =
@@ -63,7 +65,7 @@ impl World {
         records: &'a [(u64, Record)],
         archive: &'a ReadOnlyArchive,
     ) -> Result<Book<'a>, audit::Failed> {
-        let log = StoreLog::read("disk", self.disk(node).store(), records)?;
+        let log = StoreLog::read("disk", self.cluster[node].disk.store(), records)?;
         let snapshots = without_logging(|| archive.kept())?;
         let files = RecoveredFiles {
             shelf: archive.clone_box(),
@@ -94,7 +96,7 @@ impl World {
     /// Returns the chat lines whose replies reached their clients. Only the slots in `lines` hold a
     /// chat line: the room refused the other commands, or dropped them as duplicates.
     fn acknowledged(&self, lines: &BTreeSet<Slot>) -> Vec<Acknowledged> {
-        let replies = self.history.operations().iter().filter_map(|operation| {
+        let replies = self.parties.history.operations().iter().filter_map(|operation| {
             let (ChatInput::Say(client, number), Some(answer)) =
                 (operation.input, &operation.answer)
             else {

@@ -7,10 +7,11 @@
 
 use fastrand::Rng;
 
-use crate::paxos::{AcceptorState, Command, Incarnation, NodeId, TimeCheck};
+use crate::paxos::{AcceptorState, Command, NodeId, TimeCheck};
 use crate::rsm::{Executor, StateMachine};
 use crate::sim::world::World;
 use crate::sim::world::archive::without_logging;
+use crate::sim::world::machine::Machine;
 use crate::sim::world::state_machine::SimStateMachine;
 use crate::storage::wal::Identity;
 use crate::tools::backup::{Log, Stores, StoresError};
@@ -52,15 +53,20 @@ impl World {
     pub(crate) fn check_backup(&self) {
         let rng = &mut self.backup_rng();
         let is_any = rng.u8(0..4) == 0;
-        let mut nodes = if is_any { self.members().collect() } else { self.able_voters() };
+        let mut nodes =
+            if is_any { self.cluster.ids().collect() } else { self.cluster.able_voters() };
         // No backup can detect these faults.
         nodes.retain(|node| {
-            let disk = self.disk(*node);
+            let disk = &self.cluster[*node].disk;
             let has_forgotten = disk.is_rotten() || disk.is_rolled_back() || disk.is_reformatted();
             !has_forgotten && !self.divergence.may_diverge(*node)
         });
         rng.shuffle(&mut nodes);
-        nodes.truncate(if is_any { rng.usize(1..=self.machines.len()) } else { self.quorum() });
+        nodes.truncate(if is_any {
+            rng.usize(1..=self.cluster.count().into())
+        } else {
+            self.cluster.quorum()
+        });
         self.check_backup_from(&nodes, rng);
     }
 
@@ -70,16 +76,16 @@ impl World {
         }
         let made = without_logging(|| {
             let stores = nodes.iter().map(|node| {
-                let (disk, machine) = (self.disk(*node), &self.machines[usize::from(node.0)]);
+                let Machine { disk, archive, .. } = &self.cluster[*node];
                 let identity = Identity::new("sim", *node, disk.store().1);
                 let state = disk.inspect(AcceptorState::clone);
                 let log = Log { name: node.to_string(), identity, state };
-                (log, machine.archive.after_power_cut(rng))
+                (log, archive.after_power_cut(rng))
             });
             let first_voters = (0..self.scenario.members).map(NodeId).collect();
             Stores::new(stores.collect(), Some(first_voters))?.recover(SimStateMachine::default)
         });
-        let is_member = |node: &NodeId| self.is_member(*node);
+        let is_member = |node: &NodeId| self.cluster.is_member(*node);
         let shortfall = match made {
             Ok((backup, recovered)) => {
                 if recovered.incomplete.is_none() {
@@ -99,7 +105,10 @@ impl World {
             Err(error) => panic!("the backup from {nodes:?} is refused: {error}"),
         };
         if let Some(why) = shortfall {
-            assert!(!self.must_suffice(nodes), "the backup from {nodes:?} falls short: {why}");
+            assert!(
+                !self.cluster.suffices_for_backup(nodes),
+                "the backup from {nodes:?} falls short: {why}"
+            );
         }
     }
 
@@ -119,20 +128,5 @@ impl World {
         let is_same = entries == reference.archive().stored_page(base, usize::MAX)
             && (reached > applied || backup.digest() == reference.digest());
         assert!(is_same, "the backup from {nodes:?} has another history than the cluster");
-    }
-
-    /// Whether these stores must give a complete backup: they are a majority, each has voted, the
-    /// membership never changed, and no store lost data.
-    fn must_suffice(&self, nodes: &[NodeId]) -> bool {
-        let is_intact = |node: NodeId| {
-            let disk = self.disk(node);
-            let is_first = disk.store().1 == Incarnation(1) && !disk.is_rolled_back();
-            is_first && !disk.is_rotten() && !self.machines[usize::from(node.0)].archive.is_rotten()
-        };
-        let has_voted = |node: &NodeId| self.disk(*node).inspect(|it| it.commitments() > 0);
-        self.scenario.joiners == 0
-            && nodes.len() >= self.quorum()
-            && nodes.iter().all(has_voted)
-            && self.members().all(is_intact)
     }
 }

@@ -20,11 +20,15 @@ use crate::rsm::retention::Causes;
 use crate::rsm::{Executor, Flip, Flipped, Rolling, StateMachine};
 use crate::sim::faults::scenario::Scenario;
 use crate::sim::lock::checks::AppliedSlot;
+use crate::sim::report::effects::Effect;
 use crate::sim::world::World;
 use crate::sim::world::disk::DiskError;
 use crate::sim::world::machine::Running;
 use crate::sim::world::state_machine::{Freezing, SimStateMachine};
 use crate::wire::client::Outcome;
+
+/// The executor that applies the log without faults.
+pub(crate) type Reference = Executor<SimStateMachine>;
 
 /// The correct states, and the nodes whose state differs.
 pub(crate) struct Divergence {
@@ -34,9 +38,9 @@ pub(crate) struct Divergence {
     /// The probability of a bit flip after an affected node starts.
     share: f64,
     freezing: Freezing,
-    reference: Executor<SimStateMachine>,
-    /// The slots applied since the last `take_applied`, or `None` if no check needs them.
-    unchecked: Option<Vec<AppliedSlot>>,
+    reference: Reference,
+    /// The slots applied since the last `take_applied`.
+    unchecked: Vec<AppliedSlot>,
     /// The first slot after each cut by age alone, by the slot of the cut, until it is checked.
     cuts_by_age: BTreeMap<Slot, Slot>,
     /// The hashes of the correct state after each slot (`states`), and at the slots where nodes
@@ -91,7 +95,7 @@ impl Divergence {
             freezing,
             states: [(Slot(0), hash(&reference))].into(),
             reference,
-            unchecked: (scenario.tenancy.holders + scenario.polling.voters > 0).then(Vec::new),
+            unchecked: Vec::new(),
             cuts_by_age: BTreeMap::new(),
             checkpoints: BTreeMap::new(),
             checked: BTreeMap::new(),
@@ -202,9 +206,7 @@ impl Divergence {
             if self.reference.take_cut_causes() == (Causes { age: true, ..Causes::default() }) {
                 self.cuts_by_age.insert(slot, self.reference.archive().first());
             }
-            if let Some(unchecked) = &mut self.unchecked {
-                unchecked.push(AppliedSlot { slot, command: command.clone(), applied });
-            }
+            self.unchecked.push(AppliedSlot { slot, command: command.clone(), applied });
             self.states.insert(slot.next(), hash(&self.reference));
         }
         let passed = self.reference.take_checkpoints();
@@ -214,26 +216,30 @@ impl Divergence {
     /// Returns the results of applying the slots that were decided since the last call.
     pub(crate) fn take_applied(&mut self, checks: &Checks) -> Vec<AppliedSlot> {
         self.learn(checks);
-        self.unchecked.as_mut().map(std::mem::take).unwrap_or_default()
+        std::mem::take(&mut self.unchecked)
     }
 
     pub(crate) fn take_cuts_by_age(&mut self) -> BTreeMap<Slot, Slot> {
         std::mem::take(&mut self.cuts_by_age)
     }
 
-    pub(crate) fn reference(&self) -> &Executor<SimStateMachine> {
+    pub(crate) fn reference(&self) -> &Reference {
         &self.reference
     }
 
     /// Records the digests that a node is about to receive in this turn.
-    pub(crate) fn record_digests(&mut self, node: &Running, events: &[Event]) -> ReceivedDigests {
+    pub(crate) fn record_digests<'a>(
+        &mut self,
+        node: &Running,
+        mut events: impl Iterator<Item = &'a Event> + Clone,
+    ) -> ReceivedDigests {
         if self.victims.is_empty() {
             return ReceivedDigests::default();
         }
         let (id, replica) = (node.replica().config().node, node.replica());
         let leads = replica.tenure().map(|tenure| tenure.ballot);
         let mut heartbeats = Vec::new();
-        for event in events {
+        for event in events.clone() {
             let Event::Message(envelope) = event else { continue };
             if let Message::Heartbeat(it) = &envelope.message {
                 heartbeats.push((it.ballot, it.digests.clone()));
@@ -245,7 +251,7 @@ impl Divergence {
                 self.record_echo(id, envelope.from, echo);
             }
         }
-        let is_replaced = events.iter().any(|event| matches!(event, Event::Kept(..)));
+        let is_replaced = events.any(|event| matches!(event, Event::Kept(..)));
         let last =
             node.executor().checkpoint().filter(|_| self.is_detectable(node) && !is_replaced);
         // With several heartbeats in one turn, the check cannot know which one the node uses.
@@ -318,18 +324,19 @@ impl World {
     pub(crate) fn end(&mut self, node: NodeId, error: &node::Error<DiskError>) {
         let node::Error::Differs(difference) = error else {
             if !self.upgrade_if_outdated(node, error) {
+                self.effects.insert(Effect::FailedCommit);
                 self.crash(node, "a commit fails");
             }
             return;
         };
-        let running = self.machines[usize::from(node.0)].node.as_ref().expect("it has just run");
+        let running = self.cluster[node].node.as_ref().expect("it has just run");
         self.divergence.check_stop(running.replica().config(), difference);
         self.report.stopped += 1;
         self.log(node, "stops", || difference.to_string());
         let has_wrong_snapshot = self.divergence.has_wrong_snapshot(node);
         self.crash(node, "its state is not that of the others");
         if has_wrong_snapshot {
-            self.machine(node).gone = Some("its snapshot holds the wrong state".to_owned());
+            self.cluster[node].gone = Some("its snapshot holds the wrong state".to_owned());
         }
     }
 }

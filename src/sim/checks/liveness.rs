@@ -2,11 +2,13 @@
 
 use super::history::History;
 use super::linearizability::Verdict;
-use crate::paxos::{AcceptorState, Command, NodeId, Slot};
-use crate::rsm::{Archive, SnapshotStore};
+use crate::paxos::{Command, NodeId, Slot};
+use crate::rsm::Archive;
 use crate::sim::report::Report;
+use crate::sim::report::effects::Effect;
 use crate::sim::world::World;
 use crate::sim::world::machine::Running;
+use crate::sim::world::parties::Parties;
 use crate::sim::world::state_machine::ChatSummary;
 
 /// The number of election timeouts within which the cluster must recover after the faults stop.
@@ -33,18 +35,18 @@ impl World {
     /// Panics if the cluster does not recover in time, and describes the waiting nodes and clients.
     pub(crate) fn calm(&mut self) {
         self.heal_all();
-        self.report.lost = !self.recovers(World::is_lost);
+        self.report.lost = !self.recovers(|world| world.cluster.is_lost());
     }
 
     /// Stops the faults, replaces lost and rolled-back stores, and starts all nodes.
     pub(crate) fn heal_all(&mut self) {
         self.stop_faults();
         self.stop_failed_founders();
-        for node in self.members() {
-            let is_gone = self.machines[usize::from(node.0)].gone.is_some();
-            let disk = self.disk(node);
+        for node in self.cluster.ids() {
+            let is_gone = self.cluster[node].gone.is_some();
+            let disk = &self.cluster[node].disk;
             let is_unsound = is_gone || disk.is_rolled_back() || disk.is_reformatted();
-            if is_unsound && self.may_lose(node) {
+            if is_unsound && self.cluster.may_lose(node) {
                 self.replace(node, false);
             }
             self.heal(node);
@@ -55,24 +57,28 @@ impl World {
     pub(crate) fn stop_faults(&mut self) {
         self.faults = false;
         self.net.heal(self.scenario.election_ticks);
-        self.late_duplicates.stop();
-        self.stop_holder_faults();
-        self.stop_voter_faults();
+        self.parties.stop_faults(&mut self.rng);
+        self.clocks.reset_to_true_time();
         if !self.scenario.load.skip_slots.is_empty() {
             // The first leader never fills its skipped slots, so it must crash now.
             self.crash(NodeId(0), "the first view ends");
         }
-        self.stale_nodes.clear();
+        self.cluster.stale_nodes.clear();
         self.finish_rollout();
-        if self.scenario.joiners > 0 {
-            self.members().for_each(|node| self.upgrade(node));
+        // Changes of members, activations, setting time back and evictions need today's release.
+        let needs_upgrade = self.scenario.joiners > 0
+            || self.rollout.is_on
+            || self.leaps.are_on()
+            || self.parties.sessions.are_on();
+        if needs_upgrade {
+            self.cluster.ids().for_each(|node| self.upgrade(node));
         }
     }
 
     /// Ends the faults of a machine, and starts its node.
     pub(crate) fn heal(&mut self, node: NodeId) {
-        self.disk(node).stop_faults();
-        let machine = self.machine(node);
+        self.cluster[node].disk.stop_faults();
+        let machine = &mut self.cluster[node];
         machine.archive.stop_faults();
         machine.reset_to_true_time();
         machine.busy_until = 0;
@@ -107,7 +113,13 @@ impl World {
         // The session of a dead client ends after its time to live, which frees its locks.
         let tenancy = &self.scenario.tenancy;
         let lives = tenancy.ttl_ticks_max * LOCK_WAIT_TTLS * u64::from(tenancy.holders);
-        self.scenario.election_ticks * RECOVERY_ELECTIONS + turns + lives + self.poll_timeout()
+        let clock_error = self.clocks.was_ahead(self.now) + self.leaps.delay_ticks();
+        let polls = self.parties.polls.timeout(clock_error, self.scenario.election_ticks);
+        self.scenario.election_ticks * RECOVERY_ELECTIONS
+            + turns
+            + lives
+            + polls
+            + self.parties.sessions.timeout()
     }
 
     /// Runs until a condition holds, and returns whether that happened in time. A snapshot
@@ -119,7 +131,7 @@ impl World {
         let last = end + chunks * (2 + self.scenario.election_ticks / 2);
         while !holds(self) {
             self.next();
-            if self.is_transferring() {
+            if self.cluster.is_transferring() {
                 end = end.max(last.min(self.now + timeout));
             }
             if self.now >= end {
@@ -129,64 +141,19 @@ impl World {
         true
     }
 
-    /// Whether the cluster can never recover: fewer nodes than a quorum can return, or a decided
-    /// value is on no disk any more.
-    pub(crate) fn is_lost(&self) -> bool {
-        let decided = self.disks.iter().map(|disk| disk.inspect(AcceptorState::mark)).max();
-        self.able_voters().len() < self.quorum() || !self.is_held_below(decided.unwrap_or_default())
-    }
-
-    /// Returns the present members that can start and vote, and need no repair by the others.
-    pub(crate) fn able_voters(&self) -> Vec<NodeId> {
-        let present = self.present();
-        let votes = |node: &NodeId| {
-            let disk = self.disk(*node);
-            let is_gone = self.machines[usize::from(node.0)].gone.is_some();
-            let is_sound =
-                !disk.is_rolled_back() && !disk.is_reformatted() && !self.lacks_files(*node);
-            // A new member's first store may vote once it has caught up with the log.
-            let member = present.member(*node).filter(|member| member.votes);
-            let may_vote = |store| disk.inspect(AcceptorState::is_fit) || disk.store().1 == store;
-            !is_gone && is_sound && member.is_some_and(|member| may_vote(member.store))
-        };
-        self.members().filter(votes).collect()
-    }
-
-    /// Whether every slot below `to` is still on the disk of a member or learner that can start. A
-    /// value is lost once all its copies are damaged, lost or on removed nodes.
-    pub(crate) fn is_held_below(&self, to: Slot) -> bool {
-        let present = self.present();
-        let is_on = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_none();
-        let known =
-            self.members().filter(is_on).map(|it| self.disk(it).inspect(AcceptorState::known));
-        let from = known.min().unwrap_or_default();
-        (from.0..to.0).map(Slot).all(|slot| {
-            let holds = |it: &AcceptorState| {
-                it.trimmed() > slot || (it.mark() > slot && it.vote(slot).is_some())
-            };
-            let mut left = present.seats.iter().map(|member| member.id).filter(|node| is_on(node));
-            left.any(|node| self.disk(node).inspect(holds) && !self.has_lost_slot(node, slot))
-        })
-    }
-
-    fn is_transferring(&self) -> bool {
-        let mut nodes = self.machines.iter().filter_map(|machine| machine.node.as_ref());
-        nodes.any(|node| node.transfer().is_some())
-    }
-
     /// Whether all requests are answered and all available nodes have applied the same log. Each
     /// diverged node must also have stopped, if its divergence is detectable.
     fn has_recovered(&self) -> bool {
-        let replicas = self.machines.iter().filter(|it| !self.scenario.is_witness(it.id));
-        let replicas = replicas.filter(|machine| self.is_present(machine.id));
+        let replicas = self.cluster.iter().filter(|it| !self.scenario.is_witness(it.id));
+        let replicas = replicas.filter(|machine| self.cluster.is_present(machine.id));
         let mut nodes = replicas.filter(|machine| machine.gone.is_none());
         let digest = self.correct_nodes().next().map(|node| node.executor().digest());
         let Some(digest) = digest else { return false };
-        self.clients.iter().all(crate::sim::world::client::Client::is_done)
-            && self.locks_are_settled()
-            && self.polls_are_settled()
-            && self.members_are_settled()
+        self.parties.clients.iter().all(crate::sim::world::client::Client::is_done)
+            && self.are_services_settled()
+            && self.cluster.members_are_settled()
             && self.is_rolled_out()
+            && self.cluster.has_settled_id()
             && self.witnesses_caught_up(digest.slot)
             && nodes.all(|machine| {
                 machine.node.as_ref().is_some_and(|node| {
@@ -202,39 +169,47 @@ impl World {
             })
     }
 
+    /// Whether the users, the lock holders and the voters have finished their work.
+    fn are_services_settled(&self) -> bool {
+        // The simulation drops the answers of a leader whose state has diverged undetected.
+        if self.cluster.leading().any(|leader| self.divergence.is_wrong(leader)) {
+            return true;
+        }
+        let Parties { locks, polls, .. } = &self.parties;
+        // No poll closes while log time is years ahead and cannot be set back.
+        self.obstacle_of_sessions().is_none()
+            && locks.are_settled()
+            && (self.leaps.is_admin_blocked() || polls.are_settled(self.divergence.reference()))
+    }
+
+    fn obstacle_of_sessions(&self) -> Option<String> {
+        let may_evict = || self.cluster.are_all_there();
+        self.parties.sessions.obstacle(self.divergence.reference(), self.fastest_clock(), may_evict)
+    }
+
     /// Whether every witness has learnt all decided slots and has trimmed its log as far as the
     /// snapshots of a quorum allow.
     fn witnesses_caught_up(&self, decided: Slot) -> bool {
-        let held = self.held();
-        let witnesses = self.machines.iter().filter(|it| self.scenario.is_witness(it.id));
-        let witnesses = witnesses.filter(|machine| self.is_present(machine.id));
+        let held = self.cluster.held_by_quorum();
+        let witnesses = self.cluster.iter().filter(|it| self.scenario.is_witness(it.id));
+        let witnesses = witnesses.filter(|machine| self.cluster.is_present(machine.id));
         witnesses.filter(|machine| machine.gone.is_none()).all(|machine| {
             machine.node.as_ref().is_some_and(|node| {
                 let trimmed = node.replica().state().trimmed();
                 // The members report their snapshots only to members.
-                let is_short = !self.is_member(machine.id)
+                let is_short = !self.cluster.is_member(machine.id)
                     || trimmed.plus(self.scenario.margin_slots) >= held.min(decided);
                 node.replica().decided() == decided && is_short
             })
         })
     }
 
-    /// Returns the highest slot that the second-newest snapshots of a quorum all cover.
-    fn held(&self) -> Slot {
-        let running = self.machines.iter().filter(|machine| machine.node.is_some());
-        let running = running.filter(|machine| self.is_member(machine.id));
-        let older = running.filter_map(|it| Some(it.archive.kept().ok()?.get(1)?.0));
-        let mut all: Vec<Slot> = older.collect();
-        all.sort_unstable_by(|one, other| other.cmp(one));
-        all.get(self.quorum() - 1).copied().unwrap_or_default()
-    }
-
     /// Iterates over the running replicas with a correct state. Skips those that wait for a
     /// diverged node.
     fn correct_nodes(&self) -> impl Iterator<Item = &Running> {
-        let nodes = self.machines.iter().filter(|machine| !self.divergence.is_wrong(machine.id));
+        let nodes = self.cluster.iter().filter(|machine| !self.divergence.is_wrong(machine.id));
         let nodes = nodes.filter(|machine| !self.scenario.is_witness(machine.id));
-        let nodes = nodes.filter(|machine| self.is_present(machine.id));
+        let nodes = nodes.filter(|machine| self.cluster.is_present(machine.id));
         let nodes = nodes.filter_map(|machine| machine.node.as_ref());
         nodes.filter(|node| !self.awaits_wrong_snapshot(node))
     }
@@ -247,17 +222,17 @@ impl World {
 
     /// Whether some nodes wait for a diverged node's snapshot, and fewer than a quorum remain.
     fn is_stuck_on_wrong_snapshot(&self) -> bool {
-        let nodes = self.machines.iter().filter_map(|machine| machine.node.as_ref());
+        let nodes = self.cluster.nodes();
         let (waiting, others): (Vec<_>, Vec<_>) =
             nodes.partition(|it| self.awaits_wrong_snapshot(it));
         let voters = others.iter().filter(|node| node.replica().may_vote()).count();
-        !waiting.is_empty() && voters < self.quorum()
+        !waiting.is_empty() && voters < self.cluster.quorum()
     }
 
     /// Describes the waiting clients and the status of each node, for a panic message.
     pub(crate) fn status_report(&self) -> String {
         let mut lines = Vec::new();
-        for client in self.clients.iter().filter(|client| !client.is_done()) {
+        for client in self.parties.clients.iter().filter(|client| !client.is_done()) {
             let first = client.unanswered().next().map(|request| request.number);
             let number = first.map_or(0, |number| number.0);
             lines.push(format!(
@@ -266,15 +241,21 @@ impl World {
                 client.target()
             ));
         }
-        for machine in &self.machines {
+        for machine in self.cluster.iter() {
             lines.push(match (&machine.node, &machine.gone) {
                 (Some(node), _) => format!("{:?}", node.status()),
                 (None, Some(why)) => format!("{} stays away: {why}", machine.id),
                 (None, None) => format!("{} is not running", machine.id),
             });
         }
-        lines.extend(self.lock_status());
-        lines.extend(self.poll_status());
+        if !self.cluster.has_settled_id() {
+            let ids = Vec::from_iter(self.cluster.iter().map(|machine| machine.id_file.id));
+            lines.push(format!("cluster id: the members have {ids:?}"));
+        }
+        lines.extend(self.obstacle_of_sessions());
+        lines.extend(self.parties.locks.status());
+        lines.extend(self.parties.polls.status(self.divergence.reference()));
+        lines.push(format!("the true time is {}", self.clocks.right(self.now)));
         lines.join("\n")
     }
 
@@ -283,18 +264,17 @@ impl World {
     /// # Panics
     ///
     /// Panics if the archives differ or the history is not linearizable.
-    pub(crate) fn final_checks(mut self) -> Report {
+    pub(crate) fn final_checks(&mut self) -> Report {
         if !self.report.lost {
             self.check_archives();
-            self.check_lock_holders();
-            self.check_topics();
-            self.check_poll_results();
+            self.parties.locks.check_at_end(self.divergence.reference());
+            self.parties.polls.check_at_end(self.divergence.reference());
         }
         self.record_unanswered();
-        if let Err(contradiction) = self.history.check_witness(ChatSummary::default()) {
+        if let Err(contradiction) = self.parties.history.check_witness(ChatSummary::default()) {
             panic!("the history contradicts its slots: {contradiction}");
         }
-        match self.history.check_linear(ChatSummary::default()) {
+        match self.parties.history.check_linear(ChatSummary::default()) {
             Verdict::Linear { .. } => (),
             Verdict::Refused { why } => panic!("the history is not linearizable: {why}"),
             Verdict::TooWide { .. } | Verdict::TooLong => self.report.unjudged += 1,
@@ -306,13 +286,25 @@ impl World {
         self.report.installs = self.checks.installs;
         self.report.rejoined = self.checks.rejoined;
         self.report.changes = self.checks.changes();
-        self.report.answered =
-            self.clients.iter().map(crate::sim::world::client::Client::answered_count).sum();
-        self.report.grants = self.lock_checker.grants;
-        self.report.ended = self.lock_checker.ends;
-        self.report.deadlocks = self.lock_checker.deadlocks;
-        self.report.polls = self.poll_checker.closed();
+        self.report.answered = self
+            .parties
+            .clients
+            .iter()
+            .map(crate::sim::world::client::Client::answered_count)
+            .sum();
+        self.report.grants = self.parties.locks.checker.grants;
+        self.report.ended = self.parties.locks.checker.ends;
+        self.report.deadlocks = self.parties.locks.checker.deadlocks;
+        self.report.results = self.parties.polls.results;
+        self.report.polls = self.parties.polls.checker.closed();
         self.report.trace = self.trace.hash();
+        self.effects.add_counts(&self.report);
+        if self.cluster.iter().any(|machine| machine.id_file.id.settled().is_some()) {
+            self.effects.insert(Effect::ClusterId);
+        }
+        if self.divergence.reference().archive().first() > Slot(0) {
+            self.effects.insert(Effect::CutOfHistory);
+        }
         self.report
     }
 
@@ -329,8 +321,8 @@ impl World {
 
     /// Records in the history the slot of each request that was decided but never answered.
     fn record_unanswered(&mut self) {
-        let World { checks, clients, history, .. } = self;
-        record_slots(history, checks.log(), |request| {
+        let Parties { clients, history, .. } = &mut self.parties;
+        record_slots(history, self.checks.log(), |request| {
             let client = clients.get(request.client.0 as usize)?;
             client.op(request.number)
         });

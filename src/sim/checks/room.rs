@@ -130,7 +130,7 @@ impl World {
             assert_eq!(line, expected, "names and keys: the line in slot {slot}");
             lines.extend(line.map(|_| slot));
         }
-        let correct = self.machines.iter().filter(|it| !self.divergence.is_wrong(it.id));
+        let correct = self.cluster.iter().filter(|it| !self.divergence.is_wrong(it.id));
         for (id, node) in correct.filter_map(|it| Some((it.id, it.node.as_ref()?))) {
             for slot in lines.range(node.executor().archive().first()..node.applied()) {
                 let is_hidden = model.hidden.get(slot).is_some_and(|at| *at < node.applied());

@@ -8,7 +8,8 @@
 //!   the newest configuration that any of them knows, and hold the log up to that configuration.
 //! - A disk is damaged, so that a survivor does not start, or no survivor holds a decided value.
 
-use crate::paxos::{AcceptorState, NodeId, Slot};
+use crate::paxos::{AcceptorState, NodeId};
+use crate::sim::report::effects::Effect;
 use crate::sim::world::World;
 
 impl World {
@@ -20,21 +21,22 @@ impl World {
     /// Panics if the survivors do not elect a leader and decide.
     pub(crate) fn end_with_bare_majority(&mut self) -> bool {
         let one_in = if self.scenario.joiners > 0 { 2 } else { 4 };
-        if self.scenario.process.restart_ticks == 0 || self.rng.u8(0..one_in) > 0 {
+        if !self.scenario.has_features() || self.rng.u8(0..one_in) > 0 {
             return false;
         }
-        if self.members().any(|node| self.disk(node).is_founding()) {
+        if self.cluster.ids().any(|node| self.cluster[node].disk.is_founding()) {
             return false;
         }
         let Some(survivors) = self.choose_survivors() else { return false };
-        let (number, is_complete) = (self.present().number, self.checks.is_change_complete());
-        let is_on = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_none();
+        let (number, is_complete) =
+            (self.cluster.present().number, self.checks.is_change_complete());
+        let is_on = |node: &NodeId| self.cluster[*node].gone.is_none();
         let dead: Vec<_> =
-            self.members().filter(is_on).filter(|it| !survivors.contains(it)).collect();
+            self.cluster.ids().filter(is_on).filter(|it| !survivors.contains(it)).collect();
         self.stop_faults();
         for node in &dead {
             self.crash(*node, "stays dead");
-            self.machine(*node).gone = Some("only a bare majority runs".to_owned());
+            self.cluster[*node].gone = Some("only a bare majority runs".to_owned());
         }
         for node in &survivors {
             // A node that starts must pass the rollback check with the survivors alone.
@@ -43,49 +45,33 @@ impl World {
             }
             self.heal(*node);
         }
-        let is_stuck = |world: &World| !world.can_go_on(&survivors);
+        let is_stuck = |world: &World| !world.cluster.can_go_on(&survivors);
         if self.recovers(is_stuck) {
-            self.clients[0].issue(self.now, &mut self.history);
+            self.parties.clients[0].issue(self.now, &mut self.parties.history);
             if self.recovers(is_stuck) {
+                self.effects.insert(Effect::BareMajority);
                 return true;
             }
         }
-        let is_damaged = |node: &NodeId| {
-            self.disk(*node).is_rotten() || self.machines[usize::from(node.0)].archive.is_rotten()
-        };
-        let was_changing = !is_complete || self.present().number != number;
+        let is_damaged = |node: &NodeId| self.cluster[*node].is_damaged();
+        let was_changing = !is_complete || self.cluster.present().number != number;
         let is_excused = was_changing || survivors.iter().any(is_damaged);
         assert!(is_excused, "the majority {survivors:?} needs others:\n{}", self.status_report());
-        dead.into_iter().for_each(|node| self.machine(node).gone = None);
+        dead.into_iter().for_each(|node| self.cluster[node].gone = None);
         false
     }
 
     /// Chooses a majority among the healthy members, if there are enough. Half of the time, prefers
     /// the member that lags most and the members that joined last.
     fn choose_survivors(&mut self) -> Option<Vec<NodeId>> {
-        let mut sound = self.able_voters();
+        let mut sound = self.cluster.able_voters();
         sound.retain(|node| !self.divergence.may_diverge(*node));
         self.rng.shuffle(&mut sound);
-        let mark = |node: &NodeId| self.disk(*node).inspect(AcceptorState::mark);
+        let mark = |node: &NodeId| self.cluster[*node].disk.inspect(AcceptorState::mark);
         let stalest = sound.iter().copied().min_by_key(mark)?;
         if self.rng.bool() {
             sound.sort_by_key(|node| (*node != stalest, std::cmp::Reverse(*node)));
         }
-        sound.get(..self.quorum()).map(<[NodeId]>::to_vec)
-    }
-
-    /// Whether the survivors are a majority of the newest configuration that they know, and hold
-    /// every slot that they know to be decided.
-    fn can_go_on(&self, survivors: &[NodeId]) -> bool {
-        let decided = |it: &AcceptorState| it.members().map_or(Slot(0), |it| it.0).max(it.mark());
-        let decided = survivors.iter().map(|node| self.disk(*node).inspect(decided)).max();
-        // A survivor that has dropped its state for a transfer must get one from the others.
-        let is_fetching = |node: &NodeId| self.lacks_files(*node) && !self.is_repairing(*node);
-        // The others must be able to repair one damaged survivor, unless one of them is a witness.
-        let has_witness = survivors.iter().any(|node| self.scenario.is_witness(*node));
-        let is_repairable = !has_witness && survivors.iter().any(|node| self.is_repairing(*node));
-        let able = self.able_voters().len() + usize::from(is_repairable);
-        let has_quorum = able >= self.quorum() || survivors.iter().any(is_fetching);
-        has_quorum && self.is_held_below(decided.unwrap_or_default())
+        sound.get(..self.cluster.quorum()).map(<[NodeId]>::to_vec)
     }
 }

@@ -8,17 +8,13 @@
 //! In every seed, each tick checks the number of open files.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 use fastrand::Rng;
 
 use super::scenario::{Scenario, length};
-use crate::node::{self, Pace, RecoveredFiles};
-use crate::paxos::{NodeId, Slot};
-use crate::rsm::{ArchiveStore, SnapshotStore};
+use crate::paxos::NodeId;
+use crate::sim::report::effects::Effect;
 use crate::sim::world::World;
-use crate::sim::world::archive::without_logging;
-use crate::sim::world::state_machine::SimStateMachine;
 use crate::storage::archive::sim::UNSYNCED_MAX;
 
 /// The mean number of each of the two faults in a run that has it.
@@ -52,7 +48,7 @@ pub(crate) struct FileFaults {
 impl FileFaults {
     pub(crate) fn new(seed: u64, scenario: &Scenario) -> FileFaults {
         let mut rng = Rng::with_seed(seed ^ 0x00F1_1E5D);
-        let is_on = scenario.process.restart_ticks > 0 && scenario.snapshot_slots > 0;
+        let is_on = scenario.has_features() && scenario.snapshot_slots > 0;
         let mut mean_ticks = |one_in| {
             let is_drawn = is_on && rng.u8(0..one_in) == 0;
             if is_drawn { scenario.storm_ticks / FAULTS } else { 0 }
@@ -72,7 +68,7 @@ impl World {
         let inodes = length(rng, FREE_INODES_MAX) - 1;
         let until = self.now + rng.u64(0..self.scenario.election_ticks * FULL_ELECTIONS);
         self.log(node, "disk fills", || format!("but for {bytes} bytes and {inodes} inodes"));
-        self.machine(node).fill_disk(bytes, inodes, until);
+        self.cluster[node].fill_disk(bytes, inodes, until);
     }
 
     /// Damages files of this node, or of an earlier victim if the victims would be no minority.
@@ -87,7 +83,7 @@ impl World {
         if kind > 0 {
             self.crash(node, "stops before a file is damaged");
         }
-        let archive = self.machine(node).archive.clone();
+        let archive = self.cluster[node].archive.clone();
         let rng = &mut self.file_faults.rng;
         let paths = match kind {
             // The newest spilled files matter most: no snapshot covers them.
@@ -100,6 +96,7 @@ impl World {
         for path in paths {
             archive.damage(&path, &mut self.file_faults.rng);
             self.file_faults.has_damage = true;
+            self.effects.insert(Effect::Damage);
             self.log(node, "rot", || format!("a bit of {path} flips"));
         }
     }
@@ -111,56 +108,16 @@ impl World {
     ///
     /// Panics if the node has too many open files.
     pub(crate) fn watch_files(&mut self, node: NodeId) {
-        let now = self.now;
-        let machine = self.machine(node);
-        machine.watch_space(now);
+        if let Some(change) = self.cluster[node].watch_space(self.now) {
+            self.effects.insert(Effect::FullDisk);
+            self.arrive(node, change);
+        }
+        let machine = &self.cluster[node];
         if machine.has_failed_job {
             self.crash(node, "its disk is full");
         } else if machine.node.is_some() {
             let open = machine.archive.descriptors();
             assert!(open <= DESCRIPTORS_MAX, "open files: {node} has {open}");
         }
-    }
-
-    /// The trimmed slots that a running node has yet to learn again, because of a damaged file.
-    fn slots_to_repair(&self, node: NodeId) -> Range<Slot> {
-        let replica = self.machines[usize::from(node.0)].node.as_ref().map(|it| it.replica());
-        replica.map_or(Slot(0)..Slot(0), |it| it.decided()..it.state().trimmed())
-    }
-
-    pub(crate) fn is_repairing(&self, node: NodeId) -> bool {
-        !self.slots_to_repair(node).is_empty()
-    }
-
-    /// Whether a running node has lost a trimmed slot, so that only a peer can supply it.
-    pub(crate) fn has_lost_slot(&self, node: NodeId, slot: Slot) -> bool {
-        let archive = &self.machines[usize::from(node.0)].archive;
-        self.slots_to_repair(node).contains(&slot)
-            && !archive.read_spilled(slot).is_ok_and(|commands| !commands.is_empty())
-    }
-
-    /// Whether one of these faults has cost a node its state, so that it counts as failed until the
-    /// others have helped it. A full disk may make it drop that for a transfer.
-    pub(crate) fn lacks_files(&self, node: NodeId) -> bool {
-        let archive = &self.machines[usize::from(node.0)].archive;
-        let has_dropped = || archive.has_dropped_snapshots().is_ok_and(|it| it);
-        self.is_repairing(node) || self.file_faults.fill_ticks > 0 && has_dropped()
-    }
-
-    /// Whether damage has left a gap below a node's log, which no snapshot covers yet.
-    pub(crate) fn has_gap_in_files(&self, node: NodeId) -> bool {
-        let archive = &self.machines[usize::from(node.0)].archive;
-        if !archive.is_rotten() || self.scenario.is_witness(node) {
-            return false;
-        }
-        without_logging(|| {
-            let Ok(archive) = archive.read_only() else { return false };
-            let snapshots = archive.kept().unwrap_or_default();
-            let files = RecoveredFiles { shelf: archive.clone_box(), snapshots, pace: Pace::NEVER };
-            let machine = SimStateMachine::default();
-            let replayed =
-                self.disk(node).inspect(|log| node::replay::<_, ()>(log, files, machine));
-            matches!(replayed, Err(node::Error::NoSnapshot(_)))
-        })
     }
 }

@@ -10,6 +10,7 @@ mod tests;
 
 use crate::paxos::NodeId;
 use crate::sim::faults::scenario::length;
+use crate::sim::report::effects::Effect;
 use crate::sim::world::World;
 use crate::sim::world::client::Client;
 
@@ -31,15 +32,16 @@ impl World {
     ///
     /// Panics if the connected majority does not serve its clients in time.
     pub(crate) fn run_with_lasting_faults(&mut self) {
-        if self.scenario.process.restart_ticks == 0 || self.rng.u8(0..3) > 0 {
+        if !self.scenario.has_features() || self.rng.u8(0..3) > 0 {
             return;
         }
         self.heal_all();
         // Finish any repair or reconfiguration first: it may need members outside the majority.
-        if !self.is_intact() && !self.recovers(World::is_lost) {
+        if !self.cluster.is_intact() && !self.recovers(|world| world.cluster.is_lost()) {
             return;
         }
         let Some(majority) = self.choose_connected_majority() else { return };
+        self.effects.insert(Effect::LastingFaults);
         self.log(majority[0], "is the hub", || format!("of {majority:?}"));
         // Without late commits, a node blocks during each commit, which a real server does not.
         let has_slow_disks = self.late_commits.are_on && self.rng.u8(0..4) > 0;
@@ -51,50 +53,38 @@ impl World {
             self.slow_down_links();
         }
         self.disturb_leader();
-        let configuration = self.present().number;
+        let configuration = self.cluster.present().number;
         let timeout = self.recovery_timeout() + sync_ticks * ROUND_SYNCS;
-        if let Some(outsider) = self.members().find(|node| !majority.contains(node)) {
-            self.redirect(outsider);
+        if let Some(outsider) = self.cluster.ids().find(|node| !majority.contains(node)) {
+            self.parties.redirect(outsider, &mut self.rng);
         }
         // Only one client writes at first, so that the others depend on their subscriptions.
         let is_served = self.serve_round(1, timeout)
             && (1..ROUNDS).all(|_| self.serve_round(usize::MAX, timeout));
         // A reconfiguration that was still undecided may have taken the majority away.
         assert!(
-            is_served || self.present().number != configuration,
+            is_served || self.cluster.present().number != configuration,
             "no progress in {timeout} ticks of lasting faults:\n{}",
             self.status_report()
         );
         // A commit in flight would outlast the end of the faults.
-        for node in self.members().filter(|_| has_slow_disks) {
+        for node in self.cluster.ids().filter(|_| has_slow_disks) {
             self.crash(node, "abandons a slow commit");
         }
     }
 
-    /// Whether the faults so far have left all stores, states and members as they were.
-    fn is_intact(&self) -> bool {
-        let is_intact = |node: NodeId| {
-            let (disk, machine) = (self.disk(node), &self.machines[usize::from(node.0)]);
-            let is_first_store = disk.store().1.0 == 1 && !disk.is_founding();
-            is_first_store && !disk.is_rotten() && !machine.archive.is_rotten()
-        };
-        self.scenario.joiners == 0
-            && self.able_voters().len() == usize::from(self.scenario.members)
-            && self.members().all(is_intact)
-    }
-
     /// Chooses a majority with the hub first. Half of the choices avoid the leader.
     fn choose_connected_majority(&mut self) -> Option<Vec<NodeId>> {
-        if self.members().any(|node| self.divergence.may_diverge(node)) {
+        if self.cluster.ids().any(|node| self.divergence.may_diverge(node)) {
             return None;
         }
-        let mut sound = self.able_voters();
+        let mut sound = self.cluster.able_voters();
         self.rng.shuffle(&mut sound);
         let avoided = self.leader().filter(|_| self.rng.bool());
         sound.sort_by_key(|node| Some(*node) == avoided);
         let hub = sound.iter().position(|node| !self.scenario.is_witness(*node))?;
         sound.swap(0, hub);
-        sound.get(..self.quorum()).map(<[NodeId]>::to_vec)
+        sound.get(..self.cluster.quorum()).map(<[NodeId]>::to_vec)
     }
 
     /// Slows down all disks equally, or some of them, or those of the minority. Returns the
@@ -103,7 +93,7 @@ impl World {
         let election = self.scenario.election_ticks;
         let common = length(&mut self.rng, election * MAJORITY_SYNC_ELECTIONS);
         let (kind, mut slowest) = (self.rng.u8(0..3), 0);
-        for node in self.members() {
+        for node in self.cluster.ids() {
             let is_inside = majority.contains(&node);
             let ticks = match kind {
                 0 => common,
@@ -114,7 +104,7 @@ impl World {
                 _ => length(&mut self.rng, election * MINORITY_SYNC_ELECTIONS),
             };
             self.log(node, "slow disk", || format!("{ticks} ticks a sync"));
-            self.disk(node).slow_down(ticks);
+            self.cluster[node].disk.slow_down(ticks);
             slowest = slowest.max(if is_inside { ticks } else { 0 });
         }
         slowest
@@ -123,7 +113,7 @@ impl World {
     /// Cuts off the minority, or cuts links that the hub does not need to reach the majority.
     fn cut_links_around(&mut self, majority: &[NodeId]) {
         let (kind, is_one_way) = (self.rng.u8(0..3), self.scenario.network.one_way);
-        for (one, other) in self.pairs() {
+        for (one, other) in self.cluster.pairs() {
             let is_inside = majority.contains(&one) && majority.contains(&other);
             let is_needed = is_inside && (kind == 0 || [one, other].contains(&majority[0]));
             if is_needed || (kind == 1 && self.rng.bool()) {
@@ -139,16 +129,11 @@ impl World {
         }
     }
 
-    fn pairs(&self) -> Vec<(NodeId, NodeId)> {
-        let above = |one: NodeId| self.members().filter(move |other| one < *other);
-        self.members().flat_map(|one| above(one).map(move |other| (one, other))).collect()
-    }
-
     /// Limits the links of one node to between 16 and 64 kB in an election timeout, with a round
     /// trip of up to half an election timeout.
     fn slow_down_links(&mut self) {
         let (node, election) =
-            (NodeId(self.rng.u16(0..self.count())), self.scenario.election_ticks);
+            (NodeId(self.rng.u16(0..self.cluster.count())), self.scenario.election_ticks);
         let (bytes, delay) = (self.rng.u32(16_000..=64_000), self.rng.u64(0..=election * 3 / 16));
         self.log(node, "slow links", || format!("{bytes} bytes a timeout, delay {delay}"));
         self.net.throttle(node, f64::from(bytes) / election as f64, delay);
@@ -158,10 +143,10 @@ impl World {
     fn disturb_leader(&mut self) {
         let away = 1 + self.rng.u64(0..self.scenario.election_ticks * 2);
         match (self.rng.u8(0..4), self.leader()) {
-            (0, _) => self.members().for_each(|node| self.crash_for(node, "all restart", away)),
+            (0, _) => self.cluster.ids().for_each(|node| self.crash_for(node, "all restart", away)),
             (1, Some(leader)) => self.crash_for(leader, "restarts", away),
             (2, _) => {
-                let any = NodeId(self.rng.u16(0..self.count()));
+                let any = NodeId(self.rng.u16(0..self.cluster.count()));
                 self.hand_over(any);
             }
             _ => (),
@@ -171,16 +156,17 @@ impl World {
     /// Lets up to `active` clients write and read once. Returns whether all are served in time.
     fn serve_round(&mut self, active: usize, timeout: u64) -> bool {
         let context = self.context();
-        for client in self.clients.iter_mut().take(active) {
-            client.issue(self.now, &mut self.history);
-            client.read(&context, &mut self.history);
+        for client in self.parties.clients.iter_mut().take(active) {
+            client.issue(self.now, &mut self.parties.history);
+            client.read(&context, &mut self.parties.history);
         }
-        if !self.run_until(timeout, |world| world.clients.iter().all(Client::is_answered)) {
+        if !self.run_until(timeout, |world| world.parties.clients.iter().all(Client::is_answered)) {
             return false;
         }
         // The end is fixed, because time checks may extend the log faster than clients take turns.
         let end = self.divergence.reference().applied();
-        let has_read = |world: &World| world.clients.iter().all(|client| client.has_read(end));
+        let has_read =
+            |world: &World| world.parties.clients.iter().all(|client| client.has_read(end));
         self.run_until(timeout, has_read)
     }
 }

@@ -1,20 +1,18 @@
-//! Wall clocks that leap by years, in half of the seeds whose clocks jump or whose history is cut.
+//! Wall clocks that leap by years, and outages of weeks, each in the seeds with that [`Feature`].
 //!
-//! In these runs the nodes exchange the reports of their clocks. One machine's clock is years ahead
-//! or behind from time to time, and log time must not follow it. In half of the runs, a bad time
-//! server also puts all clocks ahead once. An admin then sets log time back, and the checks of
-//! polls and of the room demand that each deadline keeps its remaining time. In a third of the
-//! runs, all machines are off for weeks once. None of this may age anything (`checks::aging`).
+//! One machine's clock is years ahead or behind from time to time, and log time must not follow it.
+//! In half of these runs, a bad time server also puts all clocks ahead once. An admin then sets log
+//! time back, and the checks of polls and of the room demand that each deadline keeps its remaining
+//! time. Neither a leap nor an outage of all machines may age anything (`checks::aging`).
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
-use fastrand::Rng;
-
-use super::retention::Retainer;
+use super::features::Feature;
 use super::scenario::Scenario;
-use crate::paxos::{Envelope, NodeId};
+use crate::paxos::NodeId;
+use crate::sim::report::effects::Effect;
 use crate::sim::world::World;
+use crate::wire::protocol::REPORTS;
 
 const DAY_TICKS: u64 = 86_400_000;
 const YEAR_TICKS: i64 = 365 * DAY_TICKS as i64;
@@ -32,17 +30,19 @@ struct Leap {
     offset: i64,
 }
 
-/// The leaps of a run, and the reports in flight.
+/// A time during which all machines are off.
 #[derive(Debug)]
+struct Outage {
+    at: u64,
+    /// The true time until the machines return.
+    lasts_ms: u64,
+}
+
+/// The leaps of a run, its outage, and the admin who sets log time back.
+#[derive(Debug, Default)]
 pub(crate) struct Leaps {
-    rng: Rng,
     leaps: Vec<Leap>,
-    /// Whether the nodes exchange reports.
-    is_on: bool,
-    /// The time at which all machines go off, and the true time until they return.
-    outage: Option<(u64, u64)>,
-    /// The reports that each node gets after its next tick.
-    inboxes: BTreeMap<NodeId, Vec<Envelope>>,
+    outage: Option<Outage>,
     /// The time of the admin's next check of log time.
     admin_due: u64,
     /// Whether the leader has refused the admin's last command while a machine was down.
@@ -51,25 +51,22 @@ pub(crate) struct Leaps {
 
 impl Leaps {
     pub(crate) fn new(seed: u64, scenario: &Scenario) -> Leaps {
-        let mut rng = Rng::with_seed(seed ^ 0x1EA9_5EED);
         let mut leaps = Vec::new();
-        let mut outage = None;
-        let has_use = scenario.polling.steps > 0.0 || Retainer::new(seed, scenario).mean_ticks > 0;
-        if has_use && scenario.process.released.is_empty() && rng.bool() {
+        if let Some(mut rng) = scenario.feature(Feature::Leaps, seed) {
             let wrong = Some(NodeId(rng.u16(0..scenario.members)));
-            for node in [wrong, wrong, wrong, wrong.filter(|_| rng.bool())] {
+            let last = if rng.bool() { wrong } else { None };
+            for node in [wrong, wrong, wrong, last] {
                 let start = rng.u64(0..scenario.storm_ticks);
                 let during = start..start + 1 + rng.u64(0..=scenario.storm_ticks / 4);
                 let sign = if node.is_some() && rng.bool() { -1 } else { 1 };
                 leaps.push(Leap { during, node, offset: sign * rng.i64(1..=10) * YEAR_TICKS });
             }
-            if scenario.process.crash_ticks > 0 && rng.u8(0..3) == 0 {
-                outage = Some((rng.u64(0..scenario.storm_ticks), rng.u64(1..200) * DAY_TICKS));
-            }
         }
-        let is_on = !leaps.is_empty();
-        let inboxes = BTreeMap::new();
-        Leaps { rng, leaps, is_on, outage, inboxes, admin_due: 0, is_admin_blocked: false }
+        let outage = scenario.feature(Feature::Outage, seed).map(|mut rng| Outage {
+            at: rng.u64(0..scenario.storm_ticks),
+            lasts_ms: rng.u64(1..200) * DAY_TICKS,
+        });
+        Leaps { leaps, outage, ..Leaps::default() }
     }
 
     /// Makes exactly these leaps: each of a machine or of all, during a time, and by an offset.
@@ -78,11 +75,11 @@ impl Leaps {
         leaps: impl Iterator<Item = (Option<NodeId>, Range<u64>, i64)>,
     ) -> Leaps {
         let leaps = leaps.map(|(node, during, offset)| Leap { during, node, offset }).collect();
-        Leaps { leaps, is_on: true, ..Leaps::new(0, &Scenario::calm(3, 64)) }
+        Leaps { leaps, ..Leaps::default() }
     }
 
     pub(crate) fn are_on(&self) -> bool {
-        self.is_on
+        !self.leaps.is_empty()
     }
 
     /// Returns the offset that a leap adds to a machine's clock now.
@@ -108,42 +105,31 @@ impl Leaps {
 }
 
 impl World {
-    /// Delivers the waiting reports to a node that has just ticked, and sends its own.
-    pub(crate) fn exchange_reports(&mut self, id: NodeId) {
-        if !self.leaps.are_on() {
-            return;
+    /// Lets the admin watch log time at a node that has just ticked, and begins a due outage.
+    pub(crate) fn watch_log_time(&mut self, node: NodeId) {
+        if self.leaps.are_on() && self.releases.protocol(node) >= REPORTS {
+            self.run_admin(node);
         }
-        let inbox = self.leaps.inboxes.remove(&id).unwrap_or_default();
-        let Some(node) = self.machines[usize::from(id.0)].node.as_mut() else { return };
-        for report in &inbox {
-            node.record_report(report);
-        }
-        for report in node.take_reports() {
-            let is_up = |node: NodeId| self.machines[usize::from(node.0)].node.is_some();
-            if is_up(report.to) && self.net.carries(&mut self.leaps.rng, self.now, &report) {
-                self.leaps.inboxes.entry(report.to).or_default().push(report);
-            }
-        }
-        self.run_admin(id);
-        let is_due = |(at, _): &mut (u64, u64)| self.faults && *at <= self.now;
-        if let Some((_, lasts_ms)) = self.leaps.outage.take_if(is_due) {
-            self.outage(lasts_ms);
+        if self.faults
+            && let Some(outage) = self.leaps.outage.take_if(|it| it.at <= self.now)
+        {
+            self.outage(outage.lasts_ms);
         }
     }
 
     /// Turns all machines off for this long in true time.
     pub(crate) fn outage(&mut self, lasts_ms: u64) {
-        for node in self.members() {
+        for node in self.cluster.ids() {
             self.crash_for(node, "loses power with all others", self.scenario.election_ticks);
         }
-        self.leaps.inboxes.clear();
+        self.effects.insert(Effect::Outage);
         self.clocks.outages_ms += lasts_ms;
     }
 
     /// Sets log time back if this node leads, and warns that log time is ahead.
     fn run_admin(&mut self, id: NodeId) {
-        let is_one_down = self.machines.iter().any(|machine| machine.node.is_none());
-        let Some(node) = self.machines[usize::from(id.0)].node.as_mut() else { return };
+        let is_one_down = self.cluster.iter().any(|machine| machine.node.is_none());
+        let Some(node) = self.cluster[id].node.as_mut() else { return };
         if self.now < self.leaps.admin_due || !node.replica().is_ready() {
             return;
         }
@@ -164,7 +150,9 @@ impl World {
     ///
     /// Panics if log time is ahead of all other clocks.
     pub(crate) fn check_log_time(&self) {
-        if !self.leaps.are_on() || self.leaps.have_all_leapt(self.now) {
+        // A leader of an earlier release trusts its own clock.
+        let has_trusted_one = self.releases.oldest < REPORTS;
+        if !self.leaps.are_on() || self.leaps.have_all_leapt(self.now) || has_trusted_one {
             return;
         }
         let ahead =
@@ -186,7 +174,7 @@ mod tests {
     fn run_seeds(has_time_server: bool) {
         let fits = |seed: &u64| {
             let leaps = Leaps::new(*seed, &Scenario::draw(*seed, Some(3)));
-            Scenario::draw(*seed, Some(3)).polling.steps > 0.0
+            Scenario::draw(*seed, Some(3)).polling.voters > 0
                 && leaps.are_on()
                 && leaps.have_all_leapt(u64::MAX) == has_time_server
         };

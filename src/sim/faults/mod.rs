@@ -1,20 +1,21 @@
-//! The faults of a run. The [`scenario`] of a seed gives their kinds and rates, and this file
-//! injects each kind independently, at its own rate.
+//! The faults of a run. The [`scenario`] of a seed and its `features` give their kinds and rates,
+//! and this file injects each kind independently, at its own rate.
 //!
 //! - `restart` starts a node again after a crash, perhaps on a disk that `bit_rot` has damaged.
 //! - `files` fills disks, and damages files.
 //! - `stores` replaces lost stores, while their old machines may run on.
 //! - `founding` empties the volumes of nodes that create their own stores.
-//! - `reconfiguration` adds and removes members, in every fourth seed.
-//! - `rollout` upgrades the service node by node, in every seventh seed.
-//! - `leaps` puts wall clocks wrong by years.
-//! - `retention` cuts the history, in every fifth seed.
+//! - `reconfiguration` adds and removes members.
+//! - `rollout` upgrades the service node by node.
+//! - `leaps` puts wall clocks wrong by years, and turns all machines off for weeks.
+//! - `retention` cuts the history.
 //! - `late_duplicates` delivers an old reply again when it could pass for a new one.
 //! - `bare_majority` ends some runs with all but a majority of the machines dead.
 //! - `lasting` demands progress under permanently slow disks, partitions and slow links.
 
 pub(super) mod bare_majority;
 pub(super) mod bit_rot;
+pub(super) mod features;
 pub(super) mod files;
 pub(super) mod founding;
 pub(super) mod lasting;
@@ -28,9 +29,10 @@ pub mod scenario;
 pub(super) mod stores;
 
 use super::poll::voter::Voter;
+use super::report::effects::Effect;
 use super::world::World;
 use super::world::event::SimEvent;
-use super::world::machine::Machine;
+use super::world::turns::events;
 use crate::node::Event;
 use crate::paxos::NodeId;
 
@@ -74,10 +76,12 @@ pub(super) enum Fault {
     Fill,
     /// Bits flip in the files of a store.
     Damage,
+    /// A member of an earlier release gets today's.
+    Upgrade,
 }
 
 impl Fault {
-    pub(super) const ALL: [Fault; 20] = [
+    pub(super) const ALL: [Fault; 21] = [
         Fault::Crash,
         Fault::Away,
         Fault::Cut,
@@ -98,6 +102,7 @@ impl Fault {
         Fault::Retain,
         Fault::Fill,
         Fault::Damage,
+        Fault::Upgrade,
     ];
 }
 
@@ -126,6 +131,7 @@ impl World {
             Fault::Program => self.rollout.mean_ticks(scenario),
             Fault::Fill => self.file_faults.fill_ticks,
             Fault::Damage => self.file_faults.damage_ticks,
+            Fault::Upgrade => self.releases.upgrade_ticks,
         };
         if mean > 0 {
             let after = 1 + self.rng.u64(0..mean * 2);
@@ -134,13 +140,14 @@ impl World {
     }
 
     pub(super) fn inject(&mut self, fault: Fault) {
-        let node = NodeId(self.rng.u16(0..self.count()));
+        let node = NodeId(self.rng.u16(0..self.cluster.count()));
         match fault {
             Fault::Crash if self.rng.f64() < self.scenario.process.all => {
-                self.members().for_each(|node| self.crash(node, "all crash"));
+                self.cluster.ids().for_each(|node| self.crash(node, "all crash"));
             }
             Fault::Crash => self.crash(node, "crashes"),
             Fault::Retain => self.retain(),
+            Fault::Upgrade => self.upgrade_one_below(u16::MAX),
             Fault::Fill => self.fill_disk(node),
             Fault::Damage => self.damage_files(node),
             Fault::Away => {
@@ -150,6 +157,7 @@ impl World {
             Fault::Cut => {
                 let until = self.now + 1 + self.rng.u64(0..self.scenario.network.heal_ticks);
                 let what = self.net.cut(&mut self.rng, node, until);
+                self.effects.insert(Effect::Partition);
                 self.log(node, "cut", || format!("{what} until {until}"));
             }
             Fault::Clog => {
@@ -159,25 +167,27 @@ impl World {
             }
             Fault::Pause => {
                 let ticks = 1 + self.rng.u64(0..self.scenario.process.paused_ticks);
+                self.effects.insert(Effect::Pause);
                 self.log(node, "pauses", || format!("for {ticks}"));
                 self.pause(node, ticks);
             }
             Fault::Jump => {
                 let ticks = self.rng.u64(0..self.scenario.election_ticks * 10);
                 self.log(node, "clock jumps", || format!("by {ticks}"));
+                self.effects.insert(Effect::ClockJump);
                 self.clock_jumps += ticks;
-                self.machine(node).jump(ticks);
+                self.cluster[node].jump(ticks);
             }
             Fault::Stop => {
                 let (now, ticks) = (self.now, self.rng.u64(0..self.scenario.election_ticks * 10));
                 self.log(node, "clock stops", || format!("for {ticks}"));
-                self.machine(node).stop_clock(now, now + ticks);
+                self.cluster[node].stop_clock(now, now + ticks);
             }
             Fault::Depose => self.depose(),
             Fault::Handover => self.hand_over(node),
             Fault::Client => {
-                let client = self.rng.usize(0..self.clients.len());
-                self.clients[client].crash(&mut self.rng);
+                let client = self.rng.usize(0..self.parties.clients.len());
+                self.parties.clients[client].crash(&mut self.rng);
             }
             Fault::Wipe => self.wipe(node),
             Fault::StaleReturn => self.inject_stale_return(),
@@ -188,7 +198,7 @@ impl World {
             Fault::Program => self.change_program(node),
             Fault::Skip => {
                 let count = self.rng.u64(1..=3);
-                self.members().for_each(|node| self.arrive(node, Event::Skip(count)));
+                self.cluster.ids().for_each(|node| self.arrive(node, Event::Skip(count)));
             }
         }
     }
@@ -200,6 +210,7 @@ impl World {
         let Some(leader) = self.leader() else { return };
         let elections = self.scenario.election_ticks * (2 + self.rng.u64(0..8));
         let (now, until) = (self.now, self.now + elections);
+        self.effects.insert(Effect::DeposedLeader);
         self.log(leader, "deposed", || format!("cut off until {until}"));
         if self.rng.bool() {
             self.net.isolate(leader, until);
@@ -211,13 +222,13 @@ impl World {
             // before it learns of the new leader.
             self.arrive(leader, Event::Skip(1));
             let ends = elections + self.rng.u64(0..self.scenario.election_ticks);
-            self.plan(ends, SimEvent::Ask(leader, Box::new(Event::Heal)));
+            self.plan(ends, SimEvent::Input(leader, Box::new(Event::Heal.into())));
         }
         let stops = self.rng.u64(0..elections);
-        self.machine(leader).stop_clock(now, now + stops);
-        self.redirect(leader);
+        self.cluster[leader].stop_clock(now, now + stops);
+        self.parties.redirect(leader, &mut self.rng);
         // Voters restart, so that clients with new sessions later contact the old leader.
-        self.voters.iter_mut().filter(|_| self.rng.bool()).for_each(Voter::start);
+        self.parties.polls.voters.iter_mut().filter(|_| self.rng.bool()).for_each(Voter::start);
         let later = self.rng.u64(0..elections);
         self.plan(later, SimEvent::Redirect(leader));
     }
@@ -226,7 +237,7 @@ impl World {
     /// That node may lag, have no vote, or be down.
     fn hand_over(&mut self, any: NodeId) {
         let Some(leader) = self.leader() else { return };
-        let chosen = self.machine(leader).node.as_ref().and_then(|node| node.successor(None).ok());
+        let chosen = self.cluster[leader].node.as_ref().and_then(|node| node.successor(None).ok());
         let successor = chosen.filter(|_| self.rng.bool()).unwrap_or(any);
         self.arrive(leader, Event::Handover(successor));
     }
@@ -235,7 +246,7 @@ impl World {
     /// returns, another replica, which has those slots, loses its store.
     fn inject_stale_return(&mut self) {
         let mut replicas: Vec<NodeId> =
-            self.members().filter(|node| !self.scenario.is_witness(*node)).collect();
+            self.cluster.ids().filter(|node| !self.scenario.is_witness(*node)).collect();
         self.rng.shuffle(&mut replicas);
         if let [away, lost, ..] = replicas[..] {
             let ticks = self.scenario.election_ticks * self.rng.u64(4..16);
@@ -244,33 +255,9 @@ impl World {
         }
     }
 
-    /// Connects a random half of the clients, lock holders and voters to this node.
-    pub(super) fn redirect(&mut self, node: NodeId) {
-        for voter in &mut self.voters {
-            if self.rng.bool() {
-                voter.turn_to(node);
-            }
-        }
-        for holder in &mut self.holders {
-            if self.rng.bool() {
-                holder.turn_to(node);
-            }
-        }
-        for client in &mut self.clients {
-            if self.rng.bool() {
-                client.turn_to(node);
-            }
-        }
-    }
-
     /// Returns a random node that believes it is the leader.
     pub(super) fn leader(&mut self) -> Option<NodeId> {
-        let leads = |machine: &&Machine| {
-            machine.node.as_ref().is_some_and(|node| node.replica().is_leading())
-        };
-        let leaders: Vec<NodeId> =
-            self.machines.iter().filter(leads).map(|machine| machine.id).collect();
-        self.rng.choice(leaders)
+        self.rng.choice(Vec::from_iter(self.cluster.leading()))
     }
 
     /// Crashes a node for a random time, in the middle of its work.
@@ -281,33 +268,34 @@ impl World {
 
     /// Crashes a node, and restarts it after `away` ticks.
     pub(super) fn crash_for(&mut self, node: NodeId, why: &'static str, away: u64) {
-        let unread = self.machine(node).take_inbox();
-        self.report_lost(&unread);
-        if let Some(transfer) = self.machine(node).node.as_ref().and_then(|it| it.transfer()) {
+        let unread = self.cluster[node].take_inbox();
+        self.report_lost(events(&unread));
+        if let Some(transfer) = self.cluster[node].node.as_ref().and_then(|it| it.transfer()) {
             self.net.chunks.on_crash(transfer.from, node);
         }
-        if !self.machines[usize::from(node.0)].stop(&mut self.rng) {
+        if !self.cluster[node].stop(&mut self.rng) {
             return;
         }
         self.log(node, "ends", || why.to_owned());
         self.report.crashes += 1;
         if self.faults && self.rng.f64() < self.scenario.disk.rot {
-            let other = self.rng.usize(0..self.disks.len());
-            let archive = self.machine(node).archive.clone();
+            let other = NodeId(self.rng.u16(0..self.cluster.count()));
+            let archive = self.cluster[node].archive.clone();
             let rot = match self.rng.u8(0..4) {
                 0 => archive.rot(),
-                _ => self.disk(node).rot(&self.disks[other].clone()),
+                _ => self.cluster[node].disk.rot(&self.cluster[other].disk),
             };
             self.file_faults.has_damage |= archive.is_rotten();
             if let Some(what) = rot {
+                self.effects.insert(Effect::Damage);
                 self.log(node, "rot", || what.to_owned());
             }
         }
         self.plan(away, SimEvent::Restart(node));
         // The operating system closes the sockets of a killed process, so most peers notice soon.
-        for peer in self.members().filter(|peer| *peer != node) {
+        for peer in self.cluster.ids().filter(|peer| *peer != node) {
             if self.rng.u8(0..4) > 0 {
-                self.plan(1, SimEvent::Ask(peer, Box::new(Event::Reset(node))));
+                self.plan(1, SimEvent::Input(peer, Box::new(Event::Reset(node).into())));
             }
         }
     }

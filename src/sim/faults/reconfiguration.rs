@@ -6,32 +6,28 @@
 //! release 0.1.0 are upgraded one by one, some only after the first change.
 
 use crate::node::Event;
-use crate::paxos::{Change, Config, Incarnation, MemberEntry, Members, NodeId, Slot, Timing};
+use crate::paxos::{Change, Incarnation, MemberEntry, Members, NodeId, Slot};
 use crate::sim::world::World;
 use crate::sim::world::archive::SimArchive;
 use crate::sim::world::disk::Disk;
 use crate::sim::world::event::SimEvent;
-use crate::sim::world::machine::{Machine, Running, TRUE_RATE};
+use crate::sim::world::machine::Machine;
+use crate::wire::protocol::CHANGING;
 
 impl World {
-    /// Returns the number of machines that were ever set up.
-    pub(crate) fn count(&self) -> u16 {
-        self.machines.len() as u16
-    }
-
     /// Asks the latest leader for a random membership change.
     pub(crate) fn change_members(&mut self) {
         if self.rng.bool() {
             self.switch_off();
         }
-        if let Some(node) = self.rng.choice(self.scenario.process.released.clone()) {
-            self.upgrade(NodeId(node));
-        }
-        let (older, Some(leader)) = self.leaders() else { return };
-        if self.is_earlier_release(leader) {
+        self.upgrade_one_below(CHANGING);
+        let (older, Some(leader)) = self.cluster.last_two_leaders() else { return };
+        // A server takes no order while its node is blocked.
+        let is_blocked = self.cluster.running(leader).is_some_and(|node| node.is_blocked());
+        if is_blocked || self.releases.protocol(leader) < CHANGING {
             return;
         }
-        let Some(node) = self.machines[usize::from(leader.0)].node.as_ref() else { return };
+        let Some(node) = self.cluster[leader].node.as_ref() else { return };
         let present = node.replica().config().present();
         let learner = present.seats.iter().find(|member| !member.votes).map(|member| member.id);
         let places = self.scenario.members + self.scenario.joiners;
@@ -41,7 +37,7 @@ impl World {
             Some(_) | None if has_room && self.rng.bool() => Change::Learn(MemberEntry {
                 id: present.next_id,
                 address: bytes::Bytes::new(),
-                is_witness: match present.next_id.0 < self.count() {
+                is_witness: match present.next_id.0 < self.cluster.count() {
                     true => self.scenario.is_witness(present.next_id),
                     false => self.rng.u8(0..4) == 0,
                 },
@@ -51,12 +47,12 @@ impl World {
             Some(_) | None => {
                 // Half of the removals replace the oldest machine that runs.
                 let ids = || present.seats.iter().map(|member| member.id);
-                let oldest = ids().find(|it| self.machines[usize::from(it.0)].node.is_some());
+                let oldest = ids().find(|it| self.cluster[*it].node.is_some());
                 let chosen = oldest.filter(|_| self.rng.bool()).or_else(|| self.rng.choice(ids()));
                 Change::Remove(chosen.expect("a cluster has members"))
             }
         };
-        let node = self.machines[usize::from(leader.0)].node.as_ref();
+        let node = self.cluster[leader].node.as_ref();
         let Some(Ok(members)) = node.map(|node| node.members_after(&change)) else { return };
         if !self.divergence.is_outvoted_among(&members) {
             return;
@@ -65,10 +61,12 @@ impl World {
         if let Change::Learn(member) = change {
             self.set_up(&member);
         }
-        if self.scenario.process.restart_ticks > 0 && self.rng.u32(0..2 * members.number) == 0 {
+        if self.scenario.has_features() && self.rng.u32(0..2 * members.number) == 0 {
             self.miss_changes(leader, &present);
         }
-        self.arrive(leader, Event::Change(members));
+        let node = self.cluster[leader].node.as_mut().expect("it leads");
+        node.change_members(members).expect("no step has come since the check");
+        self.wake(leader);
         match older {
             Some(older) => self.interrupt(leader, older),
             None if self.rng.u8(0..8) == 0 => self.depose(),
@@ -79,10 +77,10 @@ impl World {
     /// Keeps a member down until the faults stop, so that it misses this membership change and all
     /// later ones. A majority stays up.
     fn miss_changes(&mut self, leader: NodeId, present: &Members) {
-        let runs = |node: &NodeId| self.machines[usize::from(node.0)].node.is_some();
+        let runs = |node: &NodeId| self.cluster[*node].node.is_some();
         let others: Vec<NodeId> =
             present.voters().filter(runs).filter(|it| *it != leader).collect();
-        if others.len() >= self.quorum()
+        if others.len() >= self.cluster.quorum()
             && let Some(node) = self.rng.choice(others)
         {
             let rest = self.scenario.storm_ticks.saturating_sub(self.now);
@@ -90,22 +88,11 @@ impl World {
         }
     }
 
-    /// Returns the two nodes with the highest ballots that consider themselves leader, lower first.
-    fn leaders(&self) -> (Option<NodeId>, Option<NodeId>) {
-        let nodes = self.machines.iter().filter_map(|machine| machine.node.as_ref());
-        let tenure =
-            |node: &Running| Some((node.replica().tenure()?.ballot, node.replica().config().node));
-        let mut leaders: Vec<_> = nodes.filter_map(tenure).collect();
-        leaders.sort_unstable();
-        let latest = leaders.pop().map(|(_, node)| node);
-        (leaders.pop().map(|(_, node)| node), latest)
-    }
-
     /// Cuts off the leader during its membership change, and reconnects an earlier leader. That
     /// node tries to fill empty slots, including slots that belong to the new configuration.
     fn interrupt(&mut self, leader: NodeId, earlier: NodeId) {
         let end = |node: NodeId| {
-            let running = self.machines[usize::from(node.0)].node.as_ref();
+            let running = self.cluster[node].node.as_ref();
             running.map_or(Slot(0), |it| it.replica().end())
         };
         let lacks = end(leader).since(end(earlier));
@@ -115,13 +102,13 @@ impl World {
         self.log(earlier, "fills slots", || format!("instead of {leader}"));
         self.arrive(earlier, Event::Skip(lacks + 2));
         let soon = self.rng.u64(0..=self.scenario.network.delay_ticks);
-        self.plan(soon, SimEvent::Ask(earlier, Box::new(Event::Heal)));
+        self.plan(soon, SimEvent::Input(earlier, Box::new(Event::Heal.into())));
     }
 
     /// Sets up the machine of a new node, unless an earlier attempt did.
     fn set_up(&mut self, member: &MemberEntry) {
         let id = member.id;
-        if id.0 < self.count() {
+        if id.0 < self.cluster.count() {
             return;
         }
         if member.is_witness {
@@ -130,22 +117,21 @@ impl World {
         }
         let seed = self.rng.u64(..);
         let disk = Disk::joining(id, seed, self.scenario.disk.clone());
-        self.stores.add(disk.clone());
-        self.disks.push(disk);
         let archive = SimArchive::new(seed, self.scenario.disk.flips);
-        self.machines.push(Machine::new(id, TRUE_RATE, archive));
+        self.cluster.add(Machine::new(disk, archive, member.is_witness));
+        self.cluster[id].id_file = self.cluster.inherited_id(id);
         self.restart(id);
         self.plan(1, SimEvent::Tick(id));
     }
 
     /// Switches off a removed machine, as operators do once the remaining members have a leader.
     fn switch_off(&mut self) {
-        let present = self.present();
+        let present = self.cluster.present();
         let is_left = |node: &NodeId| {
-            let is_on = self.machines[usize::from(node.0)].gone.is_none();
+            let is_on = self.cluster[*node].gone.is_none();
             is_on && present.has_removed(*node) && self.checks.may_end(*node)
         };
-        if let Some(node) = self.members().find(is_left) {
+        if let Some(node) = self.cluster.ids().find(is_left) {
             self.leaves(node);
         }
     }
@@ -153,7 +139,9 @@ impl World {
     /// Passes the current membership to a store that does not vote yet, as `join` and `replace` do.
     /// While faults happen, some stores get only the old cluster file.
     pub(crate) fn inform(&mut self, node: NodeId) {
-        if self.scenario.joiners == 0 || self.is_earlier_release(node) || !self.needs_members(node)
+        if self.scenario.joiners == 0
+            || self.releases.protocol(node) < CHANGING
+            || !self.cluster.needs_members(node)
         {
             return;
         }
@@ -161,81 +149,17 @@ impl World {
         if self.faults && is_in_file && self.rng.bool() {
             return;
         }
-        if let Some((since, members)) = self.newest_members() {
+        if let Some((since, members)) = self.cluster.newest_members() {
             self.arrive(node, Event::Members(since, members));
         }
-    }
-
-    /// Whether a node has an outdated membership, and either does not vote yet or was removed.
-    fn needs_members(&self, node: NodeId) -> bool {
-        let present = self.present();
-        self.disk(node).inspect(|disk| {
-            let known = disk.members().map_or(0, |(_, members)| members.number);
-            known < present.number && (!disk.is_fit() || present.has_removed(node))
-        })
-    }
-
-    /// Returns the newest membership on any disk, or `None` if the membership never changed.
-    fn newest_members(&self) -> Option<(Slot, Members)> {
-        let machines = self.machines.iter().filter(|machine| machine.gone.is_none());
-        let number = |machine: &&Machine| {
-            self.disk(machine.id).inspect(|disk| disk.members().map(|(_, members)| members.number))
-        };
-        let newest = machines.max_by_key(number)?;
-        self.disk(newest.id)
-            .inspect(|disk| disk.members().map(|(since, members)| (since, members.clone())))
-    }
-
-    /// Returns the newest membership that any machine knows.
-    pub(crate) fn present(&self) -> Members {
-        self.newest_members().map_or_else(|| Members::first(&self.config()), |(_, members)| members)
-    }
-
-    fn config(&self) -> Config {
-        let timing = Timing::from_election(self.scenario.election_ticks);
-        let mut config = Config::new(NodeId(0), Incarnation(1), self.scenario.members, timing);
-        config.witnesses = self.scenario.witnesses.iter().copied().map(NodeId).collect();
-        config
-    }
-
-    /// Returns the size of a majority of the present members.
-    pub(crate) fn quorum(&self) -> usize {
-        match self.scenario.joiners {
-            0 => usize::from(self.scenario.members) / 2 + 1,
-            _ => self.present().voters().count() / 2 + 1,
-        }
-    }
-
-    /// Whether a node is a member at present.
-    pub(crate) fn is_member(&self, node: NodeId) -> bool {
-        self.scenario.joiners == 0 || self.present().voters().any(|voter| voter == node)
-    }
-
-    /// Whether a node follows the log at present, as a member or as a learner.
-    pub(crate) fn is_present(&self, node: NodeId) -> bool {
-        self.scenario.joiners == 0 || self.present().member(node).is_some()
     }
 
     /// Shuts down the machine of a removed node.
     pub(crate) fn leaves(&mut self, node: NodeId) {
         assert!(self.checks.may_end(node), "{node} ends, and the others have no leader yet");
-        let index = usize::from(node.0);
-        self.machines[index].stop(&mut self.rng);
-        self.machines[index].gone = Some("it was removed".to_owned());
+        self.cluster[node].stop(&mut self.rng);
+        self.cluster[node].gone = Some("it was removed".to_owned());
         self.log(node, "has left", String::new);
-    }
-
-    /// Whether all removed nodes have shut down, and all others know the current membership.
-    pub(crate) fn members_are_settled(&self) -> bool {
-        if self.scenario.joiners == 0 {
-            return true;
-        }
-        let present = self.present();
-        self.machines.iter().filter(|machine| machine.gone.is_none()).all(|machine| {
-            let number = machine.node.as_ref().map(|it| it.replica().config().configuration());
-            !present.has_removed(machine.id)
-                && (present.member(machine.id).is_none() || number == Some(present.number))
-        })
     }
 }
 
@@ -275,11 +199,11 @@ mod tests {
             let mut world = World::new(seed, scenario, Sinks::default());
             let old = leader(&mut world);
             let replica = |world: &World, node: NodeId| {
-                let machine = &world.machines[usize::from(node.0)];
+                let machine = &world.cluster[node];
                 machine.node.as_ref().map(|node| node.replica().clone()).expect("nobody crashes")
             };
             let members = loop {
-                let node = world.machine(old).node.as_ref().expect("nobody crashes");
+                let node = world.cluster[old].node.as_ref().expect("nobody crashes");
                 match node.members_after(&Change::Remove(old)) {
                     Ok(members) => break members,
                     Err(_) => world.next(),
@@ -289,7 +213,7 @@ mod tests {
             world.arrive(old, Event::Change(members));
             let new = loop {
                 let ready = |node: &NodeId| replica(&world, *node).is_ready();
-                match world.members().find(|node| *node != old && ready(node)) {
+                match world.cluster.ids().find(|node| *node != old && ready(node)) {
                     Some(new) => break new,
                     None => world.next(),
                 }

@@ -1,4 +1,4 @@
-//! Cuts of the history under all other faults, in every fifth seed.
+//! Cuts of the history, in the seeds with that [`Feature`].
 //!
 //! An admin cuts once, sets policies by size and by age, and ends them, through whichever node
 //! believes that it leads. `world::archive` checks that no file goes while a snapshot needs it. The
@@ -6,9 +6,11 @@
 
 use fastrand::Rng;
 
+use super::features::Feature;
 use super::scenario::Scenario;
 use crate::paxos::{Retain, RetentionPolicy, Slot};
 use crate::sim::world::World;
+use crate::wire::protocol::RETENTION;
 
 /// The mean number of orders in a run.
 const ORDERS: u64 = 12;
@@ -26,12 +28,10 @@ pub(crate) struct Retainer {
 
 impl Retainer {
     pub(crate) fn new(seed: u64, scenario: &Scenario) -> Retainer {
-        let is_on = seed % 5 == 3
-            && scenario.process.restart_ticks > 0
-            && scenario.process.crash_ticks > 0
-            && scenario.snapshot_slots > 0;
-        let mean_ticks = u64::from(is_on) * scenario.storm_ticks / ORDERS;
-        Retainer { mean_ticks, rng: Rng::with_seed(seed ^ 0x0C07_0FF5) }
+        match scenario.feature(Feature::Retention, seed) {
+            Some(rng) => Retainer { mean_ticks: scenario.storm_ticks / ORDERS, rng },
+            None => Retainer { mean_ticks: 0, rng: Rng::with_seed(seed) },
+        }
     }
 }
 
@@ -56,9 +56,10 @@ impl World {
 
     /// Passes an order to a node that believes that it leads. The node may refuse it.
     pub(crate) fn order(&mut self, order: Retain) {
-        let Some(leader) = self.leader().filter(|it| !self.is_earlier_release(*it)) else { return };
+        let leader = self.leader().filter(|it| self.releases.protocol(*it) >= RETENTION);
+        let Some(leader) = leader else { return };
         self.log(leader, "retains", || order.to_string());
-        if let Some(node) = &mut self.machine(leader).node {
+        if let Some(node) = &mut self.cluster[leader].node {
             let _ = node.retain(Some(order), false);
         }
     }

@@ -1,4 +1,4 @@
-//! A rolling upgrade of the service under all other faults, in every seventh seed.
+//! A rolling upgrade of the service, in the seeds with that [`Feature`].
 //!
 //! All machines begin with a program that knows only version 1, and so do those that join later.
 //! The fault restarts a node with the new program, or sometimes with the old one again, even after
@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use fastrand::Rng;
 
+use super::features::Feature;
 use super::scenario::Scenario;
 use crate::node::{self, Output};
 use crate::paxos::{Command, NodeId, Slot};
@@ -21,11 +22,12 @@ use crate::sim::world::World;
 use crate::sim::world::disk::DiskError;
 use crate::sim::world::state_machine::{NEWEST_VERSION, REFUSAL, needs_new_version};
 use crate::wire::client;
+use crate::wire::protocol::VERSIONS;
 
 /// The programs on the machines, and the activation in the log.
 #[derive(Debug)]
 pub(crate) struct Rollout {
-    is_on: bool,
+    pub(crate) is_on: bool,
     rng: Rng,
     /// The machines that have the new program now.
     upgraded: BTreeSet<NodeId>,
@@ -40,7 +42,7 @@ pub(crate) struct Rollout {
 impl Rollout {
     pub(crate) fn new(seed: u64, scenario: &Scenario) -> Rollout {
         Rollout {
-            is_on: seed % 7 == 4 && scenario.process.restart_ticks > 0,
+            is_on: scenario.feature(Feature::Rollout, seed).is_some(),
             rng: Rng::with_seed(seed ^ 0x0B64_ADE5),
             upgraded: BTreeSet::new(),
             ever_upgraded: BTreeSet::new(),
@@ -69,24 +71,26 @@ impl World {
             }
             return;
         }
-        let old: Vec<_> = self.members().filter(|it| !self.rollout.upgraded.contains(it)).collect();
+        let old: Vec<_> =
+            self.cluster.ids().filter(|it| !self.rollout.upgraded.contains(it)).collect();
         if let Some(node) = self.rollout.rng.choice(old) {
-            self.upgrade(node);
             self.upgrade_service(node);
         }
     }
 
-    /// Upgrades all machines when the faults stop.
+    /// Upgrades the service on all machines when the faults stop.
     pub(crate) fn finish_rollout(&mut self) {
-        for node in self.members() {
+        for node in self.cluster.ids() {
             if self.rollout.is_on && !self.rollout.upgraded.contains(&node) {
-                self.upgrade(node);
                 self.upgrade_service(node);
             }
         }
     }
 
     fn upgrade_service(&mut self, node: NodeId) {
+        if self.releases.protocol(node) < VERSIONS {
+            self.upgrade(node);
+        }
         self.rollout.upgraded.insert(node);
         self.rollout.ever_upgraded.insert(node);
         self.crash(node, "gets the new program");
@@ -108,25 +112,12 @@ impl World {
         }
         assert!(!self.rollout.ever_upgraded.is_empty(), "{node} is outdated in vain: {error}");
         self.log(node, "is outdated", || error.to_string());
-        if self.is_stale(node) {
+        if self.cluster.is_stale(node) {
             self.crash(node, "cannot go on");
         } else {
             self.upgrade_service(node);
         }
         true
-    }
-
-    /// Passes the versions of a message's sender to the receiver, as a real handshake does.
-    pub(crate) fn introduce(&mut self, sender: NodeId, receiver: NodeId) {
-        let newest = match self.scenario.is_witness(sender) && !self.is_earlier_release(sender) {
-            true => u32::MAX,
-            false => self.rollout.program(sender),
-        };
-        if let Some(node) = &mut self.machines[usize::from(receiver.0)].node
-            && self.rollout.is_on
-        {
-            node.record_version(sender, newest);
-        }
     }
 
     /// Checks the newly decided slots.
@@ -162,7 +153,7 @@ impl World {
     ///
     /// Panics if an early command is not refused by the new program, or another command is.
     pub(crate) fn check_refusal(&self, node: NodeId, output: Output) -> Option<Output> {
-        let running = self.machines[usize::from(node.0)].node.as_ref();
+        let running = self.cluster[node].node.as_ref();
         let (Some(running), true) = (running, self.rollout.is_on) else { return Some(output) };
         let Output::Reply { client, number, slot, outcome: client::Outcome::Applied(reply) } =
             &output
@@ -188,7 +179,7 @@ impl World {
 
     /// Whether the new version is active, unless a member or learner is gone and so prevents that.
     pub(crate) fn is_rolled_out(&self) -> bool {
-        let is_gone = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_some();
+        let is_gone = |node: &NodeId| self.cluster[*node].gone.is_some();
         let Rollout { is_on, activation, checked: (_, members), .. } = &self.rollout;
         !is_on || activation.is_some() || members.iter().any(is_gone)
     }
@@ -204,7 +195,7 @@ mod tests {
     #[test]
     fn versions_are_activated_under_faults() {
         let mut activated = 0;
-        for seed in (4..).step_by(7).take(count(8, 40)) {
+        for seed in Feature::Rollout.seeds().take(count(8, 40)) {
             let mut world = World::new(seed, Scenario::draw(seed, None), Sinks::default());
             world.run_with_faults();
             activated += u32::from(world.rollout.activation.is_some());

@@ -9,7 +9,8 @@
 
 use fastrand::Rng;
 
-use super::founding::is_founding_seed;
+use super::features::Feature;
+use crate::cluster::ELECTION_DEFAULT;
 use crate::paxos::{Command, NodeId};
 use crate::sim::checks::linearizability;
 pub use crate::sim::lock::workload::LockWorkload;
@@ -136,8 +137,8 @@ pub struct Process {
     pub roll_back_ticks: u64,
     /// The mean time between lost stores that are formatted as if the node were new.
     pub reformat_ticks: u64,
-    /// The nodes that behave like release 0.1.0. That release treats a newer store as
-    /// admitted as soon as the store sends a Recall.
+    /// The nodes that begin with an earlier release. The seed draws which one, unless
+    /// `restart_ticks` is 0: then it is 0.1.0.
     pub released: Vec<u16>,
     /// The probability that a bit flips in the state machine soon after a start. Only a minority of
     /// the nodes is affected.
@@ -171,9 +172,11 @@ pub struct Disk {
 /// The number of election timeouts during which faults happen.
 const STORM_ELECTIONS: u64 = 25;
 
-/// One in `LONG_EVERY` seeds has faults for `LONG_TIMES` times as long: about 100,000 events.
-const LONG_EVERY: u64 = 256;
+/// The factor by which the faults of a [long run](Feature::LongRun) last longer.
 const LONG_TIMES: u64 = 20;
+
+/// The factor by which a run with [sessions](Feature::Sessions) is slower: it lasts a minute.
+const SESSIONS_STRETCH: u64 = 6;
 
 /// The cluster sizes that seeds draw from, each entry with the same probability.
 const SIZES: [u16; 16] = [1, 2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7, 8, 9];
@@ -184,8 +187,12 @@ impl Scenario {
     pub fn draw(seed: u64, members: Option<u16>) -> Scenario {
         let mut rng = Rng::with_seed(seed);
         let drawn = *rng.choice(&SIZES).expect("there are sizes");
-        let election_ticks = 16 << rng.u64(0..8);
-        let storms = if seed % LONG_EVERY == LONG_EVERY - 1 { LONG_TIMES } else { 1 };
+        let mut election_ticks = 16 << rng.u64(0..8);
+        // The grace period of an eviction is in seconds, and only the default timeout keeps its
+        // true proportion to the timeouts of clients.
+        if Feature::Sessions.is_in(seed) {
+            election_ticks = ELECTION_DEFAULT.as_millis() as u64;
+        }
         // Separate random generators keep all other draws of the seed unchanged.
         let other = &mut Rng::with_seed(seed ^ 0xB175);
         let watch = &mut Rng::with_seed(seed ^ 0x0077_1725);
@@ -196,7 +203,7 @@ impl Scenario {
             joiners: 0,
             witnesses: witnesses(watch, members),
             election_ticks,
-            storm_ticks: election_ticks * STORM_ELECTIONS * storms,
+            storm_ticks: election_ticks * STORM_ELECTIONS,
             load: Load::draw(rng, election_ticks),
             tenancy: LockWorkload::NONE,
             polling: PollWorkload::NONE,
@@ -215,28 +222,67 @@ impl Scenario {
         }
         // New settings are drawn last, so that seeds that once found a bug keep their scenario.
         scenario.disk.flips = share(rng, 0.3);
-        let anew = &mut Rng::with_seed(seed ^ 0xF0_4A7);
-        if anew.u8(0..4) == 0 {
-            scenario.process.reformat_ticks = mean(anew, election_ticks * 4);
-            let released = anew.usize(0..=usize::from(members));
-            scenario.process.released = anew.choose_multiple(0..members, released);
-        }
-        // This constant is chosen so that the seeds named in tests have no handovers.
-        scenario.load.handover_ticks =
-            mean(&mut Rng::with_seed(seed ^ 0x004A_0DE9), election_ticks * 4);
+        scenario.load.handover_ticks = mean(rng, election_ticks * 4);
         scenario.tenancy = LockWorkload::draw(seed, &scenario);
         scenario.polling = PollWorkload::draw(seed, &scenario);
-        // This constant is chosen so that the seeds named in tests have no membership changes.
-        let comings = &mut Rng::with_seed(seed ^ 0x00C0_3E8E);
-        if comings.u8(0..4) == 0 {
-            scenario.change_members(comings);
-        }
-        if is_founding_seed(seed) {
-            scenario.process.reformat_ticks = election_ticks * anew.u64(1..16);
-            // A rollback of the last intact founder would make emptied volumes undetectable.
-            scenario.process.roll_back_ticks = 0;
-        }
+        scenario.add_features(seed);
         scenario
+    }
+
+    /// Sets the fields that belong to the [features](Feature) of a seed.
+    fn add_features(&mut self, seed: u64) {
+        if let Some(mut rng) = Feature::Reformat.draw(seed) {
+            self.process.reformat_ticks = length(&mut rng, self.election_ticks * 40);
+        }
+        if let Some(mut rng) = Feature::OldReleases.draw(seed) {
+            let count = rng.usize(1..=usize::from(self.members));
+            self.process.released = rng.choose_multiple(0..self.members, count);
+        }
+        if let Some(mut rng) = Feature::ChangesOfMembers.draw(seed) {
+            self.change_members(&mut rng);
+        }
+        if let Some(mut rng) = Feature::Founding.draw(seed) {
+            self.process.reformat_ticks = self.election_ticks * rng.u64(1..16);
+            // A rollback of the last intact founder would make emptied volumes undetectable.
+            self.process.roll_back_ticks = 0;
+        }
+        if Feature::Sessions.is_in(seed) {
+            self.stretch(SESSIONS_STRETCH);
+        }
+        if Feature::LongRun.is_in(seed) {
+            self.storm_ticks = self.election_ticks * STORM_ELECTIONS * LONG_TIMES;
+        }
+    }
+
+    /// Spreads the same faults and requests over a longer time, so that a leader or a partition may
+    /// outlast the grace period of an eviction.
+    fn stretch(&mut self, factor: u64) {
+        let Scenario { storm_ticks, load, network, process, polling, .. } = self;
+        for ticks in [
+            storm_ticks,
+            &mut load.request_ticks,
+            &mut load.crash_ticks,
+            &mut load.skip_ticks,
+            &mut load.handover_ticks,
+            &mut load.change_ticks,
+            &mut network.cut_ticks,
+            &mut network.heal_ticks,
+            &mut network.clog_ticks,
+            &mut network.depose_ticks,
+            &mut process.crash_ticks,
+            &mut process.pause_ticks,
+            &mut process.away_ticks,
+            &mut process.jump_ticks,
+            &mut process.stop_ticks,
+            &mut process.wipe_ticks,
+            &mut process.forsake_ticks,
+            &mut process.roll_back_ticks,
+            &mut process.reformat_ticks,
+            &mut polling.turn_ticks,
+            &mut polling.ttl_ticks,
+        ] {
+            *ticks *= factor;
+        }
     }
 
     /// Enables membership changes.
@@ -249,6 +295,17 @@ impl Scenario {
     #[must_use]
     pub fn machines(&self) -> u16 {
         self.members + self.joiners
+    }
+
+    /// Whether the seed adds its features and faults. Directed tests begin with a [calm
+    /// scenario](Scenario::calm), in which no node restarts, and get none.
+    pub(crate) fn has_features(&self) -> bool {
+        self.process.restart_ticks > 0
+    }
+
+    /// Returns the generator of a feature, if a run of this scenario and seed has it.
+    pub(crate) fn feature(&self, feature: Feature, seed: u64) -> Option<Rng> {
+        feature.draw(seed).filter(|_| self.has_features())
     }
 
     /// Whether the faults last longer than in most runs.
@@ -375,9 +432,9 @@ fn witnesses(rng: &mut Rng, members: u16) -> Vec<u16> {
     chosen
 }
 
-/// Draws the probability of a bit flip after a start. Fifteen of sixteen draws are 0.
+/// Draws the probability of a bit flip after a start. Nine of ten draws are 0.
 fn flips(rng: &mut Rng) -> f64 {
-    if rng.u8(0..16) == 0 { 0.3 + 0.7 * rng.f64() } else { 0.0 }
+    if rng.u8(0..10) == 0 { 0.3 + 0.7 * rng.f64() } else { 0.0 }
 }
 
 /// Draws up to three of the first slots. Seven of eight draws are empty.

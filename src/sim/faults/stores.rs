@@ -11,23 +11,23 @@ use crate::node::Event;
 use crate::paxos::{AcceptorState, Envelope, NodeId};
 use crate::sim::checks::configuration_in;
 use crate::sim::checks::votes::Store;
+use crate::sim::report::effects::Effect;
 use crate::sim::world::World;
 use crate::sim::world::archive::SimArchive;
 use crate::sim::world::disk::Disk;
 use crate::sim::world::event::SimEvent;
-use crate::sim::world::machine::{Machine, TRUE_RATE};
+use crate::sim::world::machine::Machine;
+use crate::wire::protocol::AFFILIATIONS;
 
 /// All stores of a cluster, past and present.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Stores {
     all: Vec<Disk>,
 }
 
 /// A machine that was replaced and still runs.
-#[derive(Debug)]
 pub(crate) struct StaleNode {
     pub(crate) machine: Machine,
-    pub(crate) disk: Disk,
     /// The planned time at which a leader is partitioned together with this node, if any.
     isolate_at: Option<u64>,
     isolated: Option<IsolatedLeader>,
@@ -49,7 +49,7 @@ impl StaleNode {
     pub(crate) fn copy_event(&mut self, node: NodeId, event: &Event, now: u64) {
         let is_apart = self.isolated.is_some_and(|isolated| now < isolated.until);
         if self.machine.id == node && !is_apart && !matches!(event, Event::Kept(..)) {
-            self.machine.enqueue(event.clone());
+            self.machine.enqueue(event.clone().into());
         }
     }
 }
@@ -62,10 +62,6 @@ impl IsolatedLeader {
 }
 
 impl Stores {
-    pub(crate) fn new(disks: &[Disk]) -> Stores {
-        Stores { all: disks.to_vec() }
-    }
-
     pub(crate) fn add(&mut self, disk: Disk) {
         self.all.push(disk);
     }
@@ -84,10 +80,10 @@ impl Stores {
 impl World {
     /// Loses a node's store, if enough peers can help to replace it. The old machine may run on.
     pub(crate) fn wipe(&mut self, node: NodeId) {
-        let is_gone = |node: &NodeId| self.machines[usize::from(node.0)].gone.is_some();
-        let victim = self.members().find(|node| is_gone(node) && self.is_member(*node));
+        let is_gone = |node: &NodeId| self.cluster[*node].gone.is_some();
+        let victim = self.cluster.ids().find(|node| is_gone(node) && self.cluster.is_member(*node));
         let node = victim.unwrap_or(node);
-        if self.may_lose(node) {
+        if self.cluster.may_lose(node) {
             let runs_on = self.rng.bool() && !self.divergence.may_diverge(node);
             self.replace(node, runs_on);
         }
@@ -95,78 +91,56 @@ impl World {
 
     /// Loses a node's store, if faults still happen and the other nodes can tolerate the loss.
     pub(crate) fn lose(&mut self, node: NodeId) {
-        if self.faults && self.may_lose(node) {
+        if self.faults && self.cluster.may_lose(node) {
             self.replace(node, false);
         }
-    }
-
-    /// Whether enough peers can help to replace this node's store. No store may be lost while
-    /// another is rolled back, since only the peers' records reveal the rollback.
-    pub(crate) fn may_lose(&self, node: NodeId) -> bool {
-        self.is_member(node)
-            && self.fit_others(node) >= self.quorum()
-            && !self.members().any(|other| other != node && self.disk(other).is_rolled_back())
-    }
-
-    /// Counts the other members that can help to replace this node's store.
-    fn fit_others(&self, node: NodeId) -> usize {
-        let is_fit = |other: &NodeId| {
-            let is_reformatted = self.disk(*other).is_reformatted();
-            let is_fit = self.disk(*other).inspect(AcceptorState::is_fit);
-            let is_founding = self.disk(*other).is_founding();
-            !is_reformatted && !is_founding && is_fit && self.is_member(*other)
-        };
-        self.others(node).filter(is_fit).count()
     }
 
     /// Replaces a node's store with a new, empty one.
     pub(crate) fn replace(&mut self, node: NodeId, runs_on: bool) {
         let seed = self.rng.u64(..);
-        let disk = Disk::in_place_of(self.disk(node), seed);
+        let disk = Disk::in_place_of(&self.cluster[node].disk, seed);
         self.report.replaced += 1;
         self.put(node, disk, seed, runs_on);
+        if self.releases.protocol(node) >= AFFILIATIONS {
+            self.cluster[node].id_file = self.cluster.inherited_id(node);
+        }
     }
 
     /// Loses a node's store, and formats an empty store as if the node were new. Does nothing
     /// unless all peers know the lost store. The old machine may run on as a stale node.
     pub(crate) fn reformat(&mut self, node: NodeId) {
-        let newest = self.stores.newest(node).1;
+        let newest = self.cluster.stores.newest(node).1;
         let is_in_file = node.0 < self.scenario.members;
         let is_known = is_in_file
             && !self.checks.had_one_member_since(0)
-            && self.others(node).all(|other| {
-                let disk = self.disk(other);
+            && self.cluster.others(node).all(|other| {
+                let disk = &self.cluster[other].disk;
                 !disk.is_reformatted() && disk.inspect(|it| it.incarnation(node) == Some(newest))
             });
-        let is_whole = self.machines[usize::from(node.0)].gone.is_none();
-        if is_known && is_whole && self.may_lose(node) && !self.divergence.may_diverge(node) {
+        let is_whole = self.cluster[node].gone.is_none();
+        if is_known && is_whole && self.cluster.may_lose(node) && !self.divergence.may_diverge(node)
+        {
             let (seed, runs_on) = (self.rng.u64(..), self.rng.bool());
-            let disk = Disk::reformatted(self.disk(node), seed);
+            self.effects.insert(Effect::Reformat);
+            let disk = Disk::reformatted(&self.cluster[node].disk, seed);
             self.put(node, disk, seed, runs_on);
         }
     }
 
-    /// Iterates over the other nodes, except those that have ended for good.
-    fn others(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
-        let is_on = |other: &NodeId| self.machines[usize::from(other.0)].gone.is_none();
-        self.members().filter(move |other| *other != node && is_on(other))
-    }
-
     /// Gives a node another disk. The old machine may run on as a stale node.
     pub(super) fn put(&mut self, node: NodeId, disk: Disk, seed: u64, runs_on: bool) {
-        let index = usize::from(node.0);
+        self.log(node, "loses its store", || format!("now {:?}, runs on: {runs_on}", disk.store()));
+        let archive = SimArchive::new(seed, self.scenario.disk.flips);
         let machine =
-            Machine::new(node, TRUE_RATE, SimArchive::new(seed, self.scenario.disk.flips));
-        self.log(node, "loses its store", || format!("now {:?}, ghost {runs_on}", disk.store()));
-        self.stores.add(disk.clone());
-        let disk = std::mem::replace(&mut self.disks[index], disk);
-        let machine = std::mem::replace(&mut self.machines[index], machine);
+            self.cluster.replace(Machine::new(disk, archive, self.scenario.is_witness(node)));
         if runs_on && machine.node.is_some() {
+            self.effects.insert(Effect::StaleNode);
             let mut rng = Rng::with_seed(seed);
             let soon = self.now + rng.u64(0..self.scenario.election_ticks * ISOLATION_ELECTIONS);
             let isolate_at = rng.bool().then_some(soon);
-            self.stale_nodes.push(StaleNode { machine, disk, isolate_at, isolated: None });
-            if self.stale_nodes.len() == 1 {
+            self.cluster.stale_nodes.push(StaleNode { machine, isolate_at, isolated: None });
+            if self.cluster.stale_nodes.len() == 1 {
                 self.plan(1, SimEvent::StaleTurn);
             }
         }
@@ -176,31 +150,30 @@ impl World {
 
     /// Gives each stale node one turn, in place of its replacement.
     pub(crate) fn run_stale_nodes(&mut self) {
-        let mut stale_nodes = std::mem::take(&mut self.stale_nodes);
+        let mut stale_nodes = std::mem::take(&mut self.cluster.stale_nodes);
         for stale in &mut stale_nodes {
-            let (node, index, now) = (stale.machine.id, usize::from(stale.machine.id.0), self.now);
+            let node = stale.machine.id;
+            let now = self.now;
             self.isolate_leader_with(stale);
             if now < stale.machine.busy_until {
                 continue;
             }
-            std::mem::swap(&mut self.machines[index], &mut stale.machine);
-            std::mem::swap(&mut self.disks[index], &mut stale.disk);
-            self.stale_partner = stale.isolated;
+            std::mem::swap(&mut self.cluster[node], &mut stale.machine);
+            self.cluster.stale_partner = stale.isolated;
             // A late commit has two stages, and each call advances one.
             self.advance_commit(node);
             self.advance_commit(node);
-            if !self.machines[index].is_busy(now) {
-                let mut events = self.machines[index].take_inbox();
-                events.extend(self.tick_of(node));
-                self.handle(node, events);
+            if !self.cluster[node].is_busy(now) {
+                let mut inputs = self.cluster[node].take_inbox();
+                inputs.push(self.tick_of(node));
+                self.handle(node, inputs);
             }
-            self.stale_partner = None;
-            std::mem::swap(&mut self.machines[index], &mut stale.machine);
-            std::mem::swap(&mut self.disks[index], &mut stale.disk);
+            self.cluster.stale_partner = None;
+            std::mem::swap(&mut self.cluster[node], &mut stale.machine);
         }
         stale_nodes.retain(|stale| stale.machine.node.is_some());
-        self.stale_nodes = stale_nodes;
-        if !self.stale_nodes.is_empty() {
+        self.cluster.stale_nodes = stale_nodes;
+        if !self.cluster.stale_nodes.is_empty() {
             let soon = 1 + self.rng.u64(0..1 + self.scenario.election_ticks / 8);
             self.plan(soon, SimEvent::StaleTurn);
         }
@@ -210,10 +183,10 @@ impl World {
     fn isolate_leader_with(&mut self, stale: &mut StaleNode) {
         let is_due = self.faults && stale.isolate_at.is_some_and(|at| at <= self.now);
         let leads = |id: &NodeId| {
-            let node = self.machines[usize::from(id.0)].node.as_ref();
+            let node = self.cluster[*id].node.as_ref();
             *id != stale.machine.id && node.is_some_and(|node| node.replica().tenure().is_some())
         };
-        if is_due && let Some(partner) = self.members().find(leads) {
+        if is_due && let Some(partner) = self.cluster.ids().find(leads) {
             let until = self.now + self.scenario.election_ticks * ISOLATION_ELECTIONS;
             self.net.isolate(partner, until);
             self.log(partner, "is left alone with", || format!("a ghost of {}", stale.machine.id));
@@ -225,13 +198,13 @@ impl World {
     /// the stale node to that leader, which bypasses the partition.
     pub(crate) fn bypasses_partition(&mut self, envelope: &Envelope) -> bool {
         let now = self.now;
-        if self.stale_partner.is_some_and(|isolated| isolated.receives(envelope, now)) {
+        if self.cluster.stale_partner.is_some_and(|isolated| isolated.receives(envelope, now)) {
             return true;
         }
-        for stale in &mut self.stale_nodes {
+        for stale in &mut self.cluster.stale_nodes {
             let is_partner = |it: IsolatedLeader| it.partner == envelope.from && now < it.until;
             if stale.machine.id == envelope.to && stale.isolated.is_some_and(is_partner) {
-                stale.machine.enqueue(Event::Message(envelope.clone()));
+                stale.machine.enqueue(Event::Message(envelope.clone()).into());
             }
         }
         false
@@ -243,8 +216,9 @@ impl World {
         if !self.may_roll_back(node) {
             return;
         }
-        let has_spare = self.fit_others(node) > self.quorum();
-        let second = self.others(node).find(|other| has_spare && self.may_roll_back(*other));
+        let has_spare = self.cluster.fit_others(node) > self.cluster.quorum();
+        let second =
+            self.cluster.others(node).find(|other| has_spare && self.may_roll_back(*other));
         self.restore_backup(node);
         if let Some(second) = second
             && self.rng.bool()
@@ -258,46 +232,47 @@ impl World {
     /// Whether a rollback would be detectable: all peers remember later votes than the backup
     /// holds, and the cluster has had several members ever since the backup.
     fn may_roll_back(&self, node: NodeId) -> bool {
-        let index = usize::from(node.0);
-        let (store, disk) = (self.disks[index].store(), &self.disks[index]);
+        let (store, disk) = (self.cluster[node].disk.store(), &self.cluster[node].disk);
         let in_backup = |it: &AcceptorState| (it.commitments(), configuration_in(it));
         let Some((commitments, number)) = disk.in_backup(in_backup) else { return false };
         let remembers = |other: NodeId| {
-            let rejoins = |image: &AcceptorState| !image.is_fit() && self.is_member(other);
-            self.disk(other)
+            let rejoins = |image: &AcceptorState| !image.is_fit() && self.cluster.is_member(other);
+            self.cluster[other]
+                .disk
                 .inspect(|image| image.heard(node, store.1) > commitments || rejoins(image))
         };
-        self.machines[index].gone.is_none()
-            && self.others(node).count() > 0
+        self.cluster[node].gone.is_none()
+            && self.cluster.others(node).count() > 0
             && !self.checks.had_one_member_since(number)
-            && self.others(node).all(remembers)
-            && !self.members().any(|other| self.disk(other).is_rolled_back())
-            && self.may_lose(node)
+            && self.cluster.others(node).all(remembers)
+            && !self.cluster.ids().any(|other| self.cluster[other].disk.is_rolled_back())
+            && self.cluster.may_lose(node)
     }
 
     fn restore_backup(&mut self, node: NodeId) {
+        self.effects.insert(Effect::Rollback);
         self.crash(node, "is rolled back");
-        let disk = &self.disks[usize::from(node.0)];
+        let disk = self.cluster[node].disk.clone();
         // Keep a copy for the checks, since decisions based on the lost votes stay valid.
-        self.stores.add(disk.copy());
+        self.cluster.stores.add(disk.copy());
         disk.roll_back();
         self.checks.forget(disk.store());
     }
 
     /// Handles a node that has detected that its store must not be used any more.
     pub(crate) fn stop_for_good(&mut self, node: NodeId) {
-        let index = usize::from(node.0);
         let (is_rolled_back, newest) =
-            (self.disks[index].is_rolled_back(), self.stores.newest(node));
-        let is_replaced = self.disks[index].store() != newest;
-        let is_reformatted = self.disks[index].is_reformatted() || self.may_fail_to_found(node);
+            (self.cluster[node].disk.is_rolled_back(), self.cluster.stores.newest(node));
+        let is_replaced = self.cluster[node].disk.store() != newest;
+        let is_reformatted =
+            self.cluster[node].disk.is_reformatted() || self.cluster.may_fail_to_found(node);
         let is_lost = is_rolled_back || is_replaced || is_reformatted;
         assert!(is_lost, "{node} stops, though nothing was lost");
-        self.machines[index].stop(&mut self.rng);
+        self.cluster[node].stop(&mut self.rng);
         self.log(node, "ends for good", String::new);
         if is_rolled_back || is_reformatted {
             self.report.found_out += 1;
-            self.machines[index].gone = Some("it was rolled back, or formatted".to_owned());
+            self.cluster[node].gone = Some("it was rolled back, or formatted".to_owned());
         }
     }
 }

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::paxos::{ClientId, Command, Request, RequestNumber, Slot};
-use crate::rsm::{Applied, Notice, Outcome, SlotEffect};
+use crate::rsm::{Applied, Notice, Outcome, Shortage, SlotEffect};
 use crate::services::lock::{Ask, By, Edge, Hold, Line, Mode, Said, ServiceMessage, Told};
 use crate::sim::topics::{self, TopicChecker};
 use crate::sim::world::state_machine;
@@ -128,6 +128,10 @@ impl LockChecker {
         let first = self.replies.insert((session, number), (slot, reply.clone()));
         assert_eq!(first, None, "at most once: request {number} of {session} was applied before");
         self.open.insert(session);
+        // The table of sessions was full, so the request grants no lease.
+        if Shortage::of_stand_in(&request.body).is_some() {
+            return;
+        }
         self.changes.push(Change::Applied(session, number));
         if let Some(write) = topics::write_of(&request.body) {
             let holder = |name: &[u8]| self.held.get(name).map(|(_, token)| *token);

@@ -19,7 +19,7 @@ use fastrand::Rng;
 use super::workload::LockWorkload;
 use crate::client::stepped::Delivery;
 use crate::client::{Notice, Reply};
-use crate::node::{Event, Output};
+use crate::node::{Event, NodeInput, Output};
 use crate::paxos::{ClientId, NodeId, RequestNumber, Slot};
 use crate::services::lock::{Ask, Line, Mode, Question, Said, ServiceMessage};
 use crate::sim::topics::appender::Appender;
@@ -273,7 +273,7 @@ impl Holder {
     fn flush(&mut self, context: &TurnContext, rng: &mut Rng) -> Sent {
         let mut sent = self.connection.flush(context, rng);
         sent.retain(|(_, event)| match event {
-            Event::KeepAlive { id, .. } => {
+            NodeInput::Event(Event::KeepAlive { id, .. }) => {
                 self.promise.record_keep_alive(*id, context.clock);
                 true
             }

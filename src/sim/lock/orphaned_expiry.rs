@@ -8,6 +8,7 @@
 use crate::paxos::{Command, Envelope, Message, NodeId};
 use crate::sim::world::World;
 use crate::sim::world::event::SimEvent;
+use crate::sim::world::parties::Role;
 
 /// In election timeouts: the delay of the keep-alive, and the further delay of the crash.
 const KEEP_ALIVE_DELAY: u64 = 4;
@@ -34,38 +35,34 @@ impl World {
             return;
         }
         let is_end = |command: &Command| {
-            let of = |session| self.holders.iter().any(|it| it.keeps(session));
+            let of = |session| self.parties.locks.holders.iter().any(|it| it.keeps(session));
             matches!(command, Command::End(session) if of(*session))
         };
         if !accept.run.commands.iter().any(is_end) || self.rng.f64() >= share {
             return;
         }
         let (now, election, leader) = (self.now, self.scenario.election_ticks, envelope.from);
-        self.muted_until = now + election * MUTE_ELECTIONS;
-        self.net.isolate(leader, self.muted_until);
+        self.parties.muted_until = now + election * MUTE_ELECTIONS;
+        self.net.isolate(leader, self.parties.muted_until);
         self.log(leader, "orphans an end", String::new);
         self.plan(election * KEEP_ALIVE_DELAY, SimEvent::Orphan(leader, Stage::KeepAlive));
     }
 
     pub(crate) fn is_muted(&self) -> bool {
-        self.faults && self.now < self.muted_until
+        self.faults && self.now < self.parties.muted_until
     }
 
     /// Runs the next stage of the fault. `first` is the leader that was cut off.
     pub(crate) fn orphan(&mut self, first: NodeId, stage: Stage) {
         let election = self.scenario.election_ticks;
-        let leads = |node: &NodeId| {
-            let running = self.machines[usize::from(node.0)].node.as_ref();
-            running.is_some_and(|it| it.replica().is_leading())
-        };
-        let second = self.members().find(|node| *node != first && leads(node));
+        let second = self.cluster.leading().find(|node| *node != first);
         let Some(second) = second.filter(|_| self.is_muted()) else { return };
         match stage {
             Stage::KeepAlive => {
-                for index in 0..self.holders.len() {
-                    self.holders[index].go_on(self.now);
-                    self.holders[index].turn_to(second);
-                    self.act(index);
+                for index in 0..self.parties.locks.holders.len() {
+                    self.parties.locks.holders[index].go_on(self.now);
+                    self.parties.locks.holders[index].turn_to(second);
+                    self.act(Role::Holder(index));
                 }
                 self.plan(election * CRASH_DELAY, SimEvent::Orphan(first, Stage::Crash));
             }

@@ -110,6 +110,10 @@ impl PollChecker {
         let (session, number) = (request.client, request.number);
         let first = self.replies.insert((session, number), (slot, reply.clone()));
         assert_eq!(first, None, "at most once: request {number} of {session} was applied before");
+        // The table of sessions was full.
+        if crate::rsm::Shortage::of_stand_in(&request.body).is_some() {
+            return;
+        }
         let ask = state_machine::poll_request(&request.body).expect("a voter's own words");
         let said = Said::decode(reply).expect("the polls' own words");
         let (invariant, due) = self.due(session, &ask);

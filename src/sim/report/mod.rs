@@ -1,6 +1,7 @@
-//! The output of a run: its counts (this file and `transfer_stats`), its `trace` with a line for
-//! each event, and the `observer` from which `indelible replay` builds a page.
+//! The output of a run: its counts (this file and `transfer_stats`), its `effects`, its `trace`
+//! with a line for each event, and the `observer` from which `indelible replay` builds a page.
 
+pub(super) mod effects;
 pub(super) mod observer;
 pub(super) mod trace;
 pub(super) mod transfer_stats;

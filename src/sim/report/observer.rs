@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::trace::Line;
-use crate::node::Event;
+use crate::node::{Event, NodeInput, is_report};
 use crate::paxos::{AcceptorState, Envelope, NodeId, Observed, Observer, Replica};
 use crate::sim::world::World;
 
@@ -30,6 +30,20 @@ pub(crate) fn emit(sink: &ObservationSink, observation: Observation<'_>) {
     sink(observation);
 }
 
+/// Reports the beginning of a turn. Reports between members bypass the core, so no observer sees
+/// them leave, and none sees them arrive.
+pub(crate) fn emit_turn(sink: &ObservationSink, now: u64, node: NodeId, inputs: &[NodeInput]) {
+    let event = |input: &NodeInput| match input {
+        NodeInput::Event(Event::Message(envelope)) if is_report(envelope) => None,
+        NodeInput::Event(event) => Some(event.clone()),
+        NodeInput::First(first) if first.is_post => Some(Event::Post(first.request.clone())),
+        NodeInput::First(first) => Some(Event::Request(first.request.clone())),
+        NodeInput::Tick { elapsed, .. } => Some(Event::Tick { elapsed: *elapsed }),
+        _ => None,
+    };
+    emit(sink, Observation::Turn(now, node, &Vec::from_iter(inputs.iter().filter_map(event))));
+}
+
 /// Forwards the actions of one node to the run's observation sink.
 pub(crate) struct SinkObserver {
     pub(crate) sink: ObservationSink,
@@ -46,27 +60,22 @@ impl Observer for SinkObserver {
 }
 
 impl World {
-    /// Whether a replaced machine is currently running in place of this node.
-    pub(crate) fn is_stale(&self, node: NodeId) -> bool {
-        self.disk(node).store() != self.stores.newest(node)
-    }
-
     /// Reports a fault, or the start or end of a node.
     pub(crate) fn report_line(&self, line: &Line) {
         if let (Some(sink), Some(node)) = (self.trace.observation_sink(), line.node)
-            && !self.is_stale(node)
+            && !self.cluster.is_stale(node)
         {
-            self.disk(node).inspect(|disk| emit(sink, Observation::Note(line, disk)));
+            self.cluster[node].disk.inspect(|disk| emit(sink, Observation::Note(line, disk)));
         }
     }
 
     /// Reports a late commit that has just reached the disk, as a turn of its own.
     pub(crate) fn report_commit(&self, node: NodeId) {
-        let running = self.machines[usize::from(node.0)].node.as_ref();
+        let running = self.cluster[node].node.as_ref();
         if let (Some(sink), Some(running)) = (self.trace.observation_sink(), running)
-            && !self.is_stale(node)
+            && !self.cluster.is_stale(node)
         {
-            let (disk, replica) = (self.disk(node), Some(running.replica()));
+            let (disk, replica) = (&self.cluster[node].disk, Some(running.replica()));
             emit(sink, Observation::Turn(self.now, node, &[]));
             for record in &disk.written() {
                 emit(sink, Observation::Observed(Observed::Recorded(record)));
@@ -81,7 +90,8 @@ impl World {
         let Some(sink) = self.trace.observation_sink() else { return };
         for event in events {
             if let Event::Message(envelope) = event
-                && !self.is_stale(envelope.to)
+                && !is_report(envelope)
+                && !self.cluster.is_stale(envelope.to)
             {
                 emit(sink, Observation::Lost(envelope));
             }

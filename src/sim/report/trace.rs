@@ -6,8 +6,8 @@ use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::observer::{ObservationSink, SinkObserver};
-use crate::node::Event;
 use crate::node::trace::LineEncoder;
+use crate::node::{Event, NodeInput, is_report};
 use crate::paxos::{Ballot, Incarnation, Message, NodeId, Observed, Observer, Slot};
 use crate::sim::checks::votes::Store;
 use crate::tools::audit;
@@ -162,9 +162,27 @@ impl Trace {
     }
 }
 
-/// Returns the name of an event, and the ballot and slot that it concerns.
-pub(crate) fn about(event: &Event) -> (&'static str, Option<Ballot>, Option<Slot>) {
+/// Returns the name of an input, and the ballot and slot that it concerns.
+pub(crate) fn about(input: &NodeInput) -> (&'static str, Option<Ballot>, Option<Slot>) {
+    let what = match input {
+        NodeInput::Event(event) => return about_event(event),
+        NodeInput::First(_) => return ("request", None, Some(Slot(1))),
+        NodeInput::Tick { .. } => "tick",
+        NodeInput::Idle => "idle",
+        NodeInput::Connected { .. } => "connected",
+        NodeInput::Receiving(_) => "receiving",
+        NodeInput::Space { .. } => "space",
+        NodeInput::Accepted(_) => "handshake",
+        NodeInput::Stranger(..) => "stranger",
+        NodeInput::IdStored => "id stored",
+        NodeInput::IdNotStored => "id not stored",
+    };
+    (what, None, None)
+}
+
+fn about_event(event: &Event) -> (&'static str, Option<Ballot>, Option<Slot>) {
     match event {
+        Event::Message(envelope) if is_report(envelope) => ("report", None, None),
         Event::Message(envelope) => {
             let (ballot, slot) = about_message(&envelope.message);
             (envelope.message.kind(), ballot, slot)

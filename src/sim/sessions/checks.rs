@@ -1,153 +1,158 @@
-//! The invariants of a run with a tiny session table.
+//! The invariants of a tiny session table.
 //!
-//! - A request that was refused, or withdrawn before it was sent, is never applied. A withdrawn
-//!   request is never sent again.
-//! - No leader proposes to evict an owner, or a user that runs and can reach the cluster.
-//! - The leased sessions stay near their bound.
+//! - A job is applied at most once, and never if it was refused, or withdrawn before it was sent. A
+//!   withdrawn job is never sent again.
+//! - No leader proposes to evict an owner. In an *orderly* cluster, whose leader is sure to see all
+//!   connected clients, none proposes to evict a user that runs and is not cut off.
+//! - In an orderly cluster, the leased sessions stay near their bound.
 //! - No node denies a lease on which its client counts. The connection checks that none ends early.
-//! - After the faults, the abandoned sessions shrink to their share, and a new lease is granted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Run;
-use super::cluster::{Job, is_owner};
-use super::users::TTL_MS;
-use crate::node::{ClientsMessage, Output, decode_clients_message};
-use crate::paxos::{ClientId, Command, Envelope, Message, NodeId, Request, RequestNumber};
-use crate::rsm::Shortage;
-use crate::wire::client::Outcome;
-use crate::wire::codec;
+use super::user::{TTL_TICKS, User};
+use crate::node::Output;
+use crate::paxos::{ClientId, Command, Envelope, Message, Request, RequestNumber};
+use crate::rsm::{Outcome, Shortage, SlotEffect};
+use crate::sim::checks::divergence::Reference;
+use crate::sim::lock::checks::AppliedSlot;
+use crate::sim::world::connection::TurnContext;
+use crate::sim::world::state_machine::{Job, is_owner};
+use crate::wire::client;
 
-/// The time that a user may need to be seen by the leader, after it was cut off.
-const RETURN_TIMEOUT_MS: u64 = 9000;
+/// The time that a user may need to be seen by the leader, after a fault has ended.
+const RETURN_TICKS: u64 = 9000;
 
 #[derive(Default)]
-pub(super) struct Checks {
+pub(super) struct SessionChecker {
     /// The job of each request of a user.
-    jobs: BTreeMap<(ClientId, RequestNumber), u64>,
+    jobs: BTreeMap<(ClientId, RequestNumber), Job>,
     sent: BTreeSet<u64>,
     withdrawn: BTreeSet<u64>,
+    applied: BTreeSet<u64>,
     /// The jobs that must never be applied, each with the reason.
     forbidden: BTreeMap<u64, &'static str>,
     /// The sessions whose eviction was proposed. A later leader may have to repeat the proposal.
     evicted: BTreeSet<ClientId>,
     /// The open queries for sessions whose users had a lease when they were asked, by id.
     lease_queries: BTreeMap<u64, ClientId>,
+    /// The last time at which the cluster was not orderly.
+    disturbed_at: u64,
+    /// The lead of the parties' clock over true time, which grows with each jump of a node's clock.
+    clock_lead: u64,
+    /// The kinds of situations that have occurred.
+    pub(super) situations: BTreeSet<&'static str>,
 }
 
-impl Checks {
-    pub(super) fn on_call(&mut self, client: ClientId, number: RequestNumber, job: u64) {
+impl SessionChecker {
+    pub(super) fn on_turn(&mut self, context: &TurnContext, is_orderly: bool) {
+        let lead = context.clock - context.now;
+        let has_jumped = std::mem::replace(&mut self.clock_lead, lead) != lead;
+        if !is_orderly || has_jumped || context.is_muted {
+            self.disturbed_at = context.now;
+        }
+    }
+
+    fn has_been_orderly(&self, now: u64) -> bool {
+        now >= self.disturbed_at + RETURN_TICKS
+    }
+
+    pub(super) fn on_call(&mut self, client: ClientId, number: RequestNumber, job: Job) {
         self.jobs.insert((client, number), job);
     }
 
     pub(super) fn on_sent(&mut self, request: &Request) {
-        if let Ok(Job { id, .. }) = codec::decode(&request.body) {
+        if let Some(Job { id: Some(id), .. }) = Job::decode(&request.body) {
             assert!(!self.withdrawn.contains(&id), "job {id} is sent after it was withdrawn");
             self.sent.insert(id);
         }
     }
 
-    pub(super) fn on_lease_query(&mut self, id: u64, session: ClientId, has_lease: bool) {
-        if has_lease {
-            self.lease_queries.insert(id, session);
-        }
-    }
-}
-
-impl Run {
-    pub(super) fn on_withdrawn(&mut self, job: u64) {
-        self.checks.withdrawn.insert(job);
-        if self.checks.sent.contains(&job) {
-            return self.log(None, "withdraws late", format!("job {job}"));
-        }
-        self.checks.forbidden.insert(job, "withdrawn before it was sent");
-        self.log(None, "withdraws in time", format!("job {job}"));
-    }
-
-    pub(super) fn check_message(&mut self, envelope: &Envelope) {
-        let from = Some(envelope.from);
-        match &envelope.message {
-            Message::Accept(accept) => {
-                for command in &accept.run.commands {
-                    if let Command::RequestAfter(left, _) = command {
-                        left.iter().for_each(|client| self.check_eviction(envelope.from, *client));
-                    }
-                }
-            }
-            Message::Transfer(transfer) => match decode_clients_message(&transfer.body) {
-                Some(ClientsMessage::Ask) => self.log(from, "asks for clients", String::new()),
-                Some(ClientsMessage::Connected(clients)) => {
-                    self.log(from, "names clients", format!("{clients:?}"));
-                }
-                None => (),
-            },
-            _ => (),
+    pub(super) fn on_withdrawn(&mut self, job: Job) {
+        let id = job.id.expect("a user calls no no-op");
+        self.withdrawn.insert(id);
+        if self.sent.contains(&id) {
+            self.situations.insert("late withdrawal");
+        } else {
+            self.situations.insert("withdrawal in time");
+            self.forbidden.insert(id, "withdrawn before it was sent");
         }
     }
 
-    fn check_eviction(&mut self, leader: NodeId, client: ClientId) {
-        if !self.checks.evicted.insert(client) {
-            return;
-        }
-        self.log(Some(leader), "evicts", format!("{client:?}"));
-        assert!(!is_owner(client), "{leader} evicts {client:?}, which owns something");
-        if let Some(user) = self.users.iter().find(|user| user.connection.id() == client) {
-            let was_cut_off = user.cut_until > 0 && self.now < user.cut_until + RETURN_TIMEOUT_MS;
-            let node = user.connection.target();
-            assert!(was_cut_off, "{leader} evicts {client:?}, which runs, at {node:?}");
+    pub(super) fn on_lease_query(&mut self, id: u64, session: ClientId) {
+        self.lease_queries.insert(id, session);
+    }
+
+    pub(super) fn on_applied(&mut self, AppliedSlot { slot, command, applied }: &AppliedSlot) {
+        if let Some(request) = command.request()
+            && let Some(Job { id: Some(id), .. }) = Job::decode(&request.body)
+            && let SlotEffect::Request { outcome: Outcome::Applied(at, _), .. } = &applied.fate
+            && at == slot
+        {
+            assert!(self.applied.insert(id), "job {id} is applied twice");
+            self.check_job(id);
         }
     }
 
-    pub(super) fn check_output(&mut self, node: NodeId, output: &Output) {
+    fn check_job(&self, id: u64) {
+        if let Some(reason) = self.forbidden.get(&id) {
+            assert!(!self.applied.contains(&id), "job {id} is applied, although it was {reason}");
+        }
+    }
+
+    pub(super) fn check_output(&mut self, user: &User, output: &Output, clock: u64) {
         match output {
-            Output::Reply { client, number, outcome: Outcome::Applied(reply), .. }
+            Output::Reply { client, number, outcome: client::Outcome::Applied(reply), .. }
                 if Shortage::of_stand_in(reply).is_some() =>
             {
-                let job = self.checks.jobs[&(*client, *number)];
-                if self.checks.forbidden.insert(job, "refused").is_none() {
-                    self.log(Some(node), "refuses", format!("job {job} of {client:?}"));
-                }
+                let id = self.jobs[&(*client, *number)].id.expect("a user calls no no-op");
+                self.situations.insert("refusal");
+                self.forbidden.insert(id, "refused");
+                self.check_job(id);
             }
             Output::Left { id, result: Ok(left) } => {
-                let Some(session) = self.checks.lease_queries.remove(id) else { return };
-                self.log(Some(node), "tells a lease", format!("{session:?}: {left:?}"));
-                assert!(*left <= Some(TTL_MS), "{node} reports a lease of {left:?} ms");
-                let mut connections = self.users.iter().map(|user| &user.connection);
-                let is_held = connections.any(|it| it.id() == session && it.has_lease(self.now));
-                assert!(left.is_some() || !is_held, "{node} denies the lease of {session:?}");
+                let Some(session) = self.lease_queries.remove(id) else { return };
+                self.situations.insert("remaining lease");
+                assert!(*left <= Some(TTL_TICKS), "a node reports a lease of {left:?} ms");
+                let is_held = user.connection.id() == session && user.connection.has_lease(clock);
+                assert!(left.is_some() || !is_held, "a node denies the lease of {session}");
             }
             _ => (),
         }
     }
 
-    pub(super) fn check_node(&self, id: NodeId) {
-        let Some(node) = &self.machines[usize::from(id.0)].node else { return };
-        // Only a leader is checked, which is much faster. Its followers apply the same commands.
-        if !node.replica().is_leading() {
-            return;
+    /// Checks the evictions in a leader's proposal.
+    pub(super) fn check_evictions(&mut self, users: &[User], envelope: &Envelope, now: u64) {
+        let Message::Accept(accept) = &envelope.message else { return };
+        for command in accept.run.commands.iter().filter(|_| !users.is_empty()) {
+            let Command::RequestAfter(evicted, _) = command else { continue };
+            for client in evicted {
+                if self.evicted.insert(*client) {
+                    self.check_eviction(users, *client, now);
+                }
+            }
         }
-        let applied = &node.executor().machine().applied;
-        for (job, reason) in &self.checks.forbidden {
-            assert!(!applied.contains(job), "job {job} is applied, although it was {reason}");
-        }
-        // Each user may have had a request in flight when the table became full.
-        let leased = node.executor().sessions().leased().count();
-        assert!(leased <= self.bounds.sessions + self.users.len(), "{leased} sessions are leased");
     }
 
-    /// Describes what has not recovered yet after the faults.
-    pub(super) fn obstacle_to_recovery(&self) -> Option<String> {
-        let Some(leader) = self.leader() else { return Some("no node leads".to_owned()) };
-        if let Some(index) = self.users.iter().position(|user| !user.awaited.is_empty()) {
-            return Some(format!("user {index} waits for {:?}", self.users[index].awaited));
+    fn check_eviction(&mut self, users: &[User], client: ClientId, now: u64) {
+        assert!(!is_owner(client), "a leader evicts {client}, which owns something");
+        if !self.has_been_orderly(now) {
+            return;
         }
-        if !self.users[0].connection.has_lease(self.now) {
-            return Some("user 0 gets no lease".to_owned());
+        self.situations.insert("eviction in an orderly cluster");
+        if let Some(user) = users.iter().find(|user| user.connection.id() == client) {
+            let was_cut_off = user.cut_until > 0 && now < user.cut_until + RETURN_TICKS;
+            let node = user.connection.target();
+            assert!(was_cut_off, "a leader evicts {client}, which runs, at {node:?}");
         }
-        let is_running = |client| self.users.iter().any(|user| user.connection.id() == client);
-        let sessions = leader.executor().sessions();
-        let surplus =
-            sessions.surplus(self.bounds, |client| is_running(client) || is_owner(client));
-        (!surplus.is_empty()).then(|| format!("the sessions {surplus:?} are not evicted"))
+    }
+
+    /// Checks the number of leased sessions, while all members run. Each party may have had a
+    /// request in flight when the table became full.
+    pub(super) fn check_leased(&self, reference: &Reference, leased_max: usize, now: u64) {
+        let leased = reference.sessions().leased().count();
+        assert!(
+            leased <= leased_max || !self.has_been_orderly(now),
+            "{leased} sessions are leased"
+        );
     }
 }

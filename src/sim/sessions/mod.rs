@@ -1,150 +1,74 @@
-//! A cluster whose session table has tiny bounds, with clients that idle, withdraw requests or die.
+//! The workload of a tiny session table: clients that idle, withdraw requests, or die.
 //!
-//! Every eighth seed has this run beside its ordinary one. It lasts minutes of simulated time, so
-//! that grace periods end. The nodes, the sessions and their routers are the real code. The run has
-//! its own random numbers, and changes no report or trace of the other.
-//!
-//! | module | content |
-//! |---|---|
-//! | `cluster` | the nodes, their messages and their faults |
-//! | `users` | the running clients, and the visitors that abandon their sessions |
-//! | `checks` | the invariants, and the recovery at the end |
+//! A `user` runs a real session. A *visitor* sends one request and is never seen again. Both send
+//! [jobs](Job), which change no state. `checks` has the invariants. After the faults, a new lease
+//! must be granted, and the abandoned sessions must shrink to their share of the table.
 
 mod checks;
-mod cluster;
-mod users;
+#[cfg(test)]
+mod tests;
+mod user;
 
 use fastrand::Rng;
 
+use super::checks::divergence::Reference;
+use super::faults::features::Feature;
+use super::faults::scenario::Scenario;
+use super::lock::checks::AppliedSlot;
 use super::queue::Queue;
-use super::report::trace::{Line, Sink};
-use super::run::catch_panic;
-use crate::node::{Event, Output};
-use crate::paxos::NodeId;
+use super::world::connection::{Party, Sent, TurnContext, request_in};
+use super::world::state_machine::{self, Job};
+use crate::node::{Event, NodeInput, Output};
+use crate::paxos::{ClientId, Envelope, NodeId, Request, RequestNumber};
 use crate::rsm::sessions::SessionBounds;
-use checks::Checks;
-use cluster::Machine;
-use users::User;
+use checks::SessionChecker;
+use user::User;
 
-/// The default election timeout. A tick is a millisecond.
-const ELECTION_MS: u64 = 400;
+/// The mean time between two turns of a user. A tick is a millisecond.
+pub(crate) const TURN_TICKS: u64 = 200;
 
-/// The time between two turns of the nodes' timers and of the users.
-const TURN_INTERVAL_MS: u64 = ELECTION_MS / 4;
+const USERS: usize = 8;
 
-/// The time during which faults happen.
-const STORM_MS: u64 = 60_000;
+/// The room in the table for the replies of a lock holder or a voter.
+const PARTY_REPLY_BYTES: usize = 600;
+
+/// The longest delay of a late copy of a request.
+const LATE_COPY_TICKS: u64 = 15_000;
 
 /// The time within which the table must have room again after the faults.
-const RECOVERY_TIMEOUT_MS: u64 = 60_000;
+const RECOVERY_TICKS: u64 = 60_000;
 
-/// A planned event.
-enum Step {
-    Turn,
-    /// An event arrives at a node.
-    Event(NodeId, Box<Event>),
-    /// An output of a node arrives at the user with this index.
-    Output(usize, Box<Output>),
+/// The users of a run, of which most runs have none, and the bounds of the session table.
+pub(crate) struct Sessions {
+    pub(crate) bounds: SessionBounds,
+    pub(crate) users: Vec<User>,
+    /// The number of lock holders, voters and users.
+    leased_parties: usize,
+    dice: Dice,
+    /// Copies of requests that arrive much later, as over a connection that has recovered.
+    late_copies: Queue<Request>,
+    checker: SessionChecker,
 }
 
-struct Run {
+/// The random decisions of users and visitors, and their serial numbers.
+struct Dice {
     rng: Rng,
-    now: u64,
-    queue: Queue<Step>,
     last_serial: u64,
-    bounds: SessionBounds,
-    /// The share of messages that are lost.
-    loss: f64,
-    next_fault_at: u64,
-    machines: Vec<Machine>,
-    users: Vec<User>,
-    checks: Checks,
-    /// The faults and their effects, for the reader of a failure.
-    log: Vec<Line>,
 }
 
-/// Runs the sessions of this seed, if it has any. Sends their log to `sink` if they fail.
-///
-/// # Panics
-///
-/// Panics if an invariant breaks, or if the cluster does not recover after the faults stop.
-pub(super) fn run(seed: u64, sink: Option<&mut Sink>) {
-    if seed % 8 != 1 {
-        return;
-    }
-    let mut run = Run::new(seed);
-    let Err(why) = catch_panic(|| run.run()) else { return };
-    if let Some(sink) = sink {
-        run.log.iter().for_each(sink);
-    }
-    panic!("tiny session table (`indelible sim --seed {seed}` shows its faults): {why}");
+/// The state of the cluster, as far as the checks of sessions depend on it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Health {
+    /// Whether the leader is sure to see a client that runs.
+    pub(crate) is_orderly: bool,
+    /// Whether a leader can know that all members are able to apply an eviction.
+    pub(crate) may_evict: bool,
 }
 
-impl Run {
-    fn new(seed: u64) -> Run {
-        let mut rng = Rng::with_seed(seed ^ 0x5E55);
-        let mut run = Run {
-            bounds: SessionBounds { sessions: rng.usize(1..=6), reply_bytes: rng.usize(60..600) },
-            loss: if rng.bool() { 0.02 } else { 0.0 },
-            next_fault_at: rng.u64(0..STORM_MS / 4),
-            rng,
-            now: 0,
-            queue: Queue::default(),
-            last_serial: 0,
-            machines: Vec::new(),
-            users: Vec::new(),
-            checks: Checks::default(),
-            log: Vec::new(),
-        };
-        run.add_machines();
-        run.add_users();
-        run.plan(0, Step::Turn);
-        run
-    }
-
-    fn run(&mut self) {
-        self.run_until(STORM_MS);
-        while let Some(obstacle) = self.obstacle_to_recovery() {
-            assert!(self.now < STORM_MS + RECOVERY_TIMEOUT_MS, "no recovery: {obstacle}");
-            self.run_until(self.now + ELECTION_MS);
-        }
-    }
-
-    fn run_until(&mut self, end: u64) {
-        while self.now < end {
-            let (at, step) = self.queue.pop().expect("turns never end");
-            self.now = at;
-            match step {
-                Step::Turn => {
-                    self.plan(TURN_INTERVAL_MS, Step::Turn);
-                    self.turn_machines();
-                    self.turn_users();
-                }
-                Step::Event(node, event) => self.handle(node, *event),
-                Step::Output(user, output) => self.on_user_output(user, *output),
-            }
-        }
-    }
-
-    fn has_faults(&self) -> bool {
-        self.now < STORM_MS
-    }
-
-    /// Draws whether something happens in this turn that happens once in `mean_ms` during faults.
-    fn happens(&mut self, mean_ms: u64) -> bool {
-        self.has_faults() && self.rng.u64(0..mean_ms) < TURN_INTERVAL_MS
-    }
-
-    /// Sends a message, which may be lost, and may overtake others.
-    fn send(&mut self, step: Step) {
-        if !self.has_faults() || self.rng.f64() >= self.loss {
-            let delay_ms = self.rng.u64(1..=20);
-            self.plan(delay_ms, step);
-        }
-    }
-
-    fn plan(&mut self, after_ms: u64, step: Step) {
-        self.queue.push(self.now + after_ms, step);
+impl Dice {
+    /// Draws whether something happens in this turn that happens once in `mean_ticks` of faults.
+    fn happens(&mut self, mean_ticks: u64, context: &TurnContext) -> bool {
+        context.faults && self.rng.u64(0..mean_ticks) < TURN_TICKS
     }
 
     fn serial(&mut self) -> u64 {
@@ -152,50 +76,138 @@ impl Run {
         self.last_serial
     }
 
-    fn log(&mut self, node: Option<NodeId>, what: &'static str, note: String) {
-        self.log.push(Line {
-            at: self.now,
-            node,
-            what,
-            ballot: None,
-            slot: None,
-            disk: None,
-            note,
-        });
+    fn job(&mut self) -> Job {
+        Job { id: Some(self.serial()), reply_bytes: self.rng.u8(0..100) }
+    }
+
+    fn any_node(&mut self, context: &TurnContext) -> NodeId {
+        NodeId(self.rng.u16(0..context.nodes.len() as u16))
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
+impl Sessions {
+    /// Creates the users of a seed. `first` is the position of the first among all parties.
+    pub(super) fn new(seed: u64, scenario: &Scenario, first: usize) -> Sessions {
+        let others = usize::from(scenario.tenancy.holders + scenario.polling.voters);
+        let mut sessions = Sessions {
+            bounds: SessionBounds::default(),
+            users: Vec::new(),
+            leased_parties: others + USERS,
+            dice: Dice { rng: Rng::with_seed(seed), last_serial: 0 },
+            late_copies: Queue::default(),
+            checker: SessionChecker::default(),
+        };
+        let Some(mut rng) = scenario.feature(Feature::Sessions, seed) else { return sessions };
+        // The holders and voters must find room once the users have given theirs up.
+        sessions.bounds = SessionBounds {
+            sessions: rng.usize(1..=6) + others,
+            reply_bytes: rng.usize(60..600) + others * PARTY_REPLY_BYTES,
+        };
+        for index in 0..USERS {
+            let posts = if rng.u8(0..4) == 0 { 0.5 } else { 0.0 };
+            let party =
+                Party { index: first + index, election_ticks: scenario.election_ticks, posts };
+            sessions.users.push(User::new(index, party, &mut sessions.dice));
+        }
+        sessions
+    }
 
-    use super::*;
-    use crate::test_counts::count;
+    pub(super) fn are_on(&self) -> bool {
+        !self.users.is_empty()
+    }
 
-    /// Fails if a change of the simulation makes one of its situations unreachable.
-    #[test]
-    fn sessions_meet_all_situations() {
-        let mut seen = BTreeSet::new();
-        let seeds = std::env::var("INDELIBLE_SIM_SEEDS").ok().and_then(|text| text.parse().ok());
-        for seed in 0..seeds.unwrap_or(count(8, 24)) {
-            let mut run = Run::new(seed);
-            if let Err(why) = catch_panic(|| run.run()) {
-                let log: Vec<String> = run.log.iter().map(ToString::to_string).collect();
-                panic!("sessions of seed {seed}: {why}\n{}", log.join("\n"));
+    /// Runs a user's turn, and returns its messages. Visitors and late copies come with the first
+    /// user.
+    pub(super) fn turn(
+        &mut self,
+        index: usize,
+        context: TurnContext,
+        health: Health,
+        reference: &Reference,
+    ) -> Sent {
+        self.checker.on_turn(&context, health.is_orderly);
+        if context.is_muted {
+            return Vec::new();
+        }
+        if context.nodes.iter().all(|node| node.is_responsive) {
+            let leased_max = self.bounds.sessions + self.leased_parties;
+            self.checker.check_leased(reference, leased_max, context.now);
+        }
+        if index == 0 && !context.faults {
+            // An eviction travels with a request, and a request reveals a refused session.
+            let is_due = !self.users[0].connection.has_lease(context.clock)
+                || health.may_evict && !self.surplus(reference).is_empty();
+            self.users[0].offer_request(is_due, context.now);
+        }
+        let mut sent = self.users[index].turn(&context, &mut self.dice, &mut self.checker);
+        if index == 0 && self.dice.happens(1500, &context) {
+            sent.push(self.visit(&context));
+        }
+        for (_, input) in &mut sent {
+            if let Some(request) = request_in(input)
+                && context.faults
+                && self.dice.rng.u8(0..4) == 0
+            {
+                let arrives = context.now + self.dice.rng.u64(0..LATE_COPY_TICKS);
+                self.late_copies.push(arrives, request.clone());
             }
-            seen.extend(run.log.iter().map(|line| line.what));
         }
-        let expected = [
-            "evicts",
-            "refuses",
-            "asks for clients",
-            "names clients",
-            "tells a lease",
-            "withdraws in time",
-            "withdraws late",
-        ];
-        for what in expected {
-            assert!(seen.contains(what), "nobody {what}");
+        while let Some(request) = self.late_copies.pop_due(context.now) {
+            sent.push((self.dice.any_node(&context), Event::Post(request).into()));
         }
+        sent
+    }
+
+    fn visit(&mut self, context: &TurnContext) -> (NodeId, NodeInput) {
+        let client = state_machine::user_session(None, self.dice.serial());
+        let number = RequestNumber(1);
+        let body = self.dice.job().encode();
+        let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body };
+        (self.dice.any_node(context), Event::Post(request).into())
+    }
+
+    pub(super) fn on_applied(&mut self, applied: &AppliedSlot) {
+        self.checker.on_applied(applied);
+    }
+
+    pub(super) fn check_output(&mut self, index: usize, output: &Output, clock: u64) {
+        self.checker.check_output(&self.users[index], output, clock);
+    }
+
+    pub(super) fn check_evictions(&mut self, envelope: &Envelope, now: u64) {
+        self.checker.check_evictions(&self.users, envelope, now);
+    }
+
+    /// Returns the abandoned sessions that exceed their share of the table.
+    fn surplus(&self, reference: &Reference) -> Vec<ClientId> {
+        let runs = |client| self.users.iter().any(|user| user.connection.id() == client);
+        let is_in_use = |client| runs(client) || state_machine::is_owner(client);
+        reference.sessions().surplus(self.bounds, is_in_use)
+    }
+
+    /// The extra time that the recovery of a run may take.
+    pub(super) fn timeout(&self) -> u64 {
+        if self.are_on() { RECOVERY_TICKS } else { 0 }
+    }
+
+    /// Describes what has not recovered yet after the faults.
+    pub(super) fn obstacle(
+        &self,
+        reference: &Reference,
+        clock: u64,
+        may_evict: impl FnOnce() -> bool,
+    ) -> Option<String> {
+        if !self.users.first()?.connection.has_lease(clock) {
+            return Some("sessions: user 0 gets no lease".to_owned());
+        }
+        if let Some(index) = self.users.iter().position(|user| !user.awaited.is_empty()) {
+            return Some(format!(
+                "sessions: user {index} waits for {:?}",
+                self.users[index].awaited
+            ));
+        }
+        let surplus = self.surplus(reference);
+        (!surplus.is_empty() && may_evict())
+            .then(|| format!("sessions: {surplus:?} are not evicted"))
     }
 }

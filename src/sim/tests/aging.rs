@@ -18,7 +18,6 @@ fn with_history(age_ms: u64, leaps: &[(Option<NodeId>, u64, i64)]) -> World {
     let mut world = World::new(1, Scenario::calm(3, 64), Sinks::default());
     let leaps = leaps.iter().map(|&(node, ticks, offset)| (node, LEAP_AT..LEAP_AT + ticks, offset));
     world.leaps = Leaps::scripted(leaps);
-    restart(&mut world, 0..3);
     run(&mut world, 500);
     world.order(Retain::Policy(RetentionPolicy::new(Some(age_ms), None), Vec::new()));
     run(&mut world, 500);
@@ -44,7 +43,7 @@ fn first(world: &World) -> Slot {
 }
 
 fn hold(world: &World) -> Option<RetentionHold> {
-    let mut nodes = world.machines.iter().filter_map(|machine| machine.node.as_ref());
+    let mut nodes = world.cluster.nodes();
     nodes.find(|node| node.replica().is_ready()).expect("a leader").retention_hold()
 }
 
@@ -103,7 +102,7 @@ fn history_goes_on_time_when_idle_and_restarted() {
     const AGE_MS: u64 = 8000;
     for restarts in [false, true] {
         let mut world = with_history(AGE_MS, &[]);
-        world.muted_until = u64::MAX;
+        world.parties.muted_until = u64::MAX;
         for _ in 0..AGE_MS * 3 / 2 / 1000 {
             restart(&mut world, 0..if restarts { 3 } else { 0 });
             run(&mut world, 1000);
@@ -123,11 +122,9 @@ fn history_ages_on_slow_disks() {
     let mut scenario = Scenario::calm(3, 4096);
     scenario.disk.commit_ticks = 600;
     let mut world = World::new(1, scenario, Sinks::default());
-    world.leaps = Leaps::scripted(std::iter::empty());
-    restart(&mut world, 0..3);
     run(&mut world, 40_000);
     world.order(Retain::Policy(RetentionPolicy::new(Some(1000), None), Vec::new()));
-    world.muted_until = u64::MAX;
+    world.parties.muted_until = u64::MAX;
     run(&mut world, 40_000);
     let end = world.divergence.reference().archive().extent().end;
     assert!(end > Slot(0) && first(&world) == end, "{} of {end}", first(&world));

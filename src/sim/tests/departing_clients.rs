@@ -32,9 +32,8 @@ fn request(visitor: u128) -> Request {
 /// Runs the world until a node leads, and returns this node.
 pub(crate) fn leader(world: &mut World) -> NodeId {
     loop {
-        let mut nodes = world.machines.iter().filter_map(|machine| machine.node.as_ref());
-        if let Some(node) = nodes.find(|node| node.replica().is_leading()) {
-            return node.replica().config().node;
+        if let Some(leader) = world.cluster.leading().next() {
+            return leader;
         }
         world.next();
     }
@@ -70,7 +69,7 @@ fn visited(seed: u64) -> usize {
     // After a restart, the replay and the snapshot must not bring back sessions.
     world.crash_for(NodeId(1), "starts again", 1);
     pass(&mut world, 50);
-    let nodes = world.machines.iter().filter_map(|machine| machine.node.as_ref());
+    let nodes = world.cluster.nodes();
     nodes.map(|node| node.executor().sessions().len()).max().unwrap_or_default()
 }
 

@@ -1,6 +1,6 @@
 //! Runs the seeds in which nodes create their own stores, and lose one or two volumes at a time.
 
-use crate::sim::faults::founding::is_founding_seed;
+use crate::sim::faults::features::Feature;
 use crate::sim::run_many;
 use crate::test_counts::count;
 
@@ -8,7 +8,7 @@ use crate::test_counts::count;
 /// 151), or if it never votes although all members run.
 #[test]
 fn emptied_volumes_never_vote() {
-    let seeds = (0..).filter(|seed| is_founding_seed(*seed)).take(count(8, 40));
+    let seeds = Feature::Founding.seeds().take(count(8, 40));
     let findings = run_many(seeds, Some(3), |_| true);
     assert_eq!(findings.failed, None);
     let sum = findings.total.sum;

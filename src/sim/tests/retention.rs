@@ -2,6 +2,7 @@
 
 use crate::paxos::{NodeId, Retain, RetentionPolicy, Slot};
 use crate::rsm::ArchiveStore;
+use crate::sim::faults::features::Feature;
 use crate::sim::faults::scenario::Scenario;
 use crate::sim::report::trace::Sinks;
 use crate::sim::run::attempt;
@@ -30,7 +31,7 @@ fn run_until(world: &mut World, what: &str, is_done: impl Fn(&World) -> bool) {
 
 /// Whether the files of a node lack the first entries.
 fn has_removed(world: &World, node: NodeId) -> bool {
-    world.machines[usize::from(node.0)].archive.check_base(Default::default()).is_err()
+    world.cluster[node].archive.check_base(Default::default()).is_err()
 }
 
 /// Fails if the files of a cut wait for snapshots that only further writes would bring, also on a
@@ -42,7 +43,7 @@ fn an_idle_cluster_gets_its_room_back() {
     world.order(Retain::Before(Slot(150)));
     let away = world.leader().map_or(NodeId(0), |leader| NodeId((leader.0 + 1) % 3));
     world.crash_for(away, "stays away", 2000);
-    run_until(&mut world, "files go", |world| world.members().all(|it| has_removed(world, it)));
+    run_until(&mut world, "files go", |world| world.cluster.ids().all(|it| has_removed(world, it)));
     let idle = |world: &mut World| {
         let end = world.now + 2000;
         run_until(world, "time passes", |world| world.now > end);
@@ -63,7 +64,8 @@ fn a_member_that_was_away_skips_what_is_cut() {
         world.scenario.load.request_ticks = 1000;
         for _ in 0..2 {
             world.restart(away);
-            let applied = |world: &World| world.machines[2].node.as_ref().map(|it| it.applied());
+            let applied =
+                |world: &World| world.cluster[NodeId(2)].node.as_ref().map(|it| it.applied());
             run_until(&mut world, "it has caught up", |world| applied(world) >= Some(Slot(600)));
             world.crash_for(away, "ends", u64::MAX / 2);
         }
@@ -74,7 +76,7 @@ fn a_member_that_was_away_skips_what_is_cut() {
 /// Runs the first seeds in which an admin cuts the history under random faults.
 #[test]
 fn cuts_survive_all_faults() {
-    for seed in (0..count(2, 40)).map(|nth| 48 + 5 * nth) {
+    for seed in Feature::Retention.seeds().take(count(2, 40)) {
         if let Err(why) = attempt(seed, Scenario::draw(seed, None)) {
             panic!("seed {seed}: {why}");
         }

@@ -1,5 +1,6 @@
 //! Tests nodes whose snapshots exceed the size limit of the log, so that they spill.
 
+use std::cell::Cell;
 use std::ops::Range;
 
 use fastrand::Rng;
@@ -40,9 +41,9 @@ fn run_until(world: &mut World, what: &str, is_done: impl Fn(&mut World) -> bool
 
 /// Returns the slot of a node's newest snapshot, and the first slot of its write-ahead log.
 fn extents(world: &mut World, node: NodeId) -> (Slot, Slot) {
-    let snapshots = world.machine(node).archive.kept().expect("no damage");
+    let snapshots = world.cluster[node].archive.kept().expect("no damage");
     let newest = snapshots.first().map_or(Slot(0), |(slot, _)| *slot);
-    (newest, world.disk(node).inspect(AcceptorState::trimmed))
+    (newest, world.cluster[node].disk.inspect(AcceptorState::trimmed))
 }
 
 /// Fails if a node trims no slots beyond its newest snapshot, if it trims slots that are not
@@ -53,7 +54,7 @@ fn a_restart_replays_the_spilled_log() {
         for _ in 0..4 {
             run_until(&mut world, "a trim beyond the newest snapshot", |world| {
                 let (newest, trimmed) = extents(world, AWAY);
-                newest < trimmed && world.machine(AWAY).node.is_some()
+                newest < trimmed && world.cluster[AWAY].node.is_some()
             });
             world.crash_for(AWAY, "restarts", 1);
             let decided = world.checks.decided();
@@ -67,27 +68,39 @@ fn a_restart_replays_the_spilled_log() {
 /// Fails if a peer is sent a snapshot although the spilled log has all slots that it lacks.
 #[test]
 fn a_lagging_peer_catches_up_from_the_spilled_log() {
-    for mut world in worlds() {
+    let mut served = 0;
+    for mut world in worlds_of(3).take(count(4, 10)) {
         run_until(&mut world, "a long state", |world| world.checks.decided() > 100);
         world.crash_for(AWAY, "stays away", u64::MAX / 2);
-        let known = world.disk(AWAY).inspect(AcceptorState::end);
+        let lacked = world.cluster[AWAY].disk.inspect(AcceptorState::mark);
+        let known = world.cluster[AWAY].disk.inspect(AcceptorState::end);
         run_until(&mut world, "a trim", |world| {
             [0, 1].into_iter().all(|node| extents(world, NodeId(node)).1 > known)
         });
         world.restart(AWAY);
         let decided = world.checks.decided();
+        let has_fetched = Cell::new(false);
         run_until(&mut world, "the catch-up", |world| {
-            let node = world.machine(AWAY).node.as_ref();
-            assert!(node.is_none_or(|node| node.transfer().is_none()), "it fetches a snapshot");
+            // The spilled log begins at the older snapshot, which may pass the slot meanwhile.
+            let has_slot = |node| {
+                let snapshots = world.cluster[NodeId(node)].archive.kept().expect("no damage");
+                snapshots.get(1).is_none_or(|(older, _)| *older <= lacked)
+            };
+            let node = world.cluster.running(AWAY);
+            let fetches = node.is_some_and(|node| node.transfer().is_some());
+            has_fetched.set(has_fetched.get() || fetches);
+            assert!(!(fetches && has_slot(0) && has_slot(1)), "it fetches a snapshot");
             node.is_some_and(|node| node.applied().0 >= decided)
         });
+        served += u32::from(!has_fetched.get());
     }
+    assert!(served > 0, "no peer has caught up without a snapshot");
 }
 
 /// Flips a bit in the file with the slots just below a node's log.
 fn damage_spilled(world: &mut World, node: NodeId) {
-    let trimmed = world.disk(node).inspect(AcceptorState::trimmed);
-    let archive = &world.machine(node).archive;
+    let trimmed = world.cluster[node].disk.inspect(AcceptorState::trimmed);
+    let archive = &world.cluster[node].archive;
     let limit = format!("snapshots/{:020}.log", trimmed.0);
     let path = archive.paths(".log").into_iter().rfind(|path| *path < limit);
     archive.damage(&path.expect("it has spilled"), &mut Rng::with_seed(0));
@@ -97,7 +110,7 @@ fn damage_spilled(world: &mut World, node: NodeId) {
 /// Whether a node needs its spilled log after its newest snapshot, and writes no other.
 fn depends_on_spilled(world: &mut World, node: NodeId) -> bool {
     let (newest, trimmed) = extents(world, node);
-    newest < trimmed && world.machine(node).pending_snapshots.is_empty()
+    newest < trimmed && world.cluster[node].pending_snapshots.is_empty()
 }
 
 fn decide(world: &mut World, slots: u64) {
@@ -116,7 +129,7 @@ fn peers_replace_a_damaged_spilled_file() {
         damage_spilled(&mut world, AWAY);
         let trimmed = extents(&mut world, AWAY).1;
         world.restart(AWAY);
-        assert!(world.is_repairing(AWAY));
+        assert!(world.cluster[AWAY].is_repairing());
         // The third member cannot decide without the vote of the damaged one.
         world.crash_for(NodeId(0), "stays away", u64::MAX / 2);
         decide(&mut world, 10);
@@ -148,7 +161,7 @@ fn a_damaged_spilled_file_does_not_stall_a_bare_majority() {
 /// Returns the slots of each spilled file that a start of this node replays.
 fn replayed_files(world: &mut World, node: NodeId) -> Vec<Range<Slot>> {
     let (newest, trimmed) = extents(world, node);
-    let paths = world.machine(node).archive.paths(".log");
+    let paths = world.cluster[node].archive.paths(".log");
     let slot = |path: &String| path.trim_matches(|it: char| !it.is_ascii_digit()).parse();
     let slots = paths.iter().map(|path| Slot(slot(path).expect("the slot of a file")));
     let firsts: Vec<Slot> = slots.filter(|slot| (newest..trimmed).contains(slot)).collect();
@@ -159,10 +172,10 @@ fn replayed_files(world: &mut World, node: NodeId) -> Vec<Range<Slot>> {
 /// Starts a node whose spilled file with these slots is damaged.
 fn restart_with_gap(world: &mut World, node: NodeId, gap: &Range<Slot>) {
     let path = format!("snapshots/{:020}.log", gap.start.0);
-    world.machine(node).archive.damage(&path, &mut Rng::with_seed(0));
+    world.cluster[node].archive.damage(&path, &mut Rng::with_seed(0));
     world.file_faults.has_damage = true;
     world.restart(node);
-    assert!(world.is_repairing(node));
+    assert!(world.cluster[node].is_repairing());
 }
 
 /// Checks that some worlds go on deciding after `damage`, which skips those with unsuitable files.
@@ -184,8 +197,8 @@ fn a_repair_continues_with_the_files_after_the_gap() {
         world.crash_for(NodeId(1), "stays dead", u64::MAX / 2);
         world.crash_for(DAMAGED, "restarts", u64::MAX / 2);
         let gap = replayed_files(&mut world, DAMAGED).into_iter().next()?;
-        let known = world.disk(AWAY).inspect(AcceptorState::known);
-        let end = world.disk(AWAY).inspect(AcceptorState::end);
+        let known = world.cluster[AWAY].disk.inspect(AcceptorState::known);
+        let end = world.cluster[AWAY].disk.inspect(AcceptorState::end);
         if known < gap.end || extents(&mut world, DAMAGED).1 <= end {
             return None;
         }
@@ -203,13 +216,13 @@ fn members_with_different_gaps_repair_each_other() {
     const LATE: NodeId = NodeId(1);
     assert_progress_after(|mut world| {
         decide(&mut world, 100);
-        world.members().for_each(|node| world.crash_for(node, "stays away", u64::MAX / 2));
+        world.cluster.ids().for_each(|node| world.crash_for(node, "stays away", u64::MAX / 2));
         let of_late = replayed_files(&mut world, LATE);
         let first = of_late.first()?.start;
         let late_gap = of_late.last()?;
         let mut of_early = replayed_files(&mut world, EARLY).into_iter();
         let early_gap = of_early.find(|file| first <= file.start && file.end <= late_gap.start)?;
-        if world.disk(EARLY).inspect(AcceptorState::known) < late_gap.end {
+        if world.cluster[EARLY].disk.inspect(AcceptorState::known) < late_gap.end {
             return None;
         }
         restart_with_gap(&mut world, EARLY, &early_gap);
@@ -226,8 +239,8 @@ fn the_spilled_log_replaces_a_damaged_only_snapshot() {
     for mut world in worlds_of(1).take(10) {
         run_until(&mut world, "a trim", |world| extents(world, ONLY).1 > Slot(0));
         world.crash_for(ONLY, "restarts", 1);
-        if let [only] = &world.machine(ONLY).archive.paths(".snap")[..] {
-            world.machine(ONLY).archive.damage(only, &mut Rng::with_seed(0));
+        if let [only] = &world.cluster[ONLY].archive.paths(".snap")[..] {
+            world.cluster[ONLY].archive.damage(only, &mut Rng::with_seed(0));
             world.file_faults.has_damage = true;
             decide(&mut world, 10);
             repaired += 1;

@@ -1,5 +1,6 @@
 //! Tests members that return after a cut: they drop what is cut first, but only if that is safe.
 
+use crate::node::NodeInput;
 use crate::paxos::{NodeId, Retain, Slot};
 use crate::sim::faults::scenario::Scenario;
 use crate::sim::report::trace::Sinks;
@@ -49,11 +50,11 @@ fn decide(world: &mut World, slots: u64) {
 }
 
 fn running(world: &World, node: NodeId) -> Option<&Running> {
-    world.machines[usize::from(node.0)].node.as_ref()
+    world.cluster[node].node.as_ref()
 }
 
 fn has_dropped(world: &World, node: NodeId) -> bool {
-    !world.machines[usize::from(node.0)].archive.drops().is_empty()
+    !world.cluster[node].archive.drops().is_empty()
 }
 
 fn has_fetched(world: &World, node: NodeId) -> bool {
@@ -78,7 +79,7 @@ fn cut_without(world: &mut World, node: NodeId, distance: i64) -> Slot {
 
 fn return_short_of_space(world: &mut World, node: NodeId) {
     world.restart(node);
-    world.machine(node).node.as_mut().expect("it starts").set_short_of_space(true);
+    world.arrive(node, NodeInput::Space { is_short: true });
 }
 
 fn catch_up(world: &mut World, node: NodeId) {
@@ -91,7 +92,7 @@ fn catch_up(world: &mut World, node: NodeId) {
 /// Checks that a node has removed the files below a slot when its first entry arrives.
 fn check_room_comes_first(world: &mut World, node: NodeId, first: Slot) {
     let below = |world: &mut World| {
-        world.machine(node).archive.segments().into_iter().filter(|it| *it < first).count()
+        world.cluster[node].archive.segments().into_iter().filter(|it| *it < first).count()
     };
     assert!(below(world) > 2, "the test needs files to remove");
     run_until(world, "entries arrive", |world| has_fetched(world, node));
@@ -127,7 +128,7 @@ fn a_drop_survives_a_crash_at_any_point() {
             let mut world = begun(seed * 100 + u64::from(operations), None);
             cut_without(&mut world, AWAY, if operations % 2 == 0 { 30 } else { -10 });
             world.restart(AWAY);
-            world.machine(AWAY).archive.fail_after_drop(operations);
+            world.cluster[AWAY].archive.fail_after_drop(operations);
             run_until(&mut world, "it crashes", |world| running(world, AWAY).is_none());
             world.audit();
             stop(&mut world, SOURCE);
@@ -174,7 +175,7 @@ fn without_a_majority_of_others_only_a_full_disk_drops() {
         cut_without(&mut world, AWAY, 30);
         stop(&mut world, THIRD);
         world.restart(AWAY);
-        world.machine(AWAY).node.as_mut().expect("it starts").set_short_of_space(is_short);
+        world.arrive(AWAY, NodeInput::Space { is_short });
         run_until(&mut world, "entries arrive", |world| has_fetched(world, AWAY));
         assert_eq!(has_dropped(&world, AWAY), is_short, "stale state: the drop");
         catch_up(&mut world, AWAY);
@@ -238,7 +239,7 @@ fn a_copy_that_the_log_continues_stays() {
     let mut world = begun(4, Some(60));
     stop(&mut world, AWAY);
     decide(&mut world, STRETCH);
-    world.machine(THIRD).node.as_mut().expect("it runs").set_short_of_space(true);
+    world.arrive(THIRD, NodeInput::Space { is_short: true });
     world.order(Retain::Before(Slot(world.checks.decided())));
     let copies = world.report.copies;
     run_until(&mut world, "it has new copies", |world| world.report.copies >= copies + 2);

@@ -134,18 +134,19 @@ impl Experiment {
         if now / 8 != before / 8 {
             let requests: Vec<Event> = self
                 .world
+                .parties
                 .clients
                 .iter()
                 .flat_map(crate::sim::world::client::Client::unanswered)
                 .map(Event::Request)
                 .collect();
-            for node in self.world.members() {
+            for node in self.world.cluster.ids() {
                 for request in &requests {
                     self.world.arrive(node, request.clone());
                 }
             }
         }
-        for machine in &self.world.machines {
+        for machine in self.world.cluster.iter() {
             let Some(node) = &machine.node else { continue };
             let replica = node.replica();
             if let (true, Some(ballot)) = (replica.is_leading(), replica.state().promised())

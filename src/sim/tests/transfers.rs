@@ -72,8 +72,8 @@ impl TransferRun {
                 let TransferRun { crashes, whole, world, .. } = &mut run;
                 let fetched = world.report.fetched;
                 eprintln!("seed {seed}: {crashes} crashes, {fetched} fetched of {whole}");
-                for node in world.members() {
-                    world.machine(node).archive.stop_faults();
+                for node in world.cluster.ids() {
+                    world.cluster[node].archive.stop_faults();
                 }
             }
             run.world.next();
@@ -95,7 +95,7 @@ impl TransferRun {
         }
         if transfer.done >= transfer.regained + CRASH_AFTER {
             self.world.crash_for(RECEIVER, "has got some", 1);
-            let found = self.world.machine(RECEIVER).archive.found();
+            let found = self.world.cluster[RECEIVER].archive.found();
             self.crashes += 1;
             // Entries of a failed transfer may still be stored above the end of the archive.
             self.lost += held.saturating_sub(found.max(self.own));
@@ -105,7 +105,7 @@ impl TransferRun {
 
     /// Returns the receiver's current transfer, and the number of entries in its archive.
     fn transfer(&mut self) -> Option<(Transfer, u64)> {
-        let node = self.world.machine(RECEIVER).node.as_ref()?;
+        let node = self.world.cluster[RECEIVER].node.as_ref()?;
         Some((node.transfer()?, node.executor().archive().extent().entries))
     }
 

@@ -63,7 +63,7 @@ fn decided(mut world: World, slots: u64) -> World {
 
 /// Returns the range of slots that the witness' log holds.
 fn held(world: &World) -> (Slot, Slot) {
-    world.disk(WITNESS).inspect(|image: &AcceptorState| (image.trimmed(), image.mark()))
+    world.cluster[WITNESS].disk.inspect(|image: &AcceptorState| (image.trimmed(), image.mark()))
 }
 
 /// Brings the absent replica back, loses the other replica's store, and checks the recovery.
@@ -72,7 +72,7 @@ fn check_recovery(mut world: World) {
     world.crash_for(LOST, "for good", u64::MAX / 2);
     world.restart(AWAY);
     let deadline = world.now + world.scenario.election_ticks * CATCH_UP_ELECTIONS;
-    while world.machine(AWAY).node.as_ref().is_none_or(|node| node.applied().0 < decided) {
+    while world.cluster[AWAY].node.as_ref().is_none_or(|node| node.applied().0 < decided) {
         assert!(world.now < deadline, "the last replica never gets the decided slots");
         world.next();
     }
@@ -117,7 +117,7 @@ fn while_all_are_well_the_log_is_short_and_there_is_nothing_else() {
         world.calm();
         let (trimmed, mark) = held(&world);
         assert!(mark.since(trimmed) < HELD_MAX, "seed {seed}: the log holds {trimmed}..{mark}");
-        let witness = world.machine(WITNESS);
+        let witness = &mut world.cluster[WITNESS];
         let snapshots = witness.archive.kept().expect("a simulated archive can be read");
         let applied = witness.node.as_ref().map(crate::sim::world::machine::Running::applied);
         assert_eq!((snapshots.len(), applied), (0, Some(Slot(0))), "seed {seed}");
@@ -138,13 +138,14 @@ fn a_witness_on_a_new_store_begins_where_the_others_hold_what_was() {
         while world.now < until {
             world.next();
         }
-        let older = [LOST, AWAY].map(|node| world.machine(node).archive.kept().expect("read")[1].0);
+        let older = [LOST, AWAY].map(|node| world.cluster[node].archive.kept().expect("read")[1].0);
         world.replace(WITNESS, false);
         world.calm();
         let (trimmed, mark) = held(&world);
         assert!(trimmed > Slot(100), "seed {seed}: the log holds {trimmed}..{mark}");
         // A copy may be needed if one replica has trimmed beyond the other's older snapshot.
-        let trims = [LOST, AWAY].map(|node| world.disk(node).inspect(AcceptorState::trimmed));
+        let trims =
+            [LOST, AWAY].map(|node| world.cluster[node].disk.inspect(AcceptorState::trimmed));
         let needs_no_copy = trims.iter().max() <= older.iter().min();
         let report = world.final_checks();
         assert_eq!(report.replaced, 1, "seed {seed}");

@@ -24,7 +24,7 @@ use fastrand::Rng;
 
 use self::model::Model;
 use self::readers::{Readers, View};
-use super::world::World;
+use super::checks::divergence::Reference;
 use crate::paxos::Slot;
 use crate::services::all::Reply;
 use crate::services::all::deadline::TimedReply;
@@ -131,24 +131,22 @@ impl TopicChecker {
     }
 }
 
-impl World {
+impl TopicChecker {
     /// Lets a reader of topics take a turn. The checker has learned all slots up to this one.
-    pub(super) fn read_topics(&mut self, slot: Slot) {
-        let reference = self.divergence.reference();
+    pub(super) fn read(&mut self, slot: Slot, reference: &Reference, clock: u64) {
         // The reference may have applied later slots, which the model does not have yet.
         if reference.applied() != slot.next() {
             return;
         }
-        let TopicChecker { model, readers, .. } = &mut self.lock_checker.topics;
+        let model = &self.model;
         let view = View { machine: reference.machine(), archive: reference.archive(), model };
         // A generator of its own, so that reads change no other draw.
-        readers.step(&view, &mut Rng::with_seed((self.now << 32) ^ slot.0));
+        self.readers.step(&view, &mut Rng::with_seed((clock << 32) ^ slot.0));
     }
 
     /// Checks at the end of a run that reading each topic gives its acknowledged events.
-    pub(super) fn check_topics(&self) {
-        let reference = self.divergence.reference();
-        let model = &self.lock_checker.topics.model;
+    pub(super) fn check_at_end(&self, reference: &Reference) {
+        let model = &self.model;
         View { machine: reference.machine(), archive: reference.archive(), model }.check_all();
     }
 }
@@ -156,6 +154,8 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sim::faults::features::Feature;
+    use crate::sim::world::World;
     use crate::sim::{Scenario, Sinks};
 
     /// Fails if an invariant of writes breaks, or if the workload never puts one to the test.
@@ -166,7 +166,8 @@ mod tests {
         for (seed, scenario) in scenarios.filter(|(_, it)| it.tenancy.holders > 1) {
             let mut world = World::new(seed, scenario, Sinks::default());
             world.run_with_faults();
-            missing.retain(|outcome| !world.lock_checker.topics.outcomes.contains(outcome));
+            missing
+                .retain(|outcome| !world.parties.locks.checker.topics.outcomes.contains(outcome));
             if missing.is_empty() {
                 return;
             }
@@ -195,13 +196,15 @@ mod tests {
         scenario.tenancy.holders = 3;
         scenario.tenancy.ttl_ticks_min = 500;
         scenario.tenancy.ttl_ticks_max = 500;
-        // Only such seeds have retention.
-        for seed in [3, 8, 13, 18] {
+        for seed in Feature::Retention.seeds().take(40) {
             let mut world = World::new(seed, scenario.clone(), Sinks::default());
             world.run_with_faults();
-            let TopicChecker { outcomes, readers, .. } = &world.lock_checker.topics;
+            let TopicChecker { outcomes, readers, .. } = &world.parties.locks.checker.topics;
             missing.retain(|it| !outcomes.contains(it) && !readers.outcomes.contains(it));
+            if missing.is_empty() {
+                return;
+            }
         }
-        assert!(missing.is_empty(), "no run has the outcomes {missing:?}");
+        panic!("no run has the outcomes {missing:?}");
     }
 }

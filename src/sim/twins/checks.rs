@@ -10,9 +10,8 @@
 
 use std::collections::BTreeSet;
 
-use super::machine::Store;
 use super::network::is_address_in;
-use super::{Place, Side, Twins};
+use super::{Place, Side, TURN_INTERVAL_MS, Twins};
 use crate::node::strangers::{Meeting, STRANGER_TIMEOUT_MS};
 use crate::paxos::{Command, Incarnation, NodeId, Record};
 use crate::storage::wal::cluster_id::StoredId;
@@ -39,26 +38,28 @@ impl Twins {
         if place.side == peer.side {
             return true;
         }
-        let mine = self.machines[&place].introduction().evidence();
-        if can_be_told_apart(&mine, &theirs.evidence(), self.process(place).identity.members) {
+        let mine = self.sites[&place].introduction().evidence();
+        if can_be_told_apart(&mine, &theirs.evidence(), self.server(place).identity.members) {
             return true;
         }
         self.log(place, "cannot tell", peer);
-        self.on_id_report(place, peer.node, theirs);
+        self.server(place).encounters.mistaken.insert(peer.node);
+        self.on_accepted(place, peer.node, theirs);
         false
     }
 
     pub(super) fn record_handshake(&mut self, place: Place, peer: Place) {
-        if place.side == peer.side && !self.machines[&peer].is_emptied() {
-            self.process(place).encounters.has_met_survivor = true;
-        }
+        let is_survivor = place.side == peer.side && !self.sites[&peer].is_emptied();
+        let encounters = &mut self.server(place).encounters;
+        // A node that has accepted the twin under this id takes the survivor for the stranger.
+        encounters.has_met_survivor |= is_survivor && !encounters.mistaken.contains(&peer.node);
     }
 
     /// Records that a node takes another for a stranger, and checks that it is right.
     pub(super) fn record_encounter(&mut self, place: Place, stranger: Place, meeting: Meeting) {
         if place.side == stranger.side {
             let members = self.members(place.side);
-            let is_member = |it: Place| members.contains(&it) && !self.machines[&it].is_emptied();
+            let is_member = |it: Place| members.contains(&it) && !self.sites[&it].is_emptied();
             assert!(!(is_member(place) && is_member(stranger)), "{place} refuses {stranger}");
             return;
         }
@@ -67,7 +68,7 @@ impl Twins {
             Meeting::Call { .. } => Place { side: stranger.side, node: place.node },
         };
         let now = self.now;
-        let encounters = &mut self.process(place).encounters;
+        let encounters = &mut self.server(place).encounters;
         encounters.first_at.get_or_insert(now);
         if encounters.stale_addresses.insert(stale_address) {
             self.log(place, "meets a stranger", stranger);
@@ -76,39 +77,39 @@ impl Twins {
 
     /// Checks a node that stops for another reason than strangers or its removal.
     pub(super) fn check_stop(&self, place: Place, why: &str) {
-        assert!(self.machines[&place].is_emptied(), "{place} stops: {why}");
+        assert!(self.sites[&place].is_emptied(), "{place} stops: {why}");
     }
 
     pub(super) fn check_stop_by_strangers(&self, place: Place) {
-        let machine = &self.machines[&place];
-        let holds_anything = machine.store.as_ref().is_some_and(Store::holds_anything);
-        assert!(!holds_anything, "a stranger stops {place}, whose store is not empty");
-        let encounters = &machine.process.as_ref().expect("it runs").encounters;
-        let has_lasted = encounters.first_at.is_some_and(|at| self.now >= at + STRANGER_TIMEOUT_MS);
-        let is_justified =
-            machine.is_emptied() || has_lasted || encounters.stale_addresses.len() > 1;
+        let site = &self.sites[&place];
+        assert!(!site.holds_anything(), "a stranger stops {place}, whose store is not empty");
+        let encounters = &site.server.as_ref().expect("it runs").encounters;
+        // A node dates a meeting by its last tick.
+        let timeout_ms = STRANGER_TIMEOUT_MS - TURN_INTERVAL_MS;
+        let has_lasted = encounters.first_at.is_some_and(|at| self.now >= at + timeout_ms);
+        let is_justified = site.is_emptied() || has_lasted || encounters.stale_addresses.len() > 1;
         assert!(is_justified, "one stale address stops {place} within the timeout");
     }
 
     /// Checks that an emptied store does not vote. Ends the excluded case in which it may.
     pub(super) fn check_vote(&mut self, place: Place) {
-        let machine = &self.machines[&place];
-        let process = machine.process.as_ref().expect("it runs");
-        if !machine.is_emptied() || !process.node.replica().may_vote() {
+        let site = &self.sites[&place];
+        let server = site.server.as_ref().expect("it runs");
+        if !site.is_emptied() || !site.replica().is_some_and(|replica| replica.may_vote()) {
             return;
         }
         let mut emptied = self.members(place.side);
-        emptied.retain(|it| self.machines[it].is_emptied());
-        let used_init = machine.store.as_ref().is_some_and(|it| it.disk.began_with_init());
-        let is_excluded = emptied.len() > 1 && !used_init && !process.encounters.has_met_survivor;
+        emptied.retain(|it| self.sites[it].is_emptied());
+        let used_init = site.machine.as_ref().is_some_and(|it| it.disk.began_with_init());
+        let is_excluded = emptied.len() > 1 && !used_init && !server.encounters.has_met_survivor;
         assert!(is_excluded, "{place} votes from an emptied store");
         emptied.into_iter().for_each(|place| self.restore_volume(place));
     }
 
     /// Checks the records that a node has written since the last call.
     pub(super) fn check_disk(&self, place: Place) {
-        let store = self.machines[&place].store.as_ref().expect("it runs on one");
-        for record in store.disk.take_written() {
+        let machine = self.sites[&place].machine.as_ref().expect("it runs on one");
+        for record in machine.disk.take_written() {
             match &record {
                 Record::Promised(ballot) => {
                     self.check_store(place, ballot.node, ballot.incarnation)
@@ -148,11 +149,16 @@ impl Twins {
 
     /// Checks what a node holds in memory after a handshake.
     pub(super) fn check_book(&self, place: Place) {
-        let book = &self.machines[&place].process.as_ref().expect("it runs").book;
+        let book = &self.sites[&place].server.as_ref().expect("it runs").book;
         book.found().iter().for_each(|(_, address)| check_address(place, address.as_bytes()));
         for (node, store) in book.introduction().stores.0 {
             assert!(place.side.owns(store.0), "{place} accepts the twin's store of {node}");
         }
+    }
+
+    pub(super) fn check_stored_id(&mut self, place: Place) {
+        let file = self.machine(place).id_file.clone();
+        self.check_id_file(place, &file);
     }
 
     pub(super) fn check_id_file(&mut self, place: Place, file: &StoredId) {
@@ -172,10 +178,10 @@ impl Twins {
             return;
         }
         assert!(place.side.owns(store.0), "{place} records the twin's store of {node}");
-        let owner = self.machines.get(&Place { side: place.side, node });
-        let emptied = owner.filter(|it| it.is_emptied()).and_then(|it| it.store.as_ref());
-        let is_emptied = emptied.is_some_and(|it| it.incarnation() == store);
-        let is_allowed = !is_emptied || self.machines[&place].is_emptied();
+        let owner = self.sites.get(&Place { side: place.side, node });
+        let emptied = owner.filter(|it| it.is_emptied()).and_then(|it| it.machine.as_ref());
+        let is_emptied = emptied.is_some_and(|it| it.disk.store().1 == store);
+        let is_allowed = !is_emptied || self.sites[&place].is_emptied();
         assert!(is_allowed, "{place} records the emptied store of {node}");
     }
 
@@ -187,22 +193,22 @@ impl Twins {
 
     /// Describes each running node, for a panic message.
     pub(super) fn status_report(&self) -> String {
-        let lines = self.machines.iter().filter_map(|(place, machine)| {
-            Some(format!("{place} {:?}\n", machine.process.as_ref()?.node.status()))
+        let lines = self.sites.iter().filter_map(|(place, site)| {
+            Some(format!("{place} {:?}\n", site.machine.as_ref()?.node.as_ref()?.status()))
         });
         lines.collect()
     }
 
     fn obstacle(&self, place: Place) -> Option<&'static str> {
-        let machine = &self.machines[&place];
-        let (Some(store), Some(replica)) = (&machine.store, machine.replica()) else {
+        let site = &self.sites[&place];
+        let (Some(machine), Some(replica)) = (&site.machine, site.replica()) else {
             return Some("does not run");
         };
         if !replica.may_vote() {
             Some("does not vote")
         } else if replica.decided() <= self.clusters[place.side as usize].decided_in_storm {
             Some("has learned no new decision")
-        } else if store.id_file.id.settled().is_none() {
+        } else if machine.id_file.id.settled().is_none() {
             Some("has not settled the id")
         } else {
             None

@@ -1,12 +1,12 @@
 //! Two clusters of one name and configuration, whose addresses sometimes lead into each other.
 //!
-//! Every eighth seed has this run beside its ordinary one. The nodes, their address books and the
-//! decisions of their handshakes are the real code. Only the order of the server's calls is
-//! repeated here. The run has its own random numbers, and changes no report or trace of the other.
+//! Some seeds have this run beside their ordinary one. Its machines are of the same kind. The
+//! address books and the decisions of the handshakes are the real code, and only the order of the
+//! server's calls is repeated here. The run changes no report or trace of the other.
 //!
 //! | module | content |
 //! |---|---|
-//! | `machine` | a node with its store, and its agreement on the id |
+//! | `site` | a machine, and the server's state around its node |
 //! | `network` | addresses, connections and their handshakes |
 //! | `operator` | the faults, and the founding, upgrades, replacements and changes of members |
 //! | `checks` | the invariants, and the recovery at the end |
@@ -27,22 +27,23 @@
 //! In the first two cases, the nodes still report their ids, and then their connection breaks.
 
 mod checks;
-mod machine;
 mod network;
 mod operator;
+mod site;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use fastrand::Rng;
 
+use super::faults::features::Feature;
 use super::queue::Queue;
 use super::report::trace::{Line, Sink};
 use super::run::catch_panic;
 use crate::paxos::NodeId;
-use machine::{Machine, Task};
 use network::{Network, Packet};
 use operator::{Cluster, Faults};
+use site::{Site, Task};
 
 /// The election timeout. A tick is a millisecond, and a run outlasts the timeout of a stranger.
 const ELECTION_MS: u64 = 2000;
@@ -75,7 +76,7 @@ enum Step {
     Turn,
     /// A packet arrives on the connection with this number.
     Packet(u64, Box<Packet>),
-    /// A task of a process ends. The number identifies the process.
+    /// A task of a server ends. The number identifies the server.
     Task(Place, u64, Task),
 }
 
@@ -89,7 +90,7 @@ struct Twins {
     /// `None` once the faults have ended.
     faults: Option<Faults>,
     clusters: [Cluster; 2],
-    machines: BTreeMap<Place, Machine>,
+    sites: BTreeMap<Place, Site>,
     network: Network,
     /// The faults and their effects, for the reader of a failure.
     log: Vec<Line>,
@@ -101,7 +102,7 @@ struct Twins {
 ///
 /// Panics if an invariant breaks, or if a cluster does not recover after the faults stop.
 pub(super) fn run(seed: u64, sink: Option<&mut Sink>) {
-    if seed % 8 != 5 {
+    if !Feature::Twins.is_in(seed) {
         return;
     }
     let mut twins = Twins::new(seed);
@@ -147,7 +148,7 @@ impl Twins {
             last_serial: 0,
             founders,
             clusters: Default::default(),
-            machines: BTreeMap::new(),
+            sites: BTreeMap::new(),
             network: Network::default(),
             log: Vec::new(),
         };
@@ -173,7 +174,7 @@ impl Twins {
             match step {
                 Step::Turn => self.turn(),
                 Step::Packet(connection, packet) => self.on_packet(connection, *packet),
-                Step::Task(place, process, task) => self.on_task(place, process, task),
+                Step::Task(place, server, task) => self.on_task(place, server, task),
             }
         }
     }
@@ -182,7 +183,7 @@ impl Twins {
         self.plan(TURN_INTERVAL_MS, Step::Turn);
         self.inject_fault();
         Side::BOTH.into_iter().for_each(|side| self.operate(side));
-        let places: Vec<Place> = self.machines.keys().copied().collect();
+        let places: Vec<Place> = self.sites.keys().copied().collect();
         places.into_iter().for_each(|place| self.tick(place));
     }
 

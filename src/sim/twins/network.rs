@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::machine::{Process, Task};
+use super::site::{Server, Task};
 use super::{ELECTION_MS, Place, Side, Step, Twins};
-use crate::node::Event;
 use crate::node::strangers::Meeting;
+use crate::node::{Event, NodeInput};
 use crate::paxos::{Envelope, Incarnation, NodeId};
+use crate::rsm::versions::FIRST_VERSION;
 use crate::server::transport::incoming::Identity;
 use crate::wire::cluster_id::{IdState, Rejection};
 use crate::wire::introduction::Introduction;
@@ -68,11 +69,6 @@ pub(super) enum Packet {
     Message(Envelope),
 }
 
-/// Returns the address of a founding member in the cluster file of both clusters.
-pub(super) fn listed_address(node: NodeId) -> String {
-    format!("node-{}:7000", node.0)
-}
-
 /// Returns the address of a node that has joined or moved.
 pub(super) fn own_address(place: Place) -> String {
     format!("{place}:7000")
@@ -99,8 +95,8 @@ impl Twins {
         });
         let callee =
             Place { side: if is_stale { caller.side.twin() } else { caller.side }, node: peer };
-        let is_there = is_stale || self.machines.get(&callee)?.address == address;
-        let is_isolated = |place| self.now < self.machines[&place].isolated_until;
+        let is_there = is_stale || self.sites.get(&callee)?.address == address;
+        let is_isolated = |place| self.now < self.sites[&place].isolated_until;
         (is_there && self.runs(callee) && !is_isolated(caller) && !is_isolated(callee))
             .then_some(callee)
     }
@@ -110,23 +106,23 @@ impl Twins {
         let inbound = self.network.connections.values();
         let inbound = inbound.filter(|it| it.callee == place && it.is_accepted);
         let mut peers: BTreeSet<NodeId> = inbound.map(|it| it.caller.node).collect();
-        let process = self.process(place);
-        peers.extend(process.node.replica().config().present().seats.iter().map(|it| it.id));
+        let replica = self.sites[&place].replica().expect("it runs");
+        peers.extend(replica.config().present().seats.iter().map(|it| it.id));
         peers.remove(&place.node);
         let left: Vec<NodeId> =
-            process.links.keys().copied().filter(|peer| !peers.contains(peer)).collect();
+            self.server(place).links.keys().copied().filter(|peer| !peers.contains(peer)).collect();
         for peer in left {
             self.close_connections(|it| it.caller == place && it.callee.node == peer);
-            let process = self.process(place);
-            process.links.remove(&peer);
-            process.book.forget(peer);
+            let server = self.server(place);
+            server.links.remove(&peer);
+            server.book.forget(peer);
         }
         peers.into_iter().for_each(|peer| self.dial(place, peer));
     }
 
     fn dial(&mut self, caller: Place, peer: NodeId) {
         let now = self.now;
-        let Process { links, book, .. } = self.process(caller);
+        let Server { links, book, .. } = self.server(caller);
         let link = links.entry(peer).or_default();
         if link.connection.is_some() || now < link.retry_at {
             return;
@@ -135,7 +131,7 @@ impl Twins {
         link.tries_listed = !link.tries_listed;
         let address = listed.or_else(|| book.address(peer)).unwrap_or_default();
         let Some(callee) = self.reach(caller, peer, &address) else { return };
-        let are_released = self.machines[&caller].is_released && self.machines[&callee].is_released;
+        let are_released = self.sites[&caller].is_released && self.sites[&callee].is_released;
         if callee.side != caller.side && are_released {
             return;
         }
@@ -144,18 +140,18 @@ impl Twins {
             caller,
             callee,
             protocol: None,
-            id_before: self.machines[&caller].introduction().evidence().id,
+            id_before: self.sites[&caller].introduction().evidence().id,
             is_accepted: false,
             last_arrival: now,
         };
         self.network.connections.insert(number, connection);
-        self.process(caller).links.entry(peer).or_default().connection = Some(number);
+        self.server(caller).links.entry(peer).or_default().connection = Some(number);
         self.transmit(number, Packet::Hello);
     }
 
     /// Sends a message, or loses it if there is no connection to its receiver.
     pub(super) fn send(&mut self, from: Place, envelope: Envelope) {
-        let link = self.process(from).links.get(&envelope.to);
+        let link = self.server(from).links.get(&envelope.to);
         let Some(number) = link.and_then(|link| link.connection) else { return };
         let protocol = self.network.connections[&number].protocol;
         let is_known = protocol.is_some_and(|protocol| envelope.is_known_to(protocol));
@@ -191,8 +187,8 @@ impl Twins {
         let Some(connection) = self.network.connections.remove(&number) else { return };
         let Connection { caller, callee, is_accepted, .. } = connection;
         let retry_at = self.now + self.rng.u64(0..RETRY_DELAY_MS);
-        if let Some(process) = &mut self.machine(caller).process {
-            let link = process.links.entry(callee.node).or_default();
+        if let Some(server) = &mut self.site(caller).server {
+            let link = server.links.entry(callee.node).or_default();
             link.connection = None;
             link.retry_at = retry_at;
         }
@@ -208,9 +204,9 @@ impl Twins {
         };
         match packet {
             Packet::Hello => {
-                let store = self.process(caller).identity.incarnation;
-                let introduction = self.machines[&callee].introduction();
-                let book = &self.process(callee).book;
+                let store = self.server(caller).identity.incarnation;
+                let introduction = self.sites[&callee].introduction();
+                let book = &self.server(callee).book;
                 let found = book.found();
                 let successor = book.newer(caller.node, store);
                 self.transmit(number, Packet::Greeting { introduction, found, successor });
@@ -221,7 +217,14 @@ impl Twins {
             Packet::Introduction(theirs) => {
                 if self.on_introduction(number, &theirs) {
                     self.check_book(callee);
-                    self.handle(callee, Event::Speaks(caller.node, theirs.protocol));
+                    let protocol = theirs.protocol.min(self.sites[&callee].introduction().protocol);
+                    let connected = NodeInput::Connected {
+                        peer: caller.node,
+                        protocol,
+                        newest_version: FIRST_VERSION,
+                    };
+                    self.on_accepted(callee, caller.node, &theirs);
+                    self.handle(callee, connected);
                 } else {
                     self.close(number);
                 }
@@ -240,8 +243,8 @@ impl Twins {
     ) {
         let Connection { caller, callee, id_before, .. } = *self.connection(number);
         self.connection(number).id_before = theirs.evidence().id;
-        let mine = self.machines[&caller].introduction();
-        let is_released = self.machines[&caller].is_released;
+        let mine = self.sites[&caller].introduction();
+        let is_released = self.sites[&caller].is_released;
         if is_released && caller.side != callee.side {
             // The caller goes on, so that the callee must refuse it.
             self.connection(number).protocol = Some(mine.protocol);
@@ -250,7 +253,7 @@ impl Twins {
         if !self.can_judge(caller, callee, theirs) {
             return self.close(number);
         }
-        let Identity { node, incarnation, members, .. } = self.process(caller).identity;
+        let Identity { node, incarnation, members, .. } = self.server(caller).identity;
         if theirs.is_outdated(id_before, &mine, members) {
             return self.close(number);
         }
@@ -274,11 +277,11 @@ impl Twins {
                 self.stop(caller, &format!("{callee} knows a successor"))
             }
             None => {
-                self.on_accepted(caller, callee.node, theirs);
-                let book = &self.process(caller).book;
+                let book = &self.server(caller).book;
                 found.iter().for_each(|(node, address)| book.record_address(*node, address));
                 self.connection(number).protocol = Some(theirs.protocol.min(NEWEST));
                 self.check_book(caller);
+                self.on_accepted(caller, callee.node, theirs);
             }
         }
     }
@@ -286,10 +289,10 @@ impl Twins {
     /// The callee's step, as in `incoming::meet`. Returns whether it accepts the caller.
     fn on_introduction(&mut self, number: u64, theirs: &Introduction) -> bool {
         let Connection { caller, callee, id_before, .. } = *self.connection(number);
-        let mine = self.machines[&callee].introduction();
-        let members = self.process(callee).identity.members;
-        let is_listed = self.process(callee).book.is_listed(caller.node);
-        if !self.machines[&callee].is_released {
+        let mine = self.sites[&callee].introduction();
+        let members = self.server(callee).identity.members;
+        let is_listed = self.server(callee).book.is_listed(caller.node);
+        if !self.sites[&callee].is_released {
             if !self.can_judge(callee, caller, theirs)
                 || theirs.is_outdated(id_before, &mine, members)
             {
@@ -301,13 +304,12 @@ impl Twins {
                 return false;
             }
         }
-        let Identity { incarnation, address, .. } = self.process(caller).identity.clone();
-        let is_replaced = self.process(callee).book.newer(caller.node, incarnation).is_some();
+        let Identity { incarnation, address, .. } = self.server(caller).identity.clone();
+        let is_replaced = self.server(callee).book.newer(caller.node, incarnation).is_some();
         if is_replaced || !(is_listed || theirs.explains(caller.node, &mine)) {
             return false;
         }
-        self.on_accepted(callee, caller.node, theirs);
-        self.process(callee).book.record_own_address(caller.node, incarnation, &address);
+        self.server(callee).book.record_own_address(caller.node, incarnation, &address);
         self.connection(number).is_accepted = true;
         true
     }

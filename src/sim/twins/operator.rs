@@ -4,12 +4,11 @@
 //! Stores are lost and members change only while all members hold something, so that recovery is
 //! possible.
 
-use bytes::Bytes;
 use fastrand::Rng;
 
 use super::checks::can_be_told_apart;
-use super::machine::{Machine, Store};
-use super::network::{StaleAddress, listed_address, own_address};
+use super::network::{StaleAddress, own_address};
+use super::site::Site;
 use super::{ELECTION_MS, Place, STORM_MS, Side, Twins};
 use crate::node::Event;
 use crate::paxos::{
@@ -17,7 +16,10 @@ use crate::paxos::{
     RequestNumber, Slot,
 };
 use crate::sim::faults::scenario::Scenario;
+use crate::sim::world::archive::SimArchive;
 use crate::sim::world::disk::Disk;
+use crate::sim::world::machine::{Machine, listed_address};
+use crate::sim::world::state_machine::Job;
 use crate::storage::wal::ClusterFacts;
 use crate::storage::wal::cluster_id::StoredId;
 use crate::wire::cluster_id::{Affiliation, ClusterId};
@@ -51,7 +53,7 @@ enum Fault {
     ChangeOfMembers,
 }
 
-/// The state of a cluster that none of its machines holds.
+/// The state of a cluster that none of its sites holds.
 #[derive(Default)]
 pub(super) struct Cluster {
     /// The newest configuration that any node has entered; `None` before the first change.
@@ -100,20 +102,24 @@ impl Twins {
         let spread = if self.rng.u8(0..4) == 0 { STORM_MS / 4 } else { ELECTION_MS / 4 };
         for node in (0..self.founders).map(NodeId) {
             let place = Place { side, node };
-            let store = self.first_store(place, uses_init && !is_released);
+            let machine = self.first_store(place, uses_init && !is_released);
             let starts_at = founded_at + self.rng.u64(0..spread);
-            let detail = format!("released: {is_released}, init: {}", store.disk.is_founding());
+            let detail = format!("released: {is_released}, init: {}", machine.disk.is_founding());
             self.log(place, "is set up", detail);
-            let machine = Machine::new(store, listed_address(node), is_released, starts_at);
-            self.machines.insert(place, machine);
+            let site = Site::new(machine, listed_address(node), is_released, starts_at);
+            self.sites.insert(place, site);
         }
     }
 
     /// Creates an empty store. Its incarnation comes from a clock, which may show any time.
-    fn first_store(&mut self, place: Place, uses_init: bool) -> Store {
+    fn first_store(&mut self, place: Place, uses_init: bool) -> Machine {
         let incarnation = Incarnation(place.side.mark(self.rng.u64(1..1 << 40)));
         let disk = self.empty_disk(place.node, incarnation);
-        Store { disk: if uses_init { disk.founding() } else { disk }, id_file: StoredId::default() }
+        self.machine_with(if uses_init { disk.founding() } else { disk })
+    }
+
+    fn machine_with(&mut self, disk: Disk) -> Machine {
+        Machine::new(disk, SimArchive::new(self.rng.u64(..), 0.0), false)
     }
 
     fn empty_disk(&mut self, node: NodeId, incarnation: Incarnation) -> Disk {
@@ -149,7 +155,7 @@ impl Twins {
             Fault::Isolation => {
                 let until = self.now + self.rng.u64(0..3 * ELECTION_MS);
                 self.log(place, "is isolated", format_args!("until {until}"));
-                self.machine(place).isolated_until = until;
+                self.site(place).isolated_until = until;
                 self.close_connections(|connection| connection.involves(place));
             }
             Fault::BrokenConnections => self.close_connections(|it| it.callee == place),
@@ -166,14 +172,14 @@ impl Twins {
         self.network.stale_addresses.clear();
         // A connection into the twin would outlast its stale address.
         self.close_connections(|connection| connection.caller.side != connection.callee.side);
-        let places: Vec<Place> = self.machines.keys().copied().collect();
+        let places: Vec<Place> = self.sites.keys().copied().collect();
         for place in places {
             self.upgrade(place);
-            let machine = &self.machines[&place];
-            for store in machine.store.iter().chain(&machine.displaced) {
-                store.disk.stop_faults();
+            let site = &self.sites[&place];
+            for machine in site.machine.iter().chain(&site.displaced) {
+                machine.disk.stop_faults();
                 let cluster = &mut self.clusters[place.side as usize];
-                let decided = store.disk.inspect(AcceptorState::known);
+                let decided = machine.disk.inspect(AcceptorState::known);
                 cluster.decided_in_storm = cluster.decided_in_storm.max(decided);
             }
         }
@@ -189,17 +195,17 @@ impl Twins {
             self.propose(side, &Change::Vote(learner));
         }
         for place in self.members(side) {
-            let machine = &self.machines[&place];
-            if self.now < machine.repair_at {
+            let site = &self.sites[&place];
+            if self.now < site.repair_at {
                 continue;
             }
-            if machine.is_emptied() {
+            if site.is_emptied() {
                 if self.is_only_damage(place) && self.rng.bool() {
                     self.lose_store(place);
                 } else {
                     self.restore_volume(place);
                 }
-            } else if machine.store.is_none() {
+            } else if site.machine.is_none() {
                 self.replace(place);
             }
         }
@@ -220,7 +226,7 @@ impl Twins {
     }
 
     fn upgrade(&mut self, place: Place) {
-        if std::mem::take(&mut self.machine(place).is_released) {
+        if std::mem::take(&mut self.site(place).is_released) {
             self.log(place, "is upgraded", "");
             self.crash(place);
         }
@@ -228,10 +234,9 @@ impl Twins {
 
     /// Whether a machine has its proper store, which votes and holds something.
     fn is_sound(&self, place: Place) -> bool {
-        let machine = &self.machines[&place];
-        let is_sound =
-            |store: &Store| store.holds_anything() && store.disk.inspect(AcceptorState::is_fit);
-        !machine.is_emptied() && machine.store.as_ref().is_some_and(is_sound)
+        let site = &self.sites[&place];
+        let is_fit = |machine: &Machine| machine.disk.inspect(AcceptorState::is_fit);
+        !site.is_emptied() && site.holds_anything() && site.machine.as_ref().is_some_and(is_fit)
     }
 
     fn is_intact(&self, side: Side) -> bool {
@@ -246,10 +251,10 @@ impl Twins {
         self.log(place, "loses its store", "");
         self.crash(place);
         let repair_at = self.now + self.rng.u64(0..2 * ELECTION_MS);
-        let machine = self.machine(place);
-        machine.store = None;
-        machine.displaced = None;
-        machine.repair_at = repair_at;
+        let site = self.site(place);
+        site.machine = None;
+        site.displaced = None;
+        site.repair_at = repair_at;
     }
 
     /// Starts one or two founding members on empty volumes, if all others know their stores.
@@ -258,12 +263,12 @@ impl Twins {
         self.rng.shuffle(&mut members);
         let (victims, others) = members.split_at(self.rng.usize(1..=2));
         let is_known = |victim: &Place| {
-            let store = self.machines[victim].store.as_ref().map(Store::incarnation);
-            let mut others = others.iter().filter_map(|other| self.machines[other].store.as_ref());
+            let store = self.sites[victim].machine.as_ref().map(|it| it.disk.store().1);
+            let mut others = others.iter().filter_map(|other| self.sites[other].machine.as_ref());
             others.all(|other| other.disk.inspect(|it| it.incarnation(victim.node)) == store)
         };
         let is_eligible = |victim: &Place| {
-            victim.node.0 < self.founders && !self.machines[victim].is_released && is_known(victim)
+            victim.node.0 < self.founders && !self.sites[victim].is_released && is_known(victim)
         };
         if !victims.iter().all(is_eligible) {
             return;
@@ -274,9 +279,9 @@ impl Twins {
             self.crash(*victim);
             let empty = self.first_store(*victim, uses_init);
             let repair_at = self.now + self.rng.u64(ELECTION_MS..8 * ELECTION_MS);
-            let machine = self.machine(*victim);
-            machine.displaced = machine.store.replace(empty);
-            machine.repair_at = repair_at;
+            let site = self.site(*victim);
+            site.displaced = site.machine.replace(empty);
+            site.repair_at = repair_at;
         }
     }
 
@@ -284,15 +289,15 @@ impl Twins {
     pub(super) fn restore_volume(&mut self, place: Place) {
         self.log(place, "gets its volume back", "");
         self.crash(place);
-        let machine = self.machine(place);
-        machine.store = machine.displaced.take();
+        let site = self.site(place);
+        site.machine = site.displaced.take();
     }
 
     /// Tries `indelible replace`, which asks the other members as `membership::replacement` does.
     fn replace(&mut self, place: Place) {
-        let is_released = self.machines[&place].is_released;
+        let is_released = self.sites[&place].is_released;
         let members = self.members(place.side);
-        let ask = |other: &Place| self.reach(place, other.node, &self.machines[other].address);
+        let ask = |other: &Place| self.reach(place, other.node, &self.sites[other].address);
         let mut answers: Vec<Place> =
             members.iter().filter(|it| **it != place).filter_map(ask).collect();
         if is_released {
@@ -300,13 +305,13 @@ impl Twins {
         }
         // The facts come from a leader of either cluster, or else from the newest configuration.
         self.rng.shuffle(&mut answers);
-        let replica = |place: &Place| self.machines[place].replica().expect("it has answered");
+        let replica = |place: &Place| self.sites[place].replica().expect("it has answered");
         let rank = |it: &Place| (replica(it).is_leading(), replica(it).config().configuration());
         let Some(source) = answers.iter().copied().max_by_key(rank) else { return };
         let config = replica(&source).config();
-        let described = self.machines[&source].introduction();
+        let described = self.sites[&source].introduction();
         answers.retain(|answer| {
-            let theirs = self.machines[answer].introduction();
+            let theirs = self.sites[answer].introduction();
             let is_excluded = answer.side != source.side
                 && !can_be_told_apart(&theirs.evidence(), &described.evidence(), config.members);
             let is_stranger = theirs.is_from_stranger(&described, config.members);
@@ -324,11 +329,11 @@ impl Twins {
         let present = (config.configuration() > 0).then(|| (config.since(), config.present()));
         let incarnation = Incarnation(place.side.mark(newest.0 / 2 + self.rng.u64(1..1 << 20)));
         self.log(place, "is replaced", format_args!("with the facts of {source}"));
-        let store = self.store_without_vote(place, incarnation, present, &answers, is_released);
-        self.machine(place).store = Some(store);
+        let machine = self.store_without_vote(place, incarnation, present, &answers, is_released);
+        self.site(place).machine = Some(machine);
         // If more founders moved, they could not find each other with the old cluster file.
         if place.node == NodeId(0) && self.rng.bool() {
-            self.machine(place).address = own_address(place);
+            self.site(place).address = own_address(place);
         }
     }
 
@@ -340,17 +345,18 @@ impl Twins {
         present: Option<(Slot, Members)>,
         answers: &[Place],
         is_released: bool,
-    ) -> Store {
+    ) -> Machine {
         let records = ClusterFacts { present, ..ClusterFacts::default() }.records(place.node);
         let disk = self.empty_disk(place.node, incarnation).with_records(&records);
+        let mut machine = self.machine_with(disk);
         if is_released {
-            return Store { disk, id_file: StoredId::default() };
+            return machine;
         }
-        let evidence = |answer: &Place| self.machines[answer].introduction().evidence();
+        let evidence = |answer: &Place| self.sites[answer].introduction().evidence();
         let evidence: Vec<Affiliation> = answers.iter().map(evidence).collect();
-        let id_file = StoredId::inherited_from(&evidence, place.node);
-        self.check_id_file(place, &id_file);
-        Store { disk, id_file }
+        machine.id_file = StoredId::inherited_from(&evidence, place.node);
+        self.check_id_file(place, &machine.id_file);
+        machine
     }
 
     /// Proposes to remove this member, or to add one. A cluster keeps at least three members.
@@ -373,13 +379,14 @@ impl Twins {
 
     fn leader(&mut self, side: Side) -> Option<Place> {
         let mut members = self.members(side);
-        members.retain(|place| self.machines[place].replica().is_some_and(|it| it.is_leading()));
+        members.retain(|place| self.sites[place].replica().is_some_and(|it| it.is_leading()));
         self.rng.choice(members)
     }
 
     fn propose(&mut self, side: Side, change: &Change) {
         let Some(leader) = self.leader(side) else { return };
-        if let Ok(members) = self.process(leader).node.members_after(change) {
+        let node = self.machine(leader).node.as_ref().expect("it leads");
+        if let Ok(members) = node.members_after(change) {
             self.handle(leader, Event::Change(members));
         }
     }
@@ -392,7 +399,7 @@ impl Twins {
             low_water: RequestNumber(1),
             ttl_ms: 0,
             time_ms: 0,
-            body: Bytes::new(),
+            body: Job::NO_OP.encode(),
         };
         self.handle(leader, Event::Request(request));
     }
@@ -408,17 +415,17 @@ impl Twins {
         self.log(source, "has new members", &members);
         for member in &members.seats {
             let place = Place { side, node: member.id };
-            if self.machines.contains_key(&place) {
+            if self.sites.contains_key(&place) {
                 continue;
             }
             self.log(place, "joins", "");
-            let is_released = self.machines[&source].is_released;
+            let is_released = self.sites[&source].is_released;
             let present = Some((since, members.clone()));
-            let store =
+            let machine =
                 self.store_without_vote(place, member.store, present, &[source], is_released);
             let starts_at = self.now + self.rng.u64(0..ELECTION_MS);
-            let machine = Machine::new(store, own_address(place), is_released, starts_at);
-            self.machines.insert(place, machine);
+            let site = Site::new(machine, own_address(place), is_released, starts_at);
+            self.sites.insert(place, site);
         }
     }
 
@@ -426,6 +433,6 @@ impl Twins {
     pub(super) fn switch_off(&mut self, place: Place) {
         self.log(place, "is removed", "");
         self.crash(place);
-        self.machine(place).starts_at = u64::MAX;
+        self.site(place).starts_at = u64::MAX;
     }
 }

@@ -1,17 +1,24 @@
-//! Messages between the nodes and their clients, lock holders and voters (together: *parties*).
+//! Messages between the nodes and the `parties`.
 //!
 //! While links between nodes are cut, the parties sometimes lose their own link to the leader.
 
 use super::World;
-use super::connection::{self, NodeView, TurnContext};
+use super::connection::{NodeView, Sent, TurnContext};
 use super::event::SimEvent;
-use super::state_machine;
+use super::machine::Machine;
+use super::parties::{Parties, Role};
 use crate::node::Output;
-use crate::paxos::{ClientId, NodeId};
+use crate::paxos::NodeId;
 use crate::sim::checks::divergence;
 use crate::sim::faults::scenario::Scenario;
 use crate::sim::lock::workload::DRIFT_MAX;
+use crate::sim::report::effects::Effect;
+use crate::sim::sessions::{self, Health};
 use crate::wire::client::FromNode;
+use crate::wire::protocol::{CONNECTED_CLIENTS, FIRST_REQUESTS};
+
+/// The maximum delay of duplicate messages from parties, in election timeouts.
+pub(crate) const LATE_ELECTIONS: u64 = 40;
 
 /// The mean number of cuts between nodes for each cut between the parties and a node.
 const CUTS_PER_CLIENT_CUT: u64 = 2;
@@ -20,11 +27,6 @@ const CUTS_PER_CLIENT_CUT: u64 = 2;
 const UNRESPONSIVE_ELECTIONS: u64 = 2;
 
 impl World {
-    /// Returns the number of clients, lock holders and voters together.
-    pub(crate) fn parties(&self) -> usize {
-        self.clients.len() + self.holders.len() + self.voters.len()
-    }
-
     /// Reads a monotonic clock that no node's clock outruns.
     pub(crate) fn fastest_clock(&self) -> u64 {
         let drift = if self.scenario.process.drift { DRIFT_MAX } else { 1 };
@@ -39,7 +41,7 @@ impl World {
         TurnContext {
             now: self.now,
             clock: self.fastest_clock(),
-            nodes: self.members().map(|node| self.view(node)).collect(),
+            nodes: self.cluster.ids().map(|node| self.view(node)).collect(),
             faults: self.faults,
             is_muted: self.is_muted(),
         }
@@ -47,10 +49,10 @@ impl World {
 
     /// Returns a node's state as the parties currently see it.
     pub(super) fn view(&self, node: NodeId) -> NodeView {
-        let machine = &self.machines[usize::from(node.0)];
-        let (is_cut, is_running) = (self.is_cut_from_parties(node), machine.node.is_some());
-        let last_turn = self.last_turns[usize::from(node.0)];
-        let pinged_at = if machine.is_busy(self.now) { last_turn } else { self.now };
+        let machine = &self.cluster[node];
+        let is_cut = self.parties.is_cut_from(node, self.now);
+        let is_running = machine.node.is_some();
+        let pinged_at = if machine.is_busy(self.now) { machine.last_turn } else { self.now };
         let is_recent =
             self.now <= pinged_at + self.scenario.election_ticks * UNRESPONSIVE_ELECTIONS;
         NodeView {
@@ -60,11 +62,39 @@ impl World {
             is_witness: self.scenario.is_witness(node),
             pinged_at,
             leader: machine.node.as_ref().and_then(|running| running.leader()),
+            decided: match &machine.node {
+                Some(running) if self.releases.protocol(node) >= FIRST_REQUESTS => {
+                    Some(running.replica().decided())
+                }
+                Some(_) | None => None,
+            },
         }
     }
 
-    fn is_cut_from_parties(&self, node: NodeId) -> bool {
-        self.client_cut.is_some_and(|(cut, until)| cut == node && self.now < until)
+    /// Whether a client that runs is sure to be seen by the leader. There is one leader, every
+    /// member that names it has healthy links to it, a client can use one of them, and at most one
+    /// other node runs.
+    fn is_orderly(&self) -> bool {
+        let [leader] = Vec::from_iter(self.cluster.leading())[..] else { return false };
+        let scenario = &self.scenario;
+        let (followers, others): (Vec<_>, Vec<_>) = (self.cluster.iter())
+            .filter(|machine| machine.node.is_some())
+            .partition(|machine| self.view(machine.id).leader.is_some());
+        let reports_clients = |machine: &&Machine| {
+            self.view(machine.id).leader == Some(leader)
+                && machine.busy_until <= self.now + scenario.election_ticks
+                && machine.has_true_clock(self.now)
+                && machine.node.as_ref().is_some_and(|node| node.replica().may_vote())
+                && self.cluster.is_present(machine.id)
+                && self.releases.protocol(machine.id) >= CONNECTED_CLIENTS
+                && self.net.is_healthy(machine.id, leader, self.now)
+                && !self.divergence.is_wrong(machine.id)
+        };
+        let is_usable = |it: &&Machine| !it.is_witness && self.view(it.id).is_responsive;
+        followers.iter().all(reports_clients)
+            && followers.iter().any(is_usable)
+            && others.len() <= 1
+            && self.cluster.stale_nodes.is_empty()
     }
 
     /// Sometimes cuts the parties off from the leader. Such a cut ends with the other faults.
@@ -74,82 +104,40 @@ impl World {
         let turns = CUTS_PER_CLIENT_CUT * cut_ticks * u64::from(load.clients) / load.request_ticks;
         if self.faults && cut_ticks > 0 && self.rng.u64(0..=turns) == 0 {
             let until = end.min(self.now + self.rng.u64(0..=heal_ticks));
-            self.client_cut = self.leader().map(|leader| (leader, until));
+            self.effects.insert(Effect::ClientsCutOff);
+            self.parties.cut = self.leader().map(|leader| (leader, until));
         }
-    }
-
-    fn party(&self, session: ClientId) -> usize {
-        match (state_machine::holder(session), state_machine::voter(session)) {
-            (Some(holder), _) => self.clients.len() + holder,
-            (_, Some(voter)) => self.place_of_voter(voter),
-            (None, None) => session.0 as usize,
-        }
-    }
-
-    pub(crate) fn place_of_voter(&self, voter: usize) -> usize {
-        self.clients.len() + self.holders.len() + voter
     }
 
     /// Checks new decisions against the invariants of locks and polls, and updates the log end that
     /// subscribers must reach.
     pub(crate) fn check_decisions(&mut self) {
         let log_end = self.divergence.reference().applied();
-        self.clients.iter_mut().for_each(|client| client.subscriber.log_end = log_end);
-        if self.holders.is_empty() && self.voters.is_empty() {
-            return;
-        }
+        self.parties.clients.iter_mut().for_each(|client| client.subscriber.log_end = log_end);
+        let clock = self.fastest_clock();
+        let Parties { locks, polls, sessions, .. } = &mut self.parties;
         for applied in self.divergence.take_applied(&self.checks) {
-            if !self.holders.is_empty() {
-                self.check_beliefs(&applied);
+            self.effects.add_command(&applied.command);
+            sessions.on_applied(&applied);
+            if !locks.holders.is_empty() {
+                locks.on_applied(&applied, self.divergence.reference(), clock);
             }
-            if !self.voters.is_empty() {
-                self.poll_checker.learn(&applied, !self.divergence.ever());
+            if !polls.voters.is_empty() {
+                polls.checker.learn(&applied, !self.divergence.ever());
             }
         }
     }
 
-    /// Whether a leader's state has diverged undetected. The simulation drops its answers.
-    pub(crate) fn has_diverged_leader(&self) -> bool {
-        self.machines.iter().any(|machine| {
-            let leads = machine.node.as_ref().is_some_and(|node| node.replica().is_leading());
-            leads && self.divergence.is_wrong(machine.id)
-        })
-    }
-
-    /// Sends the outputs of a node to its clients and to its snapshot writer.
+    /// Sends the outputs of a node to its clients.
     pub(crate) fn reply(&mut self, node: NodeId, busy: u64, outputs: Vec<Output>) {
         for output in outputs {
-            if let Output::Draft(pending) = output {
-                if !self.file_faults.has_damage {
-                    self.snapshot_schedule.check(node, pending.slot, &self.checks, &self.scenario);
-                }
-                let takes = 1 + self.rng.u64(0..self.scenario.election_ticks);
-                // A frozen state may be large, so its snapshot may outlast several elections.
-                let may_be_late = self.has_late_snapshots && self.divergence.freezes();
-                let is_late = self.faults && may_be_late && self.rng.u8(0..4) == 0;
-                let takes = if is_late { takes * 8 } else { takes };
-                let takes = takes + self.draw_write_delay(node, pending.slot);
-                let machine = self.machine(node);
-                let job = machine.node.as_ref().map(|running| running.snapshot_job(&pending));
-                machine.pending_snapshots.extend(job);
-                self.plan(busy + takes, SimEvent::Persist(node));
-                continue;
-            }
-            let party = match (&output, state_machine::session_of(&output)) {
-                (_, Some(session)) => self.party(session),
-                (Output::Answer { id, .. } | Output::Left { id, .. }, None) => {
-                    connection::party_of_query(*id)
-                }
-                (_, None) => continue,
-            };
+            let Some(party) = self.parties.receiver_of(&output) else { continue };
             let is_trusted = !self.divergence.is_wrong(node) || !divergence::reveals_state(&output);
-            if is_trusted && let Some(holder) = party.checked_sub(self.clients.len()) {
-                self.record_promise(holder, &output);
-                self.check_voter_reply(&output);
+            if is_trusted {
+                self.parties.check_output(party, &output, self.fastest_clock());
             }
             if let Some(delay) = self.net.client_delay(&mut self.rng)
-                && party < self.parties()
-                && !self.is_cut_from_parties(node)
+                && !self.parties.is_cut_from(node, self.now)
             {
                 let answer = if is_trusted { SimEvent::Answer } else { SimEvent::WrongAnswer };
                 self.plan(busy + delay, answer(party, Box::new(output)));
@@ -157,48 +145,96 @@ impl World {
         }
     }
 
-    pub(crate) fn answered(&mut self, party: usize, output: Output) {
+    pub(crate) fn answered(&mut self, party: Role, output: Output) {
         self.report.reads += u64::from(matches!(output, Output::Answer { result: Ok(_), .. }));
-        let (first_voter, context) = (self.place_of_voter(0), self.context());
-        match self.clients.get_mut(party) {
-            Some(client) => client.on_output(output, &context, Some(&mut self.history)),
-            None if party < first_voter => {
-                self.answer_holder(party - self.clients.len(), output);
+        let context = self.context();
+        let Parties { clients, history, locks, polls, sessions, .. } = &mut self.parties;
+        match party {
+            Role::Client(index) => clients[index].on_output(output, &context, Some(history)),
+            Role::Holder(index) => locks.holders[index].take(output, &context),
+            Role::User(index) => sessions.users[index].on_output(output, context),
+            Role::Voter(index) => {
+                polls.on_output(index, output, &context, &mut self.rng);
+                if !context.is_muted {
+                    let sent = polls.voters[index].go_on(&context, &mut self.rng);
+                    self.send_to_nodes(sent);
+                }
             }
-            None => self.answer_voter(party - first_voter, output),
         }
     }
 
-    /// Delivers an answer that may be wrong. Chat clients receive it, holders and voters do not.
-    pub(crate) fn on_wrong_answer(&mut self, party: usize, output: Output) {
-        let context = self.context();
-        if let Some(client) = self.clients.get_mut(party) {
-            client.on_output(output, &context, None);
+    /// Delivers an answer that may be wrong. Only chat clients receive it.
+    pub(crate) fn on_wrong_answer(&mut self, party: Role, output: Output) {
+        if let Role::Client(index) = party {
+            let context = self.context();
+            self.parties.clients[index].on_output(output, &context, None);
         }
     }
 
     pub(crate) fn deliver_page(&mut self, client: usize, page: FromNode) {
         let context = self.context();
-        self.clients[client].connection.receive(page, &context);
+        self.parties.clients[client].connection.receive(page, &context);
     }
 
-    pub(crate) fn turn(&mut self, party: usize) {
-        match (party.checked_sub(self.clients.len()), party.checked_sub(self.place_of_voter(0))) {
-            (_, Some(voter)) => self.turn_voter(voter),
-            (Some(holder), None) => self.turn_holder(holder),
-            (None, None) => self.turn_client(party),
+    /// Lets a party act, and plans its next turn.
+    pub(crate) fn turn(&mut self, party: Role) {
+        self.act(party);
+        let mean_ticks = match party {
+            Role::Client(_) => self.scenario.load.request_ticks,
+            Role::Holder(index) => self.parties.locks.holders[index].turn_ticks(),
+            Role::Voter(_) => self.scenario.polling.turn_ticks,
+            Role::User(_) => sessions::TURN_TICKS,
+        };
+        let wait = 1 + self.rng.u64(0..mean_ticks * 2);
+        self.plan(wait, SimEvent::Turn(party));
+    }
+
+    /// Lets a party act, and sends its messages. A muted holder still sends keep-alives.
+    pub(crate) fn act(&mut self, party: Role) {
+        let sent = match party {
+            Role::Holder(index) => {
+                let context = self.context();
+                self.parties.locks.holders[index].turn(&context, &mut self.rng)
+            }
+            Role::User(index) => {
+                let health = Health {
+                    is_orderly: self.is_orderly(),
+                    may_evict: self.cluster.are_all_there(),
+                };
+                let context = self.context();
+                self.parties.sessions.turn(index, context, health, self.divergence.reference())
+            }
+            _ if self.is_muted() => return,
+            Role::Client(index) => return self.turn_client(index),
+            Role::Voter(index) => {
+                let context = self.context();
+                self.parties.polls.voters[index].turn(&context, &mut self.rng)
+            }
+        };
+        self.send_to_nodes(sent);
+    }
+
+    /// Sends the messages of a party. Each may be lost, and a duplicate may arrive much later.
+    fn send_to_nodes(&mut self, sent: Sent) {
+        let duplicates = self.scenario.network.duplicates;
+        for (node, event) in sent {
+            if self.faults && duplicates > 0.0 && self.rng.f64() < duplicates {
+                let most = (self.scenario.election_ticks * LATE_ELECTIONS) as f64;
+                let late = 1 + (most * 10f64.powf(-2.0 * self.rng.f64())) as u64;
+                self.plan(late, SimEvent::Input(node, Box::new(event.clone())));
+            }
+            if let Some(delay) = self.net.client_delay(&mut self.rng) {
+                self.plan(delay, SimEvent::Input(node, Box::new(event)));
+            }
         }
     }
 
     fn turn_client(&mut self, index: usize) {
-        let wait = 1 + self.rng.u64(0..self.scenario.load.request_ticks * 2);
-        if self.is_muted() {
-            return self.plan(wait, SimEvent::Turn(index));
-        }
         self.cut_parties();
         self.read_pages(index);
-        let (context, client) = (self.context(), &mut self.clients[index]);
-        let events = client.turn(&context, &self.scenario, &mut self.history, &mut self.rng);
+        let (context, client) = (self.context(), &mut self.parties.clients[index]);
+        let events =
+            client.turn(&context, &self.scenario, &mut self.parties.history, &mut self.rng);
         // The messages travel together, as over one connection, or separately and out of order.
         let is_scattered = self.rng.u8(0..4) == 0;
         let mut delay = self.net.client_delay(&mut self.rng);
@@ -207,11 +243,10 @@ impl World {
                 delay = self.net.client_delay(&mut self.rng);
             }
             if let Some(delay) = delay {
-                self.plan(delay, SimEvent::Ask(to, Box::new(event)));
+                self.plan(delay, SimEvent::Input(to, Box::new(event)));
             }
         }
         self.send_pages(index);
-        self.plan(wait, SimEvent::Turn(index));
     }
 }
 
@@ -249,7 +284,7 @@ mod tests {
                 ..LockWorkload::NONE
             };
             let (mut world, leader) = led(seed, scenario);
-            world.client_cut = Some((leader, u64::MAX));
+            world.parties.cut = Some((leader, u64::MAX));
             world.run_with_faults();
             world.calm();
             assert_eq!(world.leader(), Some(leader));
@@ -269,13 +304,13 @@ mod tests {
             world.run_with_faults();
             world.calm();
             let are_at = |world: &World, node| {
-                world.clients.iter().all(|client| client.connection.target() == node)
+                world.parties.clients.iter().all(|client| client.connection.target() == node)
             };
             while !are_at(&world, Some(leader)) {
                 world.next();
             }
             world.net.isolate(leader, u64::MAX);
-            world.client_cut = Some((leader, u64::MAX));
+            world.parties.cut = Some((leader, u64::MAX));
             let end = world.now + 2 * 64;
             while !world.leader().is_some_and(|it| it != leader && are_at(&world, Some(it))) {
                 world.next();
@@ -292,11 +327,11 @@ mod tests {
         let (mut world, leader) = led(1, scenario);
         world.run_with_faults();
         world.calm();
-        world.clients[1].turn_to(leader);
+        world.parties.clients[1].turn_to(leader);
         world.net.isolate(leader, u64::MAX);
-        world.clients[0].issue(world.now, &mut world.history);
+        world.parties.clients[0].issue(world.now, &mut world.parties.history);
         let end = world.now + 64 * 100;
-        while !world.clients.iter().all(|client| client.is_done()) {
+        while !world.parties.clients.iter().all(|client| client.is_done()) {
             world.next();
             assert!(world.now < end, "{}", world.status_report());
         }

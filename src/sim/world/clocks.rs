@@ -7,9 +7,11 @@
 use fastrand::Rng;
 
 use super::World;
-use crate::node::Event;
+use super::connection::request_in;
+use crate::node::NodeInput;
 use crate::paxos::NodeId;
 use crate::sim::poll::workload::PollWorkload;
+use crate::sim::report::effects::Effect;
 
 #[derive(Debug)]
 pub(crate) struct Clocks {
@@ -84,27 +86,23 @@ impl World {
     /// Reads the wall clock of a machine.
     pub(crate) fn wall_clock(&mut self, node: NodeId) -> u64 {
         let leap = if self.clocks.are_right { 0 } else { self.leaps.offset(node, self.now) };
+        if leap != 0 {
+            self.effects.insert(Effect::ClockLeap);
+        }
         self.clocks.show(node, self.now).saturating_add_signed(leap)
     }
 
-    /// Returns a tick event for a machine, and a clock event if its node needs one.
-    pub(crate) fn tick_of(&mut self, node: NodeId) -> Vec<Event> {
-        let now = self.now;
-        let machine = self.machine(node);
-        let tick = machine.tick(now);
-        let is_asked = machine.node.as_ref().is_some_and(|node| node.deadline().is_some());
-        let mut events = vec![tick];
-        if is_asked || self.leaps.are_on() || self.retainer.mean_ticks > 0 {
-            events.push(Event::Clock(self.wall_clock(node)));
-        }
-        events
+    /// Reads both clocks of a machine.
+    pub(crate) fn tick_of(&mut self, node: NodeId) -> NodeInput {
+        let elapsed = self.cluster[node].take_elapsed(self.now);
+        NodeInput::Tick { elapsed, clock_ms: self.wall_clock(node) }
     }
 
-    /// Delivers a client's request to a node, which puts a timestamp on it.
-    pub(crate) fn asked(&mut self, node: NodeId, mut event: Event) {
-        if let Event::Request(request) | Event::Post(request) = &mut event {
+    /// Delivers an input to a node, which puts a timestamp on a request.
+    pub(crate) fn asked(&mut self, node: NodeId, mut input: NodeInput) {
+        if let Some(request) = request_in(&mut input) {
             request.time_ms = self.wall_clock(node);
         }
-        self.arrive(node, event);
+        self.arrive(node, input);
     }
 }

@@ -18,9 +18,9 @@ use crate::client::stepped::{
     Action, Awaited, CONNECT_TIMEOUT, Delivery, Epoch, Route, Router, Stepped,
 };
 use crate::cluster::ELECTION_DEFAULT;
-use crate::node::{Event, Output};
+use crate::node::{Event, NodeInput, Output};
 use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Slot};
-use crate::wire::client::{FromNode, ToNode};
+use crate::wire::client::{FirstRequest, FromNode, ToNode};
 use crate::wire::protocol::NEWEST;
 
 /// The election timeout on a session's clock, in milliseconds. The session's retry timeouts are
@@ -31,7 +31,7 @@ const ELECTION_MS: u64 = 2048;
 const PARTY_BITS: u32 = 32;
 
 /// The messages that a party sends, each with its receiver.
-pub(crate) type Sent = Vec<(NodeId, Event)>;
+pub(crate) type Sent = Vec<(NodeId, NodeInput)>;
 
 /// The inputs to the turn of a client, lock holder or voter: times, node views and fault phase.
 #[derive(Clone, Debug)]
@@ -61,6 +61,8 @@ pub(crate) struct NodeView {
     /// The time of the node's last ping.
     pub(crate) pinged_at: u64,
     pub(crate) leader: Option<NodeId>,
+    /// The slot below which all are decided. An earlier release reports none.
+    pub(crate) decided: Option<Slot>,
 }
 
 /// The settings of a client, lock holder or voter that outlast its sessions.
@@ -105,6 +107,15 @@ pub(crate) struct Connection {
 /// Returns the index of the party that sent the query with this id.
 pub(crate) fn party_of_query(id: u64) -> usize {
     (id % (1 << PARTY_BITS)) as usize
+}
+
+/// Returns the request in a party's message, if it is one.
+pub(crate) fn request_in(input: &mut NodeInput) -> Option<&mut Request> {
+    match input {
+        NodeInput::Event(Event::Request(request) | Event::Post(request))
+        | NodeInput::First(FirstRequest { request, .. }) => Some(request),
+        _ => None,
+    }
 }
 
 impl Connection {
@@ -239,6 +250,7 @@ impl Connection {
         let now = self.epoch.at(self.router_ms(context.now));
         if !view.is_cut && !view.is_down {
             self.router.on_received(self.epoch.at(self.router_ms(view.pinged_at)));
+            self.session.on_status(view.leader, view.decided);
             self.is_refused |=
                 self.router.on_leader(view.leader, now) && self.router.is_at_leader();
         }
@@ -283,6 +295,7 @@ impl Connection {
     fn connect(&mut self, node: NodeId, leader: Option<NodeId>, context: &TurnContext) {
         let now = self.epoch.at(self.router_ms(context.now));
         self.router.on_connected((node, NEWEST), leader, Duration::ZERO, now);
+        self.session.on_status(leader, context.nodes[usize::from(node.0)].decided);
         (self.is_open, self.stream) = (false, None);
     }
 
@@ -292,7 +305,7 @@ impl Connection {
 
     /// Like [`submit`](Connection::submit), for a request that may be withdrawn.
     pub(crate) fn call(&mut self, body: Bytes, context: &TurnContext) -> RequestNumber {
-        self.send(body, Some(Bytes::new()), context)
+        self.send(body, Some(state_machine::Job::NO_OP.encode()), context)
     }
 
     pub(crate) fn withdraw(&mut self, number: RequestNumber) {
@@ -348,24 +361,31 @@ impl Connection {
         let by_any = context.faults && !messages.is_empty() && posts > 0.0 && rng.f64() < posts;
         let mut sent = Vec::new();
         for message in messages {
-            sent.push(match self.router.address(message) {
-                ToNode::Request(request) if by_any => {
-                    let any = NodeId(rng.u16(0..context.nodes.len() as u16));
-                    (any, Event::Post(self.in_ticks(request)))
-                }
-                ToNode::Request(request) => (target, Event::Request(self.in_ticks(request))),
-                ToNode::Post(request) => (target, Event::Post(self.in_ticks(request))),
-                ToNode::KeepAlive { id } => (target, Event::KeepAlive { client, id }),
-                ToNode::End => (target, Event::End(client)),
+            let mut node = target;
+            let mut message = self.router.address(message);
+            if by_any && message.request().is_some() {
+                node = NodeId(rng.u16(0..context.nodes.len() as u16));
+                message = message.into_post();
+            }
+            let input = match message {
+                ToNode::Request(request) => Event::Request(self.in_ticks(request)).into(),
+                ToNode::Post(request) => Event::Post(self.in_ticks(request)).into(),
+                ToNode::First(first) => NodeInput::First(FirstRequest {
+                    request: self.in_ticks(first.request),
+                    ..first
+                }),
+                ToNode::KeepAlive { id } => Event::KeepAlive { client, id }.into(),
+                ToNode::End => Event::End(client).into(),
                 ToNode::Query { id, body } => {
-                    (target, Event::Query { id: self.number_copy(id), body })
+                    Event::Query { id: self.number_copy(id), body }.into()
                 }
                 ToNode::Subscribe { from } => {
                     self.stream = Some((target, from));
                     continue;
                 }
                 other => panic!("the session of {client} sends {other:?}"),
-            });
+            };
+            sent.push((node, input));
         }
         sent.retain(|(node, _)| !context.nodes[usize::from(node.0)].is_cut);
         sent
@@ -373,10 +393,15 @@ impl Connection {
 
     /// Returns the id for another copy of the session's query.
     fn number_copy(&mut self, query: u64) -> u64 {
-        self.queries_sent += 1;
-        let id = self.queries_sent << PARTY_BITS | self.party.index as u64;
+        let id = self.next_query_id();
         self.queries.insert(id, query);
         id
+    }
+
+    /// Returns a new id for a query, whose answer goes to this party.
+    pub(crate) fn next_query_id(&mut self) -> u64 {
+        self.queries_sent += 1;
+        self.queries_sent << PARTY_BITS | self.party.index as u64
     }
 
     /// Passes a node's output to the session, and returns the session's results for its callers.

@@ -1,6 +1,7 @@
 //! The events that the world plans.
 
-use crate::node::{Event, Output};
+use super::parties::Role;
+use crate::node::{NodeInput, Output};
 use crate::paxos::{Envelope, NodeId};
 use crate::sim::faults::Fault;
 use crate::sim::lock::orphaned_expiry::Stage;
@@ -10,17 +11,12 @@ use crate::wire::client::FromNode;
 #[derive(Debug)]
 pub(crate) enum SimEvent {
     Deliver(Box<Envelope>),
-    /// A part of a message arrives over a slow link.
-    Receiving {
-        from: NodeId,
-        to: NodeId,
-    },
-    /// A client's request arrives at a node.
-    Ask(NodeId, Box<Event>),
+    /// An input other than a peer's message arrives at a node.
+    Input(NodeId, Box<NodeInput>),
     /// A node's answer arrives at a client.
-    Answer(usize, Box<Output>),
+    Answer(Role, Box<Output>),
     /// The answer of a node whose state has diverged arrives at a client.
-    WrongAnswer(usize, Box<Output>),
+    WrongAnswer(Role, Box<Output>),
     /// A page of the archive arrives at a chat client.
     Page(usize, Box<FromNode>),
     Tick(NodeId),
@@ -34,7 +30,7 @@ pub(crate) enum SimEvent {
     /// A node crashes.
     End(NodeId),
     /// A client has its turn.
-    Turn(usize),
+    Turn(Role),
     /// Clients connect to a deposed leader that may not know of its successor.
     Redirect(NodeId),
     Lose(NodeId),

@@ -10,6 +10,7 @@ use fastrand::Rng;
 
 use super::slow_links::Chunks;
 use crate::paxos::{Envelope, Message, NodeId};
+use crate::sim::faults::late_duplicates::LateDuplicates;
 use crate::sim::faults::scenario;
 use crate::wire::codec;
 
@@ -20,6 +21,7 @@ pub(crate) struct Net {
     election_ticks: u64,
     links: Vec<Link>,
     pub(crate) chunks: Chunks,
+    pub(crate) late_duplicates: LateDuplicates,
 }
 
 /// The arrival times of a message and of its parts.
@@ -59,10 +61,14 @@ const QUEUE_ELECTIONS: u64 = 16;
 /// The maximum delay of duplicates of campaign and voting messages, in election timeouts.
 const HELD_ELECTIONS: u64 = 40;
 
+/// The share of lost messages up to which a link counts as healthy.
+const HARMLESS_LOSS: f64 = 0.02;
+
 impl Net {
     pub(crate) fn new(members: u16, election_ticks: u64, scenario: scenario::Network) -> Net {
         let links = vec![Link::default(); usize::from(members) * usize::from(members)];
-        Net { members, scenario, election_ticks, links, chunks: Chunks::default() }
+        let late_duplicates = LateDuplicates::new(scenario.kept);
+        Net { members, scenario, election_ticks, links, chunks: Chunks::default(), late_duplicates }
     }
 
     /// Draws the bandwidth of a seed. In every fourth seed, the links of one node carry 4 to 64 kB
@@ -130,11 +136,19 @@ impl Net {
         route
     }
 
-    /// Whether a link carries a report now. Reports take no part in the link's queue.
-    pub(crate) fn carries(&mut self, rng: &mut Rng, now: u64, report: &Envelope) -> bool {
-        let is_lost = rng.f64() < self.now().loss;
-        let link = self.link(report.from, report.to);
-        !is_lost && !link.absent && link.cut_until.max(link.clogged_until) <= now
+    /// Whether a link carries messages now without holding them back.
+    pub(crate) fn is_open(&self, from: NodeId, to: NodeId, now: u64) -> bool {
+        let link = &self.links[usize::from(from.0 * self.members + to.0)];
+        !link.absent && link.cut_until.max(link.clogged_until) <= now
+    }
+
+    /// Whether the links between two nodes are open and fast, and lose next to nothing.
+    pub(crate) fn is_healthy(&self, one: NodeId, other: NodeId, now: u64) -> bool {
+        let is_fast = self.links[usize::from(one.0 * self.members + other.0)].throttle.is_none();
+        is_fast
+            && self.scenario.loss <= HARMLESS_LOSS
+            && self.is_open(one, other, now)
+            && self.is_open(other, one, now)
     }
 
     /// Returns the delay of a message between a client and a node, or `None` if it is lost.
@@ -239,6 +253,7 @@ impl Net {
             link.clogged_until = 0;
             link.throttle = None;
         }
+        self.late_duplicates.stop();
         self.scenario.loss = 0.0;
         self.scenario.duplicates = 0.0;
         self.scenario.held = 0.0;

@@ -1,51 +1,102 @@
-//! Clusters in which nodes run different releases: the protocol version of each node, and the
-//! messages that an older release can read.
+//! Clusters whose members run different releases.
+//!
+//! An old member runs today's code with the protocol of its release. It takes all peers for as old
+//! as itself, and the network drops the messages that either side could not know. The operator
+//! upgrades old members one by one, in some runs only at the end.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
 
 use super::World;
-use crate::node::Event;
 use crate::paxos::{Envelope, Message, NodeId};
+use crate::sim::faults::features::Feature;
+use crate::sim::faults::scenario::Scenario;
+use crate::sim::report::effects::Effect;
 use crate::wire::protocol::{CHANGING, NEWEST, OLDEST, Since};
 
-impl World {
-    fn protocol(&self, node: NodeId) -> u16 {
-        if self.scenario.process.released.contains(&node.0) { OLDEST } else { NEWEST }
+/// The protocols of releases 0.1.0 to 0.5.0, and the effect of a member that speaks one.
+const RELEASES: [(u16, Effect); 5] = [
+    (3, Effect::Release1),
+    (4, Effect::Release2),
+    (5, Effect::Release3),
+    (6, Effect::Release4),
+    (7, Effect::Release5),
+];
+
+/// The protocol of the first release with `node --init`.
+pub(crate) const FOUNDING: u16 = 5;
+
+/// The releases that are installed on the machines.
+#[derive(Debug)]
+pub(crate) struct Releases {
+    /// The protocol of each member that has an earlier release.
+    old: BTreeMap<NodeId, u16>,
+    /// The oldest protocol that any member has ever spoken.
+    pub(crate) oldest: u16,
+    /// The mean time between two upgrades; 0 for none.
+    pub(crate) upgrade_ticks: u64,
+}
+
+impl Releases {
+    pub(super) fn new(seed: u64, scenario: &Scenario) -> Releases {
+        let released = scenario.process.released.iter().map(|node| (NodeId(*node), OLDEST));
+        let mut old: BTreeMap<NodeId, u16> = released.collect();
+        let mut upgrade_ticks = 0;
+        if let Some(mut rng) = scenario.feature(Feature::OldReleases, seed) {
+            // The scenario has used this generator for the choice of the members.
+            let rng = &mut rng.fork();
+            let draw = |rng: &mut Rng| RELEASES[rng.usize(0..RELEASES.len())].0;
+            // Most clusters have one earlier release, and some have several.
+            let common = draw(rng);
+            for protocol in old.values_mut() {
+                *protocol = if rng.u8(0..8) == 0 { draw(rng) } else { common };
+            }
+            if rng.bool() {
+                upgrade_ticks = scenario.storm_ticks / (2 * old.len().max(1) as u64);
+            }
+        }
+        let oldest = old.values().copied().min().unwrap_or(NEWEST);
+        Releases { old, oldest, upgrade_ticks }
     }
 
-    /// Whether the receiver knows this kind of message. Older releases are not sent newer kinds,
-    /// and cannot read the offer of a snapshot that names members.
+    pub(crate) fn protocol(&self, node: NodeId) -> u16 {
+        self.old.get(&node).copied().unwrap_or(NEWEST)
+    }
+
+    /// The effects of the earlier releases that are installed now.
+    pub(super) fn effects(&self) -> impl Iterator<Item = Effect> {
+        let is_installed = |protocol| self.old.values().any(|it| *it == protocol);
+        RELEASES.into_iter().filter_map(move |(it, effect)| is_installed(it).then_some(effect))
+    }
+}
+
+impl World {
+    /// Whether both ends know this kind of message. Release 0.1.0 also cannot read the offer of a
+    /// snapshot that names members.
     pub(crate) fn is_known(&self, envelope: &Envelope) -> bool {
-        let protocol = self.protocol(envelope.to);
+        let receiver = self.releases.protocol(envelope.to);
         let names_members = || {
             matches!(envelope.message, Message::Transfer(_))
-                && self.disk(envelope.from).inspect(|disk| disk.members().is_some())
+                && self.cluster[envelope.from].disk.inspect(|disk| disk.members().is_some())
         };
-        envelope.is_known_to(protocol) && (protocol >= CHANGING || !names_members())
-    }
-
-    /// Whether a node runs release 0.1.0, which knows no changes of members.
-    pub(crate) fn is_earlier_release(&self, node: NodeId) -> bool {
-        self.protocol(node) < CHANGING
+        envelope.is_known_to(receiver.min(self.releases.protocol(envelope.from)))
+            && (receiver >= CHANGING || !names_members())
     }
 
     /// Restarts a node with today's release, unless it runs that already.
     pub(crate) fn upgrade(&mut self, node: NodeId) {
-        if self.is_earlier_release(node) {
-            self.scenario.process.released.retain(|it| *it != node.0);
+        if self.releases.old.remove(&node).is_some() {
+            self.effects.insert(Effect::Upgrade);
             self.crash(node, "is upgraded");
         }
     }
 
-    /// Prepends the protocol version of each sender to these events, as a real handshake reports
-    /// it. Also adds the node's own version, so that an old release proposes no newer commands.
-    pub(crate) fn with_protocols(&mut self, node: NodeId, events: Vec<Event>) -> Vec<Event> {
-        let sender = |event: &Event| {
-            if let Event::Message(envelope) = event { Some(envelope.from) } else { None }
-        };
-        events.iter().filter_map(sender).for_each(|peer| self.introduce(peer, node));
-        let peers = events.iter().filter_map(sender).chain([node]);
-        let spoken = peers.map(|peer| Event::Speaks(peer, self.protocol(peer)));
-        let mut all: Vec<Event> = spoken.collect();
-        all.extend(events);
-        all
+    /// Upgrades one of the members whose protocol is below this one.
+    pub(crate) fn upgrade_one_below(&mut self, protocol: u16) {
+        let older = self.releases.old.iter().filter(|(_, spoken)| **spoken < protocol);
+        if let Some(node) = self.rng.choice(Vec::from_iter(older.map(|(node, _)| *node))) {
+            self.upgrade(node);
+        }
     }
 }

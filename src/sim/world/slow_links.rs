@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::World;
 use super::event::SimEvent;
-use crate::node::{TransferMessage, decode_transfer};
+use crate::node::{NodeInput, TransferMessage, decode_transfer, is_report};
 use crate::paxos::{Envelope, Message, NodeId, Slot};
+use crate::sim::report::effects::Effect;
 
 /// For each source and receiver: the chunks carried since the source's last offer.
 #[derive(Debug, Default)]
@@ -31,7 +32,9 @@ struct Carried {
 impl Chunks {
     /// Disables the check for both links between the sender and receiver of a transfer message.
     pub(crate) fn exempt(&mut self, envelope: &Envelope) {
-        if let Envelope { from, to, message: Message::Transfer(_) } = *envelope {
+        if let Envelope { from, to, message: Message::Transfer(_) } = *envelope
+            && !is_report(envelope)
+        {
             self.exempt.extend([(from, to), (to, from)]);
         }
     }
@@ -84,20 +87,17 @@ impl World {
     pub(crate) fn route(&mut self, departs: u64, envelope: &Envelope) -> Vec<u64> {
         let (from, to) = (envelope.from, envelope.to);
         // A stale node duplicates its replacement's traffic. A diverged node's chunks are dropped.
-        if !self.stale_nodes.is_empty() || self.is_stale(from) || self.divergence.is_wrong(from) {
+        if !self.cluster.stale_nodes.is_empty()
+            || self.cluster.is_stale(from)
+            || self.divergence.is_wrong(from)
+        {
             self.net.chunks.exempt(envelope);
         }
         let route = self.net.route(&mut self.rng, departs, envelope);
         for at in route.partial {
-            self.plan(at - self.now, SimEvent::Receiving { from, to });
+            self.effects.insert(Effect::SlowLink);
+            self.plan(at - self.now, SimEvent::Input(to, Box::new(NodeInput::Receiving(from))));
         }
         route.arrivals
-    }
-
-    /// Reports to a node that a part of a message has arrived.
-    pub(crate) fn receiving(&mut self, from: NodeId, to: NodeId) {
-        if let Some(node) = &mut self.machine(to).node {
-            node.on_partial_message(from);
-        }
     }
 }

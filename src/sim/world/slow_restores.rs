@@ -3,7 +3,7 @@
 //! A write runs on another thread, so the node goes on. A restore blocks the event loop: the node
 //! is silent, and the messages of its turn leave only afterwards.
 //!
-//! One in eight seeds has such snapshots among its faults. Half of the suitable ones end with
+//! One in three seeds has such snapshots among its faults. Half of the suitable ones end with
 //! the [return of a replica](World::run_slow_return) to a cluster that is healthy and takes writes.
 
 #[cfg(test)]
@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::World;
-use super::machine::Running;
 use crate::node::Event;
 use crate::paxos::{NodeId, Slot};
 use crate::sim::faults::scenario::Scenario;
+use crate::sim::report::effects::Effect;
 
 /// The longest write or restore, in election timeouts. A source waits eight for a request.
 const SLOW_ELECTIONS: u64 = 20;
@@ -46,10 +46,9 @@ pub(crate) struct SlowRestores {
 impl SlowRestores {
     pub(super) fn new(seed: u64, scenario: &Scenario) -> SlowRestores {
         let mut rng = Rng::with_seed(seed ^ 0x510_3E57);
-        // The scenarios without crashes are those of directed tests.
-        let is_drawn = scenario.process.restart_ticks > 0;
+        let is_drawn = scenario.has_features();
         SlowRestores {
-            are_random: is_drawn && rng.u8(0..8) == 0,
+            are_random: is_drawn && rng.u8(0..3) == 0,
             has_return: is_drawn && rng.bool(),
             write_ticks: 0,
             restore_ticks: 0,
@@ -73,10 +72,14 @@ impl World {
     }
 
     /// Returns the time for which these events block a node, because it restores a snapshot.
-    pub(super) fn draw_restore_delay(&mut self, node: NodeId, events: &[Event]) -> u64 {
+    pub(super) fn draw_restore_delay<'a>(
+        &mut self,
+        node: NodeId,
+        mut events: impl Iterator<Item = &'a Event>,
+    ) -> u64 {
         let installs =
             |event: &Event| matches!(event, Event::Kept(slot, _) if self.is_received(node, *slot));
-        if !events.iter().any(installs) {
+        if !events.any(installs) {
             return 0;
         }
         *self.slow_restores.restores.entry(node).or_default() += 1;
@@ -88,16 +91,14 @@ impl World {
         if !(self.faults && *are_random && rng.bool()) {
             return 0;
         }
+        self.effects.insert(Effect::SlowRestore);
         rng.u64(0..=self.scenario.election_ticks * SLOW_ELECTIONS)
     }
 
     /// Whether a replica's snapshot at this slot has come from a peer. A witness restores nothing.
     fn is_received(&self, node: NodeId, slot: Slot) -> bool {
-        !self.scenario.is_witness(node) && self.running(node).is_some_and(|it| it.applied() < slot)
-    }
-
-    fn running(&self, node: NodeId) -> Option<&Running> {
-        self.machines[usize::from(node.0)].node.as_ref()
+        !self.scenario.is_witness(node)
+            && self.cluster.running(node).is_some_and(|it| it.applied() < slot)
     }
 
     /// Lets a replica return that needs a snapshot, and takes long to write or to restore it, in
@@ -133,7 +134,8 @@ impl World {
     /// Whether one transfer must be enough for any replica, and a short time shows that.
     fn suits_slow_return(&self) -> bool {
         let Scenario { snapshot_slots, margin_slots, log_bytes, .. } = self.scenario;
-        let is_sound = |node| self.running(node).is_some() && !self.divergence.may_diverge(node);
+        let is_sound =
+            |node| self.cluster.running(node).is_some() && !self.divergence.may_diverge(node);
         // Late copies of a replica's messages would make it seem to run during its restore.
         let has_late_copies = self.scenario.network.held > 0.0;
         // A witness trims by the snapshots of the others, and retains nothing for a receiver.
@@ -141,8 +143,8 @@ impl World {
             && self.scenario.joiners == 0
             && self.scenario.members >= 3
             && !self.report.lost
-            && self.able_voters().len() == usize::from(self.scenario.members)
-            && self.members().all(is_sound)
+            && self.cluster.able_voters().len() == usize::from(self.scenario.members)
+            && self.cluster.ids().all(is_sound)
             && !has_late_copies
             && log_bytes == u64::MAX
             && snapshot_slots > 0
@@ -158,14 +160,15 @@ impl World {
         let end = Slot(self.checks.decided());
         self.crash_for(node, "stays away", u64::MAX / 2);
         self.write_until("the leader trims its log", |world| {
-            let mut replicas = world.members().filter_map(|it| Some(world.running(it)?.replica()));
+            let mut replicas =
+                world.cluster.ids().filter_map(|it| Some(world.cluster.running(it)?.replica()));
             // A leader that retains its log for an earlier receiver may never trim it.
             replicas.any(|it| it.is_leading() && it.state().trimmed() > end)
                 || world.checks.decided() > end.0 + 2 * TRIMMED_WITHIN_SLOTS
         });
         self.restart(node);
         let writes = |world: &World| {
-            let pending = &world.machines[usize::from(node.0)].pending_snapshots;
+            let pending = &world.cluster[node].pending_snapshots;
             pending.iter().any(|job| world.is_received(node, job.slot()))
         };
         self.write_until("a transfer ends", |world| writes(world) || world.is_level(node));
@@ -179,7 +182,8 @@ impl World {
 
     fn change_leader(&mut self) {
         let Some(leader) = self.leader() else { return };
-        if let Some(successor) = self.running(leader).and_then(|it| it.successor(None).ok()) {
+        if let Some(successor) = self.cluster.running(leader).and_then(|it| it.successor(None).ok())
+        {
             self.arrive(leader, Event::Handover(successor));
         }
     }
@@ -195,8 +199,8 @@ impl World {
     /// Whether a node runs its event loop, and has applied all decided slots.
     fn is_level(&self, node: NodeId) -> bool {
         let decided = Slot(self.checks.decided());
-        !self.machines[usize::from(node.0)].is_busy(self.now)
-            && self.running(node).is_some_and(|it| it.applied() >= decided)
+        !self.cluster[node].is_busy(self.now)
+            && self.cluster.running(node).is_some_and(|it| it.applied() >= decided)
     }
 
     /// Lets one client write, one request after the other, until a condition holds.
@@ -204,8 +208,8 @@ impl World {
         let end = self.now + self.scenario.election_ticks * RETURN_ELECTIONS;
         while !holds(self) {
             assert!(self.now < end, "never: {what}\n{}", self.status_report());
-            if self.clients[0].is_done() {
-                self.clients[0].issue(self.now, &mut self.history);
+            if self.parties.clients[0].is_done() {
+                self.parties.clients[0].issue(self.now, &mut self.parties.history);
             }
             self.next();
         }

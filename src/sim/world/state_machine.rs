@@ -42,7 +42,7 @@ pub(crate) const REFUSAL: &[u8] = b"too early";
 /// Whether version 2 gives a command a new meaning, as it does to a quarter of the room's.
 pub(crate) fn needs_new_version(command: &[u8]) -> bool {
     let parity = command.iter().fold(0, |parity, byte| parity ^ byte);
-    !matches!(command.first(), Some(&LOCK | &POLL | &DEADLINE)) && parity % 4 == 0
+    !matches!(command.first(), Some(&LOCK | &POLL | &DEADLINE | &JOB)) && parity % 4 == 0
 }
 
 /// How the state machines of a run offer their state.
@@ -64,8 +64,7 @@ const GROWTH_BYTES_PER_SLOT: usize = 256;
 impl Freezing {
     /// Lets the state grow in some of the scenarios whose nodes skip due snapshots.
     pub(crate) fn with_hash_in(scenario: &Scenario) -> Freezing {
-        // The scenarios without crashes are those of directed tests.
-        let skips = scenario.process.restart_ticks > 0 && scenario.log_bytes < u64::MAX;
+        let skips = scenario.has_features() && scenario.log_bytes < u64::MAX;
         // With small chunks or a long log, the transfers of such a state would take too long.
         let is_quick = scenario.chunk_bytes >= 512 && !scenario.is_long();
         if skips && is_quick { Freezing::Growing } else { Freezing::WithHash }
@@ -75,12 +74,41 @@ impl Freezing {
 /// A frozen view: a copy of the snapshot, and the size that the view claims.
 struct View(Vec<u8>, u64);
 
-/// The last byte of a command for the poll service. Simulated bit flips hit the last byte, so the
+/// The last byte of a job or a poll command. Simulated bit flips hit the last byte, so the
 /// command becomes invalid and its reply shows the fault for ever. A flipped bit in a poll's
 /// content could vanish once the poll is archived.
 const SEAL: u8 = 0;
 
-/// The first session id of lock holders, and the number of ids for each. Clients have smaller ids.
+/// The tag of a user's [`Job`]. No service has it.
+const JOB: u8 = b'j';
+
+/// The first session id of users and visitors. Chat clients have smaller ids.
+const USERS: u128 = 1 << 16;
+
+/// The number of users that session ids tell apart. The last place is that of all visitors.
+const USER_PLACES: u128 = 16;
+
+/// A command that changes no state, and has a reply of the given size.
+#[derive(Clone, Copy, Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) struct Job {
+    /// A number that no other job of the run has. `None` in the no-op of a withdrawn request.
+    pub(crate) id: Option<u64>,
+    pub(crate) reply_bytes: u8,
+}
+
+impl Job {
+    pub(crate) const NO_OP: Job = Job { id: None, reply_bytes: 0 };
+
+    pub(crate) fn encode(self) -> Bytes {
+        Bytes::from([[JOB].as_slice(), &codec::encode(&self), &[SEAL]].concat())
+    }
+
+    pub(crate) fn decode(command: &[u8]) -> Option<Job> {
+        codec::decode(command.strip_prefix(&[JOB])?.strip_suffix(&[SEAL])?).ok()
+    }
+}
+
+/// The first session id of lock holders, and the number of ids for each.
 const HOLDERS: u128 = 1 << 32;
 
 /// The first session id of voters. Each voter has as many ids as a lock holder.
@@ -216,6 +244,24 @@ pub(crate) fn voter(session: ClientId) -> Option<usize> {
     session.0.checked_sub(VOTERS).map(|above| (above / HOLDERS) as usize)
 }
 
+/// Returns the id of a session of this user, or of a visitor. `serial` is unique in the run.
+pub(crate) fn user_session(user: Option<usize>, serial: u64) -> ClientId {
+    let place = user.map_or(USER_PLACES - 1, |user| user as u128);
+    ClientId(USERS + u128::from(serial) * USER_PLACES + place)
+}
+
+/// Returns the index of the user that owns this session, if any.
+pub(crate) fn user(session: ClientId) -> Option<usize> {
+    let place = session.0 % USER_PLACES;
+    ((USERS..HOLDERS).contains(&session.0) && place < USER_PLACES - 1).then_some(place as usize)
+}
+
+/// Whether a session owns something from its first request on, so that it is never evicted. Every
+/// chat client does, because the check of linearizability needs all of its results.
+pub(crate) fn is_owner(session: ClientId) -> bool {
+    session.0 < USERS || (session.0 < HOLDERS && session.0.is_multiple_of(13))
+}
+
 /// Returns the session that this output concerns, or `None` for answers to queries.
 pub(crate) fn session_of(output: &Output) -> Option<ClientId> {
     match output {
@@ -285,8 +331,9 @@ impl StateMachine for SimStateMachine {
     forward_state_machine!(to all, except [
         // Defined below.
         apply, query, snapshot, newest_version, required_version, activate, refusal, elapses_from,
+        is_owner,
         // Left at the trait's defaults: the simulated service has no name, rights or limits.
-        service, guard, adds_history, tables, shortage, is_owner,
+        service, guard, adds_history, tables, shortage,
     ]);
 
     fn newest_version(&self) -> u32 {
@@ -308,6 +355,9 @@ impl StateMachine for SimStateMachine {
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
         match command.first() {
             Some(&LOCK | &DEADLINE) => self.all.apply(context, command),
+            Some(&JOB) => {
+                Job::decode(command).map_or(vec![1], |job| vec![0; job.reply_bytes.into()])
+            }
             Some(&POLL) => {
                 self.all.apply(context, command.strip_suffix(&[SEAL]).unwrap_or(&[POLL]))
             }
@@ -320,6 +370,10 @@ impl StateMachine for SimStateMachine {
                 codec::encode(&self.seen)
             }
         }
+    }
+
+    fn is_owner(&self, session: ClientId) -> bool {
+        is_owner(session)
     }
 
     fn elapses_from(&self) -> Option<u32> {

@@ -27,13 +27,13 @@ pub(crate) struct Subscriber {
 impl World {
     /// Lets a client's node send the next pages of its subscription.
     pub(super) fn send_pages(&mut self, index: usize) {
-        let Some((node, mut first)) = self.clients[index].connection.stream else { return };
+        let Some((node, mut first)) = self.parties.clients[index].connection.stream else { return };
         if !self.view(node).is_responsive {
             return;
         }
         let mut delay = 0;
         for _ in 0..BURST_PAGES {
-            let running = self.machines[usize::from(node.0)].node.as_ref();
+            let running = self.cluster[node].node.as_ref();
             let Some(running) = running.filter(|it| first < it.readable()) else { break };
             let bytes = if self.faults { self.rng.usize(0..PAGE_BYTES.0) } else { PAGE_BYTES.1 };
             let (next, entries) = running.entries(first, bytes);
@@ -48,7 +48,7 @@ impl World {
             }
             first = next;
         }
-        self.clients[index].connection.stream = Some((node, first));
+        self.parties.clients[index].connection.stream = Some((node, first));
     }
 
     /// Lets a subscriber read the pages that its session has passed on. A subscriber may be too
@@ -57,8 +57,9 @@ impl World {
         if self.faults && self.rng.bool() {
             return;
         }
-        while let Some(page) = self.clients[index].connection.next_page() {
-            let expected = std::mem::replace(&mut self.clients[index].subscriber.next, page.next);
+        while let Some(page) = self.parties.clients[index].connection.next_page() {
+            let expected =
+                std::mem::replace(&mut self.parties.clients[index].subscriber.next, page.next);
             assert!(
                 page.first == expected,
                 "subscription: client {index} gets a page from {}, not from {expected}",
@@ -66,8 +67,8 @@ impl World {
             );
             self.check_page(index, &page);
         }
-        if let Some(first) = self.clients[index].connection.take_end_of_stream() {
-            let next = std::mem::replace(&mut self.clients[index].subscriber.next, first);
+        if let Some(first) = self.parties.clients[index].connection.take_end_of_stream() {
+            let next = std::mem::replace(&mut self.parties.clients[index].subscriber.next, first);
             let is_cut = next < first && first <= self.divergence.reference().archive().first();
             assert!(
                 is_cut || self.divergence.ever(),
@@ -96,6 +97,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::paxos::NodeId;
     use crate::sim::faults::scenario::Scenario;
     use crate::sim::report::trace::Sinks;
 
@@ -106,7 +108,7 @@ mod tests {
         scenario.snapshot_slots = 20;
         let mut world = World::new(1, scenario, Sinks::default());
         world.run_with_faults();
-        let machine = &world.machines[0];
+        let machine = &world.cluster[NodeId(0)];
         let is_hit = |what: &str| what.contains("archive");
         assert!((0..100).any(|_| machine.archive.rot().is_some_and(is_hit)));
         let node = machine.node.as_ref().expect("it runs");

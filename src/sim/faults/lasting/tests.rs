@@ -1,6 +1,7 @@
 //! Elections and handovers on slow disks, with the default election timeout.
 
 use crate::paxos::{Ballot, NodeId};
+use crate::sim::faults::features::Feature;
 use crate::sim::faults::scenario::Scenario;
 use crate::sim::report::trace::Sinks;
 use crate::sim::world::World;
@@ -10,7 +11,7 @@ const ELECTION: u64 = 400;
 
 /// The seeds to try, all with late commits.
 fn seeds() -> impl Iterator<Item = u64> {
-    (0..count(1, 3)).map(|index| index * 5 + 3)
+    Feature::LateCommits.seeds().take(count(1, 3))
 }
 
 /// Returns a cluster under load, led by node 0, with this sync duration for each disk.
@@ -20,8 +21,8 @@ fn cluster(seed: u64, sync_ticks: &[u64]) -> World {
     let mut world = World::new(seed, scenario, Sinks::default());
     assert!(world.run_until(10 * ELECTION, |world| world.now > 2 * ELECTION));
     assert_eq!(world.leader(), Some(NodeId(0)));
-    for (node, ticks) in world.members().zip(sync_ticks) {
-        world.disk(node).slow_down(*ticks);
+    for (node, ticks) in world.cluster.ids().zip(sync_ticks) {
+        world.cluster[node].disk.slow_down(*ticks);
     }
     world
 }
@@ -53,7 +54,7 @@ fn observe(world: &mut World, ticks: u64) -> Observed {
             observed.decided_late += world.checks.decided() - before;
         }
         observed.longest_outage = observed.longest_outage.max(world.now - led_at);
-        let nodes = world.machines.iter().filter_map(|machine| machine.node.as_ref());
+        let nodes = world.cluster.nodes();
         for tenure in nodes.filter_map(|node| node.replica().tenure()) {
             led_at = world.now;
             if !observed.leaders.contains(&tenure.ballot) {

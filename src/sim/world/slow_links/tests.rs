@@ -1,19 +1,23 @@
 //! Tests three nodes with the default timeouts and message sizes, one of them behind a slow link.
 //! All times are simulated milliseconds.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use fastrand::Rng;
 
 use super::*;
-use crate::node::{Event, Node, Output, Pace, RecoveredFiles};
+use crate::node::{Event, Node, Pace, Ready, RecoveredFiles, Settings, Step};
 use crate::paxos::{
     ClientId, Config, Incarnation, Network, Released, Request, RequestNumber, Timing,
 };
-use crate::rsm::{Archive, ArchiveStore, Context, SnapshotStore, StateMachine};
+use crate::rsm::{Archive, ArchiveStore, Context, StateMachine};
 use crate::sim::faults::scenario::Scenario;
 use crate::sim::world::archive::SimArchive;
+use crate::sim::world::machine::SimHost;
 use crate::sim::world::network::Net;
 use crate::storage::wal::MemoryWal;
+use crate::wire::cluster_id::ClusterId;
 use crate::wire::codec;
 use crate::wire::frame::BODY_BYTES_MAX;
 use crate::wire::protocol::{NEWEST, RANGES};
@@ -79,7 +83,13 @@ impl SlowLinkCluster {
             let config = Config::new(NodeId(id), Incarnation(1), 3, timing);
             let archive = SimArchive::new(0, 0.0);
             let files = RecoveredFiles { shelf: archive.clone_box(), snapshots: Vec::new(), pace };
-            let node = Node::open(config, MemoryWal::default(), files, Padded(state_bytes));
+            let node = Node::open_with(
+                config,
+                MemoryWal::default(),
+                files.into(),
+                Padded(state_bytes),
+                Settings::new(0, None),
+            );
             (node.expect("an empty store"), archive)
         };
         let mut scenario = Scenario::calm(3, ELECTION).network;
@@ -113,21 +123,29 @@ impl SlowLinkCluster {
         &self.nodes[usize::from(id.0)].0
     }
 
-    fn handle(&mut self, id: NodeId, event: Event) {
+    fn handle(&mut self, id: NodeId, input: impl Into<NodeInput>) {
+        let input = input.into();
         if self.away == Some(id) {
-            if let Event::Message(lost) = &event {
+            if let NodeInput::Event(Event::Message(lost)) = &input {
                 self.net.chunks.exempt(lost);
             }
             return;
         }
-        let ((node, archive), mut sent) = (&mut self.nodes[usize::from(id.0)], Sent::default());
-        let mut events = vec![event];
-        while !events.is_empty() {
-            for output in node.handle(std::mem::take(&mut events), &mut sent).expect("no fault") {
-                if let Output::Draft(pending) = output {
-                    let older = archive.keep(pending.slot, pending.archive, &pending.bytes);
-                    events.push(Event::Kept(pending.slot, older.expect("no fault")));
-                }
+        let (node, archive) = &mut self.nodes[usize::from(id.0)];
+        let mut sent = Sent::default();
+        let mut host = SimHost { connected_clients: &Vec::new, random_id: ClusterId(0) };
+        let mut steps = VecDeque::from([Step::Inputs(vec![input])]);
+        while let Some(step) = steps.pop_front() {
+            // Only the links are under test: these nodes have no id, and spill and freeze nothing.
+            let Ready { commit, reports, snapshots, .. } =
+                node.step(step, &mut sent, &mut host).expect("no fault");
+            sent.0.extend(reports);
+            for job in snapshots {
+                let kept = job.run(archive, || false).expect("no fault");
+                steps.push_back(Step::Inputs(vec![kept.into()]));
+            }
+            if let Some(commit) = commit {
+                steps.push_front(Step::Committed(commit.run()));
             }
         }
         for envelope in sent.0.into_iter().filter(|it| self.away != Some(it.to)) {
@@ -148,13 +166,14 @@ impl SlowLinkCluster {
         for _ in 0..ticks {
             self.now += 1;
             for (from, to) in self.parts.remove(&self.now).unwrap_or_default() {
-                self.nodes[usize::from(to.0)].0.on_partial_message(from);
+                self.handle(to, NodeInput::Receiving(from));
             }
             for envelope in self.arrivals.remove(&self.now).unwrap_or_default() {
                 self.handle(envelope.to, Event::Message(envelope));
             }
             if self.now.is_multiple_of(10) {
-                (0..3).for_each(|id| self.handle(NodeId(id), Event::Tick { elapsed: 10 }));
+                let tick = NodeInput::Tick { elapsed: 10, clock_ms: self.now };
+                (0..3).for_each(|id| self.handle(NodeId(id), tick.clone()));
             }
         }
     }

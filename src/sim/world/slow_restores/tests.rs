@@ -32,7 +32,7 @@ fn restoring(log_bytes: u64) -> World {
 }
 
 fn repeated_transfers(world: &World) -> u64 {
-    world.running(AWAY).expect("it runs").repeated_transfers()
+    world.cluster.running(AWAY).expect("it runs").repeated_transfers()
 }
 
 /// Fails if a source forgets a silent receiver, or retains its log when that has caught up.
@@ -47,7 +47,7 @@ fn one_transfer_is_enough_although_the_leader_changes() {
     assert_eq!(repeated_transfers(&world), 0);
     let end = Slot(world.checks.decided());
     world.write_until("the source trims its log", |world| {
-        world.running(source).is_some_and(|it| it.replica().state().trimmed() > end)
+        world.cluster.running(source).is_some_and(|it| it.replica().state().trimmed() > end)
     });
 }
 
@@ -72,7 +72,7 @@ fn a_dead_receiver_is_forgotten_at_the_limit_of_the_log() {
     world.crash_for(AWAY, "stays away", u64::MAX / 2);
     let end = world.checks.decided() + 150;
     world.write_until("slots are decided", |world| {
-        for node in world.members().filter_map(|node| world.running(node)) {
+        for node in world.cluster.ids().filter_map(|node| world.cluster.running(node)) {
             let votes = node.replica().state().votes(Slot(0));
             let bytes: usize = votes.map(|(_, vote)| vote.command.weight()).sum();
             assert!(bytes as u64 <= LOG_BYTES, "a log has {bytes} bytes");

@@ -1,0 +1,83 @@
+//! The features and faults that only some seeds have, beyond the fields of the scenario.
+//!
+//! Each has a random generator of its own, so that they combine independently, and a new one leaves
+//! the runs without it unchanged. `indelible sim --count N --pairs` shows which ones have met.
+
+use fastrand::Rng;
+
+/// A part of a run that is drawn as a whole. New ones go last, since the position is the salt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Feature {
+    /// The faults last twenty times as long: about 100,000 events.
+    LongRun,
+    /// The nodes create their own stores, and volumes are emptied.
+    Founding,
+    /// The operator formats a lost store as if its node were new.
+    Reformat,
+    /// Some members run earlier releases.
+    OldReleases,
+    ChangesOfMembers,
+    /// The session table is tiny, and the run lasts long enough for evictions.
+    Sessions,
+    Retention,
+    /// The service is upgraded node by node.
+    Rollout,
+    /// Wall clocks leap by years.
+    Leaps,
+    /// All machines are off for weeks.
+    Outage,
+    LateCommits,
+    /// The seed has a second run, of two clusters with one name.
+    Twins,
+}
+
+impl Feature {
+    /// The share of the seeds that have this feature.
+    fn share(self) -> f64 {
+        match self {
+            Feature::LongRun => 1.0 / 256.0,
+            Feature::Founding | Feature::Sessions | Feature::Outage => 1.0 / 16.0,
+            Feature::Reformat | Feature::Leaps | Feature::Twins => 1.0 / 8.0,
+            Feature::Rollout => 1.0 / 7.0,
+            Feature::Retention => 1.0 / 5.0,
+            Feature::OldReleases | Feature::ChangesOfMembers => 1.0 / 4.0,
+            Feature::LateCommits => 2.0 / 5.0,
+        }
+    }
+
+    /// Returns the generator for the details of this feature, if the seed has the feature.
+    pub(crate) fn draw(self, seed: u64) -> Option<Rng> {
+        let salt = Rng::with_seed(self as u64).u64(..);
+        let mut rng = Rng::with_seed(Rng::with_seed(seed).u64(..) ^ salt);
+        (rng.f64() < self.share()).then_some(rng)
+    }
+
+    pub(crate) fn is_in(self, seed: u64) -> bool {
+        self.draw(seed).is_some()
+    }
+
+    /// Iterates over the seeds that have this feature.
+    #[cfg(test)]
+    pub(crate) fn seeds(self) -> impl Iterator<Item = u64> {
+        (0..).filter(move |seed| self.is_in(*seed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Feature::*;
+
+    /// Fails if two features share their random numbers, or are chosen by a remainder of the seed.
+    #[test]
+    fn features_are_independent() {
+        const SEEDS: u64 = 20_000;
+        let all = [Founding, Reformat, Sessions, Retention, Rollout, Leaps, LateCommits];
+        for (index, one) in all.into_iter().enumerate() {
+            for other in &all[..index] {
+                let both = (0..SEEDS).filter(|seed| one.is_in(*seed) && other.is_in(*seed));
+                let ratio = both.count() as f64 / (SEEDS as f64 * one.share() * other.share());
+                assert!((0.6..1.4).contains(&ratio), "{one:?} and {other:?}: {ratio}");
+            }
+        }
+    }
+}
