@@ -5,6 +5,8 @@ use crate::sim::faults::features::Feature;
 use crate::sim::faults::scenario::Scenario;
 use crate::sim::report::trace::Sinks;
 use crate::sim::world::World;
+use crate::sim::world::event::SimEvent;
+use crate::sim::world::parties::Role;
 use crate::test_counts::count;
 
 const ELECTION: u64 = 400;
@@ -72,6 +74,10 @@ fn equally_slow_disks_elect_a_leader_that_stays() {
     for seed in seeds() {
         for sync in [70, 250, 500] {
             let mut world = cluster(seed, &[sync; 3]);
+            // In some seeds, the client would begin only after this short test.
+            if world.checks.decided() == 0 {
+                world.plan(1, SimEvent::Turn(Role::Client(0)));
+            }
             assert_eq!(observe(&mut world, 20 * sync).leaders.len(), 1, "seed {seed}, {sync}");
             world.crash_for(NodeId(0), "restarts", 1);
             let run = observe(&mut world, 40 * sync);
