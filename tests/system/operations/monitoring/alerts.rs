@@ -101,6 +101,12 @@ impl AlertClusters {
         Prometheus::new(targets)
     }
 
+    /// The fault that refuses connections to this node.
+    fn connect_fault(&self, to: NodeId) -> String {
+        let address: SocketAddr = self.cluster.address(to).parse().expect("an IP address");
+        format!("connect-{}", address.port())
+    }
+
     fn inject(&self, node: NodeId, fault: &str) -> Result<(), Failed> {
         Ok(fs::write(self.faults.path().join(format!("{}-{fault}", node.0)), "")?)
     }
@@ -160,7 +166,7 @@ async fn processes() -> Result<(), Failed> {
     // The replacement of a store needs both other members.
     let flags = format!("replace 2 --store=new --ballast=0 --http=127.0.0.1:{}", scene.http(LAST));
     scene.cluster.restart(&[NodeId(1 - leader.0)]).await?;
-    scene.inject(leader, &format!("connect-{}", scene.ports.port(2)))?;
+    scene.inject(leader, &scene.connect_fault(LAST))?;
     let _replacement = scene.cluster.spawn(LAST, &mut scene.cluster.command(&flags))?;
     prometheus.expect(&["NodeNotVoting n2", "StoreReplaced n2"]).await
 }
@@ -176,7 +182,7 @@ fn has_warned(cluster: &TestCluster, reason: &str) -> bool {
 async fn network() -> Result<(), Failed> {
     let mut scene = AlertClusters::new(3, &[]).await?;
     let prometheus = scene.up().await?;
-    let to = [0, 1, 2].map(|node| format!("connect-{}", scene.ports.port(node)));
+    let to = [0, 1, 2].map(|node| scene.connect_fault(NodeId(node)));
     let others = [NodeId(0), NodeId(1)];
 
     others.iter().try_for_each(|node| scene.inject(*node, &to[2]))?;
@@ -314,8 +320,7 @@ async fn certificate() -> Result<(), Failed> {
 /// after an election.
 async fn nobody_leads() -> Result<(), Failed> {
     let mut scene = AlertClusters::new(2, &[]).await?;
-    let first: SocketAddr = scene.cluster.address(NodeId(0)).parse()?;
-    let fault = format!("connect-{}", first.port());
+    let fault = scene.connect_fault(NodeId(0));
     scene.inject(NodeId(1), &fault)?;
     let cluster = &mut scene.cluster;
     cluster.restart(&[NodeId(0), NodeId(1)]).await?;
