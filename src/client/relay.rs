@@ -14,7 +14,7 @@ use super::cluster_identity::ClusterIdentity;
 use super::link::LinkError;
 use crate::cluster::Cluster;
 use crate::net::tls::BoundId;
-use crate::paxos::{NodeId, Request};
+use crate::paxos::{NodeId, Request, RequestNumber};
 use crate::wire::client::{FromNode, ToNode};
 use crate::wire::protocol::NEWEST;
 
@@ -49,6 +49,8 @@ pub(super) struct Relay {
     copies: BTreeSet<NodeId>,
     /// The channel that reports each new request and the node that it is first sent to.
     observer: Option<mpsc::UnboundedSender<(NodeId, Request)>>,
+    /// Whether the first request of the session has passed through [`Relay::post`].
+    has_routed_first: bool,
     client: BoundId,
     identity: ClusterIdentity,
     open: BTreeMap<NodeId, mpsc::Sender<ToNode>>,
@@ -77,6 +79,7 @@ impl Relay {
             way,
             copies: BTreeSet::new(),
             observer: None,
+            has_routed_first: false,
             client,
             identity,
             open: BTreeMap::new(),
@@ -105,6 +108,12 @@ impl Relay {
         self.observer = Some(observer);
     }
 
+    /// Whether a retry is the first copy of its request, which [`Relay::post`] must route. The
+    /// first request of a session waits while the connected node knows no leader.
+    pub(super) fn is_new(&self, retry: &ToNode) -> bool {
+        !self.has_routed_first && retry.request().is_some_and(|it| it.number == RequestNumber(1))
+    }
+
     /// Sends a new request through a relay node if `way` selects one, and otherwise returns it for
     /// the main connection. The nodes in `copies` get a copy in both cases.
     pub(super) fn post(
@@ -117,6 +126,7 @@ impl Relay {
         // Only requests are relayed: a relay connection passes on no answers to queries, and no
         // pages.
         let Some(request) = message.request() else { return Some(message) };
+        self.has_routed_first |= request.number == RequestNumber(1);
         let picked = self.way.pick(request, cluster).filter(|node| *node != here);
         let copies = self.copies.iter().copied().filter(|node| *node != here);
         let nodes: BTreeSet<NodeId> = copies.chain(picked).collect();

@@ -386,7 +386,14 @@ impl<'d> Connection<'d> {
         if self.link.protocol() < MULTIPLEXING {
             self.driver.session.refuse_multiplexing();
         }
-        for message in messages {
+        for mut message in messages {
+            let Driver { relay, cluster, found, .. } = &mut *self.driver;
+            if relay.is_new(&message) {
+                let Some(direct) = relay.post(message, self.link.node, cluster, found) else {
+                    continue;
+                };
+                message = direct;
+            }
             let message = self.driver.router.address(message);
             // `leave` must know whether a copy of a request may be in flight on another connection.
             if message.request().is_some() && !self.is_used {
