@@ -52,6 +52,12 @@ pub fn codec(bytes_max: usize) -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder().max_frame_length(bytes_max).new_codec()
 }
 
+/// Whether a failed read is the sender's fault: a frame above the limit, or invalid TLS. Any other
+/// error only means that the connection has ended.
+pub(crate) fn is_malformed(error: &std::io::Error) -> bool {
+    error.kind() == std::io::ErrorKind::InvalidData
+}
+
 /// Encodes a value as the content of a frame.
 #[must_use]
 pub fn seal<T: Serialize>(value: &T) -> Bytes {

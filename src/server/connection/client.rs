@@ -115,10 +115,7 @@ async fn read_requests(mut stream: Stream, mut handler: RequestHandler) -> Resul
         handler.replies.wait_for_window().await;
         let bytes = match bytes {
             Ok(bytes) => bytes,
-            // The frame exceeds the limit. Other errors only mean that the connection has ended.
-            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-                return Err(error.to_string());
-            }
+            Err(error) if frame::is_malformed(&error) => return Err(error.to_string()),
             Err(_) => return Ok(()),
         };
         let message = frame::open_known::<ToNode>(&bytes).map_err(|error| error.to_string())?;

@@ -235,10 +235,14 @@ fn check_cluster(
 async fn read<T: DeserializeOwned>(
     frames: &mut Frames<impl AsyncRead + Unpin>,
 ) -> Result<T, Refused> {
-    let bytes = timeout(HELLO_TIMEOUT, frames.next()).await.map_err(|_| Refused::Silent)?;
-    let bytes = bytes.ok_or(Refused::Silent)?;
-    let bytes = bytes.map_err(|error| Refused::Foreign(error.to_string()))?;
-    frame::open(&bytes).map_err(|error| Refused::Foreign(error.to_string()))
+    match timeout(HELLO_TIMEOUT, frames.next()).await {
+        Ok(Some(Ok(bytes))) => frame::open(&bytes).map_err(|it| Refused::Foreign(it.to_string())),
+        Ok(Some(Err(error))) if frame::is_malformed(&error) => {
+            Err(Refused::Foreign(error.to_string()))
+        }
+        // A client that cancels an attempt with our greeting unread resets the connection.
+        Ok(Some(Err(_)) | None) | Err(_) => Err(Refused::Silent),
+    }
 }
 
 enum Admitted<P> {
@@ -323,7 +327,7 @@ async fn read_messages(
         };
         let bytes = match frame {
             Some(Ok(bytes)) => bytes,
-            Some(Err(error)) if is_malformed(&error) => return Err(error.to_string()),
+            Some(Err(error)) if frame::is_malformed(&error) => return Err(error.to_string()),
             Some(Err(_)) | None => return Ok(()),
         };
         let envelope = frame::open_known::<Envelope>(&bytes).map_err(|error| error.to_string())?;
@@ -350,10 +354,6 @@ async fn read_messages(
 const REPORT_INTERVAL: Duration = Duration::from_millis(20);
 
 const HELLO_BYTES_MAX: usize = 1024;
-
-fn is_malformed(error: &std::io::Error) -> bool {
-    error.kind() == std::io::ErrorKind::InvalidData
-}
 
 fn is_no_member(node: NodeId, me: &Identity) -> String {
     format!("node {} is not among the {} members", node.0, me.members)

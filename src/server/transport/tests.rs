@@ -290,6 +290,27 @@ async fn a_malformed_frame_ends_its_connection_with_a_reason() {
     }
 }
 
+/// Fails if a caller that resets its connection in the handshake is reported as a foreign program,
+/// or if a foreign program is not.
+#[tokio::test]
+async fn a_reset_in_the_handshake_is_no_foreign_protocol() {
+    let refusal = async |sent: &[u8], resets: bool| {
+        let (listener, peer) = port().await;
+        let mut caller = TcpStream::connect(&peer.address).await.expect("connected");
+        let (stream, _) = within(listener.accept()).await.expect("a call");
+        caller.write_all(sent).await.expect("connected");
+        if resets {
+            socket2::SockRef::from(&caller).set_linger(Some(Duration::ZERO)).expect("a socket");
+        }
+        drop(caller);
+        let greeted = greet(stream, &identity("room", 1), &book(&peer), None, || Some(())).await;
+        greeted.expect_err("refused")
+    };
+    assert!(matches!(refusal(b"", true).await, Refused::Silent));
+    assert!(matches!(refusal(b"\0\0", false).await, Refused::Silent));
+    assert!(matches!(refusal(b"GET / HTTP/1.1\r\n", false).await, Refused::Foreign(_)));
+}
+
 #[tokio::test]
 async fn a_peer_of_another_cluster_is_refused_by_name() {
     let (listener, peer) = port().await;
