@@ -116,11 +116,11 @@ impl ConnectionLimits {
         Pool::enter(&self.clients, address).ok_or_else(|| {
             let all = self.clients.permits;
             let here = self.clients.taken().by_address.get(&address.to_canonical()).copied();
-            let limit = match here {
-                Some(here) if here >= self.clients.per_address && !is_this_machine(address) => {
-                    format!(": {here} from {address} alone (--clients-per-address)")
-                }
-                _ => format!(": this node has {all} places"),
+            let here = here.unwrap_or_default();
+            let limit = if here >= self.clients.per_address && !is_this_machine(address) {
+                format!(": {here} from {address} alone (--clients-per-address)")
+            } else {
+                format!(": this node has {all} places")
             };
             Reason::Full.format(&[&limit])
         })
@@ -214,6 +214,8 @@ mod tests {
         let _three = fill(|| permits.for_client(mapped).ok());
         let why = permits.for_client(FAR).expect_err("the same machine by another name");
         assert!(why.contains("3 from 10.0.0.1 alone"), "{why}");
+        let why = ConnectionLimits::new(2, 0).for_client(FAR).expect_err("no permits");
+        assert!(why.contains("0 from 10.0.0.1 alone (--clients-per-address)"), "{why}");
     }
 
     /// Fails if connections from other addresses can use up the permits reserved for members.
