@@ -353,6 +353,25 @@ async fn a_node_that_knows_no_leader_is_left_once_the_client_waits() {
     tokio::join!(leaves(false), leaves(true));
 }
 
+/// Fails if a first request that has waited for a leader leaves as a retry, which is not routed.
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn a_first_request_that_waits_for_a_leader_is_routed() {
+    let (cluster, mocks) = mocks(1).await;
+    let client = Client::open(&cluster, ClientId(1));
+    let mut routes = client.routes();
+    let _ticket = client.submit(body("a")).await.expect("taken");
+    let introduction = Introduction { decided: Some(Slot(5)), ..Introduction::own(None) };
+    let mut conn = mocks[0].open_as(None, introduction).await;
+    // The driver takes calls in order, so it has the request once the subscription arrives.
+    let _pages = client.subscribe(Slot(0)).await.expect("taken");
+    while !matches!(conn.message().await.expect("connected"), ToNode::Subscribe { .. }) {}
+    assert!(routes.is_empty());
+    conn.send(&FromNode::Leader(Some(NodeId(0)))).await;
+    while !matches!(conn.message().await.expect("connected"), ToNode::First(_)) {}
+    assert_eq!(routes.try_recv().expect("reported").1.body, body("a"));
+}
+
 /// Fails if clients stay with a deposed leader until a timeout, if each of them asks for the
 /// successor over a connection of its own, or if they move before a successor is named.
 #[tokio::test]
