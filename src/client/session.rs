@@ -190,7 +190,7 @@ impl Session {
 
     /// A recent slot below which all are decided, if the connected node knows one.
     fn recent_slot(&self) -> Option<Slot> {
-        self.decided.filter(|_| self.has_leader)
+        if self.has_leader { self.decided } else { None }
     }
 
     /// Begins to end the session, and returns the message to send now.

@@ -153,7 +153,7 @@ impl Replica {
             let next = lead.commander.next();
             // A hole would block the reconfiguration that is due.
             let may_skip = lead.closing.is_none();
-            let skipped = self.config.next_skipped(lead.ballot, next).filter(|_| may_skip);
+            let skipped = if may_skip { self.config.next_skipped(lead.ballot, next) } else { None };
             // A slot is skipped only when a command waits to be proposed above it.
             if skipped == Some(next) && lead.intake.is_command_next() {
                 lead.commander.skip(1);
