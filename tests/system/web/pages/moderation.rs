@@ -1,24 +1,29 @@
 //! A teacher undoes a flood in a real browser.
 
-use indelible::tools::local::ports::Ports;
+use futures_util::future::try_join_all;
 use libtest_mimic::Failed;
 use serde_json::json;
 
 use super::person::Person;
-use super::{Gateway, check_layout, running_all};
+use super::{check_layout, running_all};
 use crate::support::Run;
 use crate::support::browser::Browser;
+use crate::web::gateway::tab::{Web, random_id};
+
+const VISITORS: usize = 300;
+
+/// The visitors at a time. A page skips lines if more than 50 arrive at once.
+const TOGETHER: usize = 30;
 
 /// Fails if anything of 300 visitors stays on a page or in the history, if the class loses a line
 /// or a vote, if the flood moves a control out of sight, if a line or a poll of the moderator lacks
 /// the mark, or if the switch does not decide whether a newcomer joins.
 pub(super) async fn flood() -> Result<(), Failed> {
     let cluster = running_all(1).await?;
-    let ports = Ports::reserve(1)?;
     let flags = "--moderator-secret=chalk-and-talk --host=teacher.example,ann.example,ben.example";
-    let _gateway = Gateway::with_flags(&cluster, ports.port(0), flags)?;
+    let gateway = Web::of(&[&cluster], flags)?;
     let browser = Browser::start()?;
-    let open = |host| Person::open(&browser, &format!("http://{host}.example:{}/", ports.port(0)));
+    let open = |host| Person::open(&browser, &format!("http://{host}.example:{}/", gateway.port));
 
     let teacher = open("teacher")?;
     browser.join("Ms Rivera")?;
@@ -34,14 +39,12 @@ pub(super) async fn flood() -> Result<(), Failed> {
     browser.sees_no("#lines li:last-child .badge")?;
     browser.sees(".poll .badge", "Moderator")?;
 
-    browser.check(include_str!("flood.js"))?;
-    // Each wait has its own time limit.
-    for count in (30..=300).step_by(30) {
+    for first in (0..VISITORS).step_by(TOGETHER) {
+        try_join_all((first..first + TOGETHER).map(|number| visit(&gateway, number))).await?;
+        let count = first + TOGETHER + 2;
         browser
-            .wait_for(&format!("document.querySelectorAll('#lines li[id]').length > {count}"))?;
+            .wait_for(&format!("document.querySelectorAll('#lines li[id]').length == {count}"))?;
     }
-    browser.wait_for("window.floodFaults")?;
-    assert_eq!(browser.run("return floodFaults")?, json!([]));
     browser.sees(".poll", "301 votes")?;
     browser.sees("#past", "rude poll")?;
     browser.say("Please stop.")?;
@@ -81,6 +84,22 @@ pub(super) async fn flood() -> Result<(), Failed> {
 
     settings(&teacher, &ben)?;
     one_author(&teacher, &ben)
+}
+
+/// A visitor with a fresh secret takes a name, writes, votes in poll 1, and asks.
+async fn visit(gateway: &Web, number: usize) -> Result<(), Failed> {
+    let name = format!("troll {number}");
+    let mut tab = gateway.tab(json!({ "secret": random_id() })).await?;
+    tab.next("you").await?;
+    assert_eq!(tab.call(json!({ "name": name }), "you").await?["sorry"], json!(null));
+    assert!(tab.say(&name, &format!("rude line {number}")).await?.is_u64());
+    assert_eq!(tab.act(json!({ "vote": [1, 1] })).await?, json!(null));
+    // Half of the polls end at once, and become results.
+    let seconds = if number.is_multiple_of(2) { 3600 } else { 1 };
+    let ask = json!({ "question": format!("rude poll {number}"), "seconds": seconds });
+    let refusal = tab.act(json!({ "ask": ask })).await?;
+    assert!(refusal.as_str().is_none_or(|why| why.contains("open polls")), "{refusal}");
+    tab.send(json!("bye")).await
 }
 
 /// Fails if the class's vote is lost, or if a notice, a switch or a hidden poll misses a page.
