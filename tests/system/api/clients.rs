@@ -82,6 +82,7 @@ for message in {"text": "gr\u00fcn\r\nblau"}, {"attachments": [{"fallback": "fir
 assert WebhookClient(sys.argv[1] + "x").send(text="no").status_code == 401
 "#;
     let cluster = running("all", 1).await?;
+    cluster.expect_warnings(&["refused a webhook"]);
     std::fs::write(cluster.path("tokens"), "alerts with/slash+plus=\n")?;
     let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
     let url = format!("http://{}/hooks/with/slash+plus=", gateway.http.address);

@@ -115,7 +115,6 @@ pub(super) async fn deletions() -> Result<(), Failed> {
 /// not begin with the kept events, or if it gives no advice after a real gap.
 pub(super) async fn quiet_readers() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
-    cluster.expect_warnings(&["retention has cut the history"]);
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
     let kept = http.publish("alerts?keep=true", "1").await?;

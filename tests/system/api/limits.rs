@@ -29,6 +29,7 @@ const LINE_BYTES: usize = 100 << 10;
 /// if anything but new lines and polls is refused, or if lines stay refused after a cut.
 pub(super) async fn full_disks() -> Result<(), Failed> {
     let (mut cluster, ports) = (formatted("all", 3)?, Ports::reserve(1)?);
+    cluster.expect_faults();
     let disks = SmallDisk::for_each_store(&mut cluster, DISK_MEBIBYTES)?;
     cluster.set_election(Duration::from_secs(2))?;
     cluster.up().await?;

@@ -153,6 +153,7 @@ async fn bad_calls() -> Result<(), Failed> {
     const JSON: &str = "Content-Type: application/json";
     const BAD: &str = "400 bad_request";
     let cluster = running("all", 1).await?;
+    cluster.expect_warnings(&["refused a webhook"]);
     let gateway = ApiGateway::start(&cluster, "").await?;
     let long_key = format!("Idempotency-Key: {}", "k".repeat(129));
     let long_id = format!("PUT /v1/locks/a/holds/{}", "i".repeat(129));
@@ -290,6 +291,7 @@ async fn lines_keys_and_polls() -> Result<(), Failed> {
 /// free until its first line, if a removed token keeps its stream, or if SIGHUP ends the gateway.
 async fn tokens() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
+    cluster.expect_warnings(&["refused a webhook", "All former tokens remain valid"]);
     let web =
         |flags: &str| cluster.offline(&format!("web {flags}")).arg(cluster.cluster_file()).run();
     web("--api=0.0.0.0:0")?.fails(USAGE, "--tokens")?;

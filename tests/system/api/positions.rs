@@ -65,6 +65,7 @@ pub(super) async fn another_log() -> Result<(), Failed> {
 /// Fails if a gateway ignores `--cluster-id`.
 pub(super) async fn expected_id() -> Result<(), Failed> {
     let cluster = running("chat", 1).await?;
+    cluster.expect_warnings(&["a client of the cluster with id"]);
     let right = format!("--cluster-id={}", cluster.wait_for_id().await?);
     let right = ApiGateway::start(&cluster, &right).await?;
     let wrong = ApiGateway::start(&cluster, &format!("--cluster-id={:032}", 1)).await?;
@@ -132,7 +133,6 @@ pub(super) async fn upgrade() -> Result<(), Failed> {
 pub(super) async fn cut_history() -> Result<(), Failed> {
     for service in ["chat", "all"] {
         let cluster = running(service, 1).await?;
-        cluster.expect_warnings(&["retention has cut the history"]);
         cluster.send("one\ntwo\n")?;
         let gateway = ApiGateway::start(&cluster, "").await?;
         let first = gateway.http.call("GET /v1/lines").await?.ok()["lines"][1]["slot"].clone();

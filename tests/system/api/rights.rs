@@ -60,6 +60,7 @@ pub(super) async fn narrow_tokens() -> Result<(), Failed> {
 pub(super) async fn host_names() -> Result<(), Failed> {
     const HOST: &str = "Host: indelible.shop.svc:7081";
     let cluster = running("all", 1).await?;
+    cluster.expect_warnings(&["refused a webhook"]);
     let open = ApiGateway::start(&cluster, "").await?;
     open.http.with(HOST).call("GET /v1/lines").await?.fails("403 forbidden");
 

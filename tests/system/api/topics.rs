@@ -115,7 +115,6 @@ pub(super) async fn reads() -> Result<(), Failed> {
 pub(super) async fn refusals() -> Result<(), Failed> {
     const BAD: &str = "400 bad_request";
     let cluster = running("all", 1).await?;
-    cluster.expect_warnings(&["retention has cut the history"]);
     let gateway = ApiGateway::start(&cluster, "").await?;
     let (http, long, deep) =
         (&gateway.http, "x".repeat((190 << 10) + 1), "[".repeat(101) + &"]".repeat(101));

@@ -95,7 +95,7 @@ async fn manual() -> Result<(), Failed> {
 /// stores lacks an acknowledged line, if a minority passes for a majority, if a running or foreign
 /// store is accepted, or if a file of a store changes.
 async fn majorities() -> Result<(), Failed> {
-    let mut cluster = TestCluster::running(3, &PACE).await?;
+    let mut cluster = TestCluster::chat_alone(3, &PACE).await?;
     let stores = ALL.map(|node| cluster.store(node));
     let storm = Storm::start(cluster.cluster(), 4);
     final_checks::more(&storm, 30, TIMEOUT).await?;

@@ -95,6 +95,7 @@ pub(super) async fn after_a_transfer() -> Result<(), Failed> {
     })
     .await?;
     let storage = Storage::open(&cluster.store(late))?;
+    cluster.install_certificate(late)?;
     let member =
         server::run_member(cluster.cluster(), storage, Incompatible, std::future::pending());
     let why = timeout(TIMEOUT, member).await?.err().ok_or("the node ends well")?.to_string();

@@ -70,7 +70,7 @@ async fn lost() -> Result<(), Failed> {
             fs::rename(&store, cluster.path("kept"))?;
         }
         // The command keeps running as the node.
-        let mut node = command(&cluster, advice).start()?;
+        let mut node = cluster.as_node(VICTIM, &mut command(&cluster, advice)).start()?;
         until(advice, async || {
             assert!(node.is_alive(), "`{advice}` has ended");
             Ok(cluster.status(VICTIM).await.is_some_and(|status| status.votes))

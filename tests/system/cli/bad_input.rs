@@ -146,8 +146,13 @@ async fn taken() -> Result<(), Failed> {
     cluster.offline(&format!("format {OWN} --store=second --ballast=0")).run()?.success()?;
     let node = start(&cluster).await?;
     let in_use = format!("in use by process {}", node.id());
-    fails(&cluster, &format!("node {OWN} --store=node-0"), BUSY, &in_use)?;
-    fails(&cluster, &format!("node {OWN} --store=second"), UNAVAILABLE, "is in use")
+    for (store, status, words) in [("node-0", BUSY, &*in_use), ("second", UNAVAILABLE, "is in use")]
+    {
+        let mut second = cluster.offline(&format!("node {OWN} --store={store}"));
+        let why = cluster.as_node(NODE, &mut second).run()?.fails(status, words)?.err;
+        assert_eq!(why.trim().lines().count(), 1, "{why}");
+    }
+    Ok(())
 }
 
 async fn foreign_bytes() -> Result<(), Failed> {

@@ -1,10 +1,11 @@
 //! Tests a node with its numeric flags at zero and at their maximum.
 
+use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::USAGE;
-use crate::support::{Run, TestCluster, final_checks, test};
+use crate::support::{Run, TestCluster, final_checks, options, test};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![test("cli::extremes::no_number_in_a_flag_stops_a_node", flags)]
@@ -25,7 +26,8 @@ const LOWEST: [(&str, u64); 7] = [
 async fn flags() -> Result<(), Failed> {
     let lowest = LOWEST.map(|(flag, value)| format!("--{flag}={value}"));
     let highest = LOWEST.map(|(flag, _)| format!("--{flag}={}", u64::MAX));
-    let mut cluster = TestCluster::formatted(1)?;
+    // With `--clients-per-address=0`, a node takes only clients at the loopback address.
+    let mut cluster = TestCluster::plaintext(options(1), Cluster::with_all_services)?;
     for flags in [lowest, highest] {
         cluster.set_flags(&flags.each_ref().map(String::as_str));
         cluster.up().await?;

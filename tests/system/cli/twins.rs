@@ -35,6 +35,7 @@ async fn with_line(nodes: u16, line: &str) -> Result<(TestCluster, String), Fail
 async fn stale_addresses() -> Result<(), Failed> {
     let (own, id) = with_line(3, "own\n").await?;
     let (twin, twin_id) = with_line(3, "twin\n").await?;
+    twin.expect_warnings(&["a client of the cluster with id"]);
     let table = own.command("status").run()?.prints(0, &format!("\ncluster id: {id}"))?.out;
     assert!(!table.contains("several clusters"), "{table}");
 

@@ -3,11 +3,12 @@
 use std::fs;
 use std::path::Path;
 
+use indelible::cluster::Service;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::need::Need;
-use crate::support::{PROGRAM, TestCluster, released, test, test_if, until};
+use crate::support::{PROGRAM, TestCluster, only, options, released, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let release = [Need::Released(released::release("0.4.0"))];
@@ -132,7 +133,10 @@ async fn founded_twin() -> Result<(), Failed> {
 /// the id ends downgrades.
 async fn upgrade() -> Result<(), Failed> {
     let release = Path::new(released::release("0.4.0").program);
-    let mut cluster = TestCluster::formatted(3)?;
+    // The last upgrade of `all` activates a service version, which ends downgrades by itself.
+    let mut cluster = TestCluster::new(options(3), only(Service::Chat))?;
+    // Some callers of 0.4.0 do not bind their client id to their certificate.
+    cluster.expect_warnings(&["did not begin this session"]);
     ALL.into_iter().for_each(|node| cluster.set_program_of(node, release));
     cluster.up().await?;
     for node in ALL {

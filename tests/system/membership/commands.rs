@@ -35,6 +35,18 @@ async fn refused(cluster: &TestCluster, line: &str, status: i32) -> Result<Strin
     Ok(why.trim_end().replace("indelible: ", ""))
 }
 
+/// Like [`refused`], for a `join` with the certificate of that node.
+async fn refused_join(
+    cluster: &TestCluster,
+    id: u16,
+    flags: &str,
+    status: i32,
+) -> Result<String, Failed> {
+    let mut join = cluster.command(&format!("join {id} --store new {flags}"));
+    let why = cluster.as_node(NodeId(id), &mut join).run_async().await?.fails(status, "")?.err;
+    Ok(why.trim_end().to_owned())
+}
+
 /// Removes the leader. All commands must still work with the old cluster file afterwards.
 ///
 /// Fails if the command names no leader among the remaining members, if the removed node keeps
@@ -96,23 +108,23 @@ async fn join() -> Result<(), Failed> {
     let (new, ports) = (NodeId(3), Ports::reserve(1)?);
     let (address, taken) = (isolation::address(ports.port(0)), cluster.address(NodeId(1)));
     let cases = [
-        ("4", &*address, USAGE, "the next id is 3, not 4. Ids are never used again"),
-        ("1", &*address, USAGE, "node 1 is a member already. If its disk is lost, "),
-        ("3", taken, UNAVAILABLE, "is in use"),
+        (4, &*address, USAGE, "the next id is 3, not 4. Ids are never used again"),
+        (1, &*address, USAGE, "node 1 is a member already. If its disk is lost, "),
+        (3, taken, UNAVAILABLE, "is in use"),
     ];
     for (id, address, status, expected) in cases {
-        let why = refused(&cluster, &format!("join {id} --store new --address {address}"), status)
-            .await?;
+        let why = refused_join(&cluster, id, &format!("--address {address}"), status).await?;
         assert!(why.contains(expected), "{why}");
     }
-    let why = refused(&cluster, "join 3 --store new", USAGE).await?;
+    let why = refused_join(&cluster, 3, "", USAGE).await?;
     assert!(why.ends_with("Give --address HOST:PORT"), "{why}");
     assert!(
         !cluster.path("new").exists()
             && output(&cluster, "members").await?.ends_with("never changed")
     );
 
-    let join = format!("join 3 --store new --address {address} --ballast=0");
+    let flags = format!("--address {address} --ballast=0");
+    let join = format!("join 3 --store new {flags}");
     let mut node = None;
     for _ in 0..2 {
         drop(node.take());
@@ -127,7 +139,7 @@ async fn join() -> Result<(), Failed> {
     let lines = output(&cluster, "remove 3").await?;
     assert!(lines.ends_with("Machine 3 may be switched off"), "{lines}");
     drop(node);
-    let why = refused(&cluster, &join, CONFIG).await?;
+    let why = refused_join(&cluster, 3, &flags, CONFIG).await?;
     assert!(why.contains("node 3 was removed in slot "), "{why}");
     Ok(())
 }

@@ -146,6 +146,7 @@ async fn proxy() -> Result<(), Failed> {
 /// address does not use TLS.
 async fn certificates() -> Result<(), Failed> {
     let mut cluster = TestCluster::plaintext(options(1), Cluster::with_all_services)?;
+    cluster.expect_warnings(&["this node requires TLS", "the handshake failed"]);
     // The member trusts only the first of these authorities.
     for out in ["certs", "foreign"] {
         cluster.command(&format!("certs make --out={out}")).run()?.success()?;

@@ -9,6 +9,7 @@
 //! the dialler uses only the address in the cluster file, if a peer accepts a replaced store, if
 //! rollback detection is off, or if `replace` exits where `node` would keep running.
 
+use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -180,7 +181,9 @@ async fn lost_machine() -> Result<(), Failed> {
             storm.next(TIMEOUT).await.ok_or("a quorum does not go on")?;
         }
         // The old machine has the address in the cluster file.
-        let refused = cluster.command("node --id=1").arg("--store").arg(&old).run_async().await?;
+        let mut node = cluster.command("node --id=1");
+        let refused =
+            cluster.as_node(VICTIM, &mut node).arg("--store").arg(&old).run_async().await?;
         refused.fails(CONFIG, "a newer store of node 1 has replaced this one")?;
         storm.next(TIMEOUT).await.ok_or("a quorum does not go on")?;
     }
@@ -192,15 +195,18 @@ async fn lost_machine() -> Result<(), Failed> {
 async fn still_runs() -> Result<(), Failed> {
     let (mut cluster, storm) = under_load().await?;
     let old = cluster.leader().await.ok_or("nobody leads")?;
-    let (new, ports) = (NodeId(3), Ports::reserve(1)?);
-    let line = format!("replace {} --ballast=0 --address=127.0.0.1:{}", old.0, ports.port(0));
-    // The replacement has the store and the log of an unused id.
-    let mut replacement = cluster.spawn(new, &mut cluster.on_store(new, &line))?;
+    let ports = Ports::reserve(1)?;
+    let address = isolation::address(ports.port(0));
+    let line = format!("replace {} --ballast=0 --store=new --address={address}", old.0);
+    let log = cluster.path("replacement.log");
+    let mut replace = cluster.command(&line);
+    let mut replacement =
+        cluster.as_node(old, &mut replace).stderr(fs::File::create(&log)?).start_tied()?;
     let (status, line) = cluster.wait_for_exit(old).await?;
     assert_eq!(status, CONFIG, "{line}");
     assert!(line.contains("has replaced this one"), "{line}");
     final_checks::more(&storm, 50, TIMEOUT).await?;
-    assert!(replacement.is_alive(), "{}", cluster.log(new));
+    assert!(replacement.is_alive(), "{}", fs::read_to_string(log)?);
     storm.end(TIMEOUT).await.map_err(|open| format!("{open} messages had no answer"))?;
     Ok(())
 }
@@ -215,7 +221,10 @@ async fn asks() -> Result<(), Failed> {
         format!("-f cluster.toml --store=new --address={}", isolation::address(ports.port(0)));
     let mut terminal = command("timeout", "60 script --quiet --return /dev/null --command");
     terminal.arg(format!("'{PROGRAM}' replace 1 {flags}")).current_dir(cluster.folder());
-    let output = terminal.run_with("n\n")?.prints(1, "Node 1 runs and answers at")?;
+    let output = cluster
+        .as_node(VICTIM, &mut terminal)
+        .run_with("n\n")?
+        .prints(1, "Node 1 runs and answers at")?;
     assert!(
         output.out.contains("nothing has changed") && !cluster.path("new").exists(),
         "{output:?}"

@@ -53,6 +53,7 @@ async fn leads(cluster: &TestCluster) -> Result<(), Failed> {
 /// The node has 128 descriptors for 150 clients, and its snapshots need descriptors too.
 async fn crowd() -> Result<(), Failed> {
     let cluster = TestCluster::by_addresses(1)?;
+    cluster.expect_warnings(&["too many clients are connected"]);
     let mut limited = command("sh", "-c");
     limited
         .arg("ulimit -n 128; exec \"$0\" \"$@\"")

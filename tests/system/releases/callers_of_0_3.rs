@@ -47,7 +47,6 @@ async fn retries() -> Result<(), Failed> {
 async fn backup() -> Result<(), Failed> {
     for order in ["--before=2", "--max-age=90d"] {
         let mut cluster = TestCluster::plaintext(options(1), |cluster| cluster)?;
-        cluster.expect_warnings(&["retention has cut the history"]);
         cluster.up().await?;
         cluster.send("one\ntwo\nthree\n")?;
         assert!(ask_for_snapshot(&cluster).await?.is_ok());

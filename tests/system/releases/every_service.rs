@@ -87,7 +87,8 @@ impl Users {
         key("draft").send("POST /v1/topics/draft/events", "0").await?.ok();
         assert_eq!(key("delete").call("DELETE /v1/topics/draft").await?.status, 204);
 
-        use_room(&Web::start(&mut command_on(program, cluster, "web"))?, http, number).await?;
+        use_room(&Web::start(cluster, &mut command_on(program, cluster, "web"))?, http, number)
+            .await?;
         self.visits.push(Visit { line, token, event });
         Ok(())
     }

@@ -288,7 +288,7 @@ async fn too_long() -> Result<(), Failed> {
     let log = log(&cluster).await?;
     assert_eq!(log.join("\n") + "\n", printed);
     assert_eq!(log.len(), 251);
-    assert_eq!((&*log[249], &*log[250]), ("249 anon: before 249", "250 anon: after"));
+    assert_eq!((&*log[249], &*log[250]), ("249 ops: before 249", "250 ops: after"));
     Ok(())
 }
 
@@ -310,14 +310,14 @@ async fn so_far() -> Result<(), Failed> {
         let begins = |line: &str| line.split(' ').take(3).collect::<Vec<_>>().join(" ");
         Ok(output.out.lines().map(begins).collect())
     };
-    let line = |slot: usize| format!("{slot} anon: {slot}");
+    let line = |slot: usize| format!("{slot} ops: {slot}");
     assert_eq!(last("--tail=2", "").await?, [line(count - 2), line(count - 1)]);
     assert_eq!(last("--tail=0", "").await?, Vec::<String>::new());
     assert_eq!(last("--tail=9000", "").await?.len(), count);
     assert_eq!(last(&format!("--from={}", count - 1), "").await?, [line(count - 1)]);
     assert_eq!(last("--from=9000", "").await?, Vec::<String>::new());
     assert_eq!(last("--from=9000", "one\n").await?, Vec::<String>::new());
-    let added = [format!("{count} anon: one"), format!("{} anon: two", count + 1)];
+    let added = [format!("{count} ops: one"), format!("{} ops: two", count + 1)];
     assert_eq!(last("--tail=1", "two\n").await?, added);
     Ok(())
 }
@@ -367,6 +367,7 @@ async fn one_line() -> Result<(), Failed> {
 /// will never match.
 async fn refused() -> Result<(), Failed> {
     let cluster = TestCluster::chat_alone(3, &[]).await?;
+    cluster.expect_warnings(&["connection ended: this is cluster"]);
     let file = cluster.cluster_file().display().to_string();
     let text = std::fs::read_to_string(&file)?;
     let name = format!("cluster = \"{}\"", cluster.cluster().name);

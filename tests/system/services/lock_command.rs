@@ -133,7 +133,8 @@ impl Holder {
 }
 
 async fn statuses() -> Result<(), Failed> {
-    let mut cluster = locks::running(3, &[]).await?;
+    let mut cluster = locks::alone(3).await?;
+    cluster.expect_warnings(&["connection ended: this is cluster"]);
     let file = cluster.cluster_file();
     expect(&file, &["lock", "a", "--", "sh", "-c", "exit 7"], 7, "", "")?;
     expect(&file, &["lock", "a", "--", "sh", "-c", "kill -9 $$"], 128 + 9, "", "")?;

@@ -8,7 +8,7 @@
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,9 @@ use super::lock_command::{Holder, LOST, children, command, expect, gone, listed,
 use super::locks;
 use crate::support::final_checks::kill_and_audit;
 use crate::support::need::{self, Need};
-use crate::support::{PROGRAM, Run, TIMEOUT, TestCluster, exit, options, test, test_if, until};
+use crate::support::{
+    self, PROGRAM, Run, TIMEOUT, TestCluster, exit, options, test, test_if, until,
+};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -144,13 +146,13 @@ async fn left_behind() -> Result<(), Failed> {
 async fn ignored() -> Result<(), Failed> {
     let mut cluster = locks::running(1, &[]).await?;
     let file = cluster.cluster_file();
-    let mut lock = Command::new("sh");
+    let mut lock = support::command("sh", "-c");
     let line = format!(
         "trap '' HUP INT; exec {PROGRAM} lock -f {} a -- \
          sh -c 'echo holds; read line; kill -HUP $$; kill -INT $$; echo and ends'",
         file.display()
     );
-    lock.args(["-c", &line]);
+    lock.arg(line);
     let holder = Holder::spawn(lock, "holds")?;
     kill_process(holder.pid(), Signal::HUP)?;
     kill_process(holder.pid(), Signal::INT)?;
@@ -163,8 +165,8 @@ async fn ignored() -> Result<(), Failed> {
 
 /// Starts a shell at a terminal.
 fn shell() -> Result<PtySession, Failed> {
-    let mut shell = Command::new("bash");
-    shell.args(["--norc", "--noediting", "-i"]).env("PS1", "ready> ").env("TERM", "dumb");
+    let mut shell = support::command("bash", "--norc --noediting -i");
+    shell.stdin(Stdio::inherit()).env("PS1", "ready> ").env("TERM", "dumb");
     let mut session = spawn_command(shell, Some(TIMEOUT.as_millis() as u64))?;
     session.exp_string("ready> ")?;
     Ok(session)
@@ -208,9 +210,9 @@ async fn replaced() -> Result<(), Failed> {
     std::fs::copy(PROGRAM, &program)?;
     std::fs::write(&new, "no program")?;
     let holder = Holder::start(&file, &["a"])?;
-    let mut waiting = Command::new(&program);
-    waiting.args(["lock", "-f"]).arg(&file).args(["a", "--label", "eve", "--", "echo", "it runs"]);
-    let waiting = waiting.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+    let mut waiting = support::command(&program, "lock -f");
+    waiting.arg(&file).args(["a", "--label", "eve", "--", "echo", "it runs"]);
+    let waiting = waiting.stdout(Stdio::piped()).spawn()?;
     listed(&file, "a", "eve").await?;
     std::fs::rename(&new, &program)?;
     holder.end()?;
@@ -278,7 +280,7 @@ async fn close_cycle(file: &Path, how: &str) -> Result<(), Failed> {
 /// The inner command wants a free lock, which is reserved for a request that waits for the outer
 /// one. Fails if the service stays at version 1, or if one way to ask takes no markers.
 async fn overtaking() -> Result<(), Failed> {
-    let mut cluster = locks::running(1, &[]).await?;
+    let mut cluster = locks::alone(1).await?;
     let file = cluster.cluster_file();
     until_version(&cluster, 2).await?;
     for how in ["-w 60s", "", "--nowait"] {
@@ -395,6 +397,6 @@ async fn contained() -> Result<(), Failed> {
     let mut cluster = locks::running(1, &[]).await?;
     let mut lock = need::container(PROGRAM);
     lock.args(["lock", "-f"]).arg(cluster.cluster_file()).args(["a", "--", "echo", "it runs"]);
-    assert_eq!(lock.stdin(Stdio::null()).run()?.success()?, "it runs\n");
+    assert_eq!(lock.run()?.success()?, "it runs\n");
     kill_and_audit(&mut cluster)
 }

@@ -11,8 +11,10 @@
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use indelible::cluster::Service;
 use indelible::paxos::NodeId;
-use indelible::tools::local::LocalCluster;
+use indelible::tools::local::ports::Ports;
+use indelible::tools::local::{LocalCluster, Place};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 use tokio::time::sleep;
@@ -23,7 +25,7 @@ use crate::support::voters::{
     self, PollStream, Roles, Voter, WITNESS, check_announcements, poll_client,
     wait_for_primary_and_backup,
 };
-use crate::support::{TestCluster, options, scale, test, until};
+use crate::support::{TestCluster, isolation, only, options, scale, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -62,20 +64,25 @@ struct Pair {
     voters: Vec<Voter>,
     cluster: TestCluster,
     _sweeper: Sweeper,
+    _ports: Ports,
 }
 
 impl Pair {
     /// Starts the pair, and waits until it works: the first replica is primary, the second has
     /// joined it, and polls are being opened.
     async fn start() -> Result<(Pair, PollStream), Failed> {
-        let mut cluster = TestCluster::new(options(3), voters::shape)?;
+        // A replica restarts only a member on its own host.
+        let ports = Ports::reserve(3)?;
+        let place = |at| Place { address: isolation::address(ports.port(at)), enter: Vec::new() };
+        let shape = |cluster| voters::shape(only(Service::Poll)(cluster));
+        let mut cluster = TestCluster::at(options(3), (0..3).map(place).collect(), shape)?;
         cluster.set_election(ELECTION_TIMEOUT)?;
         for (node, other) in [(FIRST, SECOND), (SECOND, FIRST)] {
             let revive = format!("--revive={}={}", other.0, cluster.store(other).display());
             cluster.set_flags_of(node, &[&revive, "--restart-delay=1s"]);
         }
         let sweeper = Sweeper::over(cluster.folder())?;
-        let mut pair = Pair { voters: Vec::new(), cluster, _sweeper: sweeper };
+        let mut pair = Pair { voters: Vec::new(), cluster, _sweeper: sweeper, _ports: ports };
         pair.cluster.up_led_by_first().await?;
         let roles = wait_for_primary_and_backup(&poll_client(&pair.cluster)).await?;
         assert_eq!(roles, Roles::new(1, FIRST.0, &[SECOND.0]));

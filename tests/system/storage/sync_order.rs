@@ -31,7 +31,9 @@ use rustix::process::Signal;
 use crate::support::need::Need;
 use crate::support::processes::Process;
 use crate::support::strace::{self, Call};
-use crate::support::{Child, PROGRAM, Run, TIMEOUT, TestCluster, command, history, test_if, until};
+use crate::support::{
+    Child, PROGRAM, Run, TIMEOUT, TestCluster, command, history, options, test_if, until,
+};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let needs = &[Need::Program("strace")];
@@ -55,7 +57,8 @@ const TRACED: NodeId = NodeId(1);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 async fn traced_node() -> Result<(), Failed> {
-    let mut cluster = TestCluster::formatted(3)?;
+    // The test reads the messages in the trace, and numbers them by their slots.
+    let mut cluster = TestCluster::plaintext(options(3), |cluster| cluster)?;
     let trace = cluster.path("trace");
     cluster.set_election(ELECTION_TIMEOUT)?;
     cluster.start(NodeId(0))?;
@@ -71,7 +74,7 @@ async fn traced_node() -> Result<(), Failed> {
 
 /// The node dies between two snapshots, with a mebibyte of archive above the newer one.
 async fn taken_back() -> Result<(), Failed> {
-    let mut cluster = TestCluster::running(1, &history::PACE).await?;
+    let mut cluster = TestCluster::chat_alone(1, &history::PACE).await?;
     let mut writer = history::ChatWriter::new(&cluster);
     writer.say_long(50).await?;
     history::all_show(&mut cluster, 1, |it| it.applied.0 == 50).await?;

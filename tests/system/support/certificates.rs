@@ -49,8 +49,7 @@ impl Certificates {
             self.issue(cluster, member.id);
         }
         let admin = issue(&admin_folder(), ADMIN, Owner::Client);
-        tls::install(cluster, Tls::read(Mode::Require, &admin, cluster, Some(file))?);
-        Ok(())
+        Ok(install(&admin, cluster, file)?)
     }
 
     pub(super) fn folder_of(&self, node: NodeId) -> PathBuf {
@@ -71,9 +70,12 @@ pub(crate) fn of_admin() -> Option<PathBuf> {
 /// Installs the certificate that [`TestCluster::spawn`](super::TestCluster::spawn) has given to this
 /// process, for a role that runs a node.
 pub(crate) fn install_own(cluster: &Cluster, file: &Path) -> Result<(), tls::Error> {
-    if let Some(folder) = std::env::var_os(VARIABLE) {
-        tls::install(cluster, Tls::read(Mode::Require, Path::new(&folder), cluster, Some(file))?);
-    }
+    std::env::var_os(VARIABLE).map_or(Ok(()), |folder| install(Path::new(&folder), cluster, file))
+}
+
+/// Gives the certificate in this folder to the clients and nodes in this process.
+pub(super) fn install(folder: &Path, cluster: &Cluster, file: &Path) -> Result<(), tls::Error> {
+    tls::install(cluster, Tls::read(Mode::Require, folder, cluster, Some(file))?);
     Ok(())
 }
 

@@ -31,19 +31,6 @@ const OWN_NETWORK: &str = "INDELIBLE_OWN_NETWORK";
 const REPORT: &str = "report";
 const FINDINGS: &str = "findings";
 
-/// The list of the tests that still run in the shape of [`has_old_shape`].
-const OLD_SHAPE_LIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/old-shape.txt");
-
-/// The variable that is set in the process of such a test. It does not begin with `INDELIBLE_`,
-/// because the test's roles must inherit it.
-const OLD_SHAPE: &str = "TEST_HAS_OLD_SHAPE";
-
-/// Whether this test has not moved to the recommended shape yet. It then runs in the machine's
-/// network, and its clusters have no TLS, no final checks, and only the chat by default.
-pub(super) fn has_old_shape() -> bool {
-    std::env::var_os(OLD_SHAPE).is_some()
-}
-
 /// Returns the IP address at which a node of this test listens.
 pub(crate) fn host(node: NodeId) -> Ipv4Addr {
     if std::env::var_os(OWN_NETWORK).is_none() {
@@ -75,14 +62,7 @@ pub(crate) fn isolate(test: &Trial) -> Trial {
 /// Runs the process of a test, and returns the report of its test harness.
 fn run_process(name: String, mode: &str) -> Result<String, Failed> {
     let home = Home::new()?;
-    let program = std::env::current_exe()?;
-    let mut process = Command::new(&program);
-    let list = fs::read_to_string(OLD_SHAPE_LIST)?;
-    if list.lines().any(|line| !line.is_empty() && name.starts_with(line)) {
-        process.env(OLD_SHAPE, "1");
-    } else {
-        process = in_own_network(&program);
-    }
+    let mut process = in_own_network(&std::env::current_exe()?);
     process.args(["--role", "test", &name, mode]).arg(std::process::id().to_string());
     // A soak draws its seed once, in the runner.
     process.env("INDELIBLE_SEED", scale::seed().to_string());

@@ -122,8 +122,8 @@ impl Need {
 /// Returns a command that runs the program as the first process of a container. The program's
 /// session is outside the container.
 pub(crate) fn container(program: &str) -> Command {
-    let mut unshare = Command::new("unshare");
-    unshare.args(["--pid", "--fork", "--mount-proc", "--", program]);
+    let mut unshare = super::command("unshare", "--pid --fork --mount-proc --");
+    unshare.arg(program);
     unshare
 }
 

@@ -28,6 +28,9 @@ const RECOVERY_GOAL: Duration = Duration::from_secs(5);
 
 const CLIENTS: usize = 4;
 
+/// The state of an open connection in the kernel's table.
+const ESTABLISHED: &str = "01";
+
 pub(super) fn names() -> impl Iterator<Item = String> {
     [NAME.to_owned()].into_iter()
 }
@@ -61,7 +64,11 @@ async fn fail(data: &Path) -> Result<(), Failed> {
 
 /// Counts the established connections from the host of this process to other nodes.
 fn outgoing_connections(process: u32) -> Result<usize, Failed> {
-    // In this table, the remote port is followed by the state.
-    let established = format!(":{PORT:04X} 01 ");
-    Ok(fs::read_to_string(format!("/proc/{process}/net/tcp"))?.matches(&established).count())
+    let is_outgoing = |row: &&str| {
+        let fields: Vec<&str> = row.split([' ', ':']).filter(|it| !it.is_empty()).collect();
+        let [_, local, _, remote, port, state, ..] = fields[..] else { return false };
+        // The supervisor of polls is a client of its own node.
+        state == ESTABLISHED && port == format!("{PORT:04X}") && remote != local
+    };
+    Ok(fs::read_to_string(format!("/proc/{process}/net/tcp"))?.lines().filter(is_outgoing).count())
 }

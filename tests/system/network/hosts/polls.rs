@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fastrand::Rng;
+use indelible::cluster::Service;
 use indelible::paxos::NodeId;
 use indelible::tools::local::{Options, Place};
 use libtest_mimic::Failed;
@@ -34,7 +35,7 @@ use crate::support::voters::{
     self, PollCommands, PollStream, Roles, Voter, check_announcements, expect, poll_client,
     wait_for_primary_and_backup,
 };
-use crate::support::{Run, TIMEOUT, TestCluster, exit, options, scale, until};
+use crate::support::{Run, TIMEOUT, TestCluster, exit, only, options, scale, until};
 
 /// The number of members. The members run on the first hosts.
 const MEMBERS: u16 = 3;
@@ -95,7 +96,9 @@ impl PollCluster {
         let places = hosts.places();
         let members = places[..usize::from(MEMBERS)].to_vec();
         let options = Options { data: data.to_owned(), ..options(MEMBERS) };
-        let mut cluster = TestCluster::at(options, members, voters::shape)?;
+        // With `all`, a supervisor logs nothing for the first heartbeats after the first poll.
+        let shape = |cluster| voters::shape(only(Service::Poll)(cluster));
+        let mut cluster = TestCluster::at(options, members, shape)?;
         cluster.expect_faults();
         cluster.set_election(ELECTION_TIMEOUT)?;
         cluster.up_led_by_first().await?;

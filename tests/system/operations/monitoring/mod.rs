@@ -36,8 +36,10 @@ pub(crate) fn tests() -> Vec<Trial> {
 }
 
 /// All metrics, in the order of `/metrics`. Alerts and dashboards depend on these names.
-const METRICS: [&str; 50] = [
+const METRICS: [&str; 52] = [
     "indelible_info gauge",
+    "indelible_certificate_expiry_timestamp_seconds gauge",
+    "indelible_certificate_reload_failed gauge",
     "indelible_event_loop_lag_seconds gauge",
     "indelible_votes gauge",
     "indelible_is_leader gauge",

@@ -25,7 +25,7 @@ use libtest_mimic::{Failed, Trial};
 use tokio::sync::Barrier;
 
 use crate::support::final_checks::kill_and_audit;
-use crate::support::{TIMEOUT, TestCluster, master, options, scale, test};
+use crate::support::{TIMEOUT, TestCluster, master, only, options, scale, test};
 
 mod model;
 
@@ -71,6 +71,13 @@ pub(crate) async fn running(nodes: u16, flags: &[&str]) -> Result<TestCluster, F
     let mut cluster =
         TestCluster::new(options(nodes), |cluster| cluster.with_service(Service::Lock))?;
     cluster.set_flags(flags);
+    cluster.up().await?;
+    Ok(cluster)
+}
+
+/// Starts a cluster that runs the lock service alone.
+pub(crate) async fn alone(nodes: u16) -> Result<TestCluster, Failed> {
+    let mut cluster = TestCluster::new(options(nodes), only(Service::Lock))?;
     cluster.up().await?;
     Ok(cluster)
 }

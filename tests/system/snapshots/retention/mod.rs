@@ -64,6 +64,17 @@ fn first_printed(chat: &str) -> Option<u64> {
     chat.split(' ').next()?.parse().ok()
 }
 
+/// Compares the histories, once all members have carried out the last cut. A cut ends a running read.
+async fn verify(cluster: &TestCluster) -> Result<(), Failed> {
+    until("all histories begin at one slot", async || {
+        let found = cluster.command("verify --json").run_async().await?.json();
+        let logs = found["logs"].as_array().ok_or("no logs")?;
+        Ok(logs.iter().all(|log| log["begins"] == found["from"]))
+    })
+    .await?;
+    final_checks::verify(&cluster.cluster_file())
+}
+
 fn audit(cluster: &mut TestCluster) -> Result<(), Failed> {
     cluster.kill_all(&NODES);
     cluster.offline("audit node-0 node-1 node-2").run()?.success().map(drop)
@@ -72,7 +83,7 @@ fn audit(cluster: &mut TestCluster) -> Result<(), Failed> {
 /// Fails if files wait for further writes, if any reader skips the cut silently, or if a log file
 /// with cut lines is refused or rewritten.
 async fn cut_once() -> Result<(), Failed> {
-    let mut cluster = TestCluster::formatted(3)?;
+    let mut cluster = TestCluster::new(options(3), only(Service::Chat))?;
     let file = cluster.path("executed");
     cluster.set_flags_of(NODES[0], &[&format!("--log-file={}", file.display())]);
     cluster.up().await?;
@@ -122,7 +133,7 @@ async fn by_size() -> Result<(), Failed> {
     cluster.replace(NODES[2])?;
     cluster.wait_for_vote(NODES[2]).await?;
     cluster.ready(TIMEOUT).await?;
-    final_checks::verify(&cluster.cluster_file())?;
+    verify(&cluster).await?;
     let chat = cluster.send("")?;
     assert!((30..50).contains(&chat.lines().count()), "{} lines", chat.lines().count());
     cluster.command("backup --to=running").run()?.success()?;
@@ -132,6 +143,7 @@ async fn by_size() -> Result<(), Failed> {
 
     for backup in ["running", "stopped"] {
         let mut restored = TestCluster::new(options(1), Cluster::with_all_services)?;
+        restored.expect_warnings(&["suspended since the restore"]);
         restored.wipe(NODES[0])?;
         let line = "restore --id=0 --ballast=0 --first-slot=900000000";
         let mut restore = restored.on_store(NODES[0], line);

@@ -5,10 +5,10 @@ use std::fs;
 use indelible::paxos::NodeId;
 use libtest_mimic::Failed;
 
-use super::{NODES, audit, retain, write};
+use super::{NODES, audit, retain, verify, write};
 use crate::support::exit::DISK;
 use crate::support::small_disk::SmallDisk;
-use crate::support::{Run, TIMEOUT, TestCluster, entries, final_checks, until};
+use crate::support::{Run, TIMEOUT, TestCluster, entries, until};
 
 const AWAY: NodeId = NodeId(2);
 
@@ -45,7 +45,7 @@ pub(super) async fn small_disk() -> Result<(), Failed> {
         let mark = cluster.store(AWAY).join("snapshots/dropped");
         until("the snapshot arrives", async || Ok(!mark.exists())).await?;
         cluster.up().await?;
-        final_checks::verify(&cluster.cluster_file())?;
+        verify(&cluster).await?;
         audit(&mut cluster)?;
     }
     Ok(())
@@ -59,7 +59,7 @@ pub(super) async fn full_disk() -> Result<(), Failed> {
     let leftover = cluster.store(AWAY).join(format!("archive/{:020}.seg", 200));
     fs::rename(disks[2].fill()?, leftover)?;
     cluster.up().await?;
-    final_checks::verify(&cluster.cluster_file()).map(drop)
+    verify(&cluster).await
 }
 
 /// Fails if a store that has dropped its state counts as damaged, as a source for a backup, or as
@@ -79,5 +79,5 @@ pub(super) async fn without_a_state() -> Result<(), Failed> {
         .fails(DISK, "another replica")?;
     cluster.offline("backup --from-store node-1 node-2 --to=whole").run()?.success()?;
     cluster.up().await?;
-    final_checks::verify(&cluster.cluster_file()).map(drop)
+    verify(&cluster).await
 }

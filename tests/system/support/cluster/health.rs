@@ -19,7 +19,7 @@ use libtest_mimic::{Failed, Trial};
 
 use super::{TestCluster, shared_id};
 use crate::support::processes::Process;
-use crate::support::{Run, TIMEOUT, certificates, isolation, test};
+use crate::support::{Run, TIMEOUT, certificates, test};
 
 /// The pause between two questions for the cluster id.
 const ID_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,17 +37,22 @@ const ALWAYS_EXPECTED: &[&str] = &[
     "connection ended: Connection reset by peer",
     "does not read",
     // A member starts late, or joins.
-    "this node is a learner from slot",
+    "this node is a learner",
+    "this store replaces a lost one",
     "this node votes from slot",
     "this store is new, and votes only after",
     "all members have answered: this node votes",
     "this member votes from now on",
     "has arrived at",
+    // The record of what an admin or a moderator has ordered.
+    "because of an admin's --before",
+    "gateway::moderation: moderator",
     // The supervisor of polls, and the gateway's monitor.
     "suspended: ",
     "heartbeats. The service goes on without it",
     "answers again",
     "the gateway cannot serve",
+    "this gateway keeps to the first cluster",
 ];
 
 /// The findings of all clusters of this process.
@@ -74,9 +79,6 @@ impl TestCluster {
     /// Runs the checks of a test without faults now. Call this before the nodes are killed for an
     /// audit, because from then on the cluster has a fault.
     pub(crate) fn check_health(&mut self) {
-        if isolation::has_old_shape() {
-            return;
-        }
         let id = self.check_id();
         if !self.has_faults() {
             record(id.err().into_iter().chain(self.unexpected(is_warning)));

@@ -115,10 +115,6 @@ impl TestCluster {
         mut places: Vec<Place>,
         shape: impl FnOnce(Cluster) -> Cluster,
     ) -> Result<TestCluster, Failed> {
-        if isolation::has_old_shape() {
-            let local = LocalCluster::format_at(options, places, |it| shape(lower_case(it)))?;
-            return Ok(TestCluster::of(local, None));
-        }
         let certificates = Certificates::new();
         for (node, place) in (0..).map(NodeId).zip(&mut places) {
             // A variable, and no flag, because tests replace the flags of nodes.
@@ -269,6 +265,12 @@ impl TestCluster {
             Some(all) => command.env(certificates::VARIABLE, all.issue(self.cluster(), node)),
             None => command.env_remove(certificates::VARIABLE),
         }
+    }
+
+    /// Gives this process the certificate of a node, for a test that runs that node itself.
+    pub(crate) fn install_certificate(&self, node: NodeId) -> Result<(), Failed> {
+        let folder = self.certificates.as_ref().ok_or("no TLS")?.folder_of(node);
+        Ok(certificates::install(&folder, self.cluster(), &self.cluster_file())?)
     }
 
     /// Returns the command that runs a node, with these flags only.

@@ -53,6 +53,8 @@ pub(crate) fn tests() -> Vec<Trial> {
 async fn running(shape: impl FnOnce(Cluster) -> Cluster) -> Result<TestCluster, Failed> {
     let shape = |it| Cluster { election: ELECTION_DEFAULT, ..shape(it) };
     let mut cluster = TestCluster::new(options(1), shape)?;
+    // `room::moderator` tries a wrong secret first.
+    cluster.expect_warnings(&["a wrong moderator secret"]);
     cluster.up().await?;
     Ok(cluster)
 }
@@ -133,12 +135,13 @@ fn flags() -> Result<(), Failed> {
 /// slowed down or keep the right code out, or if a code is logged.
 async fn join_code() -> Result<(), Failed> {
     let cluster = running(Cluster::with_all_services).await?;
+    cluster.expect_warnings(&["a wrong join code"]);
     // The file is in UTF-16 with a byte order mark, as Notepad saves it.
     let code = "\u{feff}Blue Tiger 42\r\n".encode_utf16().flat_map(u16::to_le_bytes);
     fs::write(cluster.path("code"), code.collect::<Vec<u8>>())?;
     let mut command = indelible("web --others 127.0.0.77:7080 --log debug");
     command.env("INDELIBLE_CLUSTER_FILE", cluster.cluster_file());
-    let web = Web::start(command.env("INDELIBLE_JOIN_CODE_FILE", cluster.path("code")))?;
+    let web = Web::start(&cluster, command.env("INDELIBLE_JOIN_CODE_FILE", cluster.path("code")))?;
     assert!(!web.http("GET /", "").await?.contains("127.0.0.77"));
 
     let mut stranger = web.tab(json!({ "name": "eve", "pass": "" })).await?;
@@ -185,6 +188,7 @@ async fn open_room() -> Result<(), Failed> {
 /// refusal reaches neither page nor terminal, or if the proxy's name can be bypassed.
 async fn proxy() -> Result<(), Failed> {
     let cluster = running(Cluster::with_all_services).await?;
+    cluster.expect_warnings(&["refused a page"]);
     let flags = "--host room.example --user-header x-user --trusted-proxy";
     let web = Web::of(&[&cluster], &format!("{flags} 127.0.0.0/8"))?;
     let foreign = "Origin: https://hall.example:8443\r\n";

@@ -60,7 +60,7 @@ async fn outage() -> Result<(), Failed> {
     };
     let mut web = cluster.command(&format!("web --api=127.0.0.1:{api} --join-code=open-sesame"));
     web.env("INDELIBLE_API_TOKENS", "cron 0123456789abcdef").env("NOTIFY_SOCKET", &socket);
-    let mut web = Web::start(&mut web)?;
+    let mut web = Web::start(&cluster, &mut web)?;
     reported("READY=1\nSTATUS=serves\n")?;
     // An overloaded machine may have caused an outage already.
     let (logged, outages) = (web.log().len(), metric(api, "outages_total")?);
@@ -125,9 +125,10 @@ async fn metrics() -> Result<(), Failed> {
 /// code ends a page, if a bad file opens the room, or if a keyboard cannot type a pasted code.
 async fn join_code() -> Result<(), Failed> {
     let cluster = running(Cluster::with_all_services).await?;
+    cluster.expect_warnings(&["join code"]);
     let write = |text: &str| fs::write(cluster.path("code"), text);
     write("blue tiger 42\n")?;
-    let mut web = Web::start(&mut cluster.command("web --join-code-file=code"))?;
+    let mut web = Web::start(&cluster, &mut cluster.command("web --join-code-file=code"))?;
     let mut ann = web.tab(json!({ "code": "blue tiger 42" })).await?;
     let pass = ann.next("room").await?["pass"].clone();
 
@@ -156,9 +157,10 @@ async fn join_code() -> Result<(), Failed> {
 /// if the former secret keeps its rights on an open page or at a new sign-in.
 async fn moderators() -> Result<(), Failed> {
     let cluster = running(Cluster::with_all_services).await?;
+    cluster.expect_warnings(&["has a new moderator secret"]);
     fs::write(cluster.path("secret"), "the-old-words\n")?;
     let flags = "--trusted-proxy=127.0.0.1 --moderator-secret-file=secret";
-    let mut web = Web::start(&mut cluster.command(&format!("web {flags}")))?;
+    let mut web = Web::start(&cluster, &mut cluster.command(&format!("web {flags}")))?;
     let mut ann = member(&web, "ann").await?;
     let (first, second) = (ann.say("ann", "one").await?, ann.say("ann", "two").await?);
     let proxy = [("x-forwarded-for", "10.2.2.2:4711")];
@@ -193,6 +195,7 @@ async fn moderators() -> Result<(), Failed> {
 /// certificate ends the gateway or stays out of its metrics.
 async fn certificate() -> Result<(), Failed> {
     let mut cluster = TestCluster::plaintext(options(1), Cluster::with_all_services)?;
+    cluster.expect_warnings(&["the old certificate stays in use"]);
     let file = fs::read_to_string(cluster.cluster_file())?;
     fs::write(cluster.cluster_file(), format!("{file}\n[tls]\nadmins = [\"ops\"]\n"))?;
     cluster.command("certs make --out certs").run()?.success()?;
@@ -203,7 +206,7 @@ async fn certificate() -> Result<(), Failed> {
     let certs = format!("--certs={}", cluster.path("certs/node-0").display());
     cluster.set_flags(&[&certs]);
     cluster.start_all()?;
-    let mut web = Web::start(&mut cluster.command("web --certs=certs/client-ops"))?;
+    let mut web = Web::start(&cluster, &mut cluster.command("web --certs=certs/client-ops"))?;
     http::wait_for(web.port, "/readyz", 200).await?;
     assert!(metric(web.port, "certificate_expiry")?.parse::<u64>()? > 1 << 30);
     assert_eq!(metric(web.port, "reload_failed{file=\"certificate\"}")?, "0");

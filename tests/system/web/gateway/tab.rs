@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use futures_util::stream::SplitSink;
@@ -9,7 +10,6 @@ use futures_util::{SinkExt, StreamExt};
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
-use tempfile::NamedTempFile;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -26,7 +26,7 @@ use crate::support::{Child, Run, TIMEOUT, TestCluster, indelible, until};
 pub(crate) struct Web {
     pub(crate) child: Child,
     pub(crate) port: u16,
-    log: NamedTempFile,
+    log: PathBuf,
     _ports: Ports,
 }
 
@@ -34,13 +34,15 @@ impl Web {
     /// Starts a gateway for these clusters, with these flags.
     pub(crate) fn of(clusters: &[&TestCluster], flags: &str) -> Result<Web, Failed> {
         let files = clusters.iter().map(|cluster| cluster.cluster_file());
-        Web::start(indelible(&format!("web {flags} -f")).args(files))
+        Web::start(clusters[0], indelible(&format!("web {flags} -f")).args(files))
     }
 
-    /// Starts a command on a free port, and waits until it listens.
-    pub(crate) fn start(command: &mut Command) -> Result<Web, Failed> {
-        let (ports, log) = (Ports::reserve(1)?, NamedTempFile::new()?);
+    /// Starts a command on a free port, and waits until it listens. The log goes into the folder of
+    /// the cluster, whose final checks read it.
+    pub(crate) fn start(cluster: &TestCluster, command: &mut Command) -> Result<Web, Failed> {
+        let ports = Ports::reserve(1)?;
         let port = ports.port(0);
+        let log = cluster.path(&format!("gateway-{port}.log"));
         command.arg(format!("--listen=127.0.0.1:{port}"));
         let mut child = command.stdout(Stdio::piped()).stderr(File::create(&log)?).start()?;
         let line = BufReader::new(child.stdout.as_mut().ok_or("a pipe")?).lines().next();

@@ -20,6 +20,7 @@ const CODE: &str = "C++&é=100%#1.";
 /// A teacher invites a student, who has a phone. Each step names the bugs that it finds.
 pub(super) async fn lesson() -> Result<(), Failed> {
     let cluster = running_all(1).await?;
+    cluster.expect_warnings(&["a wrong join code"]);
     let ports = Ports::reserve(1)?;
     let flags = format!("--join-code={CODE} --host=phone.example");
     let _gateway = Gateway::with_flags(&cluster, ports.port(0), &flags)?;

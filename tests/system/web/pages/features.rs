@@ -17,6 +17,7 @@ const NAME: &str = "Christopher Columbus Langdell";
 /// Two people use each feature of the page. Each step names the bugs that it finds.
 pub(super) async fn features() -> Result<(), Failed> {
     let cluster = running_all(1).await?;
+    cluster.expect_warnings(&["a wrong moderator secret"]);
     let ports = Ports::reserve(1)?;
     let flags = "--moderator-secret=chalk-and-talk --host=ann.example,chris.example,phone.example";
     let _gateway = Gateway::with_flags(&cluster, ports.port(0), flags)?;

@@ -97,6 +97,7 @@ pub(super) async fn class() -> Result<(), Failed> {
 /// and the manual's login gives the name. Fails if the page only says "No connection".
 pub(super) async fn mistakes() -> Result<(), Failed> {
     let cluster = running(Service::Chat, 1).await?;
+    cluster.expect_warnings(&["refused a page"]);
     let ports = Ports::reserve(3)?;
     let [proxy, plain, login] = [0, 1, 2].map(|at| ports.port(at));
     let _plain = Gateway::with_flags(&cluster, plain, "--host=room.example")?;

@@ -13,6 +13,7 @@ use crate::support::browser::Browser;
 /// if the new join code costs the person's name or draft.
 pub(super) async fn replaced() -> Result<(), Failed> {
     let (cluster, ports) = (running_all(1).await?, Ports::reserve(1)?);
+    cluster.expect_warnings(&["the former one has stopped working"]);
     fs::write(cluster.path("code"), "blue heron")?;
     fs::write(cluster.path("secret"), "chalk-and-talk")?;
     let flags = "--join-code-file=code --moderator-secret-file=secret";
