@@ -5,7 +5,8 @@
 //!
 //! 1. A member that votes and knows no id proposes a random one.
 //! 2. A node adopts any higher proposal, and any settled id.
-//! 3. A member settles its proposal once **every** other member has reported the same one.
+//! 3. A member settles its proposal once **every** other member has reported the same one, in the
+//!    configuration in which it is itself.
 //!
 //! A state is durable before it is reported.
 //!
@@ -13,7 +14,8 @@
 //! only grows. If every member has held an id, none of them has proposed a higher one, and none
 //! will. A new store votes only after a majority has answered it, so it knows that id by then, and
 //! proposes nothing. A higher proposal can thus come only from a store that was lost or removed.
-//! It is not settled while the store that settled the first id is a member.
+//! It is not settled while the store that settled the first id is a member: a member that has
+//! reported an id in one configuration never reports a higher one in an earlier configuration.
 
 use std::collections::BTreeMap;
 
@@ -32,12 +34,19 @@ pub(crate) struct IdAgreement {
     /// The state that the driver is writing.
     storing: Option<IdState>,
     /// An entry for each node that has ever reported a state.
-    reported: BTreeMap<NodeId, IdState>,
+    reported: BTreeMap<NodeId, Report>,
     /// The time before which no peer is asked, and no failed write is repeated.
     retry_at: u64,
     /// The last delay; 0 after any progress.
     retry_delay_ms: u64,
     has_write_failed: bool,
+}
+
+/// The state of a peer, and the number of the configuration in which it has reported that.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Report {
+    state: IdState,
+    configuration: u32,
 }
 
 /// The evidence that a node and a peer have exchanged.
@@ -46,6 +55,8 @@ pub(crate) struct Handshake {
     pub(crate) peer: NodeId,
     /// An earlier release reports none.
     pub(crate) theirs: Option<Affiliation>,
+    /// The number of the peer's configuration.
+    pub(crate) configuration: u32,
     pub(crate) own: Affiliation,
     /// The number of members by which the handshake has judged the peer.
     pub(crate) members: u16,
@@ -58,7 +69,9 @@ impl Handshake {
         mine: &Introduction,
         members: u16,
     ) -> Handshake {
-        Handshake { peer, theirs: theirs.affiliation.clone(), own: mine.evidence(), members }
+        let configuration = theirs.configuration.as_ref().map_or(0, |it| it.number);
+        let theirs = theirs.affiliation.clone();
+        Handshake { peer, theirs, configuration, own: mine.evidence(), members }
     }
 }
 
@@ -73,13 +86,25 @@ pub(super) struct IdWork {
 #[derive(Clone, Debug)]
 pub(crate) struct Electorate {
     may_vote: bool,
+    configuration: u32,
     /// The other members that vote.
     peers: Vec<NodeId>,
 }
 
 impl Electorate {
     pub(crate) fn of(replica: &Replica) -> Electorate {
-        Electorate { may_vote: replica.may_vote(), peers: replica.config().peers().collect() }
+        let config = replica.config();
+        Electorate {
+            may_vote: replica.may_vote(),
+            configuration: config.configuration(),
+            peers: config.peers().collect(),
+        }
+    }
+
+    /// Returns the report with which a peer agrees to this state. One from an earlier configuration
+    /// does not count: the peer may have settled a higher id there, without this node.
+    fn agreement(&self, state: IdState) -> Report {
+        Report { state, configuration: self.configuration }
     }
 }
 
@@ -130,9 +155,9 @@ impl IdAgreement {
     }
 
     pub(super) fn on_handshake(&mut self, handshake: &Handshake) {
-        let Handshake { peer, theirs, own, members } = handshake;
+        let peer = &handshake.peer;
         let before = self.reported.get(peer).copied();
-        self.on_report(*peer, theirs.as_ref(), own, *members);
+        self.record_report(handshake);
         // An answer without news must not cause the next question at once.
         if self.reported.get(peer).copied() != before {
             self.on_progress();
@@ -149,19 +174,12 @@ impl IdAgreement {
         self.retry_at = now.saturating_add(self.retry_delay_ms);
     }
 
-    /// Records the affiliation that a peer has reported to a node with the affiliation `own`. An
-    /// earlier release reports none.
-    pub(crate) fn on_report(
-        &mut self,
-        from: NodeId,
-        theirs: Option<&Affiliation>,
-        own: &Affiliation,
-        members: u16,
-    ) {
+    fn record_report(&mut self, handshake: &Handshake) {
+        let &Handshake { peer, ref theirs, configuration, ref own, members } = handshake;
         let Some(theirs) = theirs else {
             // The entry stays, so that the member is asked again. This node may be a twin's, and
             // then the real member keeps its connections, and makes no new handshake.
-            self.reported.entry(from).and_modify(|state| *state = IdState::Missing);
+            self.reported.entry(peer).and_modify(|report| report.state = IdState::Missing);
             return;
         };
         let state = match own.relation(theirs, members) {
@@ -170,11 +188,11 @@ impl IdAgreement {
             Relation::Unknown => IdState::Missing,
             Relation::OtherCluster => return,
         };
-        self.reported.insert(from, state);
+        self.reported.insert(peer, Report { state, configuration });
     }
 
     /// Returns the state that follows `own`, if one is due. The caller makes it durable.
-    pub(crate) fn next_state(
+    fn next_state(
         &self,
         own: IdState,
         electorate: &Electorate,
@@ -184,7 +202,7 @@ impl IdAgreement {
         if own.settled().is_some() {
             return None;
         }
-        let highest = self.reported.values().copied().max().unwrap_or_default();
+        let highest = self.reported.values().map(|report| report.state).max().unwrap_or_default();
         if highest > own {
             return Some(highest);
         }
@@ -194,18 +212,19 @@ impl IdAgreement {
         }
         let IdState::Proposed(id) = own else { return Some(IdState::Proposed(random_id())) };
         // A majority is not enough: any other member may have proposed a higher id.
-        let is_unanimous = electorate.peers.iter().all(|it| self.reported.get(it) == Some(&own));
+        let agreed = electorate.agreement(own);
+        let is_unanimous = electorate.peers.iter().all(|it| self.reported.get(it) == Some(&agreed));
         is_unanimous.then_some(IdState::Settled(id))
     }
 
     /// Returns the members to ask for their state. There are none while any member has never
     /// reported one: it is down or runs an earlier release, and its next handshake reports it.
-    pub(crate) fn awaited(&self, own: IdState, electorate: &Electorate) -> Vec<NodeId> {
+    fn awaited(&self, own: IdState, electorate: &Electorate) -> Vec<NodeId> {
         let mut awaited = Vec::new();
         for peer in &electorate.peers {
             match self.reported.get(peer) {
                 None => return Vec::new(),
-                Some(state) if *state != own => awaited.push(*peer),
+                Some(report) if *report != electorate.agreement(own) => awaited.push(*peer),
                 Some(_) => (),
             }
         }
@@ -222,9 +241,21 @@ mod tests {
     const HIGH: ClusterId = ClusterId(2);
     const DRAWN: ClusterId = ClusterId(3);
 
+    fn electorate(peer: NodeId) -> Electorate {
+        Electorate { may_vote: true, configuration: 0, peers: vec![peer] }
+    }
+
+    /// Returns a handshake in which both sides hold this state.
+    fn handshake(peer: NodeId, id: IdState) -> Handshake {
+        let own = Affiliation { id, ..Affiliation::default() };
+        Handshake { peer, theirs: Some(own.clone()), configuration: 0, own, members: 2 }
+    }
+
     fn next(own: IdState, may_vote: bool, reports: &[IdState]) -> Option<IdState> {
-        let reported = (1..).map(NodeId).zip(reports.iter().copied()).collect();
-        let electorate = Electorate { may_vote, peers: vec![NodeId(1), NodeId(2)] };
+        let peers = vec![NodeId(1), NodeId(2)];
+        let electorate = Electorate { may_vote, configuration: 0, peers };
+        let reports = reports.iter().map(|state| electorate.agreement(*state));
+        let reported = (1..).map(NodeId).zip(reports).collect();
         IdAgreement { reported, ..IdAgreement::default() }.next_state(own, &electorate, || DRAWN)
     }
 
@@ -250,8 +281,7 @@ mod tests {
         let peer = NodeId(1);
         let mut agreement = IdAgreement::new(Some(Missing));
         let advance = |agreement: &mut IdAgreement, now| {
-            let electorate = || Electorate { may_vote: true, peers: vec![peer] };
-            let IdWork { store, ask } = agreement.advance(now, electorate, || DRAWN);
+            let IdWork { store, ask } = agreement.advance(now, || electorate(peer), || DRAWN);
             (store, ask)
         };
         let (idle, proposal) = ((None, vec![]), (Some(Proposed(DRAWN)), vec![]));
@@ -262,8 +292,8 @@ mod tests {
         assert_eq!(advance(&mut agreement, 5010), proposal);
         agreement.on_stored();
 
-        let own = Affiliation { id: Proposed(DRAWN), ..Affiliation::default() };
-        let mut answer = Handshake { peer, theirs: Some(Affiliation::default()), own, members: 2 };
+        let mut answer = handshake(peer, Proposed(DRAWN));
+        answer.theirs = Some(Affiliation::default());
         for (now, is_asked) in [(5010, true), (5019, false), (5020, true), (5039, false)] {
             agreement.on_handshake(&answer);
             assert_eq!(advance(&mut agreement, now).1.contains(&peer), is_asked, "at {now}");
@@ -277,13 +307,29 @@ mod tests {
     #[test]
     fn a_member_is_asked_again_after_an_earlier_release_answered_for_it() {
         let member = NodeId(1);
-        let electorate = Electorate { may_vote: true, peers: vec![member] };
-        let own = Affiliation { id: Proposed(LOW), ..Affiliation::default() };
+        let of_member = handshake(member, Proposed(LOW));
+        let of_twin = Handshake { theirs: None, ..of_member.clone() };
         let mut agreement = IdAgreement::default();
-        agreement.on_report(member, None, &own, 2);
-        assert_eq!(agreement.awaited(own.id, &electorate), []);
-        agreement.on_report(member, Some(&own), &own, 2);
-        agreement.on_report(member, None, &own, 2);
-        assert_eq!(agreement.awaited(own.id, &electorate), [member]);
+        agreement.on_handshake(&of_twin);
+        assert_eq!(agreement.awaited(Proposed(LOW), &electorate(member)), []);
+        agreement.on_handshake(&of_member);
+        agreement.on_handshake(&of_twin);
+        assert_eq!(agreement.awaited(Proposed(LOW), &electorate(member)), [member]);
+    }
+
+    /// The only member reports its proposal to a learner. Then it adopts a higher one, which a
+    /// removed member has made, and settles that alone. Fails if the learner, once it votes,
+    /// settles the old proposal: the two would take each other for strangers for ever.
+    #[test]
+    fn a_report_from_an_earlier_configuration_settles_nothing() {
+        let member = NodeId(0);
+        let own = Proposed(LOW);
+        let electorate = Electorate { configuration: 3, ..electorate(member) };
+        let mut agreement = IdAgreement::default();
+        agreement.on_handshake(&Handshake { configuration: 2, ..handshake(member, own) });
+        assert_eq!(agreement.next_state(own, &electorate, || DRAWN), None);
+        assert_eq!(agreement.awaited(own, &electorate), [member]);
+        agreement.on_handshake(&Handshake { configuration: 3, ..handshake(member, own) });
+        assert_eq!(agreement.next_state(own, &electorate, || DRAWN), Some(Settled(LOW)));
     }
 }
