@@ -136,7 +136,7 @@ impl Holder {
 
     /// Whether the nodes have granted a lease that still runs, even if the holder does not know it.
     pub(crate) fn is_promised(&self, clock: u64) -> bool {
-        !self.connection.is_ending() && self.promise.until() > Some(clock)
+        !self.promise.is_waived && self.promise.until() > Some(clock)
     }
 
     pub(crate) fn believes_to_hold(&self, name: &[u8], clock: u64) -> bool {
@@ -276,6 +276,13 @@ impl Holder {
             NodeInput::Event(Event::KeepAlive { id, .. }) => {
                 self.promise.record_keep_alive(*id, context.clock);
                 true
+            }
+            NodeInput::Event(Event::End(session)) => {
+                // The library ends a refused session by itself, and never counts on its lease.
+                let may_end = self.connection.is_ending() || self.connection.lease().is_none();
+                assert!(may_end, "lease: the client library ends {session}, which has a lease");
+                self.promise.is_waived = true;
+                !context.is_muted
             }
             _ => !context.is_muted,
         });

@@ -17,6 +17,8 @@ pub(in crate::sim) struct Promise {
     /// The time at which each keep-alive was first sent, by id.
     keep_alives: BTreeMap<u64, u64>,
     until: Option<u64>,
+    /// Whether the session has sent its `End`.
+    pub(super) is_waived: bool,
 }
 
 impl Promise {
