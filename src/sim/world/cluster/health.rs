@@ -37,8 +37,8 @@ impl Cluster {
     pub(crate) fn is_held_below(&self, to: Slot) -> bool {
         let present = self.present();
         let is_on = |node: &NodeId| self[*node].gone.is_none();
-        let known = self.ids().filter(is_on).map(|it| self[it].disk.inspect(AcceptorState::known));
-        let from = known.min().unwrap_or_default();
+        let missing = self.ids().filter(is_on).map(|node| self[node].first_missing_slot());
+        let from = missing.min().unwrap_or_default();
         (from.0..to.0).map(Slot).all(|slot| {
             let holds = |it: &AcceptorState| {
                 it.trimmed() > slot || (it.mark() > slot && it.vote(slot).is_some())

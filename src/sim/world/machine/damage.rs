@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::Machine;
 use crate::node::{self, Pace, RecoveredFiles};
-use crate::paxos::Slot;
+use crate::paxos::{AcceptorState, Slot};
 use crate::rsm::{ArchiveStore, SnapshotStore};
 use crate::sim::world::archive::without_logging;
 use crate::sim::world::state_machine::SimStateMachine;
@@ -23,6 +23,14 @@ impl Machine {
 
     pub(crate) fn is_repairing(&self) -> bool {
         !self.slots_to_repair().is_empty()
+    }
+
+    /// Returns the first slot whose decision is not in the log, or was lost with a file.
+    pub(crate) fn first_missing_slot(&self) -> Slot {
+        if self.is_repairing() {
+            return self.slots_to_repair().start;
+        }
+        self.disk.inspect(AcceptorState::known)
     }
 
     /// Whether a running node has lost a trimmed slot, so that only a peer can supply it.
