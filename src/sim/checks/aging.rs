@@ -34,6 +34,12 @@ impl AgingChecker {
             Some(Retain::Policy(policy, dates)) => {
                 if !dates.is_empty() || policy.max_age_ms < self.age_ms {
                     self.exempt_below = slot;
+                } else if let Some(age_ms) = self.age_ms {
+                    // The time check of this order counts under the old limit, which may end the
+                    // grace period of a step. That limit would have cut the old entries here.
+                    let mut slots = self.applied_at.iter();
+                    let young = slots.find(|(_, at_ms)| running_ms - **at_ms < age_ms);
+                    self.exempt_below = self.exempt_below.max(young.map_or(slot, |(it, _)| *it));
                 }
                 self.age_ms = policy.max_age_ms;
             }
