@@ -3,6 +3,7 @@
 use super::fetch_tests::{CHUNK_BYTES, source};
 use super::*;
 use crate::rsm::Extent;
+use crate::storage::archive::sim::SimFiles;
 use crate::wire::protocol::NEWEST;
 
 const SOURCE: NodeId = NodeId(1);
@@ -22,11 +23,14 @@ struct Pair {
 
 impl Pair {
     fn new() -> Pair {
+        Pair::receiving_into(Archive::default())
+    }
+
+    fn receiving_into(mut received: Archive) -> Pair {
         let (snapshot, entries) = source(200);
         let idle = Transfers::new(CHUNK_BYTES, Timing::from_election(ELECTION_TICKS));
         let mut receiver = idle.clone();
         receiver.fetch_from(SOURCE, LocalState { reached: Slot(0), archive: Extent::default() }, 0);
-        let mut received = Archive::default();
         // A new archive first looks for entries from before a restart.
         assert!(!receiver.resume(&mut received, 0).expect("in memory"));
         Pair { source: idle, snapshot, entries, first_served: Slot(0), receiver, received }
@@ -81,6 +85,20 @@ fn a_received_snapshot_is_installed_only_when_it_is_durable() {
     assert_eq!(installed.deferred, [(Slot(200), Command::Noop)]);
     assert_eq!(received.extent(), entries.extent());
     assert!(!receiver.is_receiving());
+}
+
+/// Fails if a restarted receiver never hashes the bytes that it has found, and so requests no more.
+#[test]
+fn a_transfer_goes_on_after_a_restart_within_the_snapshot() {
+    let files = SimFiles::default();
+    let start =
+        || Pair::receiving_into(Archive::on(Box::new(files.open_archive(1000).expect("opens"))));
+    let mut pair = start();
+    for _offer_and_first_chunk in 0..2 {
+        pair.run_until(|_| true);
+    }
+    drop(pair);
+    start().run_until(|pair| pair.receiver.is_installing());
 }
 
 /// Fails if the entries of an aborted transfer stay in the archive.

@@ -357,6 +357,24 @@ mod tests {
         assert!(five.asks(0, &[1]), "the hub of a star needs this vote");
     }
 
+    /// Fails if a quorum is enough for an empty store. The last peer may be the only one that knows
+    /// an earlier store of this node.
+    #[test]
+    fn a_store_that_has_never_voted_waits_for_all_peers() {
+        let mut five = Five::start();
+        let config = five.0[0].0.config().clone();
+        let empty = AcceptorState::replay([Record::Standing { pledges: 0, votes: true }]);
+        five.0[0].0 = Replica::recover(config, empty);
+        let mut in_flight = five.step(NodeId(0), Input::Tick { elapsed: 1 });
+        while let Some(envelope) = in_flight.pop() {
+            if envelope.to != NodeId(4) {
+                in_flight.extend(five.step(envelope.to, Input::Message(envelope)));
+            }
+        }
+        assert!(!five.0[0].0.may_vote());
+        assert!(five.asks(0, &[1, 2, 3, 4]));
+    }
+
     /// Fails if the last remaining member still waits for the answer of a removed peer.
     #[test]
     fn a_node_that_is_left_alone_needs_no_answer() {
