@@ -178,7 +178,7 @@ async fn foreign_bytes() -> Result<(), Failed> {
     drop(node);
     let log = cluster.log(NODE);
     let lines = log.lines().filter(|line| line.contains("connection ended")).count();
-    // Two of the inputs are refused for the same reason.
-    assert_eq!(lines, strangers.len() - 1, "a line for each reason: {log}");
+    // The first two are refused for the same reason. The last only goes away within its hello.
+    assert_eq!(lines, strangers.len() - 2, "a line for each reason: {log}");
     Ok(())
 }
