@@ -11,13 +11,12 @@ use indelible::paxos::{NodeId, Slot};
 use indelible::services::chat::HistoryAsk;
 use indelible::wire::codec;
 use libtest_mimic::{Failed, Trial};
+use serde_json::Value;
 
 use crate::support::exit::{CONFIG, MISSING, USAGE};
 use crate::support::history::PACE;
 use crate::support::need::Need;
-use crate::support::{
-    Run, TIMEOUT, TestCluster, entries, final_checks, only, options, test, test_if, until,
-};
+use crate::support::{Run, TIMEOUT, TestCluster, entries, only, options, test, test_if, until};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
@@ -64,15 +63,17 @@ fn first_printed(chat: &str) -> Option<u64> {
     chat.split(' ').next()?.parse().ok()
 }
 
-/// Compares the histories, once all members have carried out the last cut. A cut ends a running read.
+/// Compares the histories, once all members have carried out the last cut. A member may do that
+/// only after a restart, and a cut ends a running read.
 async fn verify(cluster: &TestCluster) -> Result<(), Failed> {
-    until("all histories begin at one slot", async || {
+    until("all histories are read from one slot", async || {
         let found = cluster.command("verify --json").run_async().await?.json();
+        assert_ne!(found["verdict"], "differ", "{found}");
+        let is_whole = |log: &Value| log["begins"] == found["from"] && log["error"].is_null();
         let logs = found["logs"].as_array().ok_or("no logs")?;
-        Ok(logs.iter().all(|log| log["begins"] == found["from"]))
+        Ok(found["verdict"] == "identical" && logs.iter().all(is_whole))
     })
-    .await?;
-    final_checks::verify(&cluster.cluster_file())
+    .await
 }
 
 fn audit(cluster: &mut TestCluster) -> Result<(), Failed> {
