@@ -7,15 +7,15 @@
 //! that was sent *after the keep-alive arrived*. The echoes prove that no newer leader existed when
 //! the client sent the keep-alive. Every later leader restarts the time to live when elected.
 //!
-//! Second, a leader tracks and renews leases only once it is *confirmed*: a command of its own
-//! ballot is decided, if necessary a no-op. Otherwise a deposed leader could still end a session:
+//! Second, a leader tracks and renews leases only once it is *confirmed*: it has decided a slot
+//! after the adopted ones, if necessary a no-op. Otherwise a deposed leader could end a session:
 //!
 //! 1. Leader A is partitioned and proposes the end. One acceptor accepts it and goes offline.
 //! 2. Leader B renews the lease for hours and proposes nothing.
 //! 3. Leader C finds A's proposal in phase 1 and must adopt it, since nothing marks it as stale.
 //!
-//! If B has decided a slot, C ignores A's proposal: votes of lower ballots do not count from the
-//! highest ballot's first slot on. The simulator tests both rules (etcd#15247 shows the failure).
+//! If B is confirmed, C finds a vote in B's ballot, and ignores those of lower ballots. The
+//! simulator tests both rules (etcd#15247 shows the failure).
 
 use super::Output;
 use super::leases::Leases;
@@ -55,9 +55,8 @@ impl Leasing {
         if self.leases.ballot() != Some(tenure.ballot) {
             // Another leader may have renewed the leases since this node's earlier leadership.
             self.leases.leave();
-            // The leader is confirmed by the first slot that it decides. The slots that it has
-            // adopted must be applied too, since they may open or end sessions.
-            if executor.applied() < tenure.first.plus(tenure.adopted.max(1)) {
+            // The adopted slots must be applied too, since they may open or end sessions.
+            if !replica.is_confirmed() || executor.applied() < tenure.first.plus(tenure.adopted) {
                 return;
             }
             self.noop_ballot = None;
@@ -151,7 +150,7 @@ impl Leasing {
         Ok(self.leases.left(session))
     }
 
-    /// Returns this node's ballot if it is a confirmed leader: a slot was decided in that ballot.
+    /// Returns this node's ballot if it is a confirmed leader that tracks the leases.
     pub(super) fn confirmed_ballot(&self, replica: &Replica) -> Option<Ballot> {
         let ballot = replica.tenure()?.ballot;
         (self.leases.ballot() == Some(ballot)).then_some(ballot)

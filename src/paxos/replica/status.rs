@@ -117,6 +117,15 @@ impl Replica {
         })
     }
 
+    /// Whether this node leads, and no later leader can adopt a proposal of an earlier ballot that
+    /// this one has not adopted. That holds once a majority has *stored* a vote in this ballot.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        // The adopted slots prove nothing: an earlier ballot may have decided them, and an acceptor
+        // that knows this votes without storing the vote. No earlier ballot decides a later slot.
+        matches!(&self.leadership,
+            Leadership::Lead(lead) if lead.commander.watermark() > lead.adopted_end)
+    }
+
     /// Whether this node leads, and some of its proposals are not yet decided.
     #[must_use]
     pub fn is_deciding(&self) -> bool {

@@ -37,9 +37,33 @@ fn a_renewed_lease_survives_the_expiry_of_a_deposed_leader() {
     cluster.run_until(ALL, "an expiry", |it| it.replica(0).state().vote(slot).is_some());
     cluster.loses = |_| false;
     cluster.elect(1, &[1, 2]);
+    renew_and_fail_over(cluster, &[1, 2]);
+}
+
+/// As above, but leader 2 adopts a slot that node 0 knows to be decided. Fails if that slot
+/// confirms leader 2: node 0 votes for it without a record, so leader 3 finds no trace of it.
+#[test]
+fn an_adopted_slot_does_not_confirm_a_leader() {
+    let mut cluster = Cluster::new(3, 0);
+    cluster.submit(0, ALL, &leased(1));
+    cluster.run(ALL, TTL - ELECTION / 4);
+    cluster.loses = |it| matches!(it, Message::Decide(_) | Message::Heartbeat(_));
+    cluster.write(0, &[0, 1]);
+    let slot = cluster.replica(0).decided();
+    cluster.run_until(&[0], "an expiry", |it| it.replica(0).state().vote(slot).is_some());
+    cluster.loses = |it| matches!(it, Message::Accept(_));
+    cluster.elect(1, &[1, 2]);
+    assert_eq!(cluster.replica(1).tenure().map(|tenure| tenure.adopted), Some(1));
+    cluster.loses = |_| false;
+    cluster.run(&[0, 1], ELECTION);
+    renew_and_fail_over(cluster, &[0, 1]);
+}
+
+/// Renews the lease at node 1 within `group`, and checks that it outlasts the election of node 2.
+fn renew_and_fail_over(mut cluster: Cluster, group: &[usize]) {
     cluster.handle(1, [Event::KeepAlive { client: CLIENT, id: 1 }]);
     let renewed = Output::Alive { client: CLIENT, id: 1 };
-    cluster.run_until(&[1, 2], "a renewal", |cluster| cluster.outputs(1).contains(&renewed));
+    cluster.run_until(group, "a renewal", |cluster| cluster.outputs(1).contains(&renewed));
     cluster.restart(0);
     cluster.elect(2, &[0, 2]);
     cluster.write(2, &[0, 2]);
