@@ -220,11 +220,15 @@ impl World {
         node.transfer().is_some_and(|transfer| self.divergence.is_wrong(transfer.from))
     }
 
-    /// Whether some nodes wait for a diverged node's snapshot, and fewer than a quorum remain.
+    /// Whether some transfers cannot end because of a diverged node, and fewer nodes than a quorum
+    /// remain. No source continues the history of a receiver whose own snapshot is wrong.
     fn is_stuck_on_wrong_snapshot(&self) -> bool {
-        let nodes = self.cluster.nodes();
-        let (waiting, others): (Vec<_>, Vec<_>) =
-            nodes.partition(|it| self.awaits_wrong_snapshot(it));
+        let is_stuck = |node: &&Running| {
+            let is_wrong = self.divergence.has_wrong_snapshot(node.replica().config().node);
+            let is_behind = node.replica().decided() < self.divergence.reference().applied();
+            self.awaits_wrong_snapshot(node) || is_wrong && is_behind
+        };
+        let (waiting, others): (Vec<_>, Vec<_>) = self.cluster.nodes().partition(is_stuck);
         let voters = others.iter().filter(|node| node.replica().may_vote()).count();
         !waiting.is_empty() && voters < self.cluster.quorum()
     }

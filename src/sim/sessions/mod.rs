@@ -63,6 +63,8 @@ pub(crate) struct Health {
     pub(crate) is_orderly: bool,
     /// Whether a leader can know that all members are able to apply an eviction.
     pub(crate) may_evict: bool,
+    /// Whether a sync may take several election timeouts, and so delay the end of a session.
+    pub(crate) has_slow_disk: bool,
 }
 
 impl Dice {
@@ -129,7 +131,7 @@ impl Sessions {
         if context.is_muted {
             return Vec::new();
         }
-        if context.nodes.iter().all(|node| node.is_responsive) {
+        if context.nodes.iter().all(|node| node.is_responsive) && !health.has_slow_disk {
             let leased_max = self.bounds.sessions + self.leased_parties;
             self.checker.check_leased(reference, leased_max, context.now);
         }

@@ -200,6 +200,7 @@ impl World {
                 let health = Health {
                     is_orderly: self.is_orderly(),
                     may_evict: self.cluster.are_all_there(),
+                    has_slow_disk: self.cluster.iter().any(|machine| machine.disk.is_slow()),
                 };
                 let context = self.context();
                 self.parties.sessions.turn(index, context, health, self.divergence.reference())

@@ -191,6 +191,10 @@ impl Disk {
         self.0.borrow_mut().sync_ticks = sync_ticks;
     }
 
+    pub(crate) fn is_slow(&self) -> bool {
+        self.0.borrow().sync_ticks > 0
+    }
+
     /// Returns how long the commits took since the last call, in ticks.
     pub(crate) fn take_busy(&self) -> u64 {
         std::mem::take(&mut self.0.borrow_mut().busy_ticks)
