@@ -141,6 +141,7 @@ fn run_role(name: &str, rest: &[String]) -> ExitCode {
         .chain(library::state_machines::ROLES)
         .chain(library::versions::ROLES)
         .chain(services::lock_command::ROLES)
+        .chain(services::lock_stops::ROLES)
         .chain(network::dns::ROLES)
         .chain(web::pages::ROLES)
         .chain(storage::power::ROLES)

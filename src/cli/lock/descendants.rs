@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
 
+use super::signals;
+
 /// A running process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Running {
@@ -51,6 +53,18 @@ pub(super) fn is_stopped(pid: Pid) -> bool {
     Stat::read(&format!("/proc/{}", pid.as_raw_nonzero())).is_some_and(|stat| stat.state == "T")
 }
 
+/// Whether two processes have the same process group. Inside a container, a group has the id zero
+/// if its leader is outside.
+pub(super) fn are_in_one_group(one: Pid, other: Pid) -> bool {
+    let group = |pid: Pid| Some(Stat::read(&format!("/proc/{}", pid.as_raw_nonzero()))?.group);
+    group(one) == group(other)
+}
+
+/// Whether this user may send a signal to a process, and the process does not ignore it.
+pub(super) fn can_receive(pid: Pid, signal: i32) -> bool {
+    process::test_kill_process(pid) != Err(Errno::PERM) && !signals::is_ignored_by(pid, signal)
+}
+
 /// Whether a process is a session leader. Reads `/proc`, because inside a container a session has
 /// no id if its leader is outside.
 pub(super) fn leads_a_session(pid: u32) -> bool {
@@ -72,6 +86,7 @@ pub(super) fn running() -> Vec<Running> {
 struct Stat {
     process: Running,
     parent: i32,
+    group: i32,
     /// The session id, or zero if the session leader is outside the container.
     session: i32,
     /// The one-letter process state, such as `T` for stopped.
@@ -92,9 +107,10 @@ impl Stat {
         let mut words = rest.split(' ');
         let state = words.next()?.to_owned();
         let parent = words.next()?.parse().ok()?;
-        let session = words.nth(1)?.parse().ok()?;
+        let group = words.next()?.parse().ok()?;
+        let session = words.next()?.parse().ok()?;
         let process = Running { pid: Pid::from_raw(pid.parse().ok()?)?, name: name.to_owned() };
-        Some(Stat { process, parent, session, state })
+        Some(Stat { process, parent, group, session, state })
     }
 }
 

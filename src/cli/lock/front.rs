@@ -5,22 +5,25 @@
 //!
 //! ```text
 //! indelible lock            the job's own: Ctrl-C, Ctrl-Z and `kill %1` reach it
-//! `- lock-keeper            its own: it goes on while the job is stopped or killed
-//!    `- the command         the job's own, with the terminal
+//! |- lock-keeper            its own: it goes on while the job is stopped or killed
+//! |  `- the command         the job's own, with the terminal
+//! `- lock-sentinel          the job's own: it tells the keeper which signals were for the job
 //! ```
 //!
 //! The command thus belongs to the shell's job as if it ran alone. If the front or the keeper is
 //! killed, the survivor kills the command and its descendants.
 
+use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
-use signal_hook::iterator::SignalsInfo;
-use signal_hook::iterator::exfiltrator::WithRawSiginfo;
+use signal_hook::iterator::Signals;
 
+use super::arrivals::{self, Receiver};
 use super::descendants;
+use super::sentinel::Sentinel;
 use super::signals::{FORWARDED, not_ignored, status_of};
 use crate::cli::common::exit::{Failure, Status};
 
@@ -29,6 +32,9 @@ pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
 
 /// The environment variable that passes the front's process id to the keeper.
 pub(super) const FRONT_VARIABLE: &str = "INDELIBLE_LOCK_FRONT";
+
+/// The environment variable that passes the front's descriptor of the pipe of `arrivals`.
+pub(super) const REPORTS_VARIABLE: &str = "INDELIBLE_LOCK_REPORTS";
 
 /// The keeper's process name in `ps`. `killall indelible` does not match this name, so the keeper
 /// survives to terminate the command.
@@ -44,27 +50,23 @@ pub(super) fn run() -> Result<(), Failure> {
     descendants::adopt_orphans().map_err(system)?;
     let mut numbers: Vec<i32> = not_ignored(&FORWARDED).collect();
     numbers.push(Signal::CHILD.as_raw());
-    let mut signals = SignalsInfo::<WithRawSiginfo>::new(&numbers).map_err(system)?;
+    let mut signals = Signals::new(&numbers).map_err(system)?;
+    let (reader, reports) = std::io::pipe().map_err(system)?;
     let keeper = Command::new(OWN_PROGRAM)
         .arg0(KEEPER.to_string_lossy().as_ref())
         .args(std::env::args_os().skip(1))
         .env(FRONT_VARIABLE, std::process::id().to_string())
+        .env(REPORTS_VARIABLE, reader.as_raw_fd().to_string())
         .spawn()
         .map_err(system)?;
     let keeper = Pid::from_child(&keeper);
+    // Without a sentinel, a signal for the group would only reach the command twice.
+    let _sentinel = reports.try_clone().and_then(Sentinel::start);
     let mut seen = Vec::new();
     loop {
-        for signal in signals.wait() {
-            let number = signal.si_signo;
-            if number != Signal::CHILD.as_raw() {
-                seen.push(number);
-                // Signals from the kernel (Ctrl-C, hangup) already reach the whole job.
-                let is_from_kernel = signal.si_code > 0;
-                if let Some(signal) = Signal::from_named_raw(number).filter(|_| !is_from_kernel) {
-                    // The keeper may have exited just now.
-                    let _ = process::kill_process(keeper, signal);
-                }
-            }
+        for signal in signals.wait().filter(|signal| *signal != Signal::CHILD.as_raw()) {
+            seen.push(signal);
+            arrivals::report(&reports, Receiver::Front, signal);
         }
         let options = WaitOptions::NOHANG | WaitOptions::UNTRACED;
         match process::waitpid(Some(keeper), options).map_err(|error| system(error.into()))? {

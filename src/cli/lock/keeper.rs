@@ -3,7 +3,8 @@
 //! No process of the command outlives the lock. The lock is lost if no quorum renews the session,
 //! if somebody breaks the lock, or if the front process (see `front`) alone is killed or stopped.
 //! The command's processes then get SIGTERM. SIGKILL follows before the servers can grant the lock
-//! to another session. The keeper releases the lock once all those processes have exited.
+//! to another session. The keeper releases the lock once all those processes have exited. `stop`
+//! has the rules for signals from outside.
 //!
 //! Printing can block, so the keeper sends signals first and prints from another thread.
 
@@ -17,12 +18,14 @@ use rustix::process::{self, Pid, Signal, WaitStatus, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::arrivals::Arrivals;
 use super::descendants::{self, Running};
-use super::front::{FRONT_VARIABLE, KEEPER, OWN_PROGRAM};
+use super::front::{FRONT_VARIABLE, KEEPER, OWN_PROGRAM, REPORTS_VARIABLE};
 use super::nested::{self, HOLDERS_VARIABLE};
 use super::output::Output;
 use super::printer::Printer;
-use super::signals::{Signals, status_of};
+use super::signals::status_of;
+use super::stop::{Action, Remaining, Stop};
 use crate::cli::common::exit::Failure;
 use crate::client::Lease;
 use crate::paxos::Slot;
@@ -48,16 +51,30 @@ const CHECKS_PER_TTL: u32 = 2;
 /// Intervals between checks of killed processes: normally, and if some cannot be signalled.
 const KILL_INTERVALS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
-/// Returns the front's process id if this process is a keeper. Also asks the kernel to send SIGTERM
-/// to the keeper when the front exits.
-pub(super) fn front() -> Result<Option<Pid>, Failure> {
+/// Interval between checks of the processes that have outlived the command.
+const REMAINING_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The front process, as its keeper knows it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Front {
+    pub(super) pid: Pid,
+    /// The front's descriptor of the pipe of `arrivals`.
+    pub(super) reports: i32,
+}
+
+/// Returns the front if this process is a keeper. Also asks the kernel to send SIGTERM to the
+/// keeper when the front exits.
+pub(super) fn front() -> Result<Option<Front>, Failure> {
     let Some(front) = std::env::var_os(FRONT_VARIABLE) else { return Ok(None) };
     let front = front.to_str().and_then(|front| front.parse().ok()).and_then(Pid::from_raw);
     let system = |error: rustix::io::Errno| Failure::system(&error.into());
     process::set_parent_process_death_signal(Some(Signal::TERM)).map_err(system)?;
     rustix::thread::set_name(KEEPER).map_err(system)?;
-    if process::getppid() == front {
-        return Ok(front);
+    let reports = std::env::var(REPORTS_VARIABLE).ok().and_then(|number| number.parse().ok());
+    if let (Some(pid), Some(reports)) = (front, reports)
+        && process::getppid() == front
+    {
+        return Ok(Some(Front { pid, reports }));
     }
     // The front died before the parent-death signal was set up. No command is running yet.
     Err(Failure::silent(status_of(Signal::KILL.as_raw())))
@@ -68,15 +85,14 @@ pub(super) struct Granted<'t> {
     pub(super) client: LockClient,
     pub(super) tokens: &'t [(Bytes, Slot)],
     pub(super) front: Pid,
-    /// The signals to forward to the command.
-    pub(super) signals: Signals,
+    pub(super) arrivals: Arrivals,
     pub(super) output: Output,
 }
 
 /// Runs the command until it exits or the lock is lost, and then releases the lock.
 pub(super) async fn run(granted: Granted<'_>, command: &[OsString]) -> Result<(), Failure> {
-    let Granted { client, tokens, front, signals, output } = granted;
-    let started = start(&client, tokens, command);
+    let Granted { client, tokens, front, arrivals, output } = granted;
+    let started = start(&client, tokens, command, &arrivals);
     let (command, printer) = match started.and_then(|command| Ok((command, Printer::start()?))) {
         Ok(started) => started,
         Err(error) => {
@@ -92,7 +108,7 @@ pub(super) async fn run(granted: Granted<'_>, command: &[OsString]) -> Result<()
         tokens,
         front,
         command,
-        status: None,
+        stop: Stop::new(front),
         stage: Stage::Running,
         out_of_reach: Vec::new(),
         reported: Vec::new(),
@@ -101,7 +117,7 @@ pub(super) async fn run(granted: Granted<'_>, command: &[OsString]) -> Result<()
         printer,
         output,
     };
-    let status = supervisor.until_it_ends(signals).await?;
+    let status = supervisor.until_it_ends(arrivals).await?;
     supervisor.finish(status).await
 }
 
@@ -110,6 +126,7 @@ fn start(
     client: &LockClient,
     tokens: &[(Bytes, Slot)],
     command: &[OsString],
+    arrivals: &Arrivals,
 ) -> std::io::Result<Pid> {
     let token = tokens.iter().map(|(_, token)| token.0).max().unwrap_or_default();
     descendants::adopt_orphans()?;
@@ -123,9 +140,16 @@ fn start(
         .env(TOKEN_VARIABLE, token.to_string())
         .env(HOLDERS_VARIABLE, nested::holders(client.id()))
         .env_remove(FRONT_VARIABLE)
+        .env_remove(REPORTS_VARIABLE)
         .spawn()?;
+    let child = Pid::from_child(&child);
+    // A signal for the whole job has missed the command if it came before the spawn. The child
+    // runs nothing before the `setsid`, so a second copy does no harm.
+    if let Some(signal) = arrivals.last_own() {
+        kill_process(child, signal)?;
+    }
     process::setsid()?;
-    Ok(Pid::from_child(&child))
+    Ok(child)
 }
 
 /// Waits until `at`, and checks that all tokens are still current. Without an answer, the locks
@@ -146,14 +170,13 @@ struct Supervisor<'t> {
     tokens: &'t [(Bytes, Slot)],
     front: Pid,
     command: Pid,
-    /// The command's exit status, once it has exited.
-    status: Option<WaitStatus>,
+    stop: Stop,
     stage: Stage,
     /// Processes of other users, which cannot be signalled.
     out_of_reach: Vec<Running>,
     /// The unsignallable processes in the most recent warning.
     reported: Vec<Running>,
-    /// Whether the user sent a signal to stop waiting for the remaining processes.
+    /// Whether the user sent a signal to stop waiting for the processes of other users.
     is_given_up: bool,
     /// Number of consecutive checks that found the front stopped but the command running.
     stopped_alone: u32,
@@ -177,12 +200,12 @@ enum Stage {
 enum StopReason {
     /// The lock is lost.
     Lost(String),
-    /// A signal killed the command, so its remaining processes were not left behind on purpose.
+    /// A signal ended the command, so its remaining processes were not left behind on purpose.
     Signalled,
 }
 
 impl Supervisor<'_> {
-    async fn until_it_ends(&mut self, mut signals: Signals) -> Result<WaitStatus, Failure> {
+    async fn until_it_ends(&mut self, mut arrivals: Arrivals) -> Result<WaitStatus, Failure> {
         let system = |error: std::io::Error| Failure::system(&error);
         let mut ended = signal(SignalKind::child()).map_err(system)?;
         let (mut changes, mut notifications) = (self.client.status(), self.client.notices());
@@ -191,17 +214,20 @@ impl Supervisor<'_> {
         loop {
             for (pid, status) in descendants::reap() {
                 if pid == self.command {
-                    self.status = Some(status);
+                    self.stop.on_command_ended(status);
                 }
             }
             self.enforce_lease();
-            if let Some(status) = self.status.filter(|_| self.is_over()) {
+            self.handle_signals();
+            if let Some(status) = self.stop.status()
+                && self.end_remaining()
+            {
                 return Ok(status);
             }
             let wake = self.next_deadline();
             tokio::select! {
                 _ = ended.recv() => (),
-                number = signals.next() => self.forward_signal(number),
+                arrival = arrivals.next() => self.stop.on_arrival(arrival),
                 notification = notifications.recv() => self.on_notification(notification),
                 // `changed` cannot fail while the session exists.
                 _ = changes.changed() => (),
@@ -218,13 +244,22 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Whether the keeper may finish once the command has exited. Background processes of a command
-    /// that exited normally may keep running.
-    fn is_over(&self) -> bool {
-        self.stage == Stage::Running || self.is_given_up || descendants::running().is_empty()
+    /// Deals with the processes that have outlived the command. Returns whether the lock can go.
+    fn end_remaining(&mut self) -> bool {
+        let running = descendants::running();
+        let is_abandoned = |it: &Running| self.is_given_up && self.out_of_reach.contains(it);
+        if running.iter().all(is_abandoned) {
+            return true;
+        }
+        match self.stop.remaining(&running).filter(|_| self.stage == Stage::Running) {
+            Some(Remaining::Leave) => return true,
+            Some(Remaining::Terminate) => self.terminate(StopReason::Signalled, Some(KILL_DELAY)),
+            Some(Remaining::Wait) | None => (),
+        }
+        false
     }
 
-    /// Signals the command's processes if the front or the command died, or the lease is expiring.
+    /// Signals the command's processes if the front died, or the lease is expiring.
     fn enforce_lease(&mut self) {
         if let Stage::Killed(_) = self.stage {
             // Kill again: a process may have forked before it was killed.
@@ -234,9 +269,6 @@ impl Supervisor<'_> {
         }
         if process::getppid() != Some(self.front) {
             return self.kill(StopReason::Lost("`lock` itself was killed".to_owned()));
-        }
-        if self.status.is_some_and(WaitStatus::signaled) && !descendants::running().is_empty() {
-            self.terminate(StopReason::Signalled, Some(KILL_DELAY));
         }
         let now = Instant::now();
         match (self.client.lease(), &self.stage) {
@@ -261,8 +293,15 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Returns the time at which `enforce_lease` must run next.
+    /// Returns the time at which the loop must run next.
     fn next_deadline(&self) -> Instant {
+        let is_waiting = self.stop.status().is_some() && self.stage == Stage::Running;
+        let check = is_waiting.then(|| Instant::now() + REMAINING_INTERVAL);
+        [check, self.stop.due()].into_iter().flatten().fold(self.lease_deadline(), Instant::min)
+    }
+
+    /// Returns the time at which `enforce_lease` must run next.
+    fn lease_deadline(&self) -> Instant {
         let (now, ttl) = (Instant::now(), self.client.terms().ttl);
         let limit = match self.stage {
             Stage::Running => TENTHS_LEFT.0,
@@ -334,17 +373,25 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Forwards a signal from the front process to the command.
-    fn forward_signal(&mut self, number: i32) {
-        if process::getppid() != Some(self.front) {
-            // The kernel has sent this signal because the front has ended.
-            return;
-        }
-        if self.status.is_some() {
-            self.is_given_up = true;
-        } else if let Some(signal) = Signal::from_named_raw(number) {
-            // The command may have just exited, but its process id is not reused before `wait`.
-            let _ = kill_process(self.command, signal);
+    /// Carries out the signals whose reach is known by now.
+    fn handle_signals(&mut self) {
+        while let Some(action) = self.stop.next_action(self.command) {
+            match (action, self.stage.clone()) {
+                // The kernel has sent this signal because the front has ended.
+                _ if process::getppid() != Some(self.front) => (),
+                (Action::Forward(number), _) => {
+                    // The command may have just exited, but its id is not reused before `wait`.
+                    let _ = Signal::from_named_raw(number).map(|it| kill_process(self.command, it));
+                }
+                (Action::GiveUp, stage) => {
+                    self.is_given_up = true;
+                    match stage {
+                        Stage::Running => self.kill(StopReason::Signalled),
+                        Stage::Terminating(why, _) => self.kill(why),
+                        Stage::Killed(_) => (),
+                    }
+                }
+            }
         }
     }
 

@@ -1,11 +1,13 @@
 //! `indelible lock` and the related commands of the lock service.
 //!
 //! `lock` acquires locks and then runs a command, reads a script (`script`), or prints the tokens.
-//! With a command, `lock` runs as two processes: the shell's child (`front`), and the owner of the
-//! session (`keeper`). The command starts through `tied`. The module `commands` has `unlock`, `ls`,
-//! `show`, `check` and `break`. `nested` ties a command to the commands around it, `search` finds
-//! their deadlocks for version 1 of the service, and `output` formats all output.
+//! With a command, `lock` runs as three processes: the shell's child (`front`), the owner of the
+//! session (`keeper`), and a `sentinel`. The command starts through `tied`, and `arrivals` and
+//! `stop` handle its signals. The module `commands` has `unlock`, `ls`, `show`, `check` and
+//! `break`. `nested` ties a command to the commands around it, `search` finds their deadlocks for
+//! version 1 of the service, and `output` formats all output.
 
+mod arrivals;
 mod commands;
 mod descendants;
 mod front;
@@ -15,7 +17,9 @@ mod output;
 mod printer;
 mod script;
 mod search;
+pub(super) mod sentinel;
 pub(super) mod signals;
+mod stop;
 mod tied;
 mod waiting;
 
@@ -26,7 +30,6 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::Subcommand;
-use rustix::process::Pid;
 use tokio::time::Instant;
 
 use super::common::exit::{Failure, Status};
@@ -41,14 +44,16 @@ use crate::services::lock::{Ask, ServiceMessage, names};
 use crate::tools::blocking::Blocking;
 use crate::wire::service_tag;
 
+use arrivals::Arrivals;
 pub(super) use commands::{
     BreakArgs, CheckArgs, LsArgs, ShowArgs, UnlockArgs, run_break, run_check, run_ls, run_show,
     run_unlock,
 };
+use keeper::Front;
 use output::Output;
-pub(super) use output::{text, time};
+pub(super) use output::{shown_id, text, time};
 pub(super) use signals::interrupted;
-use signals::{FORWARDED, Signals, status_of};
+use signals::status_of;
 pub(super) use tied::{TiedArgs, run_tied};
 
 /// Hold locks while a command runs; list, show, check and break locks.
@@ -74,9 +79,11 @@ pub(super) use tied::{TiedArgs, run_tied};
 /// it has seen.
 ///
 /// A command that ends by itself may leave processes behind, which keep running without the lock.
-/// If a signal terminates the command, `lock` terminates them too. SIGTERM, SIGHUP, SIGINT,
-/// SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded to the command. Signals that are ignored at the start
-/// (nohup) stay ignored.
+/// If a signal stops the job, the lock is held until its last process has ended: `lock` waits for
+/// those that got the signal, and terminates the others. Another Ctrl-C or `kill` of `lock` then
+/// kills them, and gives up on those of other users. SIGTERM, SIGHUP, SIGINT, SIGQUIT, SIGUSR1 and
+/// SIGUSR2 are forwarded after half a second, unless the command has got them from their sender.
+/// Signals that are ignored at the start (nohup) stay ignored.
 ///
 /// A lock may be called `ls`, `show`, `check` or `break`, too: `lock ls -- COMMAND` holds it.
 ///
@@ -305,9 +312,9 @@ fn hint(args: &LockArgs) -> Option<String> {
     ))
 }
 
-async fn hold(args: &LockArgs, cluster: &Cluster, front: Option<Pid>) -> Result<(), Failure> {
+async fn hold(args: &LockArgs, cluster: &Cluster, front: Option<Front>) -> Result<(), Failure> {
     let names = names(args.names.as_deref().unwrap_or_default(), args.one);
-    let (output, mut signals) = (args.session.output(), Signals::open(&FORWARDED)?);
+    let (output, mut arrivals) = (args.session.output(), Arrivals::open(front)?);
     let want = match (args.nowait, args.wait) {
         (true, _) => Want::Now,
         (false, Some(wait)) => Want::Queue(Instant::now().checked_add(*wait)),
@@ -317,7 +324,7 @@ async fn hold(args: &LockArgs, cluster: &Cluster, front: Option<Pid>) -> Result<
         let mut client = args.session.open(cluster)?;
         let outcome = tokio::select! {
             outcome = get(args, &mut client, &names, want) => outcome?,
-            number = signals.next() => {
+            (_, number) = arrivals.next() => {
                 // The locks may be granted by now: release them at once.
                 let _ = client.end().await;
                 return Err(Failure::silent(status_of(number)));
@@ -328,8 +335,8 @@ async fn hold(args: &LockArgs, cluster: &Cluster, front: Option<Pid>) -> Result<
             // The session expired while this job or the machine was suspended, so retry.
             (None, _) => (),
             (Some(_), _) if is_late => drop(client.end().await),
-            (Some(tokens), Some(front)) => {
-                let granted = keeper::Granted { client, tokens: &tokens, front, signals, output };
+            (Some(tokens), Some(Front { pid: front, .. })) => {
+                let granted = keeper::Granted { client, tokens: &tokens, front, arrivals, output };
                 return keeper::run(granted, &args.command).await;
             }
             (Some(tokens), None) => {

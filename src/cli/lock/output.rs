@@ -14,9 +14,10 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
 use crate::cli::common::unanswered;
 use crate::cli::write_line;
+use crate::net::tls;
 use crate::paxos::{ClientId, NodeId, Slot};
 use crate::services::lock::client::{Error, LockClient, Outcome};
-use crate::services::lock::{Ask, By, Edge, Hold, Line, Refusal, Waiter};
+use crate::services::lock::{Ask, By, Edge, Hold, Line, Refusal, Waiter, markers};
 use crate::text::escape::print;
 use crate::text::terminal::harmless;
 
@@ -306,13 +307,18 @@ pub(super) fn full_id(session: ClientId) -> String {
     format!("{:032x}", session.0)
 }
 
-/// Describes a lock's holder. The session id is abbreviated, so that readers cannot act as the
-/// holder.
+/// Abbreviates a session id, so that readers cannot act as its holder. With TLS, all sessions of a
+/// certificate begin with the same digits, so others are shown.
+pub(crate) fn shown_id(session: ClientId) -> String {
+    if tls::is_any_installed() { markers::short_id(session) } else { session.to_string() }
+}
+
+/// Describes a lock's holder.
 pub(super) fn hold_line(hold: &Hold, left: Option<Duration>) -> String {
     let mut line = format!(
         "held by {} (session {}) since {}, token {}",
         harmless(&hold.label),
-        hold.session,
+        shown_id(hold.session),
         time(hold.since_ms),
         hold.token
     );
@@ -327,7 +333,7 @@ pub(super) fn hold_line(hold: &Hold, left: Option<Duration>) -> String {
 
 pub(super) fn hold_object(hold: &Hold, left: Option<Duration>) -> Value {
     json!({
-        "session": hold.session.to_string(), "label": text(&hold.label), "token": hold.token.0,
+        "session": shown_id(hold.session), "label": text(&hold.label), "token": hold.token.0,
         "since": time(hold.since_ms), "ttl_ms": hold.ttl_ms,
         "left_ms": left.map(|left| left.as_millis() as u64),
     })
@@ -338,7 +344,7 @@ pub(super) fn waiter_line(waiter: &Waiter) -> String {
         Line::Queued => "waits in the queue",
         Line::Trying => "asks again and again",
     };
-    let (label, session, since) = (harmless(&waiter.label), waiter.session, waiter.since);
+    let (label, session, since) = (harmless(&waiter.label), shown_id(waiter.session), waiter.since);
     format!("{label} (session {session}) {how} since slot {since}")
 }
 
@@ -348,7 +354,7 @@ pub(super) fn waiter_object(waiter: &Waiter) -> Value {
         Line::Trying => "trying",
     };
     json!({
-        "session": waiter.session.to_string(), "label": text(&waiter.label), "line": line,
+        "session": shown_id(waiter.session), "label": text(&waiter.label), "line": line,
         "since_slot": waiter.since.0,
     })
 }
@@ -398,13 +404,13 @@ fn waits_line(cycle: &[WaitEdge], left_out: u64) -> String {
 }
 
 fn named(label: &[u8], session: ClientId) -> String {
-    if label.is_empty() { format!("session {session}") } else { harmless(label) }
+    if label.is_empty() { format!("session {}", shown_id(session)) } else { harmless(label) }
 }
 
 pub(super) fn edge_object(edge: &Edge) -> Value {
     json!({
-        "session": edge.session.to_string(), "label": text(&edge.label),
-        "waits_for": text(&edge.name), "held_by": edge.holder.to_string(),
+        "session": shown_id(edge.session), "label": text(&edge.label),
+        "waits_for": text(&edge.name), "held_by": shown_id(edge.holder),
         "holder_label": text(&edge.holder_label),
     })
 }

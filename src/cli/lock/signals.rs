@@ -6,7 +6,7 @@
 use std::future::poll_fn;
 use std::task::Poll;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::common::exit::Failure;
@@ -68,6 +68,12 @@ pub(super) fn not_ignored(signals: &[Signal]) -> impl Iterator<Item = i32> {
     let ignored = std::fs::read_to_string("/proc/self/status").map_or(0, |text| ignored(&text));
     let numbers = signals.iter().map(|signal| signal.as_raw());
     numbers.filter(move |number| ignored >> (number - 1) & 1 == 0)
+}
+
+/// Whether a process ignores a signal.
+pub(super) fn is_ignored_by(pid: Pid, signal: i32) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero()));
+    status.is_ok_and(|status| ignored(&status) >> (signal - 1) & 1 == 1)
 }
 
 /// Returns the mask of ignored signals from the text of `/proc/PID/status`. Bit 0 is signal 1.

@@ -188,7 +188,7 @@ pub(super) fn list(args: &LsArgs) -> Result<(), Failure> {
 
 async fn names(poll_client: &PollClient, json: bool) -> Result<(), Failure> {
     for (name, member) in poll_client.joined().await? {
-        let (session, confirmed) = (member.session.to_string(), member.confirmed.0);
+        let (session, confirmed) = (crate::cli::lock::shown_id(member.session), member.confirmed.0);
         let name_text = crate::cli::lock::text(&name);
         let object = json!({ "name": name_text, "session": session, "confirmed": confirmed });
         let line = format!("{}  has the results up to poll {confirmed}", harmless(&name));

@@ -249,3 +249,9 @@ pub fn install(cluster: &Cluster, tls: Tls) {
 pub fn installed(cluster: &str) -> Option<Tls> {
     INSTALLED.read().unwrap_or_else(PoisonError::into_inner).get(cluster).cloned()
 }
+
+/// Whether this process has a certificate for any cluster.
+#[cfg(feature = "cli")]
+pub(crate) fn is_any_installed() -> bool {
+    !INSTALLED.read().unwrap_or_else(PoisonError::into_inner).is_empty()
+}

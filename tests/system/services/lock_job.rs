@@ -43,6 +43,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("services::lock_job::version_1_leaves_the_search_to_the_command", version_1),
         test("services::lock_job::nested_commands_without_a_cycle_wait", nested_waits),
         test("services::lock_job::a_terminal_gets_a_prompt_and_advice", interactive),
+        test("services::lock_job::the_sessions_of_a_certificate_differ", sessions),
         test_if(
             "services::lock_job::it_runs_in_a_container",
             &[Need::Root, Need::Container],
@@ -75,7 +76,7 @@ async fn job(file: &Path, ttl: &str) -> Result<(Holder, Vec<Pid>), Failed> {
     Ok((holder, until("the job has five processes", all).await?))
 }
 
-fn descendants(parent: Pid) -> Vec<Pid> {
+pub(super) fn descendants(parent: Pid) -> Vec<Pid> {
     let children = children(parent);
     let below = children.iter().flat_map(|child| descendants(*child)).collect::<Vec<_>>();
     [children, below].concat()
@@ -389,6 +390,21 @@ async fn interactive() -> Result<(), Failed> {
     }
     let quiet = command(&file, &["lock", "z"]).run()?;
     assert!(quiet.status == 0 && quiet.err.is_empty(), "{quiet:?}");
+    Ok(())
+}
+
+/// Fails if the abbreviation of a session id is the hash of the certificate's name.
+async fn sessions() -> Result<(), Failed> {
+    let cluster = locks::running(1, &[]).await?;
+    let file = cluster.cluster_file();
+    for name in ["a", "b"] {
+        expect(&file, &["lock", name, "--ttl=1h"], 0, "", "")?;
+    }
+    for (flags, before) in [(&["ls"][..], "(session "), (&["ls", "--json"], "\"session\":\"")] {
+        let held = expect(&file, flags, 0, "", "")?;
+        let ids: Vec<_> = held.split(before).skip(1).map(|rest| &rest[..8]).collect();
+        assert!(ids.len() == 2 && ids[0] != ids[1], "{held}");
+    }
     Ok(())
 }
 
