@@ -12,6 +12,7 @@ use std::os::fd::AsFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -22,13 +23,46 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum number of remembered names. Above this limit, old answers are forgotten.
 const NAMES_MAX: usize = 1024;
 
-/// Connects to HOST:PORT.
+/// The delay before the next address of a name is tried beside the earlier ones (RFC 8305).
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+
+/// The time within which all addresses of a name are tried. Callers time out after a second.
+const ATTEMPTS_SPAN: Duration = Duration::from_millis(500);
+
+/// Connects to HOST:PORT. If the name has several addresses, the first that answers is used.
 ///
 /// # Errors
 ///
 /// If the name cannot be resolved, or no machine answers.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
-    TcpStream::connect(&resolve(address).await?[..]).await
+    let mut candidates = resolve(address).await?;
+    if let [only] = candidates[..] {
+        return TcpStream::connect(only).await;
+    }
+    // An address that drops packets then delays only the first connection.
+    let reached = names().get(address).and_then(|lookups| lookups.reached);
+    candidates.sort_by_key(|candidate| Some(*candidate) != reached);
+    let stream = connect_to_any(&candidates).await?;
+    if let Some(lookups) = names().get_mut(address) {
+        lookups.reached = stream.peer_addr().ok();
+    }
+    Ok(stream)
+}
+
+/// Starts an attempt whenever an earlier one has failed or has taken too long, and ends none early.
+async fn connect_to_any(candidates: &[SocketAddr]) -> io::Result<TcpStream> {
+    let delay = ATTEMPT_DELAY.min(ATTEMPTS_SPAN / candidates.len().max(1) as u32);
+    let (mut untried, mut attempts) = (candidates.iter().copied(), FuturesUnordered::new());
+    let mut failure = io::ErrorKind::NotFound.into();
+    loop {
+        attempts.extend(untried.next().map(TcpStream::connect));
+        match timeout(delay, attempts.next()).await {
+            Ok(Some(Ok(stream))) => return Ok(stream),
+            Ok(Some(Err(error))) => failure = error,
+            Ok(None) => return Err(failure),
+            Err(_) => (),
+        }
+    }
 }
 
 /// Limits the number of bytes that wait unsent in a socket. Bytes in flight do not count, so a fast
@@ -64,6 +98,8 @@ struct Lookups {
     current: Option<watch::Receiver<Shared>>,
     /// The last successful answer.
     last: Option<Vec<SocketAddr>>,
+    /// The address of the last connection, if the name has several.
+    reached: Option<SocketAddr>,
 }
 
 static NAMES: Mutex<BTreeMap<String, Lookups>> = Mutex::new(BTreeMap::new());

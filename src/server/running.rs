@@ -31,6 +31,7 @@ use super::output::trace_file::{self, TraceFile};
 use super::stats::recorder::StatsRecorder;
 use super::transport::address_book::AddressBook;
 use super::transport::incoming::Identity;
+use super::transport::port::Port;
 use super::{Error, LogFileError, Options, Server, Shared, disk_space, own_address, panicked};
 use crate::cluster::Cluster;
 use crate::node::{Node, Settings, StoredFiles};
@@ -119,6 +120,7 @@ impl Running {
             decided = node.applied().0,
             "listening"
         );
+        let port = Port::new(listener, server.listen.as_ref().unwrap_or(&identity.address))?;
 
         let book = open_book(cluster, &identity, &node).of_service(service);
         book.affiliation.set_stored(stored_id.unwrap_or_default());
@@ -192,7 +194,7 @@ impl Running {
             meter.watch_callers(&shared.limits, &shared.refusals);
         }
         Ok(Running {
-            accepting: Box::pin(accept_all(listener, shared.clone())),
+            accepting: Box::pin(accept_all(port, shared.clone())),
             log_writer,
             loop_result,
             election,

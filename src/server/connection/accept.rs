@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -18,6 +18,7 @@ use crate::paxos::{Incarnation, NodeId};
 use crate::server::Shared;
 use crate::server::event_loop::jobs::Job;
 use crate::server::transport::incoming::{Incoming, Refused, meet, read_peer};
+use crate::server::transport::port::Port;
 use crate::server::transport::{Frames, HELLO_TIMEOUT, prepare};
 use crate::wire::hello::Caller;
 use crate::wire::introduction::Introduction;
@@ -27,12 +28,12 @@ const LOG_TARGET: &str = "indelible::server::calls";
 /// The delay before the next `accept` after a failed one.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-pub(crate) async fn accept_all(listener: TcpListener, shared: Shared) {
+pub(crate) async fn accept_all(mut port: Port, shared: Shared) {
     let mut tasks = JoinSet::new();
     let mut is_failing = false;
     loop {
         while tasks.try_join_next().is_some() {}
-        let (stream, address) = match listener.accept().await {
+        let (stream, address) = match port.accept().await {
             Ok((stream, address)) => (stream, address.ip()),
             Err(error) => {
                 // Most likely the process has no free file descriptors. The end of other

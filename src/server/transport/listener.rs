@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 
 use crate::net::dns;
 
-const LOG_TARGET: &str = "indelible::transport::listener";
+pub(super) const LOG_TARGET: &str = "indelible::transport::listener";
 
 /// The reason why a node cannot listen.
 #[derive(Debug, thiserror::Error)]
@@ -100,7 +100,7 @@ fn bind_first(
 
 const BACKLOG: i32 = 1024;
 
-fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_reuse_address(true)?;
     if address.is_ipv6() && address.ip().is_unspecified() {

@@ -17,6 +17,7 @@ pub(crate) mod frame_queue;
 pub mod incoming;
 pub mod listener;
 pub mod outgoing;
+pub(crate) mod port;
 pub mod tally;
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,5 @@
 //! Tests of host names: name servers that do not answer, and a machine whose own name resolves
-//! late, or to 127.0.1.1.
+//! late, to 127.0.1.1, to a new address, or to one that drops packets.
 //!
 //! Each test runs in its own network and mount namespaces, with its own `/etc/hosts` and
 //! `/etc/resolv.conf`, so that no query leaves it. The tests fail if a lookup runs on a thread of
@@ -61,6 +61,7 @@ async fn in_namespaces() -> Result<(), Failed> {
         mount.env("PATH", &path).current_dir(cluster.folder()).run()?.success()?;
     }
     late_name(&cluster.path("hosts")).await?;
+    changing_addresses(&cluster.path("hosts"), &path).await?;
     // This name server never answers.
     let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, 53))?;
     let blocked = std::thread::spawn(|| ("dora.example", 1).to_socket_addrs().map(drop));
@@ -94,5 +95,40 @@ async fn late_name(hosts: &Path) -> Result<(), Failed> {
     until("the node waits again", async || Ok(waits(&cluster) == 2)).await?;
     fs::write(hosts, fs::read_to_string(hosts)? + "127.0.0.1 late.example\n")?;
     cluster.wait_for_vote(NodeId(0)).await?;
+    cluster.shut_down(NodeId(0)).await
+}
+
+/// Fails if a caller waits for the first address of a name, if a member listens on only one of
+/// them, or if it stays on an address that its name has lost.
+async fn changing_addresses(hosts: &Path, path: &str) -> Result<(), Failed> {
+    let ip = |line: &str| command("ip", line).env("PATH", path).run()?.success().map(drop);
+    // Packets for 2001:db8::3 vanish, and the resolver prefers that address to those of IPv4.
+    for line in [
+        "link add near type veth peer name far",
+        "link set near up",
+        "link set far up",
+        "address add 2001:db8::1/64 dev near nodad",
+        "neighbour add 2001:db8::3 lladdr 02:00:00:00:00:03 dev near",
+        "address add 10.9.0.1/32 dev lo",
+    ] {
+        ip(line)?;
+    }
+    let others = fs::read_to_string(hosts)?;
+    let name = |addresses: [&str; 2]| {
+        fs::write(hosts, others.clone() + &addresses.map(|it| format!("{it} host\n")).concat())
+    };
+    name(["2001:db8::3", "10.9.0.1"])?;
+    assert!(("host", PORT).to_socket_addrs()?.next().is_some_and(|first| first.is_ipv6()));
+    let places = vec![Place { address: format!("host:{PORT}"), enter: Vec::new() }];
+    let mut cluster = TestCluster::at(options(1), places, |config| config)?;
+    cluster.start(NodeId(0))?;
+    cluster.when_available("status").await?;
+
+    ip("address add 10.9.0.2/32 dev lo")?;
+    name(["2001:db8::1", "10.9.0.2"])?;
+    let listens = |host: &str| TcpStream::connect((host, PORT)).is_ok();
+    let has_moved = || listens("2001:db8::1") && listens("10.9.0.2") && !listens("10.9.0.1");
+    until("the member follows its name", async || Ok(has_moved())).await?;
+    cluster.when_available("status").await?;
     cluster.shut_down(NodeId(0)).await
 }

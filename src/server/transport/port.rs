@@ -1,0 +1,98 @@
+//! The port of a running member, which follows the addresses of its host name.
+//!
+//! The member listens on each address of the name that belongs to this machine, because a caller
+//! may reach only one of them. It resolves the name again and again, because the machine may get
+//! another address.
+
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::task::Poll;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::net::{TcpListener, TcpStream};
+
+use super::listener::{LOG_TARGET, bind};
+use crate::net::dns;
+
+/// The time between two lookups of the member's own name.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The listening sockets of a member.
+pub(crate) struct Port {
+    /// HOST:PORT.
+    name: String,
+    /// At least one socket, each with its address.
+    sockets: Vec<(SocketAddr, TcpListener)>,
+    /// The next lookup of the name; `None` if the sockets never change.
+    lookup: Option<BoxFuture<'static, io::Result<Vec<SocketAddr>>>>,
+    /// Whether the latest lookup has found no address on which the member can listen.
+    is_astray: bool,
+}
+
+impl Port {
+    /// Takes the socket that was opened for `name`, which is HOST:PORT.
+    pub(crate) fn new(socket: TcpListener, name: &str) -> io::Result<Port> {
+        let own = socket.local_addr()?;
+        let is_fixed = own.ip().is_unspecified() || name.parse::<SocketAddr>().is_ok();
+        let lookup = (!is_fixed).then(|| resolve_after(name, Duration::ZERO));
+        Ok(Port { name: name.to_owned(), sockets: vec![(own, socket)], lookup, is_astray: false })
+    }
+
+    /// Waits for a connection at any address. Cancel safe.
+    pub(crate) async fn accept(&mut self) -> io::Result<(TcpStream, SocketAddr)> {
+        poll_fn(|context| {
+            while let Some(lookup) = &mut self.lookup
+                && let Poll::Ready(found) = lookup.as_mut().poll(context)
+            {
+                self.lookup = Some(resolve_after(&self.name, LOOKUP_INTERVAL));
+                if let Ok(found) = found {
+                    self.follow(found);
+                }
+            }
+            // In turn, so that a flood at one address cannot starve the others.
+            self.sockets.rotate_left(1);
+            let mut polls = self.sockets.iter().map(|(_, socket)| socket.poll_accept(context));
+            polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        })
+        .await
+    }
+
+    /// Listens on the addresses that the name has now, as far as that is possible.
+    fn follow(&mut self, mut found: Vec<SocketAddr>) {
+        let (name, port) = (&self.name, self.sockets[0].0.port());
+        // A machine that has lost its lease may map its own name to 127.0.1.1.
+        let is_public = self.sockets.iter().any(|(own, _)| !own.ip().is_loopback());
+        found.retain(|address| !is_public || !address.ip().is_loopback());
+        found.iter_mut().for_each(|address| address.set_port(port));
+        for address in &found {
+            if self.sockets.iter().all(|(own, _)| own != address)
+                && let Ok(socket) = bind(*address)
+            {
+                tracing::info!(target: LOG_TARGET, "this node also listens on {address} for {name}");
+                self.sockets.push((*address, socket));
+            }
+        }
+        let is_astray = self.sockets.iter().all(|(own, _)| !found.contains(own));
+        if !is_astray {
+            self.sockets.retain(|(own, _)| found.contains(own));
+        } else if !self.is_astray {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "this node listens on {}, but {name} now leads to no address on which it can \
+                 listen. Correct the name: the node follows it by itself",
+                self.sockets[0].0
+            );
+        }
+        self.is_astray = is_astray;
+    }
+}
+
+fn resolve_after(name: &str, delay: Duration) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+    let name = name.to_owned();
+    Box::pin(async move {
+        tokio::time::sleep(delay).await;
+        dns::resolve(&name).await
+    })
+}
