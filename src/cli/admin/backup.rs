@@ -211,11 +211,11 @@ fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
     report_erased(args, target, erased)?;
     if let Some(why) = recovered.incomplete {
         let why = harmless(why.as_bytes());
-        logging::print(&format!("indelible: warning: acknowledged writes may be missing: {why}"));
+        logging::print_warning(&format!("acknowledged writes may be missing: {why}"));
         if args.erase_hidden {
-            logging::print(
-                "indelible: warning: if those writes hid a line or deleted a topic, its text is \
-                 still in this backup. Give the stores of a majority",
+            logging::print_warning(
+                "if those writes hid a line or deleted a topic, its text is still in this \
+                 backup. Give the stores of a majority",
             );
         }
     }

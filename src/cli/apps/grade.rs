@@ -166,7 +166,7 @@ fn cases(dir: &Path, only: &str) -> Result<Vec<Case>, Failure> {
         };
         let input = as_sent(&read_text(path)?);
         for warning in warnings(&input) {
-            logging::print(&format!("indelible: warning: {}: {warning}", path.display()));
+            logging::print_warning(&format!("{}: {warning}", path.display()));
         }
         cases.push(Case { name, input, expected: read_text(solution)? });
     }

@@ -67,7 +67,7 @@ pub(crate) fn run(command: MasterCommand, log: String) -> Result<(), Failure> {
     if args.keep
         && let Some(warning) = volume::warning(&args.data)
     {
-        logging::print(&format!("indelible: warning: {warning}"));
+        logging::print_warning(&warning);
     }
     let options = master::Options { data: args.data, keep: args.keep, program: program()?, log };
     let mut journal = Journal::default();

@@ -11,7 +11,7 @@ use crate::net::tls;
 use crate::node;
 use crate::rsm::ArchiveError;
 use crate::server;
-use crate::storage::disk::verdict;
+use crate::storage::disk::{access, verdict};
 use crate::storage::wal;
 use crate::tools::local;
 
@@ -133,7 +133,7 @@ impl Failure {
     pub(crate) fn file(path: &Path, error: &io::Error) -> Failure {
         let is_missing = error.kind() == io::ErrorKind::NotFound;
         let status = if is_missing { Status::Missing } else { Status::Disk };
-        Failure::new(status, format!("{}: {error}", path.display()))
+        Failure::new(status, access::line(path, error))
     }
 
     pub(crate) fn report(&self) -> ExitCode {

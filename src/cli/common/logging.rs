@@ -12,10 +12,13 @@ use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
 use serde_json::json;
+use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::MakeWriter;
 
 use super::exit::{Failure, Status};
-use crate::storage::disk::{hook, stderr};
+use crate::storage::disk::hook;
+use crate::storage::disk::stderr::{self, Priority};
 use crate::storage::wal;
 
 const LOG_TARGET: &str = "indelible::cli::logging";
@@ -39,7 +42,7 @@ pub(crate) fn init(filter: &str, format: Format) -> Result<(), Failure> {
     let colour = std::io::stderr().is_terminal() && !is_plain;
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(|| LogWriter)
+        .with_writer(LogWriter(Priority::Info))
         .with_ansi(colour && format == Format::Text);
     let twice = |error: &dyn std::fmt::Display| Failure::new(Status::Internal, error);
     let begun = match format {
@@ -72,10 +75,16 @@ pub(crate) fn print(line: &str) {
     flush();
 }
 
+/// Like [`print`], for a warning that no log filter may hide.
+pub(crate) fn print_warning(warning: &str) {
+    stderr::write_as(Priority::Warning, &format!("indelible: warning: {warning}\n"));
+    flush();
+}
+
 /// Writes the reason why this process ends, in the format of the log.
 pub(crate) fn print_failure(reason: &str) {
     match format() {
-        Format::Text => stderr::write(format!("indelible: {reason}\n").as_bytes()),
+        Format::Text => stderr::write_as(Priority::Error, &format!("indelible: {reason}\n")),
         Format::Json => print_error(reason),
     }
 }
@@ -86,15 +95,34 @@ fn print_error(message: &str) {
     let line = json!({
         "timestamp": timestamp, "level": "ERROR", "message": message, "target": "indelible",
     });
-    let _ = LogWriter.write(format!("{line}\n").as_bytes());
+    let _ = LogWriter(Priority::Error).write(format!("{line}\n").as_bytes());
 }
 
 /// A writer that escapes each log line and sends it to standard error in one write.
-struct LogWriter;
+#[derive(Clone, Copy)]
+struct LogWriter(Priority);
+
+impl MakeWriter<'_> for LogWriter {
+    type Writer = LogWriter;
+
+    fn make_writer(&self) -> LogWriter {
+        *self
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> LogWriter {
+        LogWriter(match *event.level() {
+            Level::ERROR => Priority::Error,
+            Level::WARN => Priority::Warning,
+            Level::INFO => Priority::Info,
+            _ => Priority::Debug,
+        })
+    }
+}
 
 impl Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        stderr::write(escape_line(&String::from_utf8_lossy(line), format(), NODE.get()).as_bytes());
+        let text = String::from_utf8_lossy(line);
+        stderr::write_as(self.0, &escape_line(&text, format(), NODE.get()));
         Ok(line.len())
     }
 
@@ -153,7 +181,7 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
         lines.push_str(&format!("{trace}\n"));
     }
     match format() {
-        Format::Text => stderr::write(lines.as_bytes()),
+        Format::Text => stderr::write_as(Priority::Error, &lines),
         Format::Json => print_error(&lines),
     }
     flush();

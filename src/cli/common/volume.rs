@@ -3,7 +3,9 @@
 //! The image sets `INDELIBLE_VOLUME` to the path of its volume. Without that variable, the program
 //! assumes that it runs in no container.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use crate::storage::disk::mounts;
 
 /// Logs the [`warning`] for a path, if there is one.
 pub(crate) fn warn_if_outside(path: &Path) {
@@ -15,8 +17,7 @@ pub(crate) fn warn_if_outside(path: &Path) {
 /// Returns a warning if `path`, which need not exist yet, is on no lasting mount of the container.
 pub(crate) fn warning(path: &Path) -> Option<String> {
     let volume = std::env::var("INDELIBLE_VOLUME").ok().filter(|volume| !volume.is_empty())?;
-    let mounts = std::fs::read("/proc/self/mountinfo").ok()?;
-    (!is_lasting(&existing_part(path)?, &String::from_utf8_lossy(&mounts))).then(|| {
+    (!is_lasting(&mounts::existing_part(path)?, &mounts::table()?)).then(|| {
         format!(
             "{} is outside every volume, and is lost when this container is removed. Give a path \
              in the volume {volume}, or in a mounted folder",
@@ -25,21 +26,10 @@ pub(crate) fn warning(path: &Path) -> Option<String> {
     })
 }
 
-/// Returns the longest part of a path that exists, without symbolic links.
-fn existing_part(path: &Path) -> Option<PathBuf> {
-    std::path::absolute(path).ok()?.ancestors().find_map(|part| part.canonicalize().ok())
-}
-
-/// Whether a path is on another mount than the root, and not in memory. `mounts` has the format of
-/// `/proc/self/mountinfo`, in which a later line hides an earlier one with the same mount point.
-fn is_lasting(path: &Path, mounts: &str) -> bool {
-    let mounts = mounts.lines().filter_map(|line| {
-        let point = line.split(' ').nth(4)?.replace("\\040", " ").replace("\\134", "\\");
-        let kind = line.split_once(" - ")?.1.split(' ').next()?;
-        path.starts_with(&point).then_some((point, kind))
-    });
-    let innermost = mounts.max_by_key(|(point, _)| point.len());
-    innermost.is_some_and(|(point, kind)| point != "/" && !matches!(kind, "tmpfs" | "ramfs"))
+/// Whether a path is on another mount than the root, and not in memory.
+fn is_lasting(path: &Path, table: &str) -> bool {
+    let mount = mounts::holding(path, table);
+    mount.is_some_and(|mount| mount.point != "/" && !matches!(mount.kind, "tmpfs" | "ramfs"))
 }
 
 #[cfg(test)]

@@ -248,6 +248,7 @@ pub(super) fn address(text: &str) -> Result<String, String> {
 
 pub(super) fn run(args: &NodeArgs) -> Result<(), Failure> {
     args.run.tie()?;
+    warn_of_ignored_variables(args);
     let cluster = args.cluster.cluster().map_err(retry_if_early)?;
     let (node, store) = (NodeId(args.id), args.store.as_path());
     let own = Own { cluster: &cluster, named: &args.cluster, node, store };
@@ -256,6 +257,24 @@ pub(super) fn run(args: &NodeArgs) -> Result<(), Failure> {
     }
     args.init.create_store(&own)?;
     serve(&own, None, &args.run)
+}
+
+/// Warns if a variable names another member or store than the flags do. The unit of systemd gives
+/// both flags, and its settings are variables.
+fn warn_of_ignored_variables(args: &NodeArgs) {
+    let given = [("ID", "id", args.id.to_string().into()), ("STORE", "store", args.store.clone())];
+    // A parent that starts several nodes has overridden its own variables on purpose.
+    for (name, flag, used) in given.into_iter().filter(|_| args.run.tied.is_none()) {
+        let set = std::env::var(format!("INDELIBLE_{name}")).unwrap_or_default();
+        let is_same = super::common::home::expand(set.clone().into()).is_ok_and(|set| set == used);
+        if !is_same && !set.trim().is_empty() {
+            tracing::warn!(
+                "INDELIBLE_{name}={set} is ignored, because the command line has --{flag} {}. To \
+                 move the store of a systemd unit, see docs/running.md",
+                used.display()
+            );
+        }
+    }
 }
 
 /// Turns a "certificate not yet valid" failure into status 69, after which service managers restart

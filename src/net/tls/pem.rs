@@ -75,7 +75,13 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
 fn content(path: &Path) -> Result<Vec<u8>, Error> {
     read(path).map_err(|error| {
         let line = format!("{}: {error}", path.display());
-        if error.kind() == ErrorKind::NotFound { Error::Missing(line) } else { Error::Wrong(line) }
+        match error.kind() {
+            ErrorKind::NotFound => Error::Missing(line),
+            ErrorKind::PermissionDenied => Error::Wrong(format!(
+                "{line}. Give this user a copy of the folder that it owns: see docs/security.md"
+            )),
+            _ => Error::Wrong(line),
+        }
     })
 }
 

@@ -30,6 +30,7 @@ use std::path::{Path, PathBuf};
 
 use super::damaged_part;
 use crate::paxos::Slot;
+use crate::storage::disk::access;
 use crate::text::escape::{is_harmful, print};
 use crate::text::holes::{self, LostStart};
 use crate::wire::client::Entry;
@@ -44,7 +45,7 @@ pub type LineOf = fn(&Entry) -> Option<String>;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file cannot be opened or read.
-    #[error("{}: {error}", path.display())]
+    #[error("{}", access::line(path, error))]
     Io {
         /// The path of the file.
         path: PathBuf,

@@ -185,7 +185,7 @@ pub fn fail(line: &str) -> ! {
         // Several of sled's threads may fail at once. The first one reports the failure and exits.
         halt_if_failed();
     }
-    stderr::write(format!("indelible: {line}\n").as_bytes());
+    stderr::write_as(stderr::Priority::Error, &format!("indelible: {line}\n"));
     stderr::flush(FLUSH_TIMEOUT);
     std::process::exit(EX_IOERR);
 }

@@ -4,12 +4,14 @@
 //! use `fdatasync` or `fsync` on the crate's own descriptors. A failed sync is never retried: the
 //! kernel reports the error once and may have dropped the data (Rebello et al., ATC '20).
 
+pub(crate) mod access;
 pub mod ballast;
 pub(crate) mod failure;
 pub mod hook;
 pub(crate) mod lease;
 pub mod lock;
 pub(crate) mod mode;
+pub(crate) mod mounts;
 pub mod presence;
 pub mod slots;
 pub(crate) mod space;

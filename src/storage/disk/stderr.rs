@@ -9,9 +9,10 @@
 //! bytes, and never reports how many lines were dropped. If the queue is full at exit, that crate
 //! prints to standard output, which may block as well.
 
+use std::borrow::Cow;
 use std::io::{self, ErrorKind, Write};
 use std::mem;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 /// The maximum number of queued bytes.
@@ -33,6 +34,33 @@ pub fn write(lines: &[u8]) {
         // Without a writer thread, a blocking write is better than a lost line.
         None => drop(io::stderr().write_all(lines)),
     }
+}
+
+/// The priority of a line in the journal of systemd, as in syslog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
+pub(crate) enum Priority {
+    Error = 3,
+    Warning = 4,
+    Info = 6,
+    Debug = 7,
+}
+
+/// Like [`write`], and gives the lines a priority if standard error leads to the journal.
+pub(crate) fn write_as(priority: Priority, lines: &str) {
+    write(with_priority(priority, lines).as_bytes());
+}
+
+fn with_priority(priority: Priority, lines: &str) -> Cow<'_, str> {
+    static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
+        // A child inherits the variable even if its standard error is redirected.
+        let own = rustix::fs::fstat(io::stderr()).map(|it| format!("{}:{}", it.st_dev, it.st_ino));
+        own.is_ok_and(|own| std::env::var("JOURNAL_STREAM").is_ok_and(|journal| journal == own))
+    });
+    if !*IS_JOURNAL {
+        return lines.into();
+    }
+    lines.split_inclusive('\n').map(|line| format!("<{}>{line}", priority as u8)).collect()
 }
 
 /// Waits until all queued lines are written, but at most for `timeout`.
@@ -121,7 +149,9 @@ impl Queue {
 
 fn report(dropped: usize) -> String {
     let lines = if dropped == 1 { "line was" } else { "lines were" };
-    format!("indelible: {dropped} log {lines} dropped: standard error could not take more\n")
+    let line =
+        format!("indelible: {dropped} log {lines} dropped: standard error could not take more\n");
+    with_priority(Priority::Warning, &line).into_owned()
 }
 
 /// Writes all bytes, however long it takes. Returns the number of bytes that could not be written.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rustix::io::Errno;
 
-use super::ballast;
+use super::{access, ballast};
 
 const REMOVE_BALLAST: &str = ", or remove the file `ballast` in the store";
 
@@ -37,6 +37,9 @@ impl Verdict {
 /// Returns one line with the file or folder, the problem and the remedy.
 #[must_use]
 pub fn line(path: &Path, error: &Error) -> String {
+    if let Some(cause) = access::explain(path, error) {
+        return format!("{}: {error}. {cause}", path.display());
+    }
     let ballast = if ballast::is_near(path) { REMOVE_BALLAST } else { "" };
     let path = path.display();
     match Verdict::of(error) {
@@ -73,7 +76,6 @@ mod tests {
             (Errno::DQUOT, "the disk is full"),
             (Errno::FBIG, "the disk is full"),
             (Errno::IO, "the disk failed"),
-            (Errno::ROFS, "the disk failed"),
             (Errno::ACCESS, "Permission denied"),
         ];
         for (errno, words) in cases {

@@ -34,6 +34,7 @@ use crate::client::LinkError;
 use crate::node::grouped;
 use crate::rsm::ArchiveError;
 use crate::services::table::{self, ServiceSpec};
+use crate::storage::disk::access;
 use crate::storage::disk::verdict::Verdict;
 use crate::storage::wal;
 
@@ -143,11 +144,11 @@ fn custom_service<'a>(listed: &ServiceSpec, name: &'a str) -> Option<&'a str> {
 }
 
 fn line(path: &Path, error: &io::Error) -> String {
-    let path = path.display();
     match Verdict::of(error) {
         Verdict::Full => {
+            let path = path.display();
             format!("{path}: the disk is full ({error}): no backup is written. Free some space")
         }
-        Verdict::Failed | Verdict::Other => format!("{path}: {error}"),
+        Verdict::Failed | Verdict::Other => access::line(path, error),
     }
 }

@@ -1,0 +1,94 @@
+//! Explains why a process may not use a file on a healthy disk, and names the remedy.
+
+use std::io::Error;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use rustix::io::Errno;
+
+use super::mounts;
+
+/// The folders that `ProtectHome=` of systemd hides.
+const HOMES: [&str; 3] = ["/home", "/root", "/run/user"];
+
+/// Returns one line with the file, the error, and its [explanation](explain) if there is one.
+pub(crate) fn line(path: &Path, error: &Error) -> String {
+    let cause = explain(path, error).map(|cause| format!(". {cause}")).unwrap_or_default();
+    format!("{}: {error}{cause}", path.display())
+}
+
+/// Returns the cause of an error and its remedy, if a mount or a permission explains it.
+pub(super) fn explain(path: &Path, error: &Error) -> Option<String> {
+    match Errno::from_io_error(error)? {
+        Errno::ROFS => read_only(&mounts::existing_part(path)?, &mounts::table()?),
+        Errno::ACCESS | Errno::PERM => denied(path),
+        _ => None,
+    }
+}
+
+fn read_only(path: &Path, table: &str) -> Option<String> {
+    let mount = mounts::holding(path, table).filter(|mount| mount.is_read_only)?;
+    // After an error of the disk, the kernel makes the file system itself read-only.
+    if mount.is_file_system_read_only {
+        return Some(format!(
+            "The file system at {} is read-only. Mount it read-write, unless the log of the \
+             system shows that the kernel has remounted it after an error of the disk",
+            mount.point
+        ));
+    }
+    let folder = if path.is_dir() { path } else { path.parent()? };
+    Some(format!(
+        "This process sees {} read-only, but the disk is not. If a sandbox of systemd is the \
+         cause, add ReadWritePaths={} to the unit with `systemctl edit`. Otherwise mount it \
+         read-write",
+        mount.point,
+        folder.display()
+    ))
+}
+
+fn denied(path: &Path) -> Option<String> {
+    let user = rustix::process::geteuid().as_raw();
+    let is_foreign = |path: &PathBuf| path.metadata().is_ok_and(|file| file.uid() != user);
+    let nearest = follow_links(path)?;
+    // Some errors name only the folder of the file.
+    let files = nearest.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let blocking = [nearest].into_iter().chain(files).find(is_foreign)?;
+    let (shown, file) = (blocking.display(), blocking.metadata().ok()?);
+    // systemd mounts an empty folder without any permission over what it hides.
+    if file.mode() & 0o777 == 0 && HOMES.iter().any(|home| blocking == Path::new(home)) {
+        return Some(format!(
+            "The sandbox of systemd hides {shown} (ProtectHome=). Use a folder outside of it"
+        ));
+    }
+    Some(format!(
+        "{shown} belongs to user {}, and this process runs as user {user}. Run it as the owner, or \
+         give it access; for a store, with `chown -R {user} STORE`",
+        file.uid()
+    ))
+}
+
+/// Like [`mounts::existing_part`], and also follows a link into a folder that cannot be entered.
+fn follow_links(path: &Path) -> Option<PathBuf> {
+    let path = std::path::absolute(path).ok()?;
+    let last = path.ancestors().find(|part| part.symlink_metadata().is_ok())?;
+    let target = last.read_link().ok().and_then(|target| Some(last.parent()?.join(target)));
+    mounts::existing_part(target.as_deref().unwrap_or(last))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Fails if a sandbox is blamed on the disk, or if a disk that may have failed is cleared.
+    #[test]
+    fn a_read_only_mount_is_told_from_a_read_only_file_system() {
+        let table = "1 0 8:1 / / ro,nosuid - ext4 /dev/sda1 rw,errors=remount-ro\n\
+                     2 1 8:2 / /failed ro - ext4 /dev/sda2 ro,errors=remount-ro\n\
+                     3 1 8:3 / /remounted rw - ext4 /dev/sda3 ro\n\
+                     4 1 8:4 / /writable rw - ext4 /dev/sda4 rw\n";
+        let explained = |path: &str| read_only(Path::new(path), table).unwrap_or_default();
+        assert!(explained("/disk/0/lock").contains("ReadWritePaths=/disk/0 "));
+        assert!(explained("/failed/lock").contains("after an error of the disk"));
+        assert_eq!([explained("/remounted/lock"), explained("/writable/lock")], ["", ""]);
+    }
+}

@@ -1,0 +1,43 @@
+//! Finds the mount that holds a path.
+
+use std::path::{Path, PathBuf};
+
+/// A line of `/proc/self/mountinfo`.
+#[derive(Debug)]
+pub(crate) struct Mount<'t> {
+    pub(crate) point: String,
+    /// The type of the file system.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
+    pub(crate) kind: &'t str,
+    pub(crate) is_read_only: bool,
+    /// Whether the file system is read-only in all its mounts.
+    pub(crate) is_file_system_read_only: bool,
+}
+
+/// Returns the text of `/proc/self/mountinfo`.
+pub(crate) fn table() -> Option<String> {
+    Some(String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo").ok()?).into_owned())
+}
+
+/// Returns the longest part of a path that exists, without symbolic links.
+pub(crate) fn existing_part(path: &Path) -> Option<PathBuf> {
+    std::path::absolute(path).ok()?.ancestors().find_map(|part| part.canonicalize().ok())
+}
+
+/// Returns the innermost mount of a [`table`] that holds a path without symbolic links. A later line
+/// hides an earlier one with the same mount point.
+pub(crate) fn holding<'t>(path: &Path, table: &'t str) -> Option<Mount<'t>> {
+    let mounts = table.lines().filter_map(parse).filter(|mount| path.starts_with(&mount.point));
+    mounts.max_by_key(|mount| mount.point.len())
+}
+
+fn parse(line: &str) -> Option<Mount<'_>> {
+    let is_read_only = |options: &str| options.split(',').any(|option| option == "ro");
+    let (mut mount, mut file_system) = (line.split(' '), line.split_once(" - ")?.1.split(' '));
+    Some(Mount {
+        point: mount.nth(4)?.replace("\\040", " ").replace("\\134", "\\"),
+        is_read_only: is_read_only(mount.next()?),
+        kind: file_system.next()?,
+        is_file_system_read_only: is_read_only(file_system.nth(1)?),
+    })
+}
