@@ -40,10 +40,13 @@ spec:
           volumeMounts:
             - {name: tokens, mountPath: /tokens}
             - {name: cluster, mountPath: /etc/indelible}
+            # `backup --erase-hidden` needs room for a copy of the history.
+            - {name: tmp, mountPath: /tmp}
       volumes:
         # The files of a Secret belong to root, and to the group `fsGroup`.
         - {name: tokens, secret: {secretName: indelible-tokens, defaultMode: 0440}}
         - {name: cluster, configMap: {name: indelible-cluster}}
+        - {name: tmp, emptyDir: {}}
 ---
 apiVersion: v1
 kind: Service
@@ -51,3 +54,11 @@ metadata: {name: indelible}
 spec:
   selector: {app: indelible-gateway}
   ports: [{name: page, port: 7080}, {name: api, port: 7081}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: indelible-gateway}
+spec:
+  selector: {matchLabels: {app: indelible-gateway}}
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow

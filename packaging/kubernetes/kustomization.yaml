@@ -11,6 +11,7 @@ components:
   # - tls
   # - backup
   # - five
+  # - trial
   # - maintenance
 
 resources: [settings.yaml, members.yaml, gateways.yaml]

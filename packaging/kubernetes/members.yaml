@@ -32,6 +32,8 @@ spec:
   replicas: 3
   # No member is ready before a majority runs, and the first start needs all of them.
   podManagementPolicy: Parallel
+  # The script `rollout` replaces the pods. The null removes the default of an existing object.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   selector: {matchLabels: {app: indelible}}
   template:
     metadata: {labels: {app: indelible}}
@@ -48,6 +50,8 @@ spec:
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
+          # While fewer machines are available, as during a drain, none takes a second member.
+          minDomains: 3
           whenUnsatisfiable: DoNotSchedule
           # Otherwise a tainted machine of the control plane counts as an empty one, and no machine
           # may take a second member. The first start would wait forever.

@@ -1,4 +1,4 @@
-# Stops the cluster, and keeps a pod on each member's volume, for `kubectl exec` and ../restore.
+# Stops the gateways. Each new pod of a member only holds its volume, for ../save and ../restore.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 

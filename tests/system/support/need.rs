@@ -82,9 +82,11 @@ impl Need {
             }
             Need::Browser => *BROWSER_STARTS,
             Need::Compose => compose("").is_some(),
-            Need::Kubernetes => ["etcd", "kube-apiserver", "kube-controller-manager", "kubectl"]
-                .iter()
-                .all(|program| Path::new(KUBERNETES).join(program).is_file()),
+            Need::Kubernetes => {
+                ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl"]
+                    .iter()
+                    .all(|program| Path::new(KUBERNETES).join(program).is_file())
+            }
             Need::FullCounts => scale::is_full(),
         }
     }

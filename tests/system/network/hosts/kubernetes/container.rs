@@ -41,6 +41,7 @@ pub(super) fn prepare(
         let volume = volume.ok_or("a mount without a volume")?;
         let source = match volume["persistentVolumeClaim"]["claimName"].as_str() {
             Some(claim) => claimed_volume(claim, data, group)?,
+            None if volume["emptyDir"].is_object() => empty_folder(volume, folder)?,
             None => project(volume, folder, group)?,
         };
         words.push(format!("{}:{}", source.display(), text(&mount["mountPath"])));
@@ -99,6 +100,13 @@ fn claimed_volume(name: &str, data: &Path, group: u32) -> Result<PathBuf, Failed
         set_mode(&volume, 0o2775)?;
     }
     Ok(volume)
+}
+
+fn empty_folder(volume: &Value, folder: &Path) -> Result<PathBuf, Failed> {
+    let mount = folder.join(text(&volume["name"]));
+    fs::create_dir(&mount)?;
+    set_mode(&mount, 0o777)?;
+    Ok(mount)
 }
 
 /// Writes the files of a volume of ConfigMaps or Secrets, and returns its folder.

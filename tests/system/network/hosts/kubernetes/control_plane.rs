@@ -25,7 +25,7 @@ const API_SERVER: &str = "kube-apiserver --etcd-servers=http://127.0.0.1:2379 --
 /// The CronJob controller is left out, or a test at 03:00 would get another backup.
 const CONTROLLERS: &str = "kube-controller-manager --kubeconfig=config --leader-elect=false \
     --secure-port=0 \
-    --controllers=statefulset,deployment,replicaset,job,serviceaccount,pvc-protection";
+    --controllers=statefulset,deployment,replicaset,job,serviceaccount,pvc-protection,disruption";
 
 /// The address of `kubectl proxy`. A request to it costs far less than a run of kubectl.
 const PROXY: &str = "127.0.0.1:8001";
@@ -92,7 +92,7 @@ impl ControlPlane {
     }
 
     /// Starts a server that ends with this process.
-    fn serve(&mut self, line: &str) -> Result<(), Failed> {
+    pub(super) fn serve(&mut self, line: &str) -> Result<(), Failed> {
         let log = File::options().create(true).append(true).open(self.data.join("servers.log"))?;
         let mut shell = self.shell(&format!("exec setpriv --pdeathsig=KILL {line}"));
         self.servers.push(shell.stdout(log.try_clone()?).stderr(log).start()?);

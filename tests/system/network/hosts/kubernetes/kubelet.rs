@@ -56,6 +56,8 @@ impl Kubelet {
                 call("DELETE", &format!("pods/{name}"), &at_once)?;
             } else if self.running.contains_key(name) {
                 self.report(name)?;
+            } else if is_stuck(name)? {
+                // The pod stays pending.
             } else if pod["spec"]["nodeName"].is_null() {
                 // The API server keeps a deleted pod until it has stopped, but only a bound one.
                 let binding = json!({"metadata": {"name": name}, "target": {"name": "machine"}});
@@ -174,6 +176,12 @@ impl Kubelet {
         }
         Ok(fs::write(self.data.join("hosts"), names)?)
     }
+}
+
+/// Whether a pod's claim has the label `lost`, which stands for a volume that cannot be mounted.
+fn is_stuck(name: &str) -> Result<bool, Failed> {
+    let claim = get(&format!("persistentvolumeclaims/data-{name}"))?;
+    Ok(claim.is_some_and(|claim| claim["metadata"]["labels"]["lost"].is_string()))
 }
 
 impl Pod {

@@ -2,11 +2,12 @@
 //!
 //! `control_plane` has the real API server and controllers, which admit and create the pods.
 //! `kubelet` stands in for the machine that runs them, each in a `container`. The scenarios act
-//! through `operator`.
+//! through `operator`. `machines` has the real scheduler in place of that stand-in.
 
 mod container;
 mod control_plane;
 mod kubelet;
+mod machines;
 mod operator;
 
 use std::path::Path;
@@ -16,15 +17,19 @@ use libtest_mimic::Failed;
 use super::Scenario;
 use crate::support::need::Need;
 use crate::support::{Run, exit};
-use operator::{Operator, PAGE};
+use operator::{Operator, PAGE, commands};
 
 const ADMISSION: &str = "kubernetes::each_overlay_meets_the_level_restricted";
 const DAILY: &str = "kubernetes::survives_a_rollout_and_lost_volumes";
 const RESTORE: &str = "kubernetes::a_nightly_backup_is_restored_with_tls_into_five";
+const MACHINES: &str = "kubernetes::a_drain_and_a_rollout_keep_the_majority";
 
-pub(super) const NAMES: [&str; 3] = [ADMISSION, DAILY, RESTORE];
+pub(super) const NAMES: [&str; 4] = [ADMISSION, DAILY, RESTORE, MACHINES];
 
 const APPLY: &str = "kubectl apply -k packaging/kubernetes";
+
+/// A text of the commands that restart all members at once, and wait for them.
+const RESTART: &str = "--wait=false\n$ packaging/kubernetes/rollout";
 
 /// Returns what a scenario needs beside network namespaces.
 pub(super) fn needs(name: &str) -> &'static [Need] {
@@ -39,6 +44,7 @@ pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
         match name {
             ADMISSION => admission(&operator),
             DAILY => daily(&mut operator).await,
+            MACHINES => machines::play(&mut operator).await,
             _ => restore(&mut operator).await,
         }
     }))
@@ -48,8 +54,8 @@ pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
 /// or if a pod keeps a capability. The API server only warns of a template; the other scenarios
 /// create the pods of all overlays.
 fn admission(operator: &Operator) -> Result<(), Failed> {
-    const OVERLAYS: [&str; 4] = ["tls", "backup", "five", "maintenance"];
-    assert!(PAGE.split_whitespace().count() <= 800, "the page must stay short");
+    const OVERLAYS: [&str; 5] = ["tls", "backup", "five", "trial", "maintenance"];
+    assert!(PAGE.split_whitespace().count() <= 1000, "the page must stay short");
     let apply = |flags: &str| {
         let script = format!("{APPLY} --dry-run=server --warnings-as-errors {flags}");
         operator.plane.shell(&script).run()
@@ -76,8 +82,9 @@ fn admission(operator: &Operator) -> Result<(), Failed> {
 }
 
 /// Fails if a pod writes to its root or cannot read its Secret, if a member's name resolves only
-/// when it is ready, if the page or the API is open to all, if a member without its volume needs an
-/// operator, or if a gateway outlives a restore.
+/// when it is ready, if the page or the API is open to all, if a drain may take both gateways, if a
+/// setting needs more than the printed commands, if a member without its volume needs an operator,
+/// if a pod that cannot start holds the recovery up, or if a gateway outlives a restore.
 async fn daily(operator: &mut Operator) -> Result<(), Failed> {
     operator.follow("secret generic indelible-tokens").await?;
     operator.send("first").await?;
@@ -88,24 +95,31 @@ async fn daily(operator: &mut Operator) -> Result<(), Failed> {
     let written = operator.expect(1, "kubectl exec indelible-0 -- touch /tmp/file").await?;
     assert!(written.contains("Read-only file system"), "{written}");
 
-    for step in ["restart", "status"] {
-        operator.run(&format!("kubectl rollout {step} statefulset/indelible")).await?;
-    }
+    let budget = "--for=jsonpath={.status.desiredHealthy}=1 pdb/indelible-gateway";
+    operator.run(&format!("kubectl wait --timeout=1m {budget}")).await?;
+
+    operator.edit("settings.yaml", "HOST: indelible", "HOST: indelible,room.example")?;
+    operator.run("kubectl rollout restart statefulset/indelible").await?;
+    let changed = operator.follow("rollout restart deployment").await?;
+    assert_eq!(changed.matches(" deleted").count(), 3, "{changed}");
+    let hosts = "kubectl exec deploy/indelible-gateway -- printenv INDELIBLE_WEB_HOST";
+    operator.run(&format!("until {hosts} | grep room.example; do sleep 0.1; done")).await?;
+
     operator.follow("delete pvc/").await?;
     operator.run(&wait_until_ready("indelible-1")).await?;
     assert!(operator.send("second").await?.contains("first"));
-    operator.follow("backup --check").await?;
 
-    // Member 2 alone must have all lines.
-    let verify = "kubectl exec indelible-2 -- indelible verify | grep identical";
+    // Member 0 alone must have all lines.
+    let verify = "kubectl exec indelible-0 -- indelible verify | grep identical";
     operator.run(&format!("until {verify}; do sleep 0.1; done")).await?;
-    operator.run("kubectl delete pvc/data-indelible-{0,1} pod/indelible-{0,1}").await?;
+    operator.run("kubectl label pvc/data-indelible-{1,2} lost=true").await?;
+    operator.run("kubectl delete --wait=false pod/indelible-{1,2}").await?;
     operator.enable("maintenance")?;
     operator.follow("--from-store").await?;
     operator.edit("cluster.toml", "\"room\"", "\"room2\"")?;
-    operator.follow("kubernetes/restore").await?;
+    operator.run(&commands("kubernetes/restore")?.replace("room.backup", "last.backup")).await?;
     operator.disable("maintenance")?;
-    operator.follow("kubectl delete pod -l").await?;
+    operator.follow(RESTART).await?;
     assert!(operator.send("third").await?.contains("second"));
     Ok(())
 }
@@ -129,8 +143,9 @@ async fn restore(operator: &mut Operator) -> Result<(), Failed> {
 
     operator.follow("certs make").await?;
     operator.enable("tls")?;
-    operator.follow("kubectl delete pod -l").await?;
-    operator.follow("backup --check").await?;
+    operator.follow(RESTART).await?;
+    operator.send(&"long ".repeat(30_000)).await?;
+    save(operator).await?;
     back_up(operator, "second", "Succeeded").await?;
     operator.send("saved").await?;
     back_up(operator, "third", "Succeeded").await?;
@@ -159,11 +174,25 @@ async fn restore(operator: &mut Operator) -> Result<(), Failed> {
     operator.follow("kubernetes/restore").await?;
     assert!(operator.run(list).await?.starts_with("former-"));
     operator.disable("maintenance")?;
-    operator.follow("kubectl delete pod -l").await?;
+    operator.follow(RESTART).await?;
     let lines = operator.send("again").await?;
     assert!(lines.contains("saved") && !lines.contains("later"), "{lines}");
     let status = operator.run("kubectl exec indelible-4 -- indelible status").await?;
     assert!(status.contains("indelible-4:7000") && status.contains("encrypted"), "{status}");
+    Ok(())
+}
+
+/// Fails if a backup that erases needs the read-only root, if others can read a saved backup, or if
+/// a failed or damaged one replaces it.
+async fn save(operator: &mut Operator) -> Result<(), Failed> {
+    let save = commands("save room.backup deploy/indelible-gateway")?;
+    operator.run(&save.replace("--to -", "--to - --erase-hidden")).await?;
+    operator.run(&format!("{save}cp room.backup good")).await?;
+    operator.expect(exit::USAGE, &save.replace("--to -", "--wrong")).await?;
+    let damaged = save.replace("indelible backup --to -", "head -c 200000 /dev/zero");
+    operator.expect(exit::DISK, &damaged).await?;
+    let files = operator.run("cmp room.backup good; stat -c '%n %a' room.backup*").await?;
+    assert_eq!(files, "room.backup 600\n");
     Ok(())
 }
 

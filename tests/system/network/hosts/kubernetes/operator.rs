@@ -21,6 +21,12 @@ const HOSTS: u16 = 10;
 /// The pause between two rounds of the kubelet, which keeps the API server's load low.
 const SYNC_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Returns the first block of commands on the page that has this text, as a script.
+pub(super) fn commands(text: &str) -> Result<String, Failed> {
+    let block = PAGE.split("```").skip(1).step_by(2).find(|block| block.contains(text));
+    Ok(block.ok_or("the page has no such commands")?.replace("\n$ ", "\n"))
+}
+
 pub(super) struct Operator {
     pub(super) kubelet: Kubelet,
     pub(super) plane: ControlPlane,
@@ -58,8 +64,7 @@ impl Operator {
 
     /// Runs the first block of commands on the page that has this text.
     pub(super) async fn follow(&mut self, text: &str) -> Result<String, Failed> {
-        let block = PAGE.split("```").skip(1).step_by(2).find(|block| block.contains(text));
-        self.run(&block.ok_or("the page has no such commands")?.replace("\n$ ", "\n")).await
+        self.run(&commands(text)?).await
     }
 
     /// Runs a script that must succeed, and returns all its output.
@@ -79,6 +84,9 @@ impl Operator {
         });
         let ended = ended.await;
         let output = fs::read_to_string(path)?;
+        if let Ok(command) = fs::read_to_string(self.data.join("unread")) {
+            return Err(format!("this command leaves its input unread: {command}").into());
+        }
         match ended {
             Ok(ended) if ended.code() == Some(status) => Ok(output),
             _ => Err(format!("{script}\n{ended:?}\n{output}\n{}", self.kubelet.logs()).into()),
