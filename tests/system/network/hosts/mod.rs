@@ -7,9 +7,9 @@
 //!
 //! `network` creates the hosts, `isolation` cuts single links, `outage` cuts all links, `lossy`
 //! drops packets, `steps` runs the demonstration by views, `polls` cuts the links of the poll
-//! service, `joins` adds a node, and `compose` and `kubernetes` run the files of `packaging` in
-//! the containers of `image`. The tests of this file fail if a namespace has a name (`ip netns`),
-//! or if a namespace's holder or the child process survives the end of its input.
+//! service, and `joins` adds a node. `compose` and `kubernetes` run the files of `packaging` in the
+//! containers of `image`, and `systemd` runs the units. The tests of this file fail if a namespace
+//! has a name (`ip netns`), or if its holder or the child process survives the end of its input.
 
 mod compose;
 mod image;
@@ -21,6 +21,7 @@ mod network;
 mod outage;
 mod polls;
 mod steps;
+mod systemd;
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -73,14 +74,15 @@ pub(crate) fn tests() -> Vec<Trial> {
     // These scenarios report the time until clients get answers again, for `make bench-waits`.
     let cuts = isolation::names().chain(outage::names()).map(|name| ("cuts::", name));
     let others = lossy::names().chain(steps::names()).chain(polls::names());
-    let containers = [&compose::NAMES[..], &kubernetes::NAMES].concat();
+    let containers = [&compose::NAMES[..], &kubernetes::NAMES, &[systemd::NAME]].concat();
     let others = others.chain([joins::NAME].iter().chain(&containers).map(|it| (*it).to_owned()));
     let plays: Vec<_> = cuts.chain(others.map(|name| ("", name))).collect();
     let is_play = |sampled: &&str| plays.iter().any(|(_, name)| name == sampled);
     assert!(SAMPLE.iter().all(is_play), "the sample names a play that does not exist");
     let test = |(group, name): (&str, String)| {
         let is_quick = SAMPLE.contains(&name.as_str()) || containers.contains(&name.as_str());
-        let tools = [compose::needs(&name), kubernetes::needs(&name)].concat();
+        let tools =
+            [compose::needs(&name), kubernetes::needs(&name), systemd::needs(&name)].concat();
         let needs = [NEEDS, &tools, need::variant(is_quick)].concat();
         need::test(&format!("network::hosts::{group}{name}"), &needs, move || {
             let data = data()?;
@@ -133,6 +135,7 @@ fn act(words: &[String]) -> Result<(), Failed> {
     let play = play.or_else(|| outage::play(name, &data)).or_else(|| joins::play(name, &data));
     let play =
         play.or_else(|| compose::play(name, &data)).or_else(|| kubernetes::play(name, &data));
+    let play = play.or_else(|| systemd::play(name, &data));
     let play = play.or_else(|| (name == IDLE).then(|| Box::pin(idle(data)) as Scenario));
     let play = play.ok_or_else(|| format!("no play is called {name}"))?;
     block_on(play)
