@@ -2,6 +2,8 @@
 //!
 //! One stop reaches each process as one signal, and the lock is held until the last has ended.
 
+use std::collections::HashMap;
+
 use rustix::process::{Pid, Signal, WaitStatus};
 use tokio::time::Instant;
 
@@ -13,8 +15,10 @@ pub(super) struct Stop {
     /// The front process, which is in the process group of the job.
     front: Pid,
     windows: Windows,
-    /// The latest signal that was meant to stop the job.
-    signal: Option<Sent>,
+    /// Whether a signal was meant to stop the job.
+    is_stopped: bool,
+    /// The running processes that have got such a signal from its sender, each with the latest one.
+    reached: HashMap<Pid, i32>,
     /// The exit status of the command, and the time of its end.
     end: Option<(WaitStatus, Instant)>,
 }
@@ -41,7 +45,13 @@ pub(super) enum Remaining {
 
 impl Stop {
     pub(super) fn new(front: Pid) -> Stop {
-        Stop { front, windows: Windows::default(), signal: None, end: None }
+        Stop {
+            front,
+            windows: Windows::default(),
+            is_stopped: false,
+            reached: HashMap::new(),
+            end: None,
+        }
     }
 
     pub(super) fn on_arrival(&mut self, arrival: (Receiver, i32)) {
@@ -67,9 +77,12 @@ impl Stop {
         while let Some(sent) = self.windows.take_due(Instant::now()) {
             // A program that gets another signal alone is often meant to reload, and to go on.
             let stops = [Signal::INT, Signal::TERM, Signal::QUIT].map(Signal::as_raw);
-            if sent.reach != Reach::Lock || stops.contains(&sent.signal) {
-                self.signal = Some(sent);
-            }
+            self.is_stopped |= sent.reach != Reach::Lock || stops.contains(&sent.signal);
+            let latest = |Running { pid, .. }| match self.has_reached(sent, pid) {
+                true => Some((pid, sent.signal)),
+                false => Some((pid, *self.reached.get(&pid)?)),
+            };
+            self.reached = descendants::running().into_iter().filter_map(latest).collect();
             match self.end {
                 None if self.has_reached(sent, command) => (),
                 None => return Some(Action::Forward(sent.signal)),
@@ -89,12 +102,14 @@ impl Stop {
         if Instant::now() < ended_at + WINDOW || self.due().is_some() {
             return Some(Remaining::Wait);
         }
-        let Some(sent) = self.signal else {
-            return Some(if status.signaled() { Remaining::Terminate } else { Remaining::Leave });
-        };
+        if !self.is_stopped && !status.signaled() {
+            return Some(Remaining::Leave);
+        }
         // A second signal, or a deadline, would cut the clean-up of such a process short.
         let is_stopping = |it: &Running| {
-            self.has_reached(sent, it.pid) && descendants::can_receive(it.pid, sent.signal)
+            self.reached
+                .get(&it.pid)
+                .is_some_and(|signal| descendants::can_receive(it.pid, *signal))
         };
         Some(if running.iter().any(is_stopping) { Remaining::Wait } else { Remaining::Terminate })
     }

@@ -56,7 +56,7 @@ fn worker_role(words: &[String]) -> ExitCode {
     let clean_up = Duration::from_millis(millis.parse().expect("a number"));
     let mut signals =
         signal_hook::iterator::Signals::new(SIGNALS.map(Signal::as_raw)).expect("six");
-    println!("works");
+    std::io::stdout().write_all(b"works\n").expect("a reader");
     for (earlier, _) in signals.forever().enumerate() {
         file.write_all(b"signal\n").expect("room");
         if earlier == 0 {
