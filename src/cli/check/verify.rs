@@ -29,7 +29,7 @@ use crate::tools::verify::{Error, Found, StateVerdict, Verdict, verify};
 /// at the newest slot that they share.
 ///
 /// Exit status 0 if the logs are identical or prefixes of the longest, 1 if they differ, and 69 if
-/// no majority of the cluster answered.
+/// no majority of the cluster answered, or a member broke off.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -83,7 +83,9 @@ impl From<Error> for Failure {
         match &error {
             Error::Open { path, error } => Failure::file(path, error),
             Error::Read { .. } => Failure::new(Status::Disk, error),
-            Error::NoCommonSlot => Failure::new(Status::Unavailable, error),
+            Error::NoCommonSlot | Error::BrokenOff { .. } => {
+                Failure::new(Status::Unavailable, error)
+            }
             Error::FilesBesideStates => Failure::new(Status::Usage, error),
             Error::Unidentified(doubt) => unanswered::by_link(doubt.clone()),
             Error::NoQuorum { errors, .. } => unanswered::by_members(errors, &error.to_string()),

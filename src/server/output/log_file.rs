@@ -12,6 +12,7 @@
 //! - A power cut left a [hole](holes): the node saves a copy of the rest, and rewrites that part.
 //!   The lines before the hole prove that the file is this node's. If the hole is in the first
 //!   line, the next whole line serves as proof, and the whole log is rewritten.
+//! - A line differs from the log in one bit: it is repaired like a hole.
 //! - The file is ahead of a restarted node: the node learns the missing decisions again, and
 //!   compares each of them with the file.
 //! - The file was rotated, by moving it away or by copying and truncating it. If its first line
@@ -114,6 +115,9 @@ struct PartialLine {
 
 /// The maximum number of bytes that an error quotes from a line.
 const SHOWN_BYTES: usize = 160;
+
+/// The length from which an almost equal first line shows that a file is this node's.
+const PROOF_BYTES: usize = 16;
 
 /// An upper bound for the number of digits in a slot number.
 const SLOT_BYTES: usize = 24;
@@ -285,7 +289,7 @@ impl LogFile {
     }
 
     /// Handles a line at byte `at` that differs from the executed entry. Truncates the file there
-    /// if the difference is a hole left by a power cut, and refuses the file otherwise.
+    /// if the difference is a hole left by a power cut or one bit, and refuses the file otherwise.
     fn repair(&mut self, at: u64, executed: &str) -> Result<(), Error> {
         let failed = |error| Error::Io { path: self.path.clone(), error };
         let mut found = vec![0; executed.len() + SHOWN_BYTES.max(holes::PROBE_BYTES)];
@@ -294,7 +298,11 @@ impl LogFile {
         let same = found.iter().zip(executed.as_bytes()).take_while(|(one, other)| one == other);
         let same = same.count();
         let is_own = self.lost_start.is_none() && (at > 0 || same >= holes::SECTOR_BYTES);
-        if is_own && holes::is_hole(&found[same..]) {
+        // A short first line of another log may be that close by chance.
+        let has_flipped = self.lost_start.is_none()
+            && (at > 0 || executed.len() >= PROOF_BYTES)
+            && differs_in_one_bit(&found, executed.as_bytes());
+        if has_flipped || is_own && holes::is_hole(&found[same..]) {
             return self.cut_damaged_part(at);
         }
         Err(Error::Differs {
@@ -322,8 +330,8 @@ impl LogFile {
         self.file.set_len(from).map_err(failed)?;
         tracing::warn!(
             target: LOG_TARGET,
-            "the log file {} has a hole, as after a power cut. This node writes the {damaged} \
-             bytes from position {from} on again from its store; {saved}",
+            "the log file {} has a hole, as after a power cut, or a flipped bit. This node writes \
+             the {damaged} bytes from position {from} on again from its store; {saved}",
             self.path.display()
         );
         (self.held, self.torn, self.lost_start) = (None, None, None);
@@ -425,6 +433,12 @@ fn is_beginning(file: &File, part: &Range<u64>, line: &[u8]) -> io::Result<bool>
         at += bytes.len() as u64;
     }
     Ok(true)
+}
+
+/// Whether `found` begins with `line`, except for exactly one bit.
+fn differs_in_one_bit(found: &[u8], line: &[u8]) -> bool {
+    let bits = found.iter().zip(line).map(|(one, other)| (one ^ other).count_ones());
+    found.len() >= line.len() && bits.sum::<u32>() == 1
 }
 
 /// Returns the first line of these bytes, shortened and escaped for people.

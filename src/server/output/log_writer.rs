@@ -121,13 +121,9 @@ impl Writer {
     /// Writes all entries applied by now. Returns false if the node or the writer is stopping.
     async fn catch_up(&mut self) -> Result<bool, Error> {
         let applied = *self.applied.borrow_and_update();
-        // The published slot goes back if the node drops its state for a transfer.
-        while self.log.next() < applied.min(*self.applied.borrow()) {
-            match self.jobs.page(self.log.next(), PageFilter::Raw).await {
-                Some(Ok((next, entries))) => self.log.take(next, &entries)?,
-                Some(Err(first)) => self.log.skip_to(first)?,
-                None => return Ok(false),
-            }
+        loop {
+            // Before the next page, and so also for the lines that the start has queued: after a
+            // gap, they would begin the new file.
             while !self.write() {
                 tokio::select! {
                     () = sleep(RETRY_DELAY) => (),
@@ -135,8 +131,16 @@ impl Writer {
                     () = self.reopen.notified() => self.reopen(),
                 }
             }
+            // The published slot goes back if the node drops its state for a transfer.
+            if self.log.next() >= applied.min(*self.applied.borrow()) {
+                return Ok(true);
+            }
+            match self.jobs.page(self.log.next(), PageFilter::Raw).await {
+                Some(Ok((next, entries))) => self.log.take(next, &entries)?,
+                Some(Err(first)) => self.log.skip_to(first)?,
+                None => return Ok(false),
+            }
         }
-        Ok(true)
     }
 
     fn reopen(&mut self) {

@@ -50,6 +50,9 @@ pub(crate) enum Error {
     /// A file was not read to its end.
     #[error("{name}: {error}")]
     Read { name: String, error: String },
+    /// A member has answered, but has not sent its whole log.
+    #[error("{name} has broken off ({error}). Its log says whether it has met damage")]
+    BrokenOff { name: String, error: String },
     /// Fewer than a majority of the members sent their logs. `errors` has the connection errors.
     #[error("{answered} of {members} members answered")]
     NoQuorum { answered: usize, members: usize, errors: Vec<LinkError> },
@@ -101,12 +104,20 @@ pub(crate) fn verify(
     }
     let found = compare::compare(&mut sources);
     let incomplete = unread_file(&found).or_else(|| no_quorum(&found, cluster.as_ref()?, &sources));
+    let incomplete = incomplete.or_else(|| broken_off(&found, &sources));
     Ok((Found::Logs(found), incomplete))
 }
 
 fn unread_file(found: &Comparison) -> Option<Error> {
     let mut files = found.logs.iter().filter(|log| !log.is_live);
     files.find_map(|log| Some(Error::Read { error: log.error.clone()?, name: log.name.clone() }))
+}
+
+fn broken_off(found: &Comparison, sources: &[Source<'_>]) -> Option<Error> {
+    let mut begun = found.logs.iter().zip(sources).filter(|(_, source)| source.has_answered());
+    begun.find_map(|(log, _)| {
+        Some(Error::BrokenOff { error: log.error.clone()?, name: log.name.clone() })
+    })
 }
 
 fn no_quorum(found: &Comparison, cluster: &Cluster, sources: &[Source<'_>]) -> Option<Error> {

@@ -50,6 +50,11 @@ pub(super) struct Live<'a> {
 }
 
 impl Source<'_> {
+    /// Whether this is a replica that has reported a log.
+    pub(super) fn has_answered(&self) -> bool {
+        matches!(self, Source::Live(live) if live.end > Slot(0))
+    }
+
     /// Returns the error of a replica that does not answer.
     pub(super) fn link_error(&self) -> Option<&LinkError> {
         match self {

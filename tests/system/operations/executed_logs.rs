@@ -9,19 +9,24 @@
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::Write;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use indelible::cluster::Service;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
+use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::exit::{CONFIG, DISK, MISSING, UNAVAILABLE, USAGE};
 use crate::support::need::Need;
 use crate::support::small_disk::SmallDisk;
-use crate::support::{Child, Run, TestCluster, data, indelible, scale, test, test_if, until};
+use crate::support::{
+    Child, Run, TestCluster, data, indelible, only, options, scale, test, test_if, until,
+};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -30,6 +35,8 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("operations::executed_logs::killed_nodes_continue_their_files", killed),
         test("operations::executed_logs::a_file_that_is_not_its_own_ends_a_node", foreign),
         test("operations::executed_logs::holes_of_a_power_cut_keep_no_node_down", holes),
+        test("operations::executed_logs::no_file_has_a_gap_after_a_cut", gap),
+        test("operations::executed_logs::verify_fails_on_damaged_history", damaged_history),
         test(
             "operations::executed_logs::a_released_filter_selects_the_same_lines",
             released_filter,
@@ -223,6 +230,59 @@ async fn foreign() -> Result<(), Failed> {
     assert_eq!(fs::read_to_string(&other)?, "0 bob: I was here\n", "left as it was");
     let _node = start(&cluster, 2)?;
     identical(&cluster, &["0.log", "1.log", "2.log"], 1).await
+}
+
+/// Fails if the lines that a start finds missing go into the file that begins after a cut.
+async fn gap() -> Result<(), Failed> {
+    const FLAGS: [&str; 2] = ["--snapshot-every=20", "--margin-slots=0"];
+    let (mut cluster, node) = (TestCluster::new(options(3), only(Service::Chat))?, NodeId(2));
+    cluster.expect_faults();
+    cluster.set_flags(&FLAGS);
+    let file = cluster.path("executed");
+    let start = |cluster: &TestCluster| {
+        cluster.spawn(node, cluster.node(node, &FLAGS.join(" ")).arg("--log-file").arg(&file))
+    };
+    let numbers = |file: &Path| -> Vec<u64> {
+        let text = fs::read_to_string(file).unwrap_or_default();
+        text.lines().filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect()
+    };
+    let lines = |range: Range<u64>| range.map(|number| format!("{number}\n")).collect::<String>();
+    cluster.start(NodeId(0))?;
+    cluster.start(NodeId(1))?;
+    let mut third = start(&cluster)?;
+    cluster.wait_for_id().await?;
+    cluster.send(&lines(0..10))?;
+    until("the file is written", async || Ok(numbers(&file).contains(&9))).await?;
+    third.signal(Signal::TERM)?;
+    third.ended().await?;
+    let text = fs::read_to_string(&file)?;
+    fs::write(&file, text.split_inclusive('\n').take(8).collect::<String>())?;
+    cluster.send(&lines(10..90))?;
+    cluster.when_available("retention --before=85").await?;
+    cluster.command("chat --name=ann --tail=0").run_with(lines(90..150))?.success()?;
+
+    let _third = start(&cluster)?;
+    until("the file is continued", async || Ok(numbers(&file).contains(&149))).await?;
+    let kept = numbers(&file);
+    assert!(kept[0] > 9 && kept.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{kept:?}");
+    Ok(())
+}
+
+/// Fails if `verify` ends with status 0 although a member could not read its history.
+async fn damaged_history() -> Result<(), Failed> {
+    let mut cluster = TestCluster::chat_alone(3, &["--snapshot-every=20"]).await?;
+    cluster.expect_faults();
+    cluster.send(&"line\n".repeat(100))?;
+    let segment = cluster.store(NodeId(1)).join(format!("archive/{:020}.seg", 0));
+    until(
+        "the history is in files",
+        async || Ok(fs::read(&segment).is_ok_and(|it| it.len() > 100)),
+    )
+    .await?;
+    File::options().write(true).open(&segment)?.write_all_at(b"damage", 70)?;
+    cluster.command("verify --timeout=30s").run()?.fails(UNAVAILABLE, "has broken off")?;
+    assert_eq!(cluster.wait_for_exit(NodeId(1)).await?.0, DISK);
+    Ok(())
 }
 
 /// Fails if the command or the server refuses a log file or a trace with a hole, if the repair is

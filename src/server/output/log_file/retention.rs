@@ -38,7 +38,8 @@ enum Rest {
 const SEARCHED_BYTES: u64 = 32 << 20;
 
 impl LogFile {
-    /// Continues at the slot `first`, because the node has no earlier entries.
+    /// Continues at the slot `first`, because the node has no earlier entries. All earlier lines
+    /// must be written.
     ///
     /// # Errors
     ///

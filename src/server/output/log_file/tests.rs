@@ -252,13 +252,25 @@ fn holes_in_a_rotated_file_and_beyond_the_log_are_repaired() {
     }
 }
 
+/// Fails if a flipped bit keeps the node down, also in a slot number or in the last line end.
+#[test]
+fn a_flipped_bit_is_repaired() {
+    let (entries, whole) = long_log(0..4, 20, "ab");
+    // The slot number of the first line says where the comparison begins.
+    for bit in 2 * 8..whole.len() * 8 {
+        let mut flipped = whole.clone();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        assert!(run_with(&Place::holding(&flipped), &entries).is_ok_and(|it| it == whole), "{bit}");
+    }
+}
+
 /// Fails if a foreign file is accepted merely because it has a hole.
 #[test]
 fn a_foreign_file_with_a_hole_stays() {
     let (entries, whole) = long_log(0..300, 20, "ab");
     let (_, other) = long_log(0..300, 20, "cd");
     let mut edited = whole.clone();
-    edited[3000] = b'!';
+    edited[3000] = b'~';
     let prose = "dear diary\n".repeat(300).into_bytes();
     for held in [
         with_hole(&other, 0..512, 0),
