@@ -200,8 +200,12 @@ bench-api: build
 ## Measures chat on `all` against `chat`, 250 tabs, and a room of a million lines.
 bench-room: COUNTS := full
 bench-room: build
-	$(TEST) --test system -- --bench --format terse services::all::
+	$(TEST) --test system -- --bench --format terse services::all::the_rate_of_chat
 	$(TEST) --test system -- --bench --format terse web::gateway::
+
+## Measures the memory of nodes whose tables are all full.
+bench-memory: build
+	$(TEST) --test system -- --bench --format terse services::all::memory::
 
 ## Measures appends to topics, and reads of a rare one (INDELIBLE_SECONDS, INDELIBLE_EVENTS).
 bench-topics: build

@@ -13,6 +13,7 @@ use indelible::paxos::{
 use indelible::storage::wal::{Identity, Options, Store};
 use libtest_mimic::{Failed, Trial};
 
+use crate::support::processes::peak_memory;
 use crate::support::{Run as _, TestCluster, data, scale, test};
 
 const COMMAND_BYTES: usize = 16 << 10;
@@ -43,9 +44,7 @@ async fn memory() -> Result<(), Failed> {
     let cluster = TestCluster::running(1, &[]).await?;
     cluster.command("chat --batch=1600 --size=190000 --clients=4").run()?.success()?;
     let node = cluster.process_id(NodeId(0)).ok_or("it was started")?;
-    let status = fs::read_to_string(format!("/proc/{node}/status"))?;
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).ok_or("no peak")?;
-    let peak = peak.trim().trim_end_matches(" kB").parse::<u64>()? / 1024;
+    let peak = peak_memory(node)? >> 20;
     eprintln!("growth: a node took {peak} MiB at most while 304 MB were said in long messages");
     assert!(peak < MEMORY_MEBIBYTES, "it took {peak} MiB");
     Ok(())

@@ -28,6 +28,13 @@ struct Stat {
     started: u64,
 }
 
+/// Returns the most memory that a process has had, in bytes.
+pub(crate) fn peak_memory(pid: u32) -> Result<u64, Failed> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).ok_or("no peak")?;
+    Ok(peak.trim().trim_end_matches(" kB").parse::<u64>()? << 10)
+}
+
 impl Process {
     /// Returns the process that has this id now.
     pub(crate) fn of(pid: u32) -> Option<Process> {

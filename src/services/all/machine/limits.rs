@@ -9,8 +9,8 @@ use crate::paxos::ClientId;
 use crate::rsm::{Shortage, StateMachine, TableUsage};
 use crate::wire::service_tag::{self, LOCK, POLL, TOPIC};
 
-/// The maximum number of items that point into the archive, which keeps them within 10 MB of a
-/// snapshot. Lines alone reach the limit with about 130 GB of history.
+/// The maximum number of items that point into the archive, which keeps them within 65 MB of a
+/// snapshot. Lines alone reach the limit with about 130 GB of history, and then take 10 MB.
 const INDEX_ITEMS_MAX: usize = 2_000_000;
 
 impl All {

@@ -1,6 +1,7 @@
 //! Tests of clusters with `service = "all"`: every command, on real nodes.
 
 mod erasing;
+mod memory;
 mod rate;
 mod room;
 
@@ -41,6 +42,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test_if("services::all::a_chat_backup_of_a_release_is_restored", xz, chat_backup),
         test("services::all::unused_polls_log_no_backups", unused_polls),
         rate::benchmark(),
+        memory::benchmark(),
     ]
 }
 

@@ -11,12 +11,12 @@ use tokio::time::timeout;
 use crate::support::{TIMEOUT, TestCluster};
 
 /// The first byte of a command of the room.
-const ROOM: u8 = b'r';
+pub(super) const ROOM: u8 = b'r';
 
 /// The variants of the commands.
-const CLAIM: u32 = 1;
+pub(super) const CLAIM: u32 = 1;
 const BLOCK: u32 = 4;
-const HIDE: u32 = 5;
+pub(super) const HIDE: u32 = 5;
 
 /// Returns the actor of a command: display name, folded name, secret, and moderator rights.
 fn moderator(name: &str) -> impl Serialize {

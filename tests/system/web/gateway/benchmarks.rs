@@ -4,7 +4,6 @@
 //! cargo test --test system -- --bench web::gateway::
 //! ```
 
-use std::fs;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
@@ -14,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::room::member;
 use super::tab::{Tab, Web};
+use crate::support::processes::peak_memory;
 use crate::support::{Run, TestCluster, block_on, options};
 
 pub(super) fn tests() -> Vec<Trial> {
@@ -74,9 +74,7 @@ async fn many_tabs(is_test: bool) -> Result<Duration, Failed> {
         assert_eq!(polls["past"][0]["counts"], tally);
     }
     let took = start.elapsed();
-    let status = fs::read_to_string(format!("/proc/{}/status", web.child.id()))?;
-    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).ok_or("no peak")?;
-    let megabytes = peak.trim_end_matches("kB").trim().parse::<u64>()? * 1024 / 1_000_000;
+    let megabytes = peak_memory(web.child.id())? / 1_000_000;
     if !is_test {
         eprintln!(
             "{count} tabs got all {} lines and the tally {tally} in {took:.1?}; web took \
