@@ -15,7 +15,7 @@ use super::directory::current;
 use super::{ClusterIdentity, LinkError, Present, Probe, View};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::Ballot;
-use crate::wire::client::{ClockStatus, NodeStatus, Role};
+use crate::wire::client::{Alert, ClockStatus, NodeStatus, Role};
 use crate::wire::introduction::{Connections, Introduction};
 use crate::wire::retention::RetentionHold;
 
@@ -119,6 +119,8 @@ pub(crate) struct MemberReport {
     pub(crate) clocks: Option<ClockStatus>,
     /// The reason why cuts of the history wait, if they do.
     pub(crate) retention_hold: Option<RetentionHold>,
+    /// The alerts that only the member itself can know.
+    pub(crate) alerts: Vec<Alert>,
     /// The member's connection counts; zero if it does not answer. Release 0.1.0 reports no counts,
     /// and is assumed to have an unencrypted connection from every peer.
     pub(crate) connections: Connections,
@@ -134,6 +136,7 @@ impl MemberReport {
             view: None,
             clocks: None,
             retention_hold: None,
+            alerts: Vec::new(),
             connections: Connections::default(),
             introduction: None,
         }
@@ -178,6 +181,7 @@ async fn report_of(cluster: &Cluster, member: &Member, timeout: Duration) -> Mem
         view: None,
         clocks: None,
         retention_hold: None,
+        alerts: Vec::new(),
         connections: probe.connections().unwrap_or(unencrypted),
         introduction: Some(probe.introduction().clone()),
     };
@@ -186,6 +190,7 @@ async fn report_of(cluster: &Cluster, member: &Member, timeout: Duration) -> Mem
         report.view = probe.view(status).await;
         report.clocks = probe.clocks().await.ok().flatten();
         report.retention_hold = probe.retention_hold().await.ok().flatten();
+        report.alerts = probe.alerts().await.unwrap_or_default();
     }
     report
 }

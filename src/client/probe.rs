@@ -4,6 +4,7 @@
 //! node's release knows the request, and passes it to `exchange`, with a closure that recognises
 //! the answer.
 
+mod alerts;
 mod clocks;
 pub(crate) mod download;
 mod exchange;

@@ -447,6 +447,7 @@ impl Session {
             | FromNode::StateHashes { .. }
             | FromNode::Retention { .. }
             | FromNode::RetentionHold { .. }
+            | FromNode::Alerts { .. }
             | FromNode::Clocks { .. }
             | FromNode::Snapshot { .. }
             | FromNode::Members { .. } => Action::Leave("it answers what was not asked"),

@@ -119,6 +119,7 @@ impl MockConnection {
                 | ToNode::Clocks { .. }
                 | ToNode::SetTimeBack { .. }
                 | ToNode::RetentionHold { .. }
+                | ToNode::Alerts { .. }
                 | ToNode::Change { .. } => panic!("not from a client"),
                 ToNode::Leave => panic!("not while there is a next request"),
             }

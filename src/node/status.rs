@@ -51,6 +51,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.compaction.snapshot_slot()
     }
 
+    pub(crate) fn is_writing_snapshot(&self) -> bool {
+        self.compaction.is_writing()
+    }
+
     /// The size of the newest snapshot, or 0 without one. `None` while another is being written.
     #[cfg(feature = "sim")]
     pub(crate) fn settled_snapshot_bytes(&self) -> Option<u64> {

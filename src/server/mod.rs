@@ -27,6 +27,7 @@
 //! **Architecture invariant:** tasks that wait for IO never change the node's state. Only the event
 //! loop changes that state. The loop blocks only on the disk, and only briefly.
 
+mod alerts;
 mod connection;
 mod disk_space;
 mod erased;

@@ -11,6 +11,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::alerts::AlertWatch;
 use super::connection::accept::accept_all;
 use super::connection::bulk_sender::BulkSender;
 use super::connection::limits::ConnectionLimits;
@@ -37,6 +38,7 @@ use crate::cluster::Cluster;
 use crate::node::{Node, Settings, StoredFiles};
 use crate::paxos::{Config, Timing, Wal};
 use crate::rsm::call::Call;
+use crate::storage::wal::Store;
 use crate::wire::introduction::Members;
 
 const LOG_TARGET: &str = "indelible::server";
@@ -129,6 +131,7 @@ impl Running {
         book.affiliation.report_to(peer_jobs.clone());
         let (id_orders, id_inbox) = mpsc::unbounded_channel();
         let snapshot_writer = start_snapshot_writer(jobs.clone())?;
+        let alert_watch = AlertWatch::new(folder.as_deref().and_then(Store::replaced_at));
         let space_watch = match folder {
             Some(folder) => Some(disk_space::start(folder, server.min_free, jobs.clone())?),
             None => None,
@@ -150,6 +153,7 @@ impl Running {
             bulk_sender,
             connections: connections.clone(),
             recorder,
+            alert_watch,
             id_orders,
         };
         let (result_sender, loop_result) = oneshot::channel();

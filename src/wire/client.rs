@@ -157,6 +157,11 @@ pub enum ToNode {
         /// The call.
         call: SessionCall,
     },
+    /// Asks for the conditions of the node that need attention. Answered by `Alerts`.
+    Alerts {
+        /// An identifier that the answer repeats.
+        id: u64,
+    },
 }
 
 /// The first request of a session. A node rejects it with [`Refusal::UnknownSession`] if an earlier
@@ -388,6 +393,29 @@ pub enum FromNode {
         /// The event.
         event: SessionEvent,
     },
+    /// The answer to `Alerts`.
+    Alerts {
+        /// The identifier from the request.
+        id: u64,
+        /// The node's alerts.
+        alerts: Vec<Alert>,
+    },
+}
+
+/// A condition that needs an operator's attention.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Alert {
+    /// The name in the manual, such as `DiskAlmostFull`.
+    pub name: String,
+    /// The condition and its remedy, for people.
+    pub message: String,
+}
+
+impl Alert {
+    pub(crate) fn new(name: &str, message: String) -> Alert {
+        Alert { name: name.to_owned(), message }
+    }
 }
 
 /// The reason why a reconfiguration or a change of the retention was refused.

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::client::{
-    ClockStatus, Entry, FirstRequest, FromNode, NodeStatus, Order, Outcome, Refusal, Role,
+    Alert, ClockStatus, Entry, FirstRequest, FromNode, NodeStatus, Order, Outcome, Refusal, Role,
     SnapshotPart, ToNode,
 };
 use super::cluster_id::{Affiliation, ClusterId, IdState, StoreOrigin};
@@ -364,6 +364,7 @@ fn to_node(examples: &mut Examples) {
         ToNode::SetTimeBack { id: 17 },
         ToNode::Entry { id: 14, slot: Slot(9), from: 5 },
         ToNode::RetentionHold { id: 18 },
+        ToNode::Alerts { id: 19 },
         ToNode::First(FirstRequest { since: Slot(9), is_post: true, request: request() }),
         multiplexed(SessionCall::Request { since: Slot(9), ttl_ms: 70, body: request().body }),
         multiplexed(SessionCall::KeepAlive { id: 7 }),
@@ -398,6 +399,7 @@ fn to_node(examples: &mut Examples) {
             ToNode::Clocks { .. } => "clocks",
             ToNode::SetTimeBack { .. } => "set time back",
             ToNode::First(_) => "first",
+            ToNode::Alerts { .. } => "alerts",
             ToNode::Multiplexed { call, .. } => match call {
                 SessionCall::Request { .. } => "multiplexed request",
                 SessionCall::KeepAlive { .. } => "multiplexed keep-alive",
@@ -419,6 +421,7 @@ fn from_node(examples: &mut Examples) {
     let all = [
         FromNode::Leader(Some(NODE)),
         FromNode::Decided(Slot(9)),
+        FromNode::Alerts { id: 19, alerts: vec![Alert::new("SlowDisk", "why".to_owned())] },
         multiplexed(SessionEvent::Reply { slot: Slot(9), body: Some(request().body) }),
         multiplexed(SessionEvent::Rejected(Refusal::Busy)),
         multiplexed(SessionEvent::Alive { id: 7 }),
@@ -530,6 +533,7 @@ fn name_from_node(message: &FromNode) -> &'static str {
         FromNode::StateHashes { .. } => "state hashes",
         FromNode::Clocks { .. } => "clocks",
         FromNode::Decided(_) => "decided",
+        FromNode::Alerts { .. } => "alerts",
         FromNode::Multiplexed { event, .. } => match event {
             SessionEvent::Reply { .. } => "multiplexed reply",
             SessionEvent::Rejected(_) => "multiplexed rejected",

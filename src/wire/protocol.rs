@@ -105,6 +105,9 @@ pub(crate) const FIRST_REQUESTS: u16 = 8;
 /// The first protocol in which one connection carries the calls of many sessions.
 pub(crate) const MULTIPLEXING: u16 = 8;
 
+/// The first protocol in which a node reports its alerts.
+pub(crate) const ALERTS: u16 = 8;
+
 /// The newest protocol that this release supports. Protocols 3 to 7 are released and frozen.
 pub const NEWEST: u16 = 8;
 
@@ -230,6 +233,7 @@ impl Since for ToNode {
             ToNode::Clocks { .. } | ToNode::SetTimeBack { .. } => REPORTS,
             ToNode::First(_) => FIRST_REQUESTS,
             ToNode::Multiplexed { .. } => MULTIPLEXING,
+            ToNode::Alerts { .. } => ALERTS,
         }
     }
 }
@@ -266,6 +270,7 @@ impl Since for FromNode {
             FromNode::RetentionHold { .. } => TIME_CHECKS,
             FromNode::Decided(_) => FIRST_REQUESTS,
             FromNode::Multiplexed { .. } => MULTIPLEXING,
+            FromNode::Alerts { .. } => ALERTS,
         }
     }
 }

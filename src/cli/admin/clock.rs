@@ -102,7 +102,7 @@ fn date(status: &ClockStatus) -> String {
 }
 
 /// Returns a line for each wrong clock, and one if log time is ahead. Each begins with a line end.
-pub(super) fn warnings(status: &ClockStatus) -> String {
+fn warnings(status: &ClockStatus) -> String {
     let clocks = status.offsets_ms.iter().filter_map(|offset| status.clock_warning(*offset));
     clocks.chain(status.log_warning()).flat_map(|line| ["\n".to_owned(), line]).collect()
 }

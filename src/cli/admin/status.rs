@@ -1,31 +1,31 @@
 //! `indelible status`: the state of each member.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+mod alerts;
 
 use serde_json::{Value, json};
 
-use super::clock;
-use crate::cli::common::exit::Failure;
+use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::table::table;
 use crate::cli::common::unanswered;
 use crate::client::admin::{self, MemberReport};
 use crate::client::census;
-use crate::cluster::{Cluster, Member};
-use crate::net::tls::{NOTICE, date};
-use crate::paxos::Slot;
+use crate::cluster::Member;
+use crate::paxos::{NodeId, Slot};
+use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
-use crate::wire::client::{NodeStatus, Role};
+use crate::wire::client::{Alert, NodeStatus, Role};
 use crate::wire::cluster_id::{Affiliation, ClusterId};
 use crate::wire::introduction::{Connections, Introduction, ServiceVersions};
 
 /// Show the state of each member of a cluster.
 ///
 /// Prints a row for each member. Lines below the table report the id of the cluster, addresses that
-/// lead to other clusters, that nobody leads, wrong clocks, cuts of the history that wait, the
-/// version of a service that has several, and the progress of snapshot transfers. If any member has
-/// a certificate, the last line counts the encrypted connections: the links between members, and
-/// the clients. Exit status 69 if no majority answered.
+/// lead to other clusters, each alert with its remedy, the version of a service that has several,
+/// and the progress of snapshot transfers. If any member has a certificate, the last line counts
+/// the encrypted connections: the links between members, and the clients.
+///
+/// Exit status 69 if no majority answered. Otherwise 0, or with --check 1 if there is an alert.
 ///
 /// The table includes reconfigurations since the cluster file was written, as long as one member in
 /// the file still answers.
@@ -62,6 +62,10 @@ pub(crate) struct StatusArgs {
     /// Print the result as JSON: an array with an object for each member
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
+    /// Exit with status 1 if there is an alert, such as a member that is down or a disk that is
+    /// almost full
+    #[arg(long, env = "INDELIBLE_STATUS_CHECK")]
+    check: bool,
 }
 
 pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
@@ -73,32 +77,40 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     };
     let ((cluster, reports), clusters) = crate::cli::runtime()?.wait_for(asking);
     let is_voter = |report: &&MemberReport| cluster.member(report.member.id).is_some();
-    let answers: Vec<&NodeStatus> =
-        reports.iter().filter(is_voter).filter_map(|report| report.status.as_ref().ok()).collect();
-    let warnings = several_clusters(&clusters).into_iter().chain(leaderless(&cluster, &answers));
+    let answers = reports.iter().filter(is_voter).filter(|report| report.status.is_ok()).count();
+    let (mix_up, alerts) = (several_clusters(&clusters), alerts::all(&cluster, &reports));
     let text = if args.json || args.holes {
-        for line in warnings {
+        let leaderless = alerts::leaderless(&cluster, &reports).map(|alert| alert.message);
+        for line in mix_up.iter().chain(&leaderless) {
             tracing::warn!("{line}");
         }
-        if args.json { to_json(&reports) } else { to_missing_table(&reports) }
+        if args.json { to_json(&reports, &alerts) } else { to_missing_table(&reports) }
     } else {
-        let warnings: String = warnings.map(|line| format!("\n{line}")).collect();
+        let mut warnings = Vec::from_iter(mix_up.clone());
+        for message in alerts.iter().map(|(_, alert)| harmless(alert.message.as_bytes())) {
+            // Several members may report a condition of the cluster.
+            if !warnings.contains(&message) {
+                warnings.push(message);
+            }
+        }
+        let warnings: String = warnings.iter().map(|line| format!("\n{line}")).collect();
         to_table(&reports)
             + &cluster_id(&reports)
             + &warnings
-            + &clocks(&reports)
-            + &retention(&reports)
             + &versions(&reports)
             + &transfers(&reports)
             + &encryption(&reports)
     };
     crate::cli::write_line(&text)?;
-    if answers.len() < cluster.quorum() {
-        let what = format!("{} of {} members answered", answers.len(), cluster.members());
+    if answers < cluster.quorum() {
+        let what = format!("{answers} of {} members answered", cluster.members());
         let errors = reports.iter().filter_map(|report| report.status.as_ref().err());
         return Err(unanswered::by_members(errors, &what));
     }
-    Ok(())
+    match mix_up.or_else(|| alerts.first().map(|(_, alert)| harmless(alert.message.as_bytes()))) {
+        Some(first) if args.check => Err(Failure::new(Status::Failed, first)),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Returns the id that a member has reported as settled.
@@ -142,38 +154,8 @@ fn several_clusters(clusters: &[(Affiliation, Vec<String>)]) -> Option<String> {
     Some(format!("the addresses lead to several clusters: {}", all.join("; ")))
 }
 
-/// Returns a warning if a majority has answered and none of them knows a leader. The warning avoids
-/// role names such as "leader", because scripts search the output for them.
-fn leaderless(cluster: &Cluster, answers: &[&NodeStatus]) -> Option<String> {
-    let (members, quorum) = (cluster.members(), cluster.quorum());
-    if answers.len() < quorum || answers.iter().any(|status| status.leader.is_some()) {
-        return None;
-    }
-    let voters = answers.iter().filter(|status| status.votes).count();
-    let cause = if voters < quorum {
-        format!("{voters} of {members} members vote, and an election needs {quorum}")
-    } else {
-        "an election is under way, or the members cannot reach each other".to_owned()
-    };
-    Some(format!("nobody leads, so clients wait: {cause}. The logs of the members say more"))
-}
-
-/// Returns the warnings about clocks and log time, from the member that has applied the most.
-fn clocks(reports: &[MemberReport]) -> String {
-    let known = reports.iter().filter_map(|it| it.status.as_ref().ok().zip(it.clocks.as_ref()));
-    let best = known.max_by_key(|(status, clocks)| (status.applied, clocks.offsets_ms.len()));
-    best.map(|(_, clocks)| clock::warnings(clocks)).unwrap_or_default()
-}
-
-/// Returns a line if cuts of the history wait, from the member that has applied the most.
-fn retention(reports: &[MemberReport]) -> String {
-    let best = reports.iter().max_by_key(|it| it.status.as_ref().ok().map(|status| status.applied));
-    let hold = best.and_then(|report| report.retention_hold);
-    hold.map(|hold| format!("\n{}", hold.warning())).unwrap_or_default()
-}
-
-/// Returns a line with the number of encrypted connections, and a line for each certificate that
-/// expires soon. Returns an empty string if no member has a certificate.
+/// Returns a line with the number of encrypted connections, or an empty string if no member has a
+/// certificate.
 fn encryption(reports: &[MemberReport]) -> String {
     if reports.iter().all(|it| it.connections.certificate_ends.is_none()) {
         return String::new();
@@ -183,16 +165,8 @@ fn encryption(reports: &[MemberReport]) -> String {
         let (all, encrypted) = all.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
         format!("{encrypted} of {all}")
     };
-    let mut lines = String::new();
-    for MemberReport { member, connections, .. } in reports {
-        let (node, Some(ends)) = (member.id.0, connections.certificate_ends) else { continue };
-        let ends = UNIX_EPOCH + Duration::from_secs(ends);
-        if ends <= SystemTime::now() + NOTICE {
-            lines += &format!("\nthe certificate of node {node} ends on {}", date(ends));
-        }
-    }
     let (links, clients) = (sum(|it| it.links), sum(|it| it.clients));
-    format!("{lines}\nlinks: {links} encrypted, clients: {clients}")
+    format!("\nlinks: {links} encrypted, clients: {clients}")
 }
 
 fn to_table(reports: &[MemberReport]) -> String {
@@ -325,7 +299,7 @@ fn pairs(ranges: &[(Slot, Slot)]) -> Vec<[u64; 2]> {
     ranges.iter().map(|(from, to)| [from.0, to.0]).collect()
 }
 
-fn to_json(reports: &[MemberReport]) -> String {
+fn to_json(reports: &[MemberReport], alerts: &[(NodeId, Alert)]) -> String {
     let one = |report: &MemberReport| -> Value {
         let MemberReport {
             member,
@@ -335,13 +309,20 @@ fn to_json(reports: &[MemberReport]) -> String {
             retention_hold,
             connections,
             introduction,
+            alerts: _,
         } = report;
+        let own = alerts.iter().filter(|(node, _)| *node == member.id);
+        let alerts: Vec<Value> =
+            own.map(|(_, it)| json!({ "name": it.name, "message": it.message })).collect();
         let (id, address) = (member.id.0, &member.address);
         match status {
-            Err(error) => json!({ "node": id, "address": address, "error": error.to_string() }),
+            Err(error) => json!({
+                "node": id, "address": address, "error": error.to_string(), "alerts": alerts,
+            }),
             Ok(it) => json!({
                 "node": id,
                 "address": address,
+                "alerts": alerts,
                 "cluster_id": id_of(report).map(|id| id.to_string()),
                 "version": introduction.as_ref().map(Introduction::release),
                 "protocol": introduction.as_ref().map(|it| it.protocol),

@@ -156,6 +156,14 @@ impl Replica {
         self.learner.lag()
     }
 
+    /// Whether this node could vote for the next proposal of its leader: it has accepted or decided
+    /// all slots that it knows to be decided, and has a state for them.
+    pub(crate) fn keeps_up(&self) -> bool {
+        let chain = self.state().chain().filter(|chain| Some(chain.ballot) == self.view());
+        let held = chain.map_or(self.decided(), |chain| chain.end.max(self.decided()));
+        self.leader().is_some() && !self.lacks_state() && held >= self.decided().plus(self.lag())
+    }
+
     /// Whether this node leads and accepts requests. A new leader must first apply all slots below
     /// its own proposals, or it could not distinguish new requests from retries.
     #[must_use]

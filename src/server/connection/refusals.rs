@@ -25,6 +25,8 @@ pub(crate) struct Refusals {
     logged: Mutex<BTreeMap<(IpAddr, String), Instant>>,
     /// The number of refused callers by reason.
     refused: Mutex<BTreeMap<&'static str, u64>>,
+    /// The time of the last refusal that was due to a limit.
+    last_at_limit: Mutex<Option<Instant>>,
 }
 
 impl Refusals {
@@ -48,8 +50,17 @@ impl Refusals {
             Some(Refused::Unwelcome(why)) if Reason::parse(why) == Some(Reason::Full) => "full",
             Some(Refused::Unwelcome(_)) => "unwelcome",
         };
+        if matches!(reason, "crowded" | "full") {
+            *self.last_at_limit.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(Instant::now());
+        }
         let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
         *refused.entry(reason).or_default() += 1;
+    }
+
+    /// Returns the time of the last refusal that was due to a limit on connections.
+    pub(crate) fn last_at_limit(&self) -> Option<Instant> {
+        *self.last_at_limit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the number of refused callers by reason.

@@ -23,9 +23,9 @@ use super::reply_queue::ReplyQueue;
 use crate::node::{Event, NodeInput};
 use crate::paxos::{Change, ClientId, Digest, Members, Request, RequestNumber, Slot};
 use crate::rsm::call::Call;
-use crate::server::Shared;
 use crate::server::event_loop::jobs::{Job, PageFilter};
 use crate::server::membership::reconfiguration::current_members;
+use crate::server::{Shared, alerts};
 use crate::wire::client::{FirstRequest, FromNode, NoChange, Order, Refusal, SnapshotPart, ToNode};
 use crate::wire::multiplex::{SessionCall, SessionEvent};
 
@@ -186,6 +186,12 @@ impl RequestHandler {
             ToNode::RetentionHold { id } => {
                 let hold = jobs.call(bytes, |node| node.retention_hold()).await?;
                 Action::Answer(FromNode::RetentionHold { id, hold })
+            }
+            ToNode::Alerts { id } => {
+                let (answer, of_loop) = oneshot::channel();
+                jobs.push(Job::Alerts(answer), bytes).await?;
+                let alerts = [of_loop.await.ok()?, alerts::of_connections(&self.shared)].concat();
+                Action::Answer(FromNode::Alerts { id, alerts })
             }
             ToNode::Order { id, order } => {
                 let result = match self.must_be_admin_to("give orders") {

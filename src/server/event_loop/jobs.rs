@@ -16,7 +16,7 @@ use crate::rsm::ArchiveError;
 use crate::server::connection::reply_queue::ReplyQueue;
 use crate::server::erased::ServerNode;
 use crate::server::transport::incoming::Sink;
-use crate::wire::client::{NoChange, Order};
+use crate::wire::client::{Alert, NoChange, Order};
 
 /// The maximum size of waiting client jobs in bytes.
 const CLIENTS_BYTES_MAX: usize = 8 << 20;
@@ -38,6 +38,8 @@ pub(crate) enum Job {
     Page(Slot, PageFilter, oneshot::Sender<Page>),
     /// A call of the node, for a request that is answered within one turn of the loop.
     Call(NodeCall),
+    /// A request for the alerts that the event loop knows.
+    Alerts(oneshot::Sender<Vec<Alert>>),
     /// An order to inject a fault. The connection has already checked `--allow-faults`.
     Order(Order, oneshot::Sender<Result<(), String>>),
     /// A request to transfer leadership to the given member, or by default to the next eligible

@@ -33,6 +33,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 
+use super::alerts::{self, AlertWatch, Sample};
 use super::connection::bulk_sender::BulkSender;
 use super::connection::registry::Connections;
 use super::connection::reply_queue::ReplyQueue;
@@ -136,6 +137,7 @@ pub(super) struct EventLoop {
     leadership_transfers: LeadershipTransfers,
     reconfigurations: Reconfigurations,
     recorder: StatsRecorder,
+    alert_watch: AlertWatch,
     refusals: Refusals,
     connections: Connections,
     id_orders: mpsc::UnboundedSender<IdOrder>,
@@ -155,6 +157,7 @@ pub(super) struct LoopParts {
     /// The connected clients, whose sessions are never evicted.
     pub(super) connections: Connections,
     pub(super) recorder: StatsRecorder,
+    pub(super) alert_watch: AlertWatch,
     /// The queue of the task that stores the id of the cluster, and asks the peers for theirs.
     pub(super) id_orders: mpsc::UnboundedSender<IdOrder>,
 }
@@ -203,6 +206,7 @@ impl EventLoop {
             leadership_transfers: LeadershipTransfers::default(),
             reconfigurations: Reconfigurations::default(),
             recorder: parts.recorder,
+            alert_watch: parts.alert_watch,
             refusals: Refusals::default(),
             connections: parts.connections,
             id_orders: parts.id_orders,
@@ -269,6 +273,7 @@ impl EventLoop {
         let committed = commit.result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         if let Some(duration) = commit.duration {
             self.batcher.record_commit(duration);
+            self.alert_watch.on_sync(duration);
         }
         self.step(Step::Committed(committed))
     }
@@ -333,6 +338,12 @@ impl EventLoop {
                 let _ = answer.send(page);
             }),
             Job::Call(call) => self.defer(|this| call.run(&mut this.node)),
+            Job::Alerts(answer) => self.defer(|this| {
+                let past =
+                    this.alert_watch.alerts(this.node.replica().config().node, Instant::now());
+                // A send error means that the requester is gone.
+                let _ = answer.send([alerts::of_node(&this.node), past].concat());
+            }),
             Job::Order(order, done) => self.queue_fault(order, done),
             Job::Handover(to, done) => {
                 let begun = self.leadership_transfers.begin(&self.node, to, done);
@@ -536,6 +547,7 @@ impl EventLoop {
                 }
                 Output::Differs(difference) => {
                     status_log::log_difference(&difference);
+                    self.alert_watch.on_difference(Instant::now());
                     continue;
                 }
                 Output::Members(since, members) => {
@@ -626,6 +638,9 @@ impl EventLoop {
             self.book.set_versions(self.node.service_versions());
             self.book.set_needs_time_checks(self.node.executor().needs_time_checks());
             self.refusals.log(&self.node);
+            let unlinked = self.network.traffic().filter(|(_, traffic)| !traffic.is_connected);
+            let sample = Sample::of(&self.node, unlinked.map(|(peer, _)| peer).collect());
+            self.alert_watch.on_sample(sample, self.last_beat);
             self.recorder.publish(&self.node, &self.network);
         }
         // A node that catches up reports the slot that it has heard of, since its own is outdated.

@@ -61,7 +61,9 @@ pub(super) fn readiness(stats: Option<&Stats>, is_stopping: bool) -> Vec<Check> 
             format!("hears a leader: none for {} s", millis.unwrap_or_default() / 1000)
         }
     };
-    let is_caught_up = missing < Limits::default().window_slots;
+    // A few slots may be many bytes, so their number does not show whether the node can vote.
+    let keeps_up = stats.kept_up_at.is_some_and(|at| at.elapsed() < READINESS_TIMEOUT);
+    let is_caught_up = missing == 0 || keeps_up && missing < Limits::default().window_slots;
     let caught_up = if is_caught_up {
         "caught up".to_owned()
     } else {
@@ -106,6 +108,7 @@ pub(super) mod tests {
             status: NodeStatus::idle(0, 3, Some(1), Slot(9)),
             view: None,
             missing_slots: 0,
+            kept_up_at: Some(Instant::now()),
             snapshot: Slot(0),
             snapshot_pending: None,
             clocks: None,
@@ -133,6 +136,12 @@ pub(super) mod tests {
         let mut stats = stats();
         assert_eq!(failed(&stats, false), [""; 0]);
         assert_eq!(failed(&stats, true), ["goes on: somebody stops it"]);
+        stats.missing_slots = 7;
+        assert_eq!(failed(&stats, false), [""; 0]);
+        assert_eq!(
+            failed(&Stats { kept_up_at: None, ..stats.clone() }, false),
+            ["caught up: 7 slots behind"]
+        );
         (stats.status.votes, stats.missing_slots) = (false, 4096);
         (stats.status.leader, stats.status.leaderless) = (None, Some(3100));
         let all = ["votes", "hears a leader: none for 3 s", "caught up: 4096 slots behind"];

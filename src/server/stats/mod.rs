@@ -66,6 +66,9 @@ pub struct Stats {
     pub view: Option<View>,
     /// The number of slots that the node knows to be decided, but has not applied.
     pub missing_slots: u64,
+    /// The last time at which the node could have voted for the next proposal.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
+    pub(crate) kept_up_at: Option<Instant>,
     /// The slot of the newest durable snapshot.
     pub snapshot: Slot,
     /// The time at which the oldest pending snapshot was taken.

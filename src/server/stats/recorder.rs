@@ -27,6 +27,7 @@ struct Counters {
     snapshots: BTreeMap<Slot, Instant>,
     /// The last known leader.
     leader: Option<NodeId>,
+    kept_up_at: Option<Instant>,
 }
 
 impl StatsRecorder {
@@ -47,6 +48,7 @@ impl StatsRecorder {
             open,
             snapshots,
             leader: None,
+            kept_up_at: None,
         })))
     }
 
@@ -124,7 +126,11 @@ impl StatsRecorder {
         }
         let is_witness = status.role == Role::Witness;
         let unapplied = if is_witness { 0 } else { status.decided.since(status.applied) };
+        if replica.keeps_up() {
+            counters.kept_up_at = Some(Instant::now());
+        }
         counters.meter.publish(Stats {
+            kept_up_at: counters.kept_up_at,
             at: Instant::now(),
             view: status.ballot.map(|ballot| View::known(ballot, replica.config())),
             missing_slots: replica.lag() + unapplied,

@@ -70,7 +70,7 @@ impl Port {
             if self.sockets.iter().all(|(own, _)| own != address)
                 && let Ok(socket) = bind(*address)
             {
-                tracing::info!(target: LOG_TARGET, "this node also listens on {address} for {name}");
+                tracing::info!(target: LOG_TARGET, "this node listens on {address} for {name}");
                 self.sockets.push((*address, socket));
             }
         }

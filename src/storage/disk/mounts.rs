@@ -24,8 +24,8 @@ pub(crate) fn existing_part(path: &Path) -> Option<PathBuf> {
     std::path::absolute(path).ok()?.ancestors().find_map(|part| part.canonicalize().ok())
 }
 
-/// Returns the innermost mount of a [`table`] that holds a path without symbolic links. A later line
-/// hides an earlier one with the same mount point.
+/// Returns the innermost mount of a [`table`] that holds a path without symbolic links. A later
+/// line hides an earlier one with the same mount point.
 pub(crate) fn holding<'t>(path: &Path, table: &'t str) -> Option<Mount<'t>> {
     let mounts = table.lines().filter_map(parse).filter(|mount| path.starts_with(&mount.point));
     mounts.max_by_key(|mount| mount.point.len())

@@ -160,7 +160,6 @@ impl Store {
     }
 
     /// The time at which this store was made to replace a lost one; `None` for any other store.
-    #[cfg(feature = "cli")]
     pub(crate) fn replaced_at(path: &Path) -> Option<std::time::SystemTime> {
         fs::metadata(path.join(REPLACEMENT)).and_then(|marker| marker.modified()).ok()
     }

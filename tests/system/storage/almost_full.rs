@@ -21,13 +21,15 @@ pub(crate) fn tests() -> Vec<Trial> {
 }
 
 /// Fails if one full disk stops lines, if a member that is down counts as having space, if a
-/// refused line is stored, or if lines stay refused when there is room.
+/// refused line is stored, if lines stay refused when there is room, or if `status` hides that.
 async fn majority() -> Result<(), Failed> {
     let mut cluster = TestCluster::formatted(3)?;
     let disks = SmallDisk::for_each_store(&mut cluster, 64)?;
     cluster.set_election(Duration::from_secs(1))?;
     cluster.up_led_by_first().await?;
     let chat = |cluster: &TestCluster, line| cluster.command("chat --name=ann").run_with(line);
+    let check = |cluster: &TestCluster| cluster.command("status --check").run();
+    until("no alert", async || Ok(check(&cluster)?.status == 0)).await?;
 
     disks[0].fill_until(16)?;
     cluster.wait_for_log(NodeId(0), "the disk is almost full").await?;
@@ -37,12 +39,20 @@ async fn majority() -> Result<(), Failed> {
     let filler = disks[1].fill_until(16)?;
     until("lines are refused", async || Ok(chat(&cluster, "early\n")?.status == DISK)).await?;
     chat(&cluster, "refused\n")?.fails(DISK, "the disks of the cluster are almost full")?;
+    check(&cluster)?.prints(1, "the disk of node 1 is almost full: free some space")?;
+    until("status names the refusal", async || {
+        let members = cluster.command("status --json").run()?.prints(0, "")?.json();
+        let alerts = members.as_array().into_iter().flatten().map(|it| it["alerts"].to_string());
+        Ok(alerts.collect::<String>().contains("\"name\":\"HistoryRefused\""))
+    })
+    .await?;
 
     fs::remove_file(filler)?;
     until("lines resume", async || Ok(chat(&cluster, "late\n")?.status == 0)).await?;
     assert!(!cluster.send("")?.contains("refused"));
 
     cluster.kill(NodeId(2));
+    check(&cluster)?.prints(1, "node 2 is down or unreachable")?;
     until("lines are refused", async || Ok(chat(&cluster, "early\n")?.status == DISK)).await
 }
 

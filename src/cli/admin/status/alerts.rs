@@ -1,0 +1,111 @@
+//! The alerts that `status` prints: those that the members report, and those that their statuses
+//! show, also under earlier releases.
+//!
+//! No message has the name of a role, because scripts search the output for those.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::client::admin::MemberReport;
+use crate::cluster::Cluster;
+use crate::net::tls::{NOTICE, date};
+use crate::paxos::{Limits, NodeId};
+use crate::wire::client::{Alert, NodeStatus};
+use crate::wire::retention::RetentionHold;
+
+/// The time for which a leader may not hear of a member, in milliseconds.
+const SILENCE_MS_MAX: u64 = 30_000;
+
+/// Returns all alerts, each with the member that has or reports it.
+pub(super) fn all(cluster: &Cluster, reports: &[MemberReport]) -> Vec<(NodeId, Alert)> {
+    let mut alerts = Vec::new();
+    for report in reports {
+        let own = of_member(report, reports).into_iter().chain(report.alerts.clone());
+        alerts.extend(own.map(|alert| (report.member.id, alert)));
+    }
+    // The member that has applied the most speaks for the cluster.
+    let rank = |report: &&MemberReport| {
+        let clocks = report.clocks.as_ref().map(|clocks| clocks.offsets_ms.len());
+        report.status.as_ref().ok().map(|status| (status.applied, clocks))
+    };
+    if let Some(best) = reports.iter().max_by_key(rank) {
+        let shared = leaderless(cluster, reports).into_iter().chain(best.retention_hold.map(hold));
+        alerts.extend(shared.map(|alert| (best.member.id, alert)));
+    }
+    if let Some(best) = reports.iter().filter(|it| it.clocks.is_some()).max_by_key(rank)
+        && let Some(clocks) = &best.clocks
+    {
+        for offset in &clocks.offsets_ms {
+            let wrong = clocks.clock_warning(*offset);
+            alerts.extend(wrong.map(|message| (offset.0, Alert::new("ClockWrong", message))));
+        }
+        let ahead = clocks.log_warning().map(|message| Alert::new("LogTimeAhead", message));
+        alerts.extend(ahead.map(|alert| (best.member.id, alert)));
+    }
+    alerts
+}
+
+fn statuses(reports: &[MemberReport]) -> impl Iterator<Item = &NodeStatus> {
+    reports.iter().filter_map(|report| report.status.as_ref().ok())
+}
+
+fn of_member(report: &MemberReport, reports: &[MemberReport]) -> Vec<Alert> {
+    const SEE_LOG: &str = "its log says for what, with --log info";
+    let NodeId(node) = report.member.id;
+    let Ok(status) = &report.status else {
+        let remedy = "read its log and exit status, and restart it";
+        return vec![Alert::new(
+            "NodeDown",
+            format!("node {node} is down or unreachable: {remedy}"),
+        )];
+    };
+    let mut alerts = Vec::new();
+    let mut add = |name, message| alerts.push(Alert::new(name, message));
+    if !status.votes {
+        add("NodeNotVoting", format!("node {node} does not vote, and waits: {SEE_LOG}"));
+    }
+    // The members answer at different times, so the lag of a busy one may be an illusion.
+    let lag = statuses(reports).map(|other| other.decided.since(status.decided)).max().unwrap_or(0);
+    if status.catching_up && lag > Limits::default().window_slots {
+        add(
+            "NodeBehind",
+            format!("node {node} is behind by {lag} slots, and catches up by itself"),
+        );
+    }
+    let leader = statuses(reports).find(|other| other.leader == Some(other.node));
+    let is_silent = |(peer, millis): &(NodeId, u64)| peer.0 == node && *millis > SILENCE_MS_MAX;
+    let remedy = "check firewalls, addresses and certificates";
+    if leader.is_some() && status.leader.is_none() {
+        add("NodeCutOff", format!("node {node} does not hear the member that leads: {remedy}"));
+    } else if leader.is_some_and(|leader| leader.silences.iter().any(is_silent)) {
+        add("PeerSilent", format!("the member that leads does not hear node {node}: {remedy}"));
+    }
+    let ends = report.connections.certificate_ends.map(|at| UNIX_EPOCH + Duration::from_secs(at));
+    if let Some(ends) = ends.filter(|ends| *ends <= SystemTime::now() + NOTICE) {
+        let ends = format!("the certificate of node {node} ends on {}", date(ends));
+        add("CertificateEnds", format!("{ends}: renew it with `indelible certs make`"));
+    }
+    alerts
+}
+
+/// Returns an alert if a majority has answered, and none of them knows a leader.
+pub(super) fn leaderless(cluster: &Cluster, reports: &[MemberReport]) -> Option<Alert> {
+    let (members, quorum) = (cluster.members(), cluster.quorum());
+    let answers = Vec::from_iter(statuses(reports).filter(|it| cluster.member(it.node).is_some()));
+    if answers.len() < quorum || answers.iter().any(|status| status.leader.is_some()) {
+        return None;
+    }
+    let voters = answers.iter().filter(|status| status.votes).count();
+    let cause = if voters < quorum {
+        format!("{voters} of {members} members vote, and an election needs {quorum}")
+    } else {
+        "an election is under way, or the members cannot reach each other".to_owned()
+    };
+    let message =
+        format!("nobody leads, so clients wait: {cause}. The logs of the members say more");
+    Some(Alert::new("NoLeader", message))
+}
+
+fn hold(hold: RetentionHold) -> Alert {
+    let is_suspended = hold == RetentionHold::Suspended;
+    Alert::new(if is_suspended { "RetentionSuspended" } else { "RetentionWaits" }, hold.warning())
+}

@@ -1,0 +1,235 @@
+//! The conditions of a member that `indelible status` reports, each with its remedy.
+//!
+//! They have the names and thresholds of `packaging/alerts.yml`, but need neither `--http` nor
+//! Prometheus. `status` itself derives those that a member's [status](crate::wire::client) shows.
+//! No message has the name of a role, because scripts search the output of `status` for those.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant, SystemTime};
+
+use super::Shared;
+use super::erased::ServerNode;
+use crate::net::tls::Tls;
+use crate::paxos::{NodeId, Slot};
+use crate::wire::client::Alert;
+
+/// The share of a table above which it is almost full.
+const TABLE_FILL_MAX: f64 = 0.8;
+
+/// A disk is slow if one sync in a hundred takes longer than this, in two periods in a row.
+const SLOW_SYNC: Duration = Duration::from_millis(100);
+const SYNC_PERIOD: Duration = Duration::from_mins(5);
+
+const SNAPSHOT_TIME_MAX: Duration = Duration::from_mins(5);
+
+/// The time for which a leader may have requests and apply nothing.
+const STANDSTILL_MAX: Duration = Duration::from_mins(1);
+
+const RECONNECT_TIME_MAX: Duration = Duration::from_secs(10);
+
+const LEADER_CHANGES_MAX: usize = 10;
+const LEADER_CHANGES_PERIOD: Duration = Duration::from_mins(15);
+
+/// The time for which a refused connection is reported.
+const REFUSAL_MEMORY: Duration = Duration::from_mins(5);
+
+/// The time for which a diverged state or a replaced store is reported.
+const EVENT_MEMORY: Duration = Duration::from_hours(1);
+
+/// The facts whose duration or frequency matters.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Sample {
+    /// The slot of the durable snapshot, while the next one is being written.
+    writing_after: Option<Slot>,
+    /// The applied slot, while this node has requests to decide.
+    deciding_at: Option<Slot>,
+    leader: Option<NodeId>,
+    /// The peers to which this node has no connection.
+    unlinked: Vec<NodeId>,
+}
+
+impl Sample {
+    pub(super) fn of(node: &ServerNode, unlinked: Vec<NodeId>) -> Sample {
+        Sample {
+            writing_after: node.is_writing_snapshot().then(|| node.snapshot_slot()),
+            deciding_at: (node.replica().outstanding() > 0).then(|| node.applied()),
+            leader: node.leader(),
+            unlinked,
+        }
+    }
+}
+
+/// The recent past of a member, which its event loop records.
+#[derive(Debug, Default)]
+pub(super) struct AlertWatch {
+    /// The values of the last [`Sample`], each with the time since which it is unchanged.
+    writing_after: Option<(Slot, Instant)>,
+    deciding_at: Option<(Slot, Instant)>,
+    unlinked: BTreeMap<NodeId, Instant>,
+    /// The last known leader, and the times of the latest changes.
+    leader: Option<NodeId>,
+    leader_changes: VecDeque<Instant>,
+    /// The numbers of all syncs and of the slow ones, in the period that has begun at this time.
+    syncs: (u64, u64),
+    period_began: Option<Instant>,
+    /// The number of complete periods in a row in which the disk was slow.
+    slow_periods: u32,
+    differed_at: Option<Instant>,
+    /// The time at which the store was made, if it has replaced a lost one.
+    replaced_at: Option<SystemTime>,
+}
+
+impl AlertWatch {
+    pub(super) fn new(replaced_at: Option<SystemTime>) -> AlertWatch {
+        AlertWatch { replaced_at, ..AlertWatch::default() }
+    }
+
+    pub(super) fn on_sync(&mut self, duration: Duration) {
+        self.syncs = (self.syncs.0 + 1, self.syncs.1 + u64::from(duration > SLOW_SYNC));
+    }
+
+    pub(super) fn on_difference(&mut self, now: Instant) {
+        self.differed_at = Some(now);
+    }
+
+    pub(super) fn on_sample(&mut self, sample: Sample, now: Instant) {
+        let since = |earlier: Option<(Slot, Instant)>, slot: Option<Slot>| {
+            earlier.filter(|(at, _)| Some(*at) == slot).or(slot.map(|slot| (slot, now)))
+        };
+        self.writing_after = since(self.writing_after, sample.writing_after);
+        self.deciding_at = since(self.deciding_at, sample.deciding_at);
+        let since = |peer| (peer, self.unlinked.get(&peer).copied().unwrap_or(now));
+        self.unlinked = sample.unlinked.into_iter().map(since).collect();
+
+        if let Some(leader) = sample.leader
+            && self.leader.replace(leader).is_some_and(|before| before != leader)
+        {
+            self.leader_changes.push_front(now);
+            self.leader_changes.truncate(LEADER_CHANGES_MAX + 1);
+        }
+        if now >= *self.period_began.get_or_insert(now) + SYNC_PERIOD {
+            let (all, slow) = std::mem::take(&mut self.syncs);
+            self.slow_periods = if slow * 100 > all { self.slow_periods + 1 } else { 0 };
+            self.period_began = Some(now);
+        }
+    }
+
+    /// Returns the alerts of the member `node` that depend on its past.
+    pub(super) fn alerts(&self, NodeId(node): NodeId, now: Instant) -> Vec<Alert> {
+        let mut alerts = Vec::new();
+        let mut add = |name, message| alerts.push(Alert::new(name, message));
+        if self.slow_periods >= 2 {
+            let remedy = "check the disk, and its other users";
+            add("SlowDisk", format!("the disk of node {node} syncs slowly: {remedy}"));
+        }
+        if self.writing_after.is_some_and(|(_, since)| now > since + SNAPSHOT_TIME_MAX) {
+            add("SnapshotStuck", format!("node {node} cannot finish a snapshot: check its disk"));
+        }
+        if self.deciding_at.is_some_and(|(_, since)| now > since + STANDSTILL_MAX) {
+            let remedy = "restart it, and check that large packets pass";
+            add("WritesStuck", format!("node {node} leads, and decides no request: {remedy}"));
+        }
+        for (peer, _) in self.unlinked.iter().filter(|(_, at)| now > **at + RECONNECT_TIME_MAX) {
+            let remedy = "if that one runs, check firewalls, addresses and certificates";
+            add("LinkDown", format!("node {node} cannot connect to node {}: {remedy}", peer.0));
+        }
+        let change = self.leader_changes.get(LEADER_CHANGES_MAX);
+        if change.is_some_and(|at| now < *at + LEADER_CHANGES_PERIOD) {
+            let remedy = "check for packet loss and overload, or set a longer `election`";
+            add("LeaderUnstable", format!("the members hold one election after another: {remedy}"));
+        }
+        if self.differed_at.is_some_and(|at| now < at + EVENT_MEMORY) {
+            let remedy = "its log names the member, and docs/troubleshooting.md the remedy";
+            add("StateDiffers", format!("node {node} has seen a diverged state: {remedy}"));
+        }
+        if self.replaced_at.is_some_and(|at| at.elapsed().is_ok_and(|age| age < EVENT_MEMORY)) {
+            let remedy = "check that its folder is on a lasting volume";
+            add("StoreReplaced", format!("node {node} has just replaced a lost store: {remedy}"));
+        }
+        alerts
+    }
+}
+
+/// Returns the alerts that a node's present state shows.
+pub(super) fn of_node(node: &ServerNode) -> Vec<Alert> {
+    const MAKE_ROOM: &str = "free some space, or cut the history with `indelible retention`";
+    let NodeId(id) = node.replica().config().node;
+    let mut alerts = Vec::new();
+    let mut add = |name, message| alerts.push(Alert::new(name, message));
+    if node.members_short_of_space().any(|member| member.0 == id) {
+        add("DiskAlmostFull", format!("the disk of node {id} is almost full: {MAKE_ROOM}"));
+    }
+    if node.refuses_history() {
+        add("HistoryRefused", format!("new lines are refused for lack of space: {MAKE_ROOM}"));
+    }
+    if node.is_repairing() {
+        let remedy = "it fetches them by itself, but check its disk";
+        add("StoreDamaged", format!("node {id} has lost slots with a damaged file: {remedy}"));
+    }
+    // All replicas have the same tables, so one of them reports.
+    let tables = if node.replica().is_leading() { node.tables() } else { Vec::new() };
+    for table in tables.iter().filter(|table| table.ratio() > TABLE_FILL_MAX) {
+        let (name, percent) = (table.name, table.ratio() * 100.0);
+        let remedy = "docs/limits.md says how to get room";
+        add("TableAlmostFull", format!("the table {name} is {percent:.0}% full: {remedy}"));
+    }
+    alerts
+}
+
+/// Returns the alerts about a member's connections.
+pub(super) fn of_connections(shared: &Shared) -> Vec<Alert> {
+    let NodeId(node) = shared.identity.node;
+    let mut alerts = Vec::new();
+    let mut add = |name, message| alerts.push(Alert::new(name, message));
+    if shared.refusals.last_at_limit().is_some_and(|at| at.elapsed() < REFUSAL_MEMORY) {
+        let remedy =
+            "find the client that leaks them, or raise `ulimit -n` or --clients-per-address";
+        add("ClientsRefused", format!("node {node} has too many connections: {remedy}"));
+    }
+    if shared.book.tls().and_then(Tls::reload_error).is_some() {
+        let refusal = format!("node {node} refuses its changed certificate or rights");
+        let remedy = "correct the file that its log names";
+        add("CertificateReloadFailed", format!("{refusal}, and keeps the former ones: {remedy}"));
+    }
+    alerts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes a sample each second. Returns the alerts after 5 seconds and after 11 minutes.
+    fn names(sample: impl Fn(u64) -> Sample, sync_ms: impl Fn(u64) -> u64) -> [String; 2] {
+        let (mut watch, began) = (AlertWatch::default(), Instant::now());
+        [0..6, 6..660].map(|seconds| {
+            let mut names = Vec::new();
+            for second in seconds {
+                let now = began + Duration::from_secs(second);
+                watch.on_sync(Duration::from_millis(sync_ms(second)));
+                watch.on_sample(sample(second), now);
+                names = watch.alerts(NodeId(0), now).into_iter().map(|alert| alert.name).collect();
+            }
+            names.join(" ")
+        })
+    }
+
+    /// Fails if a condition is reported at once or never, or despite progress.
+    #[test]
+    fn only_lasting_conditions_are_reported() {
+        let stuck = |second: u64| Sample {
+            writing_after: Some(Slot(7)),
+            deciding_at: Some(Slot(9)),
+            leader: Some(NodeId((second % 2) as u16)),
+            unlinked: vec![NodeId(1)],
+        };
+        let all = "SlowDisk SnapshotStuck WritesStuck LinkDown LeaderUnstable";
+        assert_eq!(names(stuck, |second| if second % 50 == 0 { 150 } else { 1 }), ["", all]);
+        let busy = |second: u64| Sample {
+            writing_after: Some(Slot(second / 100)),
+            deciding_at: Some(Slot(second)),
+            leader: Some(NodeId((second / 100) as u16)).filter(|_| second % 7 != 1),
+            unlinked: vec![NodeId((second / 5) as u16)],
+        };
+        assert_eq!(names(busy, |second| if second > 300 { 150 } else { 1 }), ["", ""]);
+    }
+}
