@@ -76,7 +76,8 @@ spec:
           ports: [{name: member, containerPort: 7000}, {name: metrics, containerPort: 9700}]
           livenessProbe: {httpGet: {path: /livez, port: 9700}}
           readinessProbe: {httpGet: {path: /readyz, port: 9700}, periodSeconds: 2}
-          resources: {requests: {cpu: 100m}, limits: {memory: 512Mi}}
+          # The limit is half as much again as a node with full tables takes: docs/limits.md.
+          resources: {requests: {cpu: 100m, memory: 512Mi}, limits: {memory: 1536Mi}}
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false

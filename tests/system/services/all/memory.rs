@@ -26,6 +26,9 @@ const MODERATE: u32 = 9;
 /// The number of closed polls in `history_index`.
 const CLOSED_POLLS: u64 = 1_950_000;
 
+/// The most memory that a node may take.
+const MEMORY_MEBIBYTES: u64 = 1024;
+
 const NO_KEY: Option<u128> = None;
 
 /// The number of commands in flight, and of clients that connect at the same time.
@@ -83,6 +86,7 @@ fn report(cluster: &TestCluster, when: &str) -> Result<(), Failed> {
             peak >> 20,
             size.unwrap_or(0) / 1_000_000
         );
+        assert!(peak >> 20 < MEMORY_MEBIBYTES, "more than docs/limits.md states");
     }
     Ok(())
 }
