@@ -1,4 +1,4 @@
-//! Stops an old copy of a store that has passed the rollback check in an outdated configuration.
+//! Stops an old copy of a store that has passed the rollback check, and has decided other values.
 //!
 //! An old disk image and the store of a removed member can form a majority of an earlier
 //! configuration. While partitioned from the rest, the two stores confirm each other and decide
@@ -12,8 +12,14 @@
 //! - the receiver has decided a slot of a configuration that it does not know, or
 //! - the receiver has decided other requests than the sender in its last slots.
 //!
-//! Each condition proves that the receiver's log is not the cluster's. The check is not part of the
-//! safety argument, because nodes before protocol 5 do not run it.
+//! Each condition proves that the receiver's log is not the cluster's.
+//!
+//! A majority of old copies forks within one configuration, and its counts soon exceed those that
+//! the current store remembers. A starting node therefore sends its last decided requests to all
+//! peers. Logs do not show which side of such a fork is the old one, so those who run stop, and an
+//! operator decides. They would otherwise outvote what may be the only copy of acknowledged writes.
+//!
+//! The check is not part of the safety argument, because earlier releases do not run it.
 
 use super::voting::VotingState;
 use crate::paxos::ballot::{NodeId, Slot};
@@ -41,22 +47,37 @@ impl Replica {
 
     /// Sends a fork check to a peer, with the requests decided in the last slots below `reported`.
     pub(crate) fn send_fork_check(&self, to: NodeId, reported: Slot, fx: &mut Effects) {
-        let configuration = self.config.configuration();
         let since = self.config.since();
         // Before the first reconfiguration, no configuration is outdated.
-        if configuration == 0 || !self.config.recalls {
+        if self.config.configuration() == 0 || !self.config.recalls {
             return;
         }
         // From `since` on, the configuration number alone reveals a fork. A node that has not
         // caught up to `since` sends no requests, because its own log may be the fork.
         let can_compare = reported < since && since <= self.learner.decided();
         let end = if can_compare { reported } else { Slot(0) };
+        fx.send_early(to, self.fork_check(to, end));
+    }
+
+    /// Sends a fork check with the requests of this node's last decided slots, if it has any.
+    pub(super) fn send_last_requests(&self, to: NodeId, fx: &mut Effects) {
+        let check = self.fork_check(to, self.learner.decided());
+        // As above, the log of a node that has not caught up to `since` may be the fork.
+        if check.since <= self.learner.decided() && !check.requests.is_empty() {
+            fx.send_early(to, check);
+        }
+    }
+
+    /// Returns a fork check with the requests in the last slots below `end`, which are decided.
+    fn fork_check(&self, to: NodeId, end: Slot) -> ForkCheck {
+        let configuration = self.config.configuration();
+        let since = self.config.since();
         let state = &self.acceptor.state;
         let last = state.votes(Slot(end.0.saturating_sub(COMPARED_SLOTS)));
         let last = last.take_while(|(slot, _)| *slot < end);
         let requests = last.map(|(slot, vote)| (slot, request_of(&vote.command))).collect();
         let pledges = state.incarnation(to).map(|store| (store, self.remembered(to, store)));
-        fx.send_early(to, ForkCheck { configuration, since, pledges, requests });
+        ForkCheck { configuration, since, pledges, requests }
     }
 
     pub(crate) fn on_fork_check(&mut self, from: NodeId, check: &ForkCheck, fx: &mut Effects) {
@@ -70,7 +91,12 @@ impl Replica {
         };
         // A node that has decided all slots below `since` has decided the reconfiguration. If it
         // does not know the new members, it has decided something else in that slot.
-        if is_outdated && (check.since <= decided || check.requests.iter().any(differs)) {
+        let is_old_fork =
+            is_outdated && (check.since <= decided || check.requests.iter().any(differs));
+        // Only a member that knows this very store counts, and no stranger with the same name.
+        let is_fellow = self.config.configuration() == check.configuration
+            && check.pledges.is_some_and(|(store, _)| store == self.config.incarnation);
+        if is_old_fork || is_fellow && check.requests.iter().any(differs) {
             self.voting = VotingState::Stopped;
             fx.notify(Notice::Forgot { by: from, told: 0, held: state.commitments() });
         } else if let Some((store, pledges)) = check.pledges
@@ -158,6 +184,51 @@ mod tests {
         assert!(!current.is_stopped());
         assert_eq!(current.decided(), Slot(20), "nothing is learnt from a fork");
         (!old.is_stopped()).then_some(old.decided().0)
+    }
+
+    /// Lets two old copies elect a leader, and then meet the current store of node 2, which
+    /// remembers 50 commitments of each. Returns which nodes have stopped.
+    fn stopped_after_meeting(
+        requests: std::ops::Range<u64>,
+        pledges: u64,
+        is_starting: bool,
+    ) -> [bool; 3] {
+        let mut nodes = [0, 1, 2].map(|node| {
+            let mut records = vec![learned(0, 0..5), Record::Standing { pledges, votes: true }];
+            if node == 2 {
+                let heard = |node| Record::Heard { node, incarnation: STORE, pledges: 50 };
+                records.extend([learned(5, 5..9), heard(NodeId(0)), heard(NodeId(1))]);
+            } else {
+                records.push(learned(5, requests.clone()));
+            }
+            let replica = Replica::recover(config(NodeId(node)), AcceptorState::replay(records));
+            (replica, Persister::new(NullWal))
+        });
+        for round in 0..200 {
+            let is_up = |node: NodeId| node.0 < 2 || round >= 100;
+            let tick = |node| (NodeId(node), Input::Tick { elapsed: 50 });
+            let mut inputs = VecDeque::from([0, 1, 2].map(tick));
+            while let Some((node, input)) = inputs.pop_front() {
+                let (replica, persister) = &mut nodes[usize::from(node.0)];
+                if !is_up(node) {
+                    continue;
+                }
+                let mut sent =
+                    persister.persist(replica.step(input)).expect("cannot fail").into_messages();
+                sent.retain(|it| is_starting || !matches!(it.message, Message::ForkCheck(_)));
+                inputs.extend(sent.into_iter().map(|it| (it.to, Input::Message(it))));
+            }
+        }
+        nodes.map(|(replica, _)| replica.is_stopped())
+    }
+
+    /// Fails if a follower keeps its higher counts to itself, or if a starting node sends no
+    /// requests. Without `is_starting`, the current store has only been cut off.
+    #[test]
+    fn a_majority_of_old_copies_stops_when_it_meets_the_current_store() {
+        assert_eq!(stopped_after_meeting(5..6, 50, true), [false; 3], "they only lag");
+        assert_eq!(stopped_after_meeting(5..6, 10, false), [true, true, false], "by the counts");
+        assert_eq!(stopped_after_meeting(100..110, 60, true), [true, true, false], "by the logs");
     }
 
     /// Each assertion fails if one condition of the fork check is removed.

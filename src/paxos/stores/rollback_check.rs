@@ -3,7 +3,8 @@
 //! A log can lose its tail or be rolled back without any trace on its disk, for instance if a disk
 //! image is restored. Every promise and vote therefore carries the number of *commitments*
 //! (promises and votes) in the sender's store. Receivers remember the highest count, and write it
-//! with their next commit. The leader sends all counts that it knows with each heartbeat.
+//! with their next commit. The leader sends all counts that it knows with each heartbeat, and a
+//! follower that remembers a higher one sends its own counts to all.
 //!
 //! A starting node votes only after a quorum, including itself, has answered. No answer may report
 //! more commitments than the store holds. Answers to an earlier run of the process do not count.
@@ -125,6 +126,11 @@ impl Replica {
         report: &CommitmentReport,
         fx: &mut Effects,
     ) {
+        let own = (from, report.incarnation, report.pledges);
+        let knows_more =
+            report.others.iter().chain([&own]).any(|(node, store, pledges)| {
+                (1..self.remembered(*node, *store)).contains(pledges)
+            });
         self.record_store(from, report.incarnation, fx);
         self.on_commitments(from, report.incarnation, report.pledges);
         for (node, store, pledges) in &report.others {
@@ -135,6 +141,12 @@ impl Replica {
             if (*node, *store) == (self.config.node, self.config.incarnation) {
                 self.check_commitments(from, *pledges, fx);
             }
+        }
+        // A majority of old copies passes the rollback check, and then asks nobody any more. The
+        // report may also be merely late, so each peer compares the count with its own store.
+        // Answers to other senders than the leader would answer each other without end.
+        if knows_more && self.leader() == Some(from) && !self.is_stopped() {
+            self.send_commitments(fx);
         }
     }
 
@@ -153,10 +165,13 @@ impl Replica {
             return;
         }
         check.due = self.now + self.config.interval_for_all(self.config.timing.heartbeat_ticks);
+        let mut asked = Vec::new();
         // A peer that answered during its own check is asked again, for an answer that is final.
         for peer in self.config.peers().filter(|peer| !check.has_final_answer_of(*peer)) {
             fx.send_early(peer, Recall::about(check.of, &self.config));
+            asked.push(peer);
         }
+        asked.into_iter().for_each(|peer| self.send_last_requests(peer, fx));
     }
 
     /// Whether a rollback check is running and enough members have answered it.
