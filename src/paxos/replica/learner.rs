@@ -111,7 +111,9 @@ impl Learner {
 
     /// The number of decided slots by which this node trails the most advanced known peer.
     pub(crate) fn lag(&self) -> u64 {
-        self.ahead.values().map(|decided| decided.since(self.decided)).max().unwrap_or(0)
+        // A peer that has trimmed the next slot loses its hint, but its trim point is decided too.
+        let trimmed = self.stranded.iter().map(|(trimmed, _)| trimmed);
+        self.ahead.values().chain(trimmed).map(|slot| slot.since(self.decided)).max().unwrap_or(0)
     }
 
     /// Whether a peer has trimmed values that this node lacks. Reports expire after `timeout`

@@ -10,14 +10,17 @@
 
 mod slow_link;
 
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use indelible::paxos::NodeId;
+use indelible::tools::local::ports::Ports;
 use indelible::wire::client::Transfer;
 use libtest_mimic::{Failed, Trial};
 
 use super::{MODEST_LINK, behind_link};
 use crate::support::history::{self, ChatWriter};
+use crate::support::http::wait_for;
 use crate::support::{Run, TIMEOUT, TestCluster, final_checks, test};
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -25,6 +28,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("snapshots::transfers::one_outlives_its_source", source_dies),
         test("snapshots::transfers::one_outlives_its_receiver", receiver_dies),
         test("snapshots::transfers::one_that_is_given_up_leaves_nothing", given_up),
+        test("snapshots::transfers::a_receiver_is_not_ready", not_ready),
         test("snapshots::transfers::a_slow_link_carries_each_chunk_once", slow_link::catch_up),
     ]
 }
@@ -64,6 +68,23 @@ async fn source_dies() -> Result<(), Failed> {
     let (other, more) = transfer(&mut cluster, |now, _| now != Some(source)).await?;
     assert!(other.is_some(), "over before it could turn: {done} entries came");
     assert!(more >= done, "what had come counts: {done} entries, then {more}");
+    all_is_well(&mut cluster, &mut writer).await
+}
+
+/// Fails if `/readyz` passes while a member cannot help a write. A rolling restart would then stop
+/// the next member.
+async fn not_ready() -> Result<(), Failed> {
+    let (mut cluster, mut writer) = with_a_stranded_node(false).await?;
+    let (_link, direct) = behind_link(&mut cluster, RECEIVER, MODEST_LINK)?;
+    let http = Ports::reserve(1)?;
+    let ip = cluster.address(RECEIVER).parse::<SocketAddr>()?.ip();
+    let listen = format!("--listen={}", SocketAddr::new(ip, direct.port(0)));
+    cluster.set_flags_of(RECEIVER, &[&listen, &format!("--http=127.0.0.1:{}", http.port(0))]);
+    cluster.start(RECEIVER)?;
+    transfer(&mut cluster, |_, done| done > 0).await?;
+    wait_for(http.port(0), "/readyz", 200).await?;
+    let status = cluster.status(RECEIVER).await.ok_or("no status")?;
+    assert!(status.transfer.is_none() && status.applied.0 > LONG / 2, "{status:?}");
     all_is_well(&mut cluster, &mut writer).await
 }
 
