@@ -127,6 +127,22 @@ tests:
         eval_time: 66m
         exp_alerts: []
 
+  # Node a repairs a file, b waits for a copy, and c can get none.
+  - interval: 1m
+    input_series:
+      - {series: 'indelible_repairs_total{instance="a"}', values: "0x2 1x7"}
+      - {series: 'indelible_repairs_total{instance="b"}', values: "0x10"}
+      - {series: 'indelible_history_damaged{instance="b"}', values: "1x10"}
+      - {series: 'indelible_history_lost{instance="b"}', values: "0x10"}
+      - {series: 'indelible_history_lost{instance="c"}', values: "1x10"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing", instance!=""})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="IndelibleFilesRepaired", instance="a"}', value: 1}
+          - {labels: '{alertname="IndelibleHistoryDamaged", instance="b"}', value: 1}
+          - {labels: '{alertname="IndelibleHistoryLost", instance="c"}', value: 1}
+
   # A certificate ends after five minutes. After ten, its node is gone from the targets.
   - interval: 1m
     input_series:

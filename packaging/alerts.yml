@@ -182,6 +182,25 @@ groups:
           * on (job, instance) group_left (cluster, service) indelible:node < 3600
         annotations:
           summary: "{{ $labels.instance }} has replaced a lost store. Find out why it was lost."
+      - alert: IndelibleFilesRepaired
+        expr: >
+          increase(indelible_repairs_total[1h])
+          * on (job, instance) group_left (cluster, service) indelible:node > 0
+        annotations:
+          summary: "{{ $labels.instance }} has repaired damaged files. Check its disk."
+      - alert: IndelibleHistoryDamaged
+        expr: >
+          indelible_history_damaged
+          * on (job, instance) group_left (cluster, service) indelible:node > 0
+        for: 5m
+        annotations:
+          summary: "{{ $labels.instance }} waits for a copy of damaged history. Start the others."
+      - alert: IndelibleHistoryLost
+        expr: >
+          indelible_history_lost
+          * on (job, instance) group_left (cluster, service) indelible:node > 0
+        annotations:
+          summary: "{{ $labels.instance }} has lost history, and can get no copy. Read its log."
       - alert: IndelibleNodeBehind
         expr: >
           indelible_missing_slots

@@ -6,6 +6,7 @@ pub(super) mod connection;
 mod id_watch;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -174,6 +175,10 @@ impl Driver {
     }
 
     /// The first slot of the history, as far as nodes have reported it.
+    pub(super) fn lost_slots(&self) -> watch::Receiver<Option<Range<Slot>>> {
+        self.session.lost_slots.subscribe()
+    }
+
     pub(super) fn first_slot(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.session.first_slot)
     }

@@ -12,6 +12,9 @@ const LONG_REPLY: usize = 0;
 /// The number that stands for [`Error::HISTORY_GONE`]. No request of this size is too long.
 const GONE: usize = 1000;
 
+/// The number that stands for [`ErrorKind::HistoryLost`]. No request of this size is too long.
+const LOST: usize = 1001;
+
 /// The reason why a request failed permanently.
 ///
 /// Match on [`Error::kind`] to learn the cause. Ask [`Error::may_have_been_applied`] before you
@@ -62,6 +65,9 @@ pub enum ErrorKind {
     Refused,
     /// A lock or poll client cannot decode the answer as a message of its service.
     UnreadableReply,
+    /// A query has asked for history that is damaged beyond repair. The session remains usable, and
+    /// [`Client::lost_slots`](super::Client::lost_slots) names the slots.
+    HistoryLost,
 }
 
 impl Error {
@@ -74,6 +80,8 @@ impl Error {
     /// constant also works as a pattern.
     pub const HISTORY_GONE: Error = Error::TooLong(GONE);
 
+    pub(super) const HISTORY_LOST: Error = Error::TooLong(LOST);
+
     /// The error of the kind [`ErrorKind::DiskFull`]. This constant also works as a pattern.
     pub const DISK_FULL: Error = Error::of_shortage(Shortage::Disk);
 
@@ -85,6 +93,7 @@ impl Error {
             Error::Closed => ErrorKind::Closed,
             Error::TooLong(LONG_REPLY) => ErrorKind::ReplyTooLong,
             Error::TooLong(GONE) => ErrorKind::HistoryGone,
+            Error::TooLong(LOST) => ErrorKind::HistoryLost,
             Error::TooLong(number) => match Shortage::of_number(number) {
                 Some(Shortage::Disk) => ErrorKind::DiskFull,
                 Some(Shortage::HistoryIndex) => ErrorKind::HistoryIndexFull,
@@ -129,8 +138,8 @@ impl ErrorKind {
         match self {
             // The client checks the size before it gives the request a number.
             ErrorKind::RequestTooLong => false,
-            // Only a query gets this answer.
-            ErrorKind::HistoryGone => false,
+            // Only a query gets these answers.
+            ErrorKind::HistoryGone | ErrorKind::HistoryLost => false,
             // The refusal is decided in the log under the request's number, so the session table
             // answers every other copy with the same refusal.
             ErrorKind::DiskFull | ErrorKind::HistoryIndexFull | ErrorKind::LocksFull => false,
@@ -158,6 +167,7 @@ fn too_long(number: usize) -> String {
             "the service has executed the request, but its reply exceeds 1 MiB".to_owned()
         }
         GONE => "the query asks for history that retention has cut".to_owned(),
+        LOST => "the query asks for history that is damaged: see `indelible status`".to_owned(),
         bytes => format!("a request of {bytes} bytes is too long: the limit is {BODY_BYTES_MAX}"),
     }
 }
@@ -182,6 +192,7 @@ mod tests {
             (Error::TooLong(3), ErrorKind::LocksFull, false, true),
             (Error::TooLong(4), ErrorKind::SessionsFull, true, true),
             (Error::TooLong(1000), ErrorKind::HistoryGone, false, false),
+            (Error::TooLong(1001), ErrorKind::HistoryLost, false, false),
             (Error::UnknownSession, ErrorKind::SessionEnded, true, false),
             (Error::Closed, ErrorKind::Closed, true, false),
         ];

@@ -59,7 +59,7 @@ impl Error {
     pub fn may_have_been_applied(&self) -> bool {
         match self.kind() {
             // A call may send a query after its command, as the closing of a poll does.
-            ErrorKind::HistoryGone => true,
+            ErrorKind::HistoryGone | ErrorKind::HistoryLost => true,
             kind => kind.may_have_been_applied(),
         }
     }

@@ -61,6 +61,7 @@ mod tagging;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -125,6 +126,7 @@ pub struct Client {
     notices: broadcast::Sender<Notice>,
     is_backlogged: Arc<AtomicBool>,
     first_slot: Arc<AtomicU64>,
+    lost_slots: watch::Receiver<Option<Range<Slot>>>,
     tagging: Tagging,
 }
 
@@ -310,6 +312,7 @@ impl Client {
             driver.on_resumed();
         }
         let first_slot = driver.first_slot();
+        let lost_slots = driver.lost_slots();
         let is_backlogged = Arc::clone(&driver.is_backlogged);
         tokio::spawn(driver.run());
         let window = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
@@ -324,6 +327,7 @@ impl Client {
             notices,
             is_backlogged,
             first_slot,
+            lost_slots,
             tagging,
         }
     }
@@ -465,6 +469,13 @@ impl Client {
     #[must_use]
     pub fn first_slot(&self) -> Slot {
         Slot(self.first_slot.load(Ordering::SeqCst))
+    }
+
+    /// The slots that a node has last reported as damaged beyond repair, after
+    /// [`ErrorKind::HistoryLost`] or at the end of a subscription. Later slots can be read.
+    #[must_use]
+    pub fn lost_slots(&self) -> Option<Range<Slot>> {
+        self.lost_slots.borrow().clone()
     }
 
     /// Like [`Client::subscribe`], but on a cluster with `service = "all"` returns the entries of

@@ -465,6 +465,9 @@ impl Probe {
             }
             FromNode::EntryTooLong { slot } if slot == from => Some(PageAnswer::EntryTooLong),
             FromNode::Done { id: 0, result: Err(why) } => Some(PageAnswer::Denied(why)),
+            FromNode::Lost(slots) if slots.contains(&from) => {
+                Some(PageAnswer::Denied(crate::wire::client::lost(&slots)))
+            }
             FromNode::Gone { first } if first > from => Some(PageAnswer::Gone { first }),
             _ => None,
         };

@@ -16,12 +16,13 @@ pub(crate) mod stepped;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, broadcast, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::feed::{Feed, PageOutcome};
@@ -50,6 +51,8 @@ pub(super) struct Session {
     feed: Option<Feed>,
     /// The highest first slot of the history that a node has reported.
     pub(super) first_slot: Arc<AtomicU64>,
+    /// The slots that a node has last reported as lost.
+    pub(super) lost_slots: watch::Sender<Option<Range<Slot>>>,
     /// Whether the cluster has reported the session as ended or unknown.
     lost: bool,
     latency: Latency,
@@ -137,6 +140,7 @@ impl Session {
             multiplexing: Multiplexing::default(),
             feed: None,
             first_slot: Arc::default(),
+            lost_slots: watch::Sender::default(),
             lost: false,
             latency: Latency::default(),
             retried: 0,
@@ -428,6 +432,17 @@ impl Session {
                 self.first_slot.fetch_max(first.0, Ordering::SeqCst);
                 self.on_answer(id, Err(Error::HISTORY_GONE), now)
             }
+            FromNode::Lost(slots) => {
+                // The slots are stored first, because a subscriber reads them when its stream ends.
+                self.lost_slots.send_replace(Some(slots.clone()));
+                // The message may answer an earlier subscription.
+                self.feed.take_if(|feed| slots.contains(&feed.cursor()));
+                Action::Continue
+            }
+            FromNode::Answer { id, result: Err(Refusal::Lost(slots)) } => {
+                self.lost_slots.send_replace(Some(slots));
+                self.on_answer(id, Err(Error::HISTORY_LOST), now)
+            }
             FromNode::Answer { result: Err(why), .. } => on_query_rejected(&why),
             FromNode::AnswerTooLong { id } => self.on_answer(id, Err(Error::REPLY_TOO_LONG), now),
             FromNode::Pulse => Action::Continue,
@@ -548,7 +563,7 @@ impl Session {
             Refusal::Busy | Refusal::Gap(_) => Action::Resend,
             Refusal::UnknownSession => self.on_session_ended(),
             // The driver handles a denial before the session sees it.
-            Refusal::Denied(_) | Refusal::Gone(_) => Action::Continue,
+            Refusal::Denied(_) | Refusal::Gone(_) | Refusal::Lost(_) => Action::Continue,
         }
     }
 
@@ -618,7 +633,8 @@ fn on_query_rejected(why: &Refusal) -> Action {
         | Refusal::Gap(_)
         | Refusal::UnknownSession
         | Refusal::Denied(_)
-        | Refusal::Gone(_) => Action::Resend,
+        | Refusal::Gone(_)
+        | Refusal::Lost(_) => Action::Resend,
     }
 }
 

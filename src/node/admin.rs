@@ -92,7 +92,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             time_checks: &self.time_checks,
             time_ms: self.clocks.time_ms(),
         };
-        let Plan { command, report } = planner.plan(order)?;
+        let Ok(plan) = self.executor.archive().attempt(|| planner.plan(order)) else {
+            let passes = !self.unrepaired().any(|part| part.is_lost);
+            let why = format!("that needs damaged history of node {node}: see `indelible status`");
+            return Err(NoChange { why, passes });
+        };
+        let Plan { command, report } = plan?;
         if let Some(command) = command
             && !is_preview
         {

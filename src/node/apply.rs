@@ -7,12 +7,12 @@ use bytes::Bytes;
 use super::{Node, Output};
 use crate::paxos::{Command, Observed, Observer, Slot, Wal};
 use crate::rsm::call::Call;
-use crate::rsm::{ArchiveError, Outcome, SlotEffect, StateMachine};
+use crate::rsm::{Applied, ArchiveError, Outcome, SlotEffect, StateMachine};
 use crate::wire::client;
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Applies a decided command, and takes a snapshot if one is due. Defers the command while
-    /// another node's snapshot is being installed.
+    /// another node's snapshot is being installed, or while an earlier slot waits for a repair.
     pub(super) fn apply_decided(
         &mut self,
         slot: Slot,
@@ -29,6 +29,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             }
             return Ok(());
         }
+        if !self.repairs.backlog.is_empty() {
+            self.repairs.backlog.push_back((slot, command));
+            return Ok(());
+        }
         // The snapshot will replace the state. `install` then applies the commands that it lacks.
         let Some(command) = self.transfers.defer(slot, command) else { return Ok(()) };
         // A program that is older than the log must stop, not apply commands by old rules.
@@ -36,9 +40,17 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         // Some peer still had this slot, so no snapshot is needed. The command may append an entry,
         // and the archive must first be rid of those that the transfer has brought.
         self.transfers.abort(self.executor.archive_mut())?;
-        self.apply_slot(slot, &command, outputs);
-        // A cut reads the archive, and leaves a wrong state if that fails.
+        if !self.executor.is_stalled() && slot >= self.repairs.replayed_below {
+            self.observer.hear(Observed::Applied(slot));
+        }
+        let applied = self.executor.try_apply(slot, &command);
+        // A service may read the archive while it applies, and has a wrong state if that fails.
         self.executor.archive_mut().check()?;
+        let Some(applied) = applied else {
+            self.repairs.backlog.push_back((slot, command));
+            return Ok(());
+        };
+        self.on_applied(slot, &command, applied, outputs);
         self.transfers.on_applied(&command);
         if self.compaction.count(slot, &command) {
             self.on_snapshot_due(&command)?;
@@ -46,9 +58,13 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         Ok(())
     }
 
-    fn apply_slot(&mut self, slot: Slot, command: &Command, outputs: &mut Vec<Output>) {
-        self.observer.hear(Observed::Applied(slot));
-        let applied = self.executor.apply(slot, command);
+    fn on_applied(
+        &mut self,
+        slot: Slot,
+        command: &Command,
+        applied: Applied,
+        outputs: &mut Vec<Output>,
+    ) {
         // A deadline may now recur, and would count as one whose wake-up is already proposed.
         if matches!(command, Command::SetTime(_)) {
             self.deadlines.on_time_set_back();

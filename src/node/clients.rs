@@ -254,13 +254,15 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.leasing.keep_alive(client, id, &self.replica, self.executor.sessions())
     }
 
-    /// Answers a query, unless it asks for entries that are cut.
+    /// Answers a query, unless it asks for entries that are cut or damaged.
     fn query(&self, query: &[u8]) -> Result<Bytes, Refusal> {
-        // The state was dropped for a transfer, and its archive is gone.
-        if self.condition() == Condition::Dropped {
+        // A dropped state has lost its archive, and a stalled one is between two slots.
+        if matches!(self.condition(), Condition::Dropped | Condition::Stalled) {
             return Err(Refusal::Busy);
         }
-        self.executor.archive().unless_cut(|| self.executor.query(query)).map_err(Refusal::Gone)
+        let archive = self.executor.archive();
+        let answer = || archive.unless_cut(|| self.executor.query(query)).map_err(Refusal::Gone);
+        archive.attempt_around_damage(answer).map_err(|slot| self.refuse_unread(slot))?
     }
 
     /// Answers a follower's query. A quorum must have confirmed this node's leadership first.

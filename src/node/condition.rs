@@ -13,6 +13,8 @@ pub(super) enum Condition {
     Receiving,
     /// A received snapshot is about to replace the state, which can be read but does not grow.
     Installing,
+    /// The next slot is applied in part, and waits for a repair. Only the archive can be read.
+    Stalled,
     /// The state was dropped for a transfer, and its archive is gone. Nothing can be read.
     Dropped,
     /// The node is a witness, which has no state.
@@ -24,6 +26,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         // Several of these may hold at once, so the one that allows the least comes first.
         if self.replica.lacks_state() {
             Condition::Dropped
+        } else if self.executor.is_stalled() {
+            Condition::Stalled
         } else if self.transfers.is_installing() {
             Condition::Installing
         } else if self.is_witness() {

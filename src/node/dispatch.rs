@@ -51,7 +51,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             }
             Event::End(client) => actions.extend(self.admit_end(client, outputs)),
             Event::Leave(client) => actions.extend(self.admit_leave(client).map(Action::from)),
-            Event::Tick { elapsed } => self.tick(elapsed, actions)?,
+            Event::Tick { elapsed } => self.tick(elapsed, actions, outputs)?,
             Event::Clock(time_ms) => self.on_clock(time_ms),
             Event::Kept(slot, older) => self.on_snapshot_durable(slot, older, outputs)?,
             Event::Speaks(node, protocol) => self.on_protocol(node, protocol),
@@ -70,6 +70,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         &mut self,
         elapsed: u64,
         actions: &mut Vec<Action>,
+        outputs: &mut Vec<Output>,
     ) -> Result<(), Arc<ArchiveError>> {
         self.now = self.now.saturating_add(elapsed);
         actions.push(Input::Tick { elapsed }.into());
@@ -84,6 +85,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         actions.extend(self.relearn_spilled()?);
         actions.extend(self.tick_cut_history()?);
         actions.extend(self.watch_disk(elapsed).map(Action::from));
+        self.tick_repairs(actions, outputs)?;
         self.cover_lost_slots()
     }
 
@@ -222,11 +224,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                     outputs.push(Output::Rejected(client, number, refusal(why)));
                 }
                 Notice::ReadReady(read, index) => {
-                    // Decided commands wait while another node's snapshot is written to disk. The
-                    // state would then give a stale answer.
+                    // Decided commands wait while another node's snapshot is written to disk, or a
+                    // cut needs a repair. The state would then give a stale answer.
                     let is_late = self.executor.applied() < index;
                     assert!(
-                        !is_late || self.transfers.is_installing(),
+                        !is_late || self.transfers.is_installing() || self.executor.is_stalled(),
                         "a read sees all up to its index"
                     );
                     let rejection = is_late.then_some(Rejection::Busy);
@@ -239,6 +241,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 Notice::Transfer(from, body) => match NodeMessage::decode(&body) {
                     Some(NodeMessage::TransferMessage(message)) => {
                         self.on_transfer_message(from, message, &mut actions)?;
+                    }
+                    Some(NodeMessage::Repair(message)) => {
+                        self.on_repair_message(from, message, &mut actions, outputs)?;
                     }
                     Some(NodeMessage::Post(request)) => posted.push(request),
                     Some(NodeMessage::First(first)) => firsts.push(first),

@@ -22,6 +22,7 @@
 //! | `apply` | applies decided commands, and produces the replies |
 //! | `snapshots` | carries out what `compaction` and `transfer` decide |
 //! | `repair` | the loss of slots by a damaged snapshot or spilled file |
+//! | `damage` | damaged files that a running node finds; a cut that waits for their repair |
 //! | `admin` | the orders of an admin |
 //! | `condition` | whether the node has a usable state |
 //! | `status` | read-only access |
@@ -30,6 +31,7 @@
 //! |---|---|
 //! | `compaction` | when to snapshot, spill, trim, and remove cut history |
 //! | `transfer` | snapshot transfers in both directions |
+//! | `history_repair` | copies of damaged archive entries, in both directions |
 //! | `reads` | pending reads, also those that a follower forwards |
 //! | `leasing`, `leases`, `deadlines` | expiry of sessions; wake-ups of the state machine |
 //! | `clocks`, `time_checks` | the time that a majority has reached; the time that has passed |
@@ -61,6 +63,7 @@ pub(crate) mod cluster_id;
 mod commits;
 mod compaction;
 mod condition;
+mod damage;
 mod deadlines;
 mod disk_watch;
 mod dispatch;
@@ -68,6 +71,7 @@ mod event;
 mod evictions;
 pub(crate) mod free_space;
 mod handover;
+mod history_repair;
 mod last_contact;
 mod leases;
 mod leasing;
@@ -103,6 +107,7 @@ use clocks::Clocks;
 use cluster_id::IdAgreement;
 use commits::HeldSnapshot;
 use compaction::{Compaction, Spill};
+use damage::Repairs;
 use deadlines::Deadlines;
 use disk_watch::DiskWatch;
 use evictions::Evictions;
@@ -119,9 +124,10 @@ use witness::recover_copy;
 
 pub(crate) use compaction::{SnapshotJob, SpillJob, replay_spilled};
 pub(crate) use handover::grouped;
+pub(crate) use history_repair::Unrepaired;
 pub(crate) use recovery::{StoredFiles, has_dropped_state, replay_stored};
 pub(crate) use settings::Settings;
-pub(crate) use status::Page;
+pub(crate) use status::{Page, Unreadable};
 pub(crate) use step::{Host, NodeInput, Ready, Step};
 pub(crate) use storage::open_log;
 #[cfg(feature = "sim")]
@@ -159,6 +165,7 @@ pub struct Node<W, M> {
 
     compaction: Compaction,
     transfers: Transfers,
+    repairs: Repairs,
     reads: Reads,
     leasing: Leasing,
     deadlines: Deadlines,
@@ -229,7 +236,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 recover(&state, files, machine)?
             }
         };
-        check_missing(&state, executor.applied(), &config)?;
+        let stalled_at = executor.is_stalled().then(|| executor.applied());
+        // The slots behind a stalled one are not missing, if the log has them.
+        let has_backlog = stalled_at.is_some_and(|slot| slot >= state.trimmed());
+        let held = if has_backlog { state.known() } else { executor.applied() };
+        check_missing(&state, held, &config)?;
 
         let mut pending_inputs = Vec::new();
         if let Some(newest) = &newest {
@@ -259,6 +270,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             replica.relearn_trimmed(executor.applied());
         }
         replica.record_applied(executor.applied(), executor.take_checkpoints());
+        let repairs = Repairs::after_replay(&replica, stalled_at);
 
         let mut compaction = Compaction::new(pace, small_snapshot_bytes, newest);
         if let Some(log_bytes) = log_bytes {
@@ -289,6 +301,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             is_settled: false,
             compaction,
             transfers: Transfers::new(pace.chunk_bytes, timing),
+            repairs,
             reads: Reads::default(),
             leasing: Leasing::default(),
             deadlines: Deadlines::default(),

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::evictions::ClientsMessage;
+use super::history_repair::RepairMessage;
 use super::reads::{ForwardedQuery, QueryId, Response};
 use super::reports::Report;
 use super::transfer::TransferMessage;
@@ -38,6 +39,8 @@ pub(super) enum NodeMessage {
     /// Like `Post`, for the first request of a session, and for nodes that support
     /// [`FIRST_REQUESTS`](crate::wire::protocol::FIRST_REQUESTS).
     First(FirstRequest),
+    /// A message of the repair of damaged history.
+    Repair(RepairMessage),
 }
 
 /// The node's reaction to an event or a notice. Messages leave in the order of the actions that
@@ -90,6 +93,7 @@ pub(crate) fn decode_transfer(body: &[u8]) -> Option<TransferMessage> {
         | NodeMessage::End(_)
         | NodeMessage::Report(_)
         | NodeMessage::WantSnapshot
+        | NodeMessage::Repair(_)
         | NodeMessage::Clients(_) => None,
     }
 }

@@ -107,7 +107,7 @@ pub enum Error<E> {
          a new version (docs/service.md): run the majority's program here. Start the node \
          again: it rebuilds its state from its snapshot and its log. If it stops again, keep its \
          folder. If the others lack acknowledged writes, they have begun a second history on empty \
-         stores: stop them, and start them on their earlier ones. If not, the snapshot is wrong, \
+         or old stores: stop them, and start them on their earlier ones. If not, the snapshot is wrong, \
          too: replace the node, in another folder. With equal programs, the cause is bad memory \
          or a bug: please report it"
     )]
@@ -220,7 +220,7 @@ pub(crate) fn replay_stored<M: StateMachine, E>(
     files: StoredFiles,
     machine: M,
 ) -> Result<Executor<M>, Error<E>> {
-    let (executor, _) = rebuild(state, files, machine)?;
+    let (executor, _) = rebuild(state, files, machine, Archive::on)?;
     // The caller has no peers that could close a gap, and its result would hide the loss.
     if executor.applied() < state.trimmed() {
         return Err(Error::NoSnapshot(state.trimmed()));
@@ -233,7 +233,7 @@ pub(super) fn recover<M: StateMachine, E>(
     files: StoredFiles,
     machine: M,
 ) -> Result<Recovered<M>, Error<E>> {
-    let (executor, newest) = rebuild(state, files, machine)?;
+    let (executor, newest) = rebuild(state, files, machine, Archive::repairable)?;
     let newest = newest.map(Offered::new).transpose().map_err(Arc::new)?;
     Ok(Recovered { executor, newest })
 }
@@ -255,18 +255,20 @@ pub(super) fn recover_without_state<M: StateMachine, E>(
     files: StoredFiles,
     machine: M,
 ) -> Result<Recovered<M>, Error<E>> {
-    let mut archive = Archive::on(files.archive);
+    let mut archive = Archive::repairable(files.archive);
     // The entries that are left belong to no state.
     archive.cut(Extent::default())?;
     let executor = Executor::on(machine, archive).with_checkpoints(files.pace.checkpoint_slots);
     Ok(Recovered { executor, newest: None })
 }
 
-/// Like [`replay`], but ends at a gap below the log. Also returns the snapshot that was restored.
+/// Like [`replay`], but ends at a gap below the log, or where the executor stalls. Also returns the
+/// snapshot that was restored.
 fn rebuild<M: StateMachine, E>(
     state: &AcceptorState,
     files: StoredFiles,
     machine: M,
+    archive_on: fn(Box<dyn ArchiveStore>) -> Archive,
 ) -> Result<(Executor<M>, Option<Opened>), Error<E>> {
     let newest = files.newest()?;
     // Damage leaves its file behind. Without any, or with those of another store, a folder was
@@ -278,13 +280,13 @@ fn rebuild<M: StateMachine, E>(
     {
         return Err(Error::NoSnapshot(state.trimmed()));
     }
-    let mut executor = Executor::on(machine, Archive::on(files.archive))
+    let mut executor = Executor::on(machine, archive_on(files.archive))
         .with_checkpoints(files.pace.checkpoint_slots);
     match &newest {
         Some(opened @ Opened { head: snapshot, .. }) => {
             // The replay appends the later entries again. Those on the disk may be torn, or come
             // from a transfer that has not ended.
-            executor.archive_mut().cut(snapshot.archive)?;
+            executor.archive_mut().cut_to_own(snapshot.archive)?;
             // A store may lack the cut entries below the snapshot's base, but no later ones.
             executor.archive().check_base(snapshot.base())?;
             opened.restore(&mut executor).map_err(Arc::new)?;
@@ -296,15 +298,16 @@ fn rebuild<M: StateMachine, E>(
     // Votes from the mark on may never be decided.
     let decided = state.votes(executor.applied()).take_while(|(slot, _)| *slot < state.mark());
     for (slot, vote) in decided {
-        // After damage in the log, a node must first fetch the missing slots from others.
+        // After damage in the log, a node must first fetch the missing slots from others. A stalled
+        // slot ends the replay likewise.
         if slot != executor.applied() {
             break;
         }
         // A program that is older than the log must stop, not apply commands by old rules.
         executor.check_version(&vote.command).map_err(Arc::new)?;
-        executor.apply(slot, &vote.command);
+        executor.try_apply(slot, &vote.command);
     }
-    // A cut reads the archive, and leaves a wrong state if that fails.
+    // A read that has failed without a stall leaves a wrong state.
     executor.archive_mut().check()?;
     executor.archive_mut().flush()?;
     Ok((executor, newest))

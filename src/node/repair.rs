@@ -26,9 +26,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Returns the next slots that this node lacks, if one of its spilled files has them.
     pub(super) fn relearn_spilled(&mut self) -> Result<Option<Action>, ArchiveError> {
         // A snapshot is about to replace the state, so the commands would be dropped or pile up.
+        // They would also pile up behind a stalled slot.
         let awaits_snapshot =
             matches!(self.condition(), Condition::Dropped | Condition::Installing);
-        if !self.is_repairing() || awaits_snapshot {
+        if !self.is_repairing() || awaits_snapshot || !self.repairs.backlog.is_empty() {
             return Ok(None);
         }
         let first = self.replica.decided();

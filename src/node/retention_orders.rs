@@ -61,7 +61,10 @@ impl<M: StateMachine> Planner<'_, M> {
         };
         self.check_support().map_err(refusal)?;
         let command = self.command_for(order)?;
-        let planned = self.history(&self.retention_after(&command));
+        let after = self.retention_after(&command);
+        // An order whose cut needs a lost entry would stall every replica.
+        self.executor.read_service_for_cut(after.first());
+        let planned = self.history(&after);
         Ok(Plan { command: Some(command), report: RetentionReport::new(applied, current, planned) })
     }
 
@@ -193,7 +196,9 @@ impl<M: StateMachine> Planner<'_, M> {
         let archive = self.executor.archive();
         let first = retention.first();
         // The base never includes the newest entry, so it may end below the first slot.
-        let cut = archive.prefix(retention.base(), &|_, slot| slot < first);
+        let cut = archive.attempt(|| archive.prefix(retention.base(), &|_, slot| slot < first));
+        // One entry too many is better than no report, since a cut is the remedy for lost entries.
+        let cut = cut.unwrap_or(retention.base());
         let all = archive.extent();
         History::new(retention.policy(), first, all.entries - cut.entries, all.size() - cut.size())
     }

@@ -79,7 +79,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.pending_inputs.push(Input::Install(head.applied));
         self.replica.catch_up_from(source);
         // The core reports each decision once. The snapshot includes those below its slot.
-        for (slot, command) in deferred {
+        let backlog = std::mem::take(&mut self.repairs.backlog);
+        for (slot, command) in backlog.into_iter().chain(deferred) {
             if slot >= head.applied {
                 self.apply_decided(slot, command, outputs)?;
             }
@@ -192,7 +193,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
     }
 
-    fn fetch_from(&mut self, peer: NodeId) {
+    pub(super) fn fetch_from(&mut self, peer: NodeId) {
         let local = LocalState {
             // An older snapshot than a stored one may need entries that this node has removed.
             reached: self.reached().max(self.compaction.newest_cut_snapshot()),
@@ -275,11 +276,19 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             first_served: self.compaction.first_served(&self.replica),
             operations: self.replica.decided().0.saturating_add(self.reads.count()),
         };
-        let Some((slot, answer)) = self.transfers.serve(from, request, supply, self.now) else {
-            return Ok(None);
-        };
-        // A read error shortens the answer, and the receiver would discard all that it has.
+        let archive = supply.archive;
+        let served = archive.attempt(|| self.transfers.serve(from, request, supply, self.now));
+        // A read error shortens the answer, and the receiver would discard all that it has. Without
+        // an answer it asks again, or turns to another source.
         self.executor.archive_mut().check()?;
+        if served.is_err()
+            && let Some(slot) = request.snapshot_to_read()
+        {
+            self.on_damaged_snapshot(slot);
+            // The receiver must not stay with that snapshot.
+            self.transfers.on_snapshots_dropped();
+        }
+        let Ok(Some((slot, answer))) = served else { return Ok(None) };
         Ok(Some(answer.among(self.replica.state().members_at(slot))))
     }
 

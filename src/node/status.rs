@@ -1,5 +1,7 @@
 //! Read-only access to a node: its status, its applied entries, and its parts.
 
+use std::ops::Range;
+
 use super::condition::Condition;
 use super::{Node, retention_orders, time_checks, versions};
 use crate::paxos::{Digest, NodeId, Replica, Slot, Wal};
@@ -11,9 +13,17 @@ use crate::wire::clocks::ClockStatus;
 use crate::wire::introduction::ServiceVersions;
 use crate::wire::retention::RetentionHold;
 
-/// The first slot of the next page and the entries before it; or the first slot, if the requested
-/// entries are cut.
-pub(crate) type Page = Result<(Slot, Vec<Entry>), Slot>;
+/// The first slot of the next page and the entries before it.
+pub(crate) type Page = Result<(Slot, Vec<Entry>), Unreadable>;
+
+/// The reason why a reader gets no page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Unreadable {
+    /// The entries below this slot are cut.
+    Cut(Slot),
+    /// The entries in these slots are damaged, and the node can get no copy.
+    Lost(Range<Slot>),
+}
 
 impl<W: Wal, M: StateMachine> Node<W, M> {
     /// The status of this node.
@@ -166,17 +176,29 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let is_cut = from < self.executor.archive().first();
         // This method cannot return an error. A page from a later slot would hide the gap, and a
         // page that makes no progress does not.
-        if is_cut { (from, Vec::new()) } else { self.read_entries(from, bytes_max) }
+        let page = if is_cut { None } else { self.read_entries(from, bytes_max) };
+        page.and_then(Result::ok).unwrap_or((from, Vec::new()))
     }
 
-    /// Like [`Node::entries`], with the cut entries that this node still stores. The error is the
-    /// first slot that can be read.
-    pub(crate) fn raw_entries(&self, from: Slot, bytes_max: usize) -> Page {
+    /// Like [`Node::entries`], with the cut entries that this node still stores. Returns `None`
+    /// while the first entry is being repaired.
+    pub(crate) fn raw_entries(&self, from: Slot, bytes_max: usize) -> Option<Page> {
         let first = self.compaction.first_stored();
-        if from < first { Err(first) } else { Ok(self.read_entries(from, bytes_max)) }
+        if from < first {
+            Some(Err(Unreadable::Cut(first)))
+        } else {
+            self.read_entries(from, bytes_max)
+        }
     }
 
-    fn read_entries(&self, from: Slot, bytes_max: usize) -> (Slot, Vec<Entry>) {
+    fn read_entries(&self, from: Slot, bytes_max: usize) -> Option<Page> {
+        match self.executor.archive().attempt_around_damage(|| self.read_page(from, bytes_max)) {
+            Ok(page) => Some(Ok(page)),
+            Err(slot) => self.lost_at(slot).map(|slots| Err(Unreadable::Lost(slots))),
+        }
+    }
+
+    fn read_page(&self, from: Slot, bytes_max: usize) -> (Slot, Vec<Entry>) {
         // The archive no longer belongs to the applied slots. The reader waits for the transfer.
         if self.condition() == Condition::Dropped {
             return (from, Vec::new());
@@ -184,7 +206,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let archive = self.executor.archive();
         let end = self.applied();
         let mut page = archive.stored_page(from, bytes_max);
-        // The read has failed, which stops the node. The reader must not skip these entries.
+        // The read has failed. The reader must not skip these entries.
         if page.is_empty() && from < archive.extent().end {
             return (from, Vec::new());
         }
@@ -198,16 +220,16 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         (next, page.into_iter().map(|(slot, body)| Entry { slot, body }).collect())
     }
 
-    /// Like [`Node::entries`], but passes each entry through [`StateMachine::shown`]. The error
-    /// is the first slot of the history.
-    pub(crate) fn shown_entries(&self, from: Slot, bytes_max: usize) -> Page {
+    /// Like [`Node::entries`], but passes each entry through [`StateMachine::shown`]. Returns
+    /// `None` while the first entry is being repaired.
+    pub(crate) fn shown_entries(&self, from: Slot, bytes_max: usize) -> Option<Page> {
         let first = self.executor.archive().first();
         if from < first {
-            return Err(first);
+            return Some(Err(Unreadable::Cut(first)));
         }
-        let (next, entries) = self.read_entries(from, bytes_max);
+        let page = self.read_entries(from, bytes_max)?;
         let shown = |Entry { slot, body }| Entry { slot, body: self.executor.shown(slot, body) };
-        Ok((next, entries.into_iter().map(shown).collect()))
+        Some(page.map(|(next, entries)| (next, entries.into_iter().map(shown).collect())))
     }
 
     /// Returns the hashes of the recent checkpoints, and the current state for hashing. Returns

@@ -162,7 +162,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
                 self.admit_first(FirstRequest { request, ..first }, actions, outputs);
             }
             NodeInput::Tick { elapsed, clock_ms } => {
-                self.tick(elapsed, actions)?;
+                self.tick(elapsed, actions, outputs)?;
                 self.on_clock(clock_ms);
                 self.sample_clients(|| host.connected_clients());
             }

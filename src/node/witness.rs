@@ -17,7 +17,7 @@ use super::recovery::{Error, Recovered, RecoveredFiles, StoredFiles};
 use super::snapshot_codec::Opened;
 use super::transfer::Offered;
 use crate::paxos::{AcceptorState, Digest, NodeId, Replica, Slot};
-use crate::rsm::{Archive, Executor, Extent, Rolling, Snapshot, StateMachine};
+use crate::rsm::{Archive, ArchiveStore, Executor, Extent, Rolling, Snapshot, StateMachine};
 
 /// The time that a starting witness waits for its peers' snapshot reports, in election timeouts.
 const STARTUP_WAIT_ELECTIONS: u64 = 2;
@@ -34,7 +34,7 @@ pub(super) fn recover_copy<M: StateMachine, E>(
     files: StoredFiles,
     machine: M,
 ) -> Result<Recovered<M>, Error<E>> {
-    let (archive, newest) = newest(state, files)?;
+    let (archive, newest) = newest(state, files, Archive::repairable)?;
     // A receiver needs the log from the copy's slot on, or it would be stranded again.
     let copy = newest.filter(|copy| copy.head.applied >= state.trimmed());
     let newest = copy.map(Offered::new).transpose().map_err(Arc::new)?;
@@ -48,7 +48,7 @@ pub(super) fn recover_copy<M: StateMachine, E>(
 ///
 /// Fails if the copy's archive is needed, but missing or damaged.
 pub fn copied<E>(state: &AcceptorState, files: RecoveredFiles) -> Result<Digest, Error<E>> {
-    let (_, newest) = newest(state, files.into())?;
+    let (_, newest) = newest(state, files.into(), Archive::on)?;
     let of = |snapshot: Snapshot| Digest { slot: snapshot.applied, hash: snapshot.hash };
     let nothing = Digest { slot: Slot(0), hash: Rolling::default().value() };
     Ok(newest.map_or(nothing, |copy| of(copy.head)))
@@ -58,14 +58,15 @@ pub fn copied<E>(state: &AcceptorState, files: RecoveredFiles) -> Result<Digest,
 fn newest<E>(
     state: &AcceptorState,
     files: StoredFiles,
+    archive_on: fn(Box<dyn ArchiveStore>) -> Archive,
 ) -> Result<(Archive, Option<Opened>), Error<E>> {
     let newest = files.newest()?;
-    let mut archive = Archive::on(files.archive);
+    let mut archive = archive_on(files.archive);
     let extent = newest.as_ref().map_or(Extent::default(), |copy| copy.head.archive);
     let is_needed = newest.as_ref().is_some_and(|copy| copy.head.applied >= state.trimmed());
     let base = newest.as_ref().map_or(Extent::default(), |copy| copy.head.base());
     // Entries beyond the copy are from a transfer that has not ended.
-    match archive.cut(extent).and_then(|()| archive.check_base(base)) {
+    match archive.cut_to_own(extent).and_then(|()| archive.check_base(base)) {
         Ok(()) => Ok((archive, newest)),
         Err(error) if is_needed => Err(error.into()),
         // A quorum's snapshots cover more than this copy, so the witness can do without it.

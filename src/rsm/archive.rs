@@ -3,7 +3,8 @@
 //! Entries never change, so a transfer can stream them while the node keeps working. All entries
 //! are stored in an [`ArchiveStore`]. New entries are buffered in memory until the node flushes
 //! them, so applying a command never fails or blocks. A query cannot return an error, so a read
-//! error during a query is reported by the next [`check`](Archive::check).
+//! error during a query is reported by the next [`check`](Archive::check). A node that can repair
+//! its store runs such reads as *attempts*, whose failure is not final.
 //!
 //! Retention hides the entries below the [first slot](Archive::first) at once. The store removes
 //! them later, and the extent always counts them.
@@ -15,6 +16,7 @@ use bytes::Bytes;
 
 use super::archive_store::{ArchiveError, ArchiveStore, Extent, MemoryArchive, PrefixTest};
 use super::hash::Rolling;
+use super::repair::Repairer;
 use super::snapshot_bytes::Spool;
 use crate::paxos::{Command, Slot};
 
@@ -33,6 +35,12 @@ pub struct Archive {
     /// Whether a page was requested from below `first`, since the flag was last taken.
     has_missed: Cell<bool>,
     fault: RefCell<Option<Arc<ArchiveError>>>,
+    /// The means to repair the store, if the owner of this archive does that.
+    repairer: Option<Repairer>,
+    /// Whether a page may end early, before a damaged entry.
+    allows_short_pages: Cell<bool>,
+    /// The first slot of the last page that could not be read.
+    unread: Cell<Slot>,
     beside: Beside,
 }
 
@@ -91,8 +99,43 @@ impl Archive {
             first: Slot(0),
             has_missed: Cell::new(false),
             fault: RefCell::new(None),
+            repairer: None,
+            allows_short_pages: Cell::new(false),
+            unread: Cell::default(),
             beside: Beside::default(),
         }
+    }
+
+    /// Like [`on`](Archive::on), for a node that repairs damage in the store.
+    pub(crate) fn repairable(store: Box<dyn ArchiveStore>) -> Archive {
+        Archive { repairer: store.repairer(), ..Archive::on(store) }
+    }
+
+    pub(crate) fn repairer(&self) -> Option<&Repairer> {
+        self.repairer.as_ref()
+    }
+
+    /// Runs reads whose result the caller can discard. If one fails and a repair may help, returns
+    /// the slot of the last failed page, and leaves nothing for [`check`](Archive::check).
+    pub(crate) fn attempt<T>(&self, read: impl FnOnce() -> T) -> Result<T, Slot> {
+        if self.repairer.is_none() {
+            return Ok(read());
+        }
+        let earlier = self.fault.take();
+        let value = read();
+        match self.fault.replace(earlier) {
+            None => Ok(value),
+            Some(_) => Err(self.unread.take()),
+        }
+    }
+
+    /// Like [`attempt`](Archive::attempt), but a page ends before a damaged entry, and fails only
+    /// if it begins with one. No replicated state may depend on such pages.
+    pub(crate) fn attempt_around_damage<T>(&self, read: impl FnOnce() -> T) -> Result<T, Slot> {
+        self.allows_short_pages.set(true);
+        let result = self.attempt(read);
+        self.allows_short_pages.set(false);
+        result
     }
 
     /// Adds the entry of a slot. Adding the last entry again changes nothing.
@@ -221,15 +264,35 @@ impl Archive {
         Ok(self.store.drop_snapshots()?)
     }
 
-    /// Checks that the store reaches back to the end of `base`.
+    /// Checks that the store reaches back to the end of `base`, or can be repaired.
     pub(crate) fn check_base(&self, base: Extent) -> Result<(), Arc<ArchiveError>> {
-        Ok(self.store.check_base(base)?)
+        match self.store.check_base(base) {
+            Err(error) if self.repairer.is_none() => Err(error.into()),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Reads a page of the store, or as much of it as is intact if short pages are allowed.
+    fn page_of_store(&self, from: Slot, max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
+        self.store.page(from, max).or_else(|error| {
+            let intact = match &self.repairer {
+                Some(Repairer(files)) if self.allows_short_pages.get() => {
+                    files.salvage(from..self.extent.end, max).up_to_hole()
+                }
+                Some(_) | None => Vec::new(),
+            };
+            if intact.is_empty() {
+                self.unread.set(from);
+                return Err(error);
+            }
+            Ok(intact)
+        })
     }
 
     /// Like [`page`](Archive::page), but includes the cut entries that the store still has.
     pub(crate) fn stored_page(&self, from: Slot, bytes_max: usize) -> Vec<(Slot, Bytes)> {
         // After a read error, the tail alone would pass for a page without a gap.
-        let Some(mut page) = self.or_fault(self.store.page(from, bytes_max)) else {
+        let Some(mut page) = self.or_fault(self.page_of_store(from, bytes_max)) else {
             return Vec::new();
         };
         let end = page.last().map(|(slot, _)| slot.next());
@@ -332,7 +395,7 @@ impl Archive {
             // The store holds other entries than the tail. That is no damage: the tail comes from
             // the log, and replaces them. The batch is cut again, or the tail would follow it.
             Err(ArchiveError::Damaged { .. }) => {
-                self.store.cut(from)?;
+                self.cut_store_to_own(from)?;
                 Ok(false)
             }
             Err(error @ ArchiveError::Io { .. }) => Err(error.into()),
@@ -372,6 +435,22 @@ impl Archive {
         Ok(())
     }
 
+    /// Like [`cut`](Archive::cut), for an extent that this archive is known to have had. Damage in
+    /// its last entries is left to a repair.
+    pub(crate) fn cut_to_own(&mut self, to: Extent) -> Result<(), Arc<ArchiveError>> {
+        self.flush()?;
+        self.cut_store_to_own(to)?;
+        self.extent = to;
+        Ok(())
+    }
+
+    fn cut_store_to_own(&mut self, to: Extent) -> Result<(), ArchiveError> {
+        self.store.cut(to).or_else(|error| match &self.repairer {
+            Some(Repairer(files)) if files.cut_despite_damage(to) => Ok(()),
+            Some(_) | None => Err(error),
+        })
+    }
+
     /// Like [`cut`](Archive::cut), for an extent that may be of another history. Returns whether it
     /// is a prefix of this one. A disk error is left for the next [`check`](Archive::check).
     pub(crate) fn cut_if_prefix(&mut self, to: Extent) -> bool {
@@ -390,7 +469,7 @@ impl Archive {
     pub fn give_up(&mut self, to: Extent) -> Result<(), Arc<ArchiveError>> {
         // The entries may be the reason why a transfer failed, so the next one must fetch them
         // anew.
-        self.cut(to)?;
+        self.cut_to_own(to)?;
         self.regains = false;
         Ok(())
     }

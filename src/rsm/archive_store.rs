@@ -36,6 +36,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::hash::Rolling;
+use super::repair::Repairer;
 use super::snapshot_bytes::{SnapshotBytes, Spool, WriteSnapshot};
 use crate::paxos::{Command, Slot};
 
@@ -156,16 +157,7 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
     /// If the entries cannot be read.
     #[doc(hidden)]
     fn prefix(&self, from: Extent, test: PrefixTest<'_>) -> Result<Extent, ArchiveError> {
-        let mut found = from;
-        loop {
-            let page = self.page(found.end, 1 << 20)?;
-            found = found.and_while(&page, test);
-            // An empty page is the end of the archive. A page that was not taken whole has an entry
-            // that fails the test.
-            if page.last().is_none_or(|(slot, _)| slot.next() != found.end) {
-                return Ok(found);
-            }
-        }
+        prefix_by_pages(self, from, test)
     }
 
     /// Removes a batch of the entries below a slot, which retention has cut and no stored snapshot
@@ -272,8 +264,32 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
         Ok(Vec::new())
     }
 
+    /// Returns the means to repair this store. Without them, a failed read stops the node.
+    #[doc(hidden)]
+    fn repairer(&self) -> Option<Repairer> {
+        None
+    }
+
     /// A copy of the archive; for an archive on disk, a second handle to the same files.
     fn clone_box(&self) -> Box<dyn ArchiveStore>;
+}
+
+/// Implements [`ArchiveStore::prefix`] by reading all entries.
+pub(crate) fn prefix_by_pages(
+    store: &(impl ArchiveStore + ?Sized),
+    from: Extent,
+    test: PrefixTest<'_>,
+) -> Result<Extent, ArchiveError> {
+    let mut found = from;
+    loop {
+        let page = store.page(found.end, 1 << 20)?;
+        found = found.and_while(&page, test);
+        // An empty page is the end of the archive. A page that was not taken whole has an entry
+        // that fails the test.
+        if page.last().is_none_or(|(slot, _)| slot.next() != found.end) {
+            return Ok(found);
+        }
+    }
 }
 
 /// Proof, made by [`SnapshotStore::keep`], that a snapshot and the archive up to it are synced.

@@ -19,7 +19,7 @@ use super::archive_store::ArchiveError;
 use super::call::Call;
 use super::hash::Rolling;
 use super::machine::{Notice, StateMachine};
-use super::retention::{Causes, Retention};
+use super::retention::{Causes, DueCut, Retention};
 use super::sessions::{Outcome, Sessions};
 use super::state::ExecutorState;
 use super::versions;
@@ -43,6 +43,8 @@ pub struct Executor<M> {
     base_size: u64,
     /// The causes of the cuts since the last call of `take_cut_causes`.
     cut_causes: Causes,
+    /// The result of the next slot's command, while its cut waits for a repair of the archive.
+    stalled: Option<Box<(Applied, DueCut)>>,
 }
 
 /// Measures the time that snapshots take, since the executor has no clock.
@@ -103,6 +105,7 @@ impl<M: StateMachine> Executor<M> {
             timer: None,
             base_size: 0,
             cut_causes: Causes::default(),
+            stalled: None,
         }
     }
 
@@ -213,6 +216,11 @@ impl<M: StateMachine> Executor<M> {
     #[must_use]
     pub fn applied(&self) -> Slot {
         self.applied
+    }
+
+    /// Whether the next slot is applied in part: see [`try_apply`](Executor::try_apply).
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stalled.is_some()
     }
 
     /// The log time, in milliseconds since 1970.

@@ -34,6 +34,7 @@ pub use bytes::Bytes;
 /// In that list, `snapshot` stands for all six methods that cover the whole state: `snapshot`,
 /// `freeze`, `state_hash`, `restore`, `try_restore` and `restore_from`. A wrapper with replicated
 /// state of its own must list it, because any of the six would leave that state out if forwarded.
+/// Likewise, `cut` includes `read_for_cut`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __forward_state_machine {
@@ -168,6 +169,9 @@ macro_rules! __forward_methods {
         $crate::rsm::forward::unless_listed! { cut $own {
             fn cut(&mut $self, first: $crate::paxos::Slot, archive: &$crate::rsm::Archive) {
                 $crate::rsm::StateMachine::cut($inner_mut, first, archive);
+            }
+            fn read_for_cut(&$self, first: $crate::paxos::Slot, archive: &$crate::rsm::Archive) {
+                $crate::rsm::StateMachine::read_for_cut($inner, first, archive);
             }
         }}
         $crate::rsm::forward::unless_listed! { entry_time_ms $own {

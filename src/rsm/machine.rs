@@ -47,7 +47,7 @@ pub(crate) const ELAPSE_INTERVAL_MS: u64 = 10_000;
 /// | timers | [`deadline`](Self::deadline), [`wake`](Self::wake), `set_time_back` |
 /// | rolling upgrades | [`newest_version`](Self::newest_version) and the three after it |
 /// | a state above 10 MB | [`freeze`](Self::freeze), `restore_from`, `state_hash` |
-/// | an archive | [`shown`](Self::shown), [`cut`](Self::cut), `check_cut`, `entry_time_ms` |
+/// | an archive | [`shown`](Self::shown), [`cut`](Self::cut) and the methods beside it |
 /// | full disks and tables | [`adds_history`](Self::adds_history), [`tables`](Self::tables) |
 ///
 /// A state machine that wraps another uses [`forward_state_machine`](super::forward_state_machine).
@@ -204,6 +204,10 @@ pub trait StateMachine {
     /// Drops the state that refers to archive entries below `first`. The call comes at the same
     /// slot on every replica, and is the last moment at which `archive` still has those entries.
     fn cut(&mut self, _first: Slot, _archive: &Archive) {}
+
+    /// Makes the reads of [`cut`](Self::cut), without its changes. If an entry is damaged, the node
+    /// repairs it before it cuts. A read that fails only in `cut` stops the node.
+    fn read_for_cut(&self, _first: Slot, _archive: &Archive) {}
 
     /// Returns the log time at which an archive entry was appended, if the entry records it. A new
     /// limit on the age of history then applies to older entries at once. Otherwise their age

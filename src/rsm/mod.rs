@@ -29,6 +29,7 @@ pub mod hash;
 mod limits;
 #[doc(hidden)]
 pub mod machine;
+pub(crate) mod repair;
 pub(crate) mod retention;
 #[doc(hidden)]
 pub mod sessions;

@@ -113,6 +113,21 @@ impl Causes {
     }
 }
 
+/// A cut of the entries below a slot, and of those that begin in the archive's first `size` bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DueCut {
+    below: Slot,
+    size: u64,
+    pub(crate) causes: Causes,
+}
+
+/// The beginning of the history after a cut.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Cut {
+    base: Extent,
+    pub(crate) first: Slot,
+}
+
 impl Retention {
     /// The first slot whose entry is kept.
     pub(crate) fn first(&self) -> Slot {
@@ -217,7 +232,21 @@ impl Retention {
         now: LogTime,
         archive: &Archive,
     ) -> Causes {
-        let extent = archive.extent();
+        let Some(due) = self.advance(order, at, now, archive.extent()) else {
+            return Causes::default();
+        };
+        self.cut(self.find_cut(due, archive));
+        due.causes
+    }
+
+    /// The part of a [`step`](Retention::step) that reads nothing. Returns the cut that is due.
+    pub(crate) fn advance(
+        &mut self,
+        order: Option<&Retain>,
+        at: Slot,
+        now: LogTime,
+        extent: Extent,
+    ) -> Option<DueCut> {
         let mut first_by_order = Slot(0);
         match order {
             Some(Retain::Policy(policy, dates)) => self.set_policy(*policy, dates),
@@ -248,24 +277,27 @@ impl Retention {
             size: cut_size > 0,
         };
         // A cut reads the archive, which is too slow to do after every slot.
-        if causes != Causes::default() {
-            self.cut(first_by_order.max(first_by_age), cut_size, archive);
-        }
-        causes
+        let below = first_by_order.max(first_by_age);
+        (causes != Causes::default()).then_some(DueCut { below, size: cut_size, causes })
     }
 
-    /// Cuts the entries below a slot, and those that begin in the archive's first `size` bytes.
-    fn cut(&mut self, below: Slot, size: u64, archive: &Archive) {
+    /// Finds the end of a cut in the archive.
+    pub(crate) fn find_cut(&self, DueCut { below, size, .. }: DueCut, archive: &Archive) -> Cut {
         // Stores may have removed what is cut already, so the first slot never goes back.
         let first = self.first.max(below);
         let entries = archive.extent().entries;
-        self.base = archive.prefix(self.base, &|before, slot| {
+        let base = archive.prefix(self.base, &|before, slot| {
             // The newest entry stays in the store, which checks a snapshot's extent against it.
             let is_newest = before.entries + 1 >= entries;
             !is_newest && (slot < first || before.size() < size)
         });
         // A cut by size names no slot: only the new base shows how far it went.
-        self.first = first.max(self.base.end);
+        Cut { base, first: first.max(base.end) }
+    }
+
+    pub(crate) fn cut(&mut self, Cut { base, first }: Cut) {
+        self.base = base;
+        self.first = first;
         self.dates.retain(|date| date.end > self.first);
     }
 

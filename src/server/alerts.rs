@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::Shared;
 use super::erased::ServerNode;
+use super::output::repair_log;
 use crate::net::tls::Tls;
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::Alert;
@@ -33,7 +34,7 @@ const LEADER_CHANGES_PERIOD: Duration = Duration::from_mins(15);
 /// The time for which a refused connection is reported.
 const REFUSAL_MEMORY: Duration = Duration::from_mins(5);
 
-/// The time for which a diverged state or a replaced store is reported.
+/// The time for which a diverged state, a repair or a replaced store is reported.
 const EVENT_MEMORY: Duration = Duration::from_hours(1);
 
 /// The facts whose duration or frequency matters.
@@ -46,6 +47,8 @@ pub(super) struct Sample {
     leader: Option<NodeId>,
     /// The peers to which this node has no connection.
     unlinked: Vec<NodeId>,
+    /// The number of repairs of files since the start.
+    repairs: u64,
 }
 
 impl Sample {
@@ -55,6 +58,7 @@ impl Sample {
             deciding_at: (node.replica().outstanding() > 0).then(|| node.applied()),
             leader: node.leader(),
             unlinked,
+            repairs: node.repair_count(),
         }
     }
 }
@@ -75,6 +79,9 @@ pub(super) struct AlertWatch {
     /// The number of complete periods in a row in which the disk was slow.
     slow_periods: u32,
     differed_at: Option<Instant>,
+    /// The number of repairs of files, and the time of the last.
+    repairs: u64,
+    repaired_at: Option<Instant>,
     /// The time at which the store was made, if it has replaced a lost one.
     replaced_at: Option<SystemTime>,
 }
@@ -100,6 +107,9 @@ impl AlertWatch {
         self.deciding_at = since(self.deciding_at, sample.deciding_at);
         let since = |peer| (peer, self.unlinked.get(&peer).copied().unwrap_or(now));
         self.unlinked = sample.unlinked.into_iter().map(since).collect();
+        if std::mem::replace(&mut self.repairs, sample.repairs) < sample.repairs {
+            self.repaired_at = Some(now);
+        }
 
         if let Some(leader) = sample.leader
             && self.leader.replace(leader).is_some_and(|before| before != leader)
@@ -142,6 +152,10 @@ impl AlertWatch {
             let remedy = "its log names the member, and docs/troubleshooting.md the remedy";
             add("StateDiffers", format!("node {node} has seen a diverged state: {remedy}"));
         }
+        if self.repaired_at.is_some_and(|at| now < at + EVENT_MEMORY) {
+            let remedy = "its log names them; check its disk";
+            add("FilesRepaired", format!("node {node} has repaired damaged files: {remedy}"));
+        }
         if self.replaced_at.is_some_and(|at| at.elapsed().is_ok_and(|age| age < EVENT_MEMORY)) {
             let remedy = "check that its folder is on a lasting volume";
             add("StoreReplaced", format!("node {node} has just replaced a lost store: {remedy}"));
@@ -165,6 +179,12 @@ pub(super) fn of_node(node: &ServerNode) -> Vec<Alert> {
     if node.is_repairing() {
         let remedy = "it fetches them by itself, but check its disk";
         add("StoreDamaged", format!("node {id} has lost slots with a damaged file: {remedy}"));
+    }
+    // One part stands for the others of its kind, which the log names.
+    for (name, is_lost) in [("HistoryDamaged", false), ("HistoryLost", true)] {
+        if let Some(part) = node.unrepaired().find(|part| part.is_lost == is_lost) {
+            add(name, format!("node {id} {}", repair_log::describe(part)));
+        }
     }
     // All replicas have the same tables, so one of them reports.
     let tables = if node.replica().is_leading() { node.tables() } else { Vec::new() };
@@ -221,6 +241,7 @@ mod tests {
             deciding_at: Some(Slot(9)),
             leader: Some(NodeId((second % 2) as u16)),
             unlinked: vec![NodeId(1)],
+            repairs: 0,
         };
         let all = "SlowDisk SnapshotStuck WritesStuck LinkDown LeaderUnstable";
         assert_eq!(names(stuck, |second| if second % 50 == 0 { 150 } else { 1 }), ["", all]);
@@ -229,6 +250,7 @@ mod tests {
             deciding_at: Some(Slot(second)),
             leader: Some(NodeId((second / 100) as u16)).filter(|_| second % 7 != 1),
             unlinked: vec![NodeId((second / 5) as u16)],
+            repairs: 0,
         };
         assert_eq!(names(busy, |second| if second > 300 { 150 } else { 1 }), ["", ""]);
     }

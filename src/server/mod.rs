@@ -40,6 +40,7 @@ mod node_thread;
 mod options;
 mod output;
 mod running;
+mod scrubber;
 mod stats;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -33,9 +33,11 @@ use super::stats::recorder::StatsRecorder;
 use super::transport::address_book::AddressBook;
 use super::transport::incoming::Identity;
 use super::transport::port::Port;
-use super::{Error, LogFileError, Options, Server, Shared, disk_space, own_address, panicked};
+use super::{
+    Error, LogFileError, Options, Server, Shared, disk_space, own_address, panicked, scrubber,
+};
 use crate::cluster::Cluster;
-use crate::node::{Node, Settings, StoredFiles};
+use crate::node::{Node, Settings, StoredFiles, Unreadable};
 use crate::paxos::{Config, Timing, Wal};
 use crate::rsm::call::Call;
 use crate::storage::wal::Store;
@@ -73,6 +75,7 @@ pub(super) struct Running {
     shared: Shared,
     thread: NodeThread,
     _space_watch: Option<disk_space::Running>,
+    _scrubber: Option<scrubber::Running>,
     /// This field is dropped after `thread`, so that the trace gets the node's last lines.
     _trace: Option<TraceFile>,
 }
@@ -136,6 +139,8 @@ impl Running {
             Some(folder) => Some(disk_space::start(folder, server.min_free, jobs.clone())?),
             None => None,
         };
+        let scrubber =
+            node.executor().archive().repairer().cloned().map(scrubber::start).transpose()?;
         let (publisher, progress) = event_loop::progress::channel(node.applied());
         let present = config.present().seats.into_iter().map(|member| member.id);
         let peers = Peers::new(present, identity.clone(), options.loss, Arc::clone(&book));
@@ -208,6 +213,7 @@ impl Running {
             shared,
             thread,
             _space_watch: space_watch,
+            _scrubber: scrubber,
             _trace: trace,
         })
     }
@@ -293,8 +299,10 @@ fn open_log_file(options: &Options, node: &ServerNode) -> Result<Option<LogFile>
     let mut log = LogFile::open(path, *line_of)?;
     while log.is_ahead() && log.next() < node.applied() {
         match node.raw_entries(log.next(), event_loop::PAGE_BYTES) {
-            Ok((next, entries)) => log.take(next, &entries)?,
-            Err(first) => log.skip_to(first)?,
+            Some(Ok((next, entries))) => log.take(next, &entries)?,
+            Some(Err(Unreadable::Cut(first))) => log.skip_to(first)?,
+            // Only a running node can repair its history. The log writer compares the rest then.
+            Some(Err(Unreadable::Lost(_))) | None => break,
         }
     }
     if log.next() > node.applied() {

@@ -1,5 +1,7 @@
 //! The messages between clients and nodes, after the hello.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -400,6 +402,13 @@ pub enum FromNode {
         /// The node's alerts.
         alerts: Vec<Alert>,
     },
+    /// Ends a subscription, because the history in these slots is damaged beyond repair.
+    Lost(Range<Slot>),
+}
+
+/// Says that a reader has asked for entries of which a member can get no copy.
+pub(crate) fn lost(Range { start, end }: &Range<Slot>) -> String {
+    format!("the history in the slots {start}..{end} is damaged, and the member can get no copy")
 }
 
 /// A condition that needs an operator's attention.
@@ -463,6 +472,8 @@ pub enum Refusal {
     Denied(String),
     /// The query asks for history that is cut. Holds the first slot that can be read.
     Gone(Slot),
+    /// The query asks for history in these slots, which is damaged beyond repair.
+    Lost(Range<Slot>),
 }
 
 /// One entry of the archive.

@@ -461,6 +461,8 @@ fn from_node(examples: &mut Examples) {
         FromNode::Gone { first: Slot(9) },
         FromNode::FirstSlot(Slot(9)),
         rejected(Refusal::Gone(Slot(9))),
+        FromNode::Lost(Slot(9)..Slot(12)),
+        rejected(Refusal::Lost(Slot(9)..Slot(12))),
         FromNode::EntryTooLong { slot: Slot(9) },
         FromNode::StateHashes { id: 15, result: Ok(vec![DIGEST]) },
         FromNode::Clocks {
@@ -503,6 +505,7 @@ fn name_from_node(message: &FromNode) -> &'static str {
             Refusal::UnknownSession => "rejected unknown session",
             Refusal::Denied(_) => "rejected denied",
             Refusal::Gone(_) => "rejected gone",
+            Refusal::Lost(_) => "rejected lost",
         },
         FromNode::Entries { .. } => "entries",
         FromNode::Answer { .. } => "answer",
@@ -534,6 +537,7 @@ fn name_from_node(message: &FromNode) -> &'static str {
         FromNode::Clocks { .. } => "clocks",
         FromNode::Decided(_) => "decided",
         FromNode::Alerts { .. } => "alerts",
+        FromNode::Lost(_) => "lost",
         FromNode::Multiplexed { event, .. } => match event {
             SessionEvent::Reply { .. } => "multiplexed reply",
             SessionEvent::Rejected(_) => "multiplexed rejected",

@@ -108,6 +108,9 @@ pub(crate) const MULTIPLEXING: u16 = 8;
 /// The first protocol in which a node reports its alerts.
 pub(crate) const ALERTS: u16 = 8;
 
+/// The first protocol in which members repair damaged history, and report history that is lost.
+pub(crate) const REPAIRS: u16 = 8;
+
 /// The newest protocol that this release supports. Protocols 3 to 7 are released and frozen.
 pub const NEWEST: u16 = 8;
 
@@ -271,6 +274,7 @@ impl Since for FromNode {
             FromNode::Decided(_) => FIRST_REQUESTS,
             FromNode::Multiplexed { .. } => MULTIPLEXING,
             FromNode::Alerts { .. } => ALERTS,
+            FromNode::Lost(_) => REPAIRS,
         }
     }
 }
@@ -283,6 +287,7 @@ impl Since for Refusal {
             }
             Refusal::Denied(_) => DENYING,
             Refusal::Gone(_) => RETENTION,
+            Refusal::Lost(_) => REPAIRS,
         }
     }
 }

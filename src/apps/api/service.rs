@@ -231,6 +231,11 @@ async fn call_shared<T>(
     // A session outlives the refusal of a command, unless the session itself had no room.
     Err(match error.kind() {
         ErrorKind::HistoryGone => Error::gone(client.first_slot()),
+        ErrorKind::HistoryLost => {
+            let slots = client.lost_slots().unwrap_or_default();
+            let why = crate::wire::client::lost(&slots);
+            Code::Unavailable.with(format!("{why}. Later history begins at from={}", slots.end))
+        }
         ErrorKind::DiskFull | ErrorKind::HistoryIndexFull => {
             Code::StorageFull.with(error.to_string())
         }

@@ -25,7 +25,6 @@ use crate::client::{Client, ClientStatus, Error, Reply};
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
 use crate::text::terminal::harmless;
-use crate::wire::retention::gone;
 
 /// Interval between checks for a changed status.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -121,7 +120,7 @@ impl Interactive<'_> {
                     let lines;
                     (self.seen, lines) = match page {
                         Ok(page) => (page.next, self.args.format().lines(&page)),
-                        Err(first) => (first, format!("-- {}\n", gone(first))),
+                        Err(gap) => (gap.next, format!("-- {}\n", gap.why)),
                     };
                     if !lines.is_empty() {
                         permit.send(lines);

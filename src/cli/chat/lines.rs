@@ -10,6 +10,8 @@ use crate::client::{Client, Error, Page};
 use crate::paxos::Slot;
 use crate::services::all::Event;
 use crate::services::chat::Message;
+use crate::wire::client::lost;
+use crate::wire::retention::gone;
 use crate::wire::service_tag::CHAT;
 
 /// The format of printed chat lines.
@@ -26,11 +28,32 @@ pub(super) enum Format {
 /// Placeholder for a line without a timestamp, which was restored from a chat-only cluster.
 const NO_TIME: &str = "---------- --:--:--";
 
-/// The next page of the log, or the slot from which the log goes on after history that is cut.
-pub(super) type Delivery = Result<Page, Slot>;
+/// The next page of the log, or the history that cannot be read before it.
+pub(super) type Delivery = Result<Page, Gap>;
+
+/// History that is cut or lost.
+pub(super) struct Gap {
+    /// The slot from which the log goes on.
+    pub(super) next: Slot,
+    /// The cause, as a sentence.
+    pub(super) why: String,
+    pub(super) is_lost: bool,
+}
+
+impl Gap {
+    /// Returns the gap at which a subscription has ended, if that is the reason.
+    fn at(slot: Slot, client: &Client) -> Option<Gap> {
+        let first = client.first_slot();
+        if first > slot {
+            return Some(Gap { next: first, why: gone(first), is_lost: false });
+        }
+        let slots = client.lost_slots().filter(|slots| slots.contains(&slot))?;
+        Some(Gap { next: slots.end, why: lost(&slots), is_lost: true })
+    }
+}
 
 impl Format {
-    /// Subscribes to the log, and again after each cut that overtakes the subscription.
+    /// Subscribes to the log, and again after each gap that ends the subscription.
     pub(super) async fn subscribe(
         self,
         client: &Client,
@@ -44,8 +67,9 @@ impl Format {
                     next = page.next;
                     sender.send(Ok(page)).await.ok()?;
                 }
-                next = Some(client.first_slot()).filter(|first| *first > next)?;
-                sender.send(Err(next)).await.ok()?;
+                let gap = Gap::at(next, &client)?;
+                next = gap.next;
+                sender.send(Err(gap)).await.ok()?;
                 pages = self.pages(&client, next).await.ok()?;
             }
         };

@@ -18,14 +18,13 @@ use tokio::task::JoinHandle;
 
 use super::awaited::Awaited;
 use super::history;
-use super::lines::Delivery;
+use super::lines::{Delivery, Gap};
 use super::{ChatArgs, Start};
 use crate::cli::common::exit::{Failure, Status};
 use crate::client::{Client, ErrorKind};
 use crate::cluster::Cluster;
 use crate::text::{ReadError, Reader};
 use crate::wire::frame::BODY_BYTES_MAX;
-use crate::wire::retention::gone;
 
 /// Number of lines to read ahead, so that the threads need not wake each other for each line.
 const LINES_MAX: usize = 32;
@@ -170,13 +169,14 @@ impl Pipe<'_> {
                 self.out.print(self.args.format().lines(&page)).await?;
                 self.awaited.on_seen(page.next);
             }
-            Err(first) if self.args.from > 0 => {
-                let line = format!("{}. Read on with --from {first}", gone(first));
-                return Err(Failure::new(Status::Missing, line));
+            // A reader of the whole history expects it to begin after a cut, but not to have holes.
+            Err(Gap { next, why, is_lost }) if is_lost || self.args.from > 0 => {
+                let status = if is_lost { Status::Disk } else { Status::Missing };
+                return Err(Failure::new(status, format!("{why}. Read on with --from {next}")));
             }
-            Err(first) => {
-                print_notice(&gone(first));
-                self.awaited.on_seen(first);
+            Err(Gap { next, why, .. }) => {
+                print_notice(&why);
+                self.awaited.on_seen(next);
             }
         }
         Ok(())

@@ -100,6 +100,7 @@ pub(crate) fn status_of_kind(kind: ErrorKind) -> Option<Status> {
         ErrorKind::RequestTooLong | ErrorKind::ReplyTooLong | ErrorKind::HistoryGone => {
             Some(Status::Usage)
         }
+        ErrorKind::HistoryLost => Some(Status::Disk),
         ErrorKind::TimedOut => Some(Status::Unavailable),
         ErrorKind::UnreadableReply => Some(Status::Config),
         ErrorKind::SessionEnded | ErrorKind::Closed | ErrorKind::Refused => None,

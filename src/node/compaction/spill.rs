@@ -244,7 +244,7 @@ impl Compaction {
     }
 }
 
-/// Applies the spilled commands below `to`, up to the first missing one.
+/// Applies the spilled commands below `to`, up to the first that is missing or stalls.
 pub(crate) fn replay_spilled<M: StateMachine>(
     executor: &mut Executor<M>,
     to: Slot,
@@ -258,7 +258,9 @@ pub(crate) fn replay_spilled<M: StateMachine>(
         for command in commands.iter().take(to.since(executor.applied()) as usize) {
             // A program that is older than the log must stop, not apply commands by old rules.
             executor.check_version(command)?;
-            executor.apply(executor.applied(), command);
+            if executor.try_apply(executor.applied(), command).is_none() {
+                return Ok(());
+            }
         }
         // The spilled log may be larger than memory, and so may the entries of its commands.
         executor.archive_mut().flush()?;

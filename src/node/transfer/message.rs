@@ -69,6 +69,15 @@ impl TransferMessage {
         }
     }
 
+    /// Returns the slot of the snapshot whose bytes this message requests.
+    pub(in crate::node) fn snapshot_to_read(&self) -> Option<Slot> {
+        match self {
+            TransferMessage::WantSnapshot(slot, _)
+            | TransferMessage::WantRange(slot, Stream::Snapshot, _) => Some(*slot),
+            _ => None,
+        }
+    }
+
     /// Splits an offer into a plain offer and its configuration, if any.
     pub(in crate::node) fn without_members(self) -> (TransferMessage, Option<(Slot, Members)>) {
         match self {

@@ -11,7 +11,7 @@ use crate::rsm::call::Call;
 use crate::rsm::hash::Rolling;
 use crate::rsm::limits::Shortage;
 use crate::rsm::machine::{Context, Notice, StateMachine};
-use crate::rsm::retention::{self, LogTime};
+use crate::rsm::retention::{self, Cut, DueCut, LogTime};
 use crate::rsm::sessions::Outcome;
 use crate::rsm::state::ExecutorState;
 
@@ -32,7 +32,36 @@ impl<M: StateMachine> Executor<M> {
     /// If `slot` is out of order, if the command activates a version that the state machine does
     /// not know, or if the state machine panics. The executor is then unusable.
     pub fn apply(&mut self, slot: Slot, command: &Command) -> Applied {
+        self.try_apply(slot, command).expect("only the executor of a node waits for a repair")
+    }
+
+    /// Like [`apply`](Executor::apply), but returns `None` if the slot makes a cut that needs a
+    /// damaged entry. The executor then *stalls*, until a call with the same slot succeeds.
+    pub(crate) fn try_apply(&mut self, slot: Slot, command: &Command) -> Option<Applied> {
         assert_eq!(slot, self.applied, "R2: commands are applied in slot order, without a gap");
+        let (applied, due) = match self.stalled.take() {
+            Some(stalled) => (stalled.0, Some(stalled.1)),
+            None => self.execute(slot, command),
+        };
+        if let Some(due) = due {
+            // All replicas must cut alike, so nothing changes unless every read succeeds.
+            let Ok(cut) = self.archive.attempt(|| self.read_for_cut(due)) else {
+                self.stalled = Some(Box::new((applied, due)));
+                return None;
+            };
+            self.cut_causes.add(due.causes);
+            self.cut(slot, cut);
+        }
+        self.applied = slot.next();
+        hash_result(&mut self.hash, &applied);
+        if self.is_checkpoint() {
+            self.pass_checkpoint(self.archive.extent());
+        }
+        Some(applied)
+    }
+
+    /// Runs a command. Returns its result, and the cut that the command or the policy demands.
+    fn execute(&mut self, slot: Slot, command: &Command) -> (Applied, Option<DueCut>) {
         let Executor { machine, archive, state, time_ms, hash, .. } = self;
         hash_head(hash, slot, command);
         let body = command.request().map(|request| request.body.clone()).unwrap_or_default();
@@ -42,21 +71,28 @@ impl<M: StateMachine> Executor<M> {
             Execution { machine, state, time_ms, context }.run(command)
         });
         // Any command may have added an entry or advanced log time, and so have exceeded a limit.
-        self.retain(slot, command);
-        self.applied = slot.next();
-        hash_result(&mut self.hash, &applied);
-        if self.is_checkpoint() {
-            self.pass_checkpoint(self.archive.extent());
-        }
-        applied
+        let now = LogTime::after(command, self.time_ms);
+        let extent = self.archive.extent();
+        (applied, self.state.retention.advance(command.retain_order(), slot, now, extent))
     }
 
-    /// Cuts the history as far as the command or the policy demands.
-    fn retain(&mut self, slot: Slot, command: &Command) {
-        let retention = &mut self.state.retention;
-        let now = LogTime::after(command, self.time_ms);
-        self.cut_causes.add(retention.step(command.retain_order(), slot, now, &self.archive));
-        let first = retention.first();
+    /// Finds the end of a cut, and makes the reads that the service needs for it.
+    fn read_for_cut(&self, due: DueCut) -> Cut {
+        let cut = self.state.retention.find_cut(due, &self.archive);
+        self.read_service_for_cut(cut.first);
+        cut
+    }
+
+    /// Makes the reads that the service needs to cut the history below a slot.
+    pub(crate) fn read_service_for_cut(&self, first: Slot) {
+        if first != self.archive.first() {
+            self.call("read_for_cut").run(|| self.machine.read_for_cut(first, &self.archive));
+        }
+    }
+
+    fn cut(&mut self, slot: Slot, cut: Cut) {
+        self.state.retention.cut(cut);
+        let first = cut.first;
         // A slot without a cut must add nothing to the hash, as in releases without retention.
         if first != self.archive.first() {
             // The service goes first, so that it can still read the entries that it loses.

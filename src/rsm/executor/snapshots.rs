@@ -105,6 +105,7 @@ impl<M: StateMachine> Executor<M> {
         // The store may still hold cut entries, and does not know the first slot.
         self.archive.set_first(self.retention().first());
         self.applied = snapshot.applied;
+        self.stalled = None;
         self.time_ms = snapshot.time_ms;
         self.hash = Rolling::from_value(snapshot.hash);
         // This comes last, because it may hash all that is restored above.

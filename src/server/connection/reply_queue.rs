@@ -288,15 +288,18 @@ impl ReplyQueue {
     }
 }
 
-/// Returns the messages that tell an earlier release that the history it wants is cut. The first
-/// closes a client with that reason, and the second ends the read of a tool.
+/// Returns the messages that tell an earlier release that the history it wants is cut or lost. The
+/// first closes a client with that reason, and the second ends the read of a tool.
 fn denials(message: &FromNode) -> Vec<FromNode> {
-    let (FromNode::Gone { first } | FromNode::Answer { result: Err(Refusal::Gone(first)), .. }) =
-        message
-    else {
-        return Vec::new();
+    let why = match message {
+        FromNode::Gone { first } | FromNode::Answer { result: Err(Refusal::Gone(first)), .. } => {
+            retention::gone(*first)
+        }
+        FromNode::Lost(slots) | FromNode::Answer { result: Err(Refusal::Lost(slots)), .. } => {
+            crate::wire::client::lost(slots)
+        }
+        _ => return Vec::new(),
     };
-    let why = retention::gone(*first);
     let denied = FromNode::Rejected { number: RequestNumber(0), why: Refusal::Denied(why.clone()) };
     vec![denied, FromNode::Done { id: 0, result: Err(why) }]
 }

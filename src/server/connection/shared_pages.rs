@@ -13,7 +13,7 @@ use bytes::Bytes;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep_until};
 
-use crate::node::Page;
+use crate::node::{Page, Unreadable};
 use crate::paxos::Slot;
 use crate::server::event_loop::jobs::{JobQueue, PageFilter};
 use crate::wire::client::FromNode;
@@ -44,7 +44,8 @@ impl EncodedPage {
     pub(crate) fn new(first: Slot, page: Page) -> Arc<EncodedPage> {
         let (next, message) = match page {
             Ok((next, entries)) => (next, FromNode::Entries { first, next, entries }),
-            Err(kept) => (first, FromNode::Gone { first: kept }),
+            Err(Unreadable::Cut(kept)) => (first, FromNode::Gone { first: kept }),
+            Err(Unreadable::Lost(slots)) => (first, FromNode::Lost(slots)),
         };
         Arc::new(EncodedPage { first, next, framed: frame::framed(&message), message })
     }
@@ -100,7 +101,12 @@ impl SharedPages {
         let page = match round.pages.iter().find(|page| page.first == first) {
             Some(page) => Arc::clone(page),
             None => {
-                let page = self.jobs.page(first, PageFilter::Filtered).await?;
+                let Some(page) = self.jobs.try_page(first, PageFilter::Filtered).await? else {
+                    // The other readers must not wait for the repair of this page.
+                    drop(round);
+                    let page = self.jobs.page(first, PageFilter::Filtered).await?;
+                    return Some(EncodedPage::new(first, page));
+                };
                 let page = page.map(|(next, mut entries)| {
                     entries.retain(|entry| entry.slot < round.end);
                     (next.min(round.end), entries)
@@ -132,7 +138,9 @@ mod tests {
                 let Job::Page(first, _, answer) = waiting.job else { panic!("not for a page") };
                 let next = published.borrow().next();
                 let entry = |slot| Entry { slot: Slot(slot), body: Bytes::new() };
-                answer.send(Ok((next, (first.0..next.0).map(entry).collect()))).expect("awaited");
+                answer
+                    .send(Some(Ok((next, (first.0..next.0).map(entry).collect()))))
+                    .expect("awaited");
             }
         });
         (SharedPages::new(jobs, applied), publish)

@@ -79,8 +79,8 @@ impl Subscription {
         let page = fetch.await;
         (self.is_first, self.fetch) = (false, None);
         let page = page?;
-        // An entry that is cut or exceeds the frame limit ends the stream: none may be skipped.
-        let is_gone = matches!(page.message, FromNode::Gone { .. });
+        // An entry that is cut, lost or too long for a frame ends the stream: none may be skipped.
+        let is_gone = matches!(page.message, FromNode::Gone { .. } | FromNode::Lost(_));
         self.next = (!is_gone && page.framed.len() <= frame::ANSWER_BYTES_MAX).then_some(page.next);
         let is_connected = self.replies.add_framed(&page.message, page.framed.clone());
         (is_connected && self.replies.flush()).then_some(())
@@ -114,7 +114,7 @@ mod tests {
         let Job::Page(Slot(0), _, answer) = inbox.recv().await.expect("asked").job else {
             panic!("not a request for the first page")
         };
-        answer.send(Ok((END, Vec::new()))).expect("the fetch still waits");
+        answer.send(Some(Ok((END, Vec::new())))).expect("the fetch still waits");
         subscription.send_page().await.expect("sent");
         assert!(subscription.is_idle());
         subscription.seek((Slot(0), PageFilter::Filtered));

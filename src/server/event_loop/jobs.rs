@@ -6,7 +6,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
@@ -27,6 +27,9 @@ const PEERS_BYTES_MAX: usize = 16 << 20;
 /// The minimum number of bytes that each job takes from its budget.
 const JOB_BYTES: usize = 1 << 10;
 
+/// The interval at which a reader asks again for a damaged page.
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// A job for the event loop.
 #[derive(Debug)]
 pub(crate) enum Job {
@@ -34,8 +37,8 @@ pub(crate) enum Job {
     Input(NodeInput),
     /// An event from a client, with the queue for the replies to that client.
     Client(NodeInput, ReplyQueue),
-    /// A request for a page of the archive from this slot on.
-    Page(Slot, PageFilter, oneshot::Sender<Page>),
+    /// A request for a page of the archive from this slot on. It has none during a repair.
+    Page(Slot, PageFilter, oneshot::Sender<Option<Page>>),
     /// A call of the node, for a request that is answered within one turn of the loop.
     Call(NodeCall),
     /// A request for the alerts that the event loop knows.
@@ -159,8 +162,19 @@ impl JobQueue {
         result.await.ok()
     }
 
-    /// Fetches a page of the archive from this slot on. Returns `None` if the node has stopped.
+    /// Fetches a page of the archive from this slot on. Waits while its first entry is repaired.
+    /// Returns `None` if the node has stopped.
     pub(crate) async fn page(&self, first: Slot, filter: PageFilter) -> Option<Page> {
+        loop {
+            if let Some(page) = self.try_page(first, filter).await? {
+                return Some(page);
+            }
+            tokio::time::sleep(REPAIR_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Like [`page`](JobQueue::page), but the inner value is `None` in place of the wait.
+    pub(crate) async fn try_page(&self, first: Slot, filter: PageFilter) -> Option<Option<Page>> {
         let (answer, page) = oneshot::channel();
         self.push(Job::Page(first, filter, answer), 0).await?;
         page.await.ok()

@@ -43,6 +43,7 @@ use super::membership::leadership_transfer::LeadershipTransfers;
 use super::membership::reconfiguration::Reconfigurations;
 use super::output::clock_log::ClockLog;
 use super::output::recovery_log::RecoveryLog;
+use super::output::repair_log::RepairLog;
 use super::output::retention_log::RetentionLog;
 use super::output::status_log::{self, StatusLog};
 use super::stats::recorder::StatsRecorder;
@@ -133,6 +134,7 @@ pub(super) struct EventLoop {
     status_log: StatusLog,
     clock_log: ClockLog,
     retention_log: RetentionLog,
+    repair_log: RepairLog,
     empty_slots: EmptySlots,
     leadership_transfers: LeadershipTransfers,
     reconfigurations: Reconfigurations,
@@ -203,6 +205,7 @@ impl EventLoop {
             last_beat: Instant::now(),
             status_log: StatusLog::default(),
             clock_log: ClockLog::default(),
+            repair_log: RepairLog::default(),
             leadership_transfers: LeadershipTransfers::default(),
             reconfigurations: Reconfigurations::default(),
             recorder: parts.recorder,
@@ -638,6 +641,7 @@ impl EventLoop {
             self.book.set_versions(self.node.service_versions());
             self.book.set_needs_time_checks(self.node.executor().needs_time_checks());
             self.refusals.log(&self.node);
+            self.repair_log.log(&self.node);
             let unlinked = self.network.traffic().filter(|(_, traffic)| !traffic.is_connected);
             let sample = Sample::of(&self.node, unlinked.map(|(peer, _)| peer).collect());
             self.alert_watch.on_sample(sample, self.last_beat);

@@ -108,6 +108,7 @@ pub(super) mod tests {
             status: NodeStatus::idle(0, 3, Some(1), Slot(9)),
             view: None,
             missing_slots: 0,
+            damage: Default::default(),
             kept_up_at: Some(Instant::now()),
             snapshot: Slot(0),
             snapshot_pending: None,

@@ -145,6 +145,14 @@ fn log(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
         "Slots that others have decided and this node has not executed.",
         stats.missing_slots,
     )?;
+    let damage = stats.damage;
+    page.gauge(
+        "indelible_history_damaged",
+        "Parts of the history that await a copy.",
+        damage.waiting,
+    )?;
+    page.gauge("indelible_history_lost", "Parts of the history without any copy.", damage.lost)?;
+    page.counter("indelible_repairs_total", "Repairs of damaged files.", damage.repairs)?;
     page.gauge("indelible_trimmed_slot", "First slot that the log still has.", status.trimmed.0)?;
     page.histogram(
         "indelible_commit_duration_seconds",

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::log_file::{Error, LogFile};
+use crate::node::Unreadable;
 use crate::paxos::Slot;
 use crate::server::event_loop::jobs::{JobQueue, PageFilter};
 
@@ -135,9 +136,14 @@ impl Writer {
             if self.log.next() >= applied.min(*self.applied.borrow()) {
                 return Ok(true);
             }
-            match self.jobs.page(self.log.next(), PageFilter::Raw).await {
-                Some(Ok((next, entries))) => self.log.take(next, &entries)?,
-                Some(Err(first)) => self.log.skip_to(first)?,
+            match self.jobs.try_page(self.log.next(), PageFilter::Raw).await {
+                Some(Some(Ok((next, entries)))) => self.log.take(next, &entries)?,
+                Some(Some(Err(Unreadable::Cut(first)))) => self.log.skip_to(first)?,
+                // The node reports the damage. The file goes on after a repair or a cut.
+                Some(Some(Err(Unreadable::Lost(_))) | None) => tokio::select! {
+                    () = sleep(RETRY_DELAY) => (),
+                    () = self.last.cancelled() => return Ok(false),
+                },
                 None => return Ok(false),
             }
         }

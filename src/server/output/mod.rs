@@ -9,6 +9,7 @@ mod damaged_part;
 pub(super) mod log_file;
 pub(super) mod log_writer;
 pub(super) mod recovery_log;
+pub(super) mod repair_log;
 pub(super) mod retention_log;
 pub(super) mod slow_snapshots;
 pub(super) mod status_log;

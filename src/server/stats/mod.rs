@@ -47,6 +47,16 @@ pub(super) struct StoreState {
     pub(super) replaced_at: Option<SystemTime>,
 }
 
+/// The numbers of the damaged parts of a node's history, and of its repairs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
+pub(crate) struct DamageStats {
+    /// The parts that wait for a member that has not answered.
+    pub(crate) waiting: u64,
+    pub(crate) lost: u64,
+    pub(crate) repairs: u64,
+}
+
 /// The places where a server counts its callers.
 #[derive(Clone, Debug)]
 struct CallerCounters {
@@ -69,6 +79,9 @@ pub struct Stats {
     /// The last time at which the node could have voted for the next proposal.
     #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
     pub(crate) kept_up_at: Option<Instant>,
+    /// The damage in the node's files.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "serves the program"))]
+    pub(crate) damage: DamageStats,
     /// The slot of the newest durable snapshot.
     pub snapshot: Slot,
     /// The time at which the oldest pending snapshot was taken.

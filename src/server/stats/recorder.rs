@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use super::{Commits, Counts, Meter, Stats};
+use super::{Commits, Counts, DamageStats, Meter, Stats};
 use crate::client::View;
 use crate::node::{Event, NodeInput, Output};
 use crate::paxos::{ClientId, Command, NodeId, Observed, Observer, Record, RequestNumber, Slot};
@@ -134,6 +134,11 @@ impl StatsRecorder {
             at: Instant::now(),
             view: status.ballot.map(|ballot| View::known(ballot, replica.config())),
             missing_slots: replica.lag() + unapplied,
+            damage: DamageStats {
+                waiting: node.unrepaired().filter(|part| !part.is_lost).count() as u64,
+                lost: node.unrepaired().filter(|part| part.is_lost).count() as u64,
+                repairs: node.repair_count(),
+            },
             snapshot: node.snapshot_slot(),
             snapshot_pending: counters.snapshots.values().min().copied(),
             clocks: node.clock_status(),

@@ -94,7 +94,8 @@ impl World {
                 check_restore(backup);
                 recovered.incomplete
             }
-            Err(gap @ StoresError::Gap { .. }) => Some(gap.to_string()),
+            // The second error stands for a gap whose slots may be in a file that cannot be read.
+            Err(gap @ (StoresError::Gap { .. } | StoresError::Store(_))) => Some(gap.to_string()),
             // This error advises to omit removed members and learners. That must help.
             Err(StoresError::Mismatch(why))
                 if why.contains("removed member") && !nodes.iter().all(is_member) =>

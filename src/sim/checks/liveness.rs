@@ -154,6 +154,7 @@ impl World {
             && self.cluster.members_are_settled()
             && self.is_rolled_out()
             && self.cluster.has_settled_id()
+            && self.are_files_repaired()
             && self.witnesses_caught_up(digest.slot)
             && nodes.all(|machine| {
                 machine.node.as_ref().is_some_and(|node| {
@@ -167,6 +168,11 @@ impl World {
                     }
                 })
             })
+    }
+
+    fn are_files_repaired(&self) -> bool {
+        let mut running = self.cluster.iter().filter(|machine| machine.node.is_some());
+        running.all(|it| !self.cluster.is_present(it.id) || !it.archive.needs_scrub())
     }
 
     /// Whether the users, the lock holders and the voters have finished their work.
@@ -251,6 +257,10 @@ impl World {
                 (None, Some(why)) => format!("{} stays away: {why}", machine.id),
                 (None, None) => format!("{} is not running", machine.id),
             });
+        }
+        for machine in self.cluster.iter().filter(|machine| machine.archive.needs_scrub()) {
+            let parts = Vec::from_iter(machine.node.iter().flat_map(|node| node.unrepaired()));
+            lines.push(format!("{} has damaged files: {parts:?}", machine.id));
         }
         if !self.cluster.has_settled_id() {
             let ids = Vec::from_iter(self.cluster.iter().map(|machine| machine.id_file.id));

@@ -102,12 +102,13 @@ impl World {
     }
 
     /// Does at each tick what the server's other threads do: stops a node whose snapshot or spill
-    /// has failed, and measures the free space.
+    /// has failed, scrubs, and measures the free space.
     ///
     /// # Panics
     ///
     /// Panics if the node has too many open files.
     pub(crate) fn watch_files(&mut self, node: NodeId) {
+        self.watch_history(node);
         if let Some(change) = self.cluster[node].watch_space(self.now) {
             self.effects.insert(Effect::FullDisk);
             self.arrive(node, change);

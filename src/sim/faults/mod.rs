@@ -3,6 +3,7 @@
 //!
 //! - `restart` starts a node again after a crash, perhaps on a disk that `bit_rot` has damaged.
 //! - `files` fills disks, and damages files.
+//! - `history` damages the archives of all members, and checks their repair.
 //! - `stores` replaces lost stores, while their old machines may run on.
 //! - `founding` empties the volumes of nodes that create their own stores.
 //! - `reconfiguration` adds and removes members.
@@ -18,6 +19,7 @@ pub(super) mod bit_rot;
 pub(super) mod features;
 pub(super) mod files;
 pub(super) mod founding;
+pub(super) mod history;
 pub(super) mod lasting;
 pub(super) mod late_duplicates;
 pub(super) mod leaps;

@@ -88,8 +88,7 @@ impl World {
                 let archive = &self.cluster[node].archive;
                 let is_rotten = disk.is_rotten() || archive.is_rotten();
                 assert!(is_rotten, "{node} refuses a disk that only crashed: {why}");
-                let is_final =
-                    disk.is_rotten() || archive.has_rotten_segment() || self.cluster.is_alone(node);
+                let is_final = disk.is_rotten() || self.cluster.is_alone(node);
                 assert!(is_final, "{node} refuses damage that its peers can repair: {why}");
                 let noticed = refused || disk.is_damage_undetectable();
                 assert!(noticed, "{node} votes from a disk that has lost something: {why}");

@@ -65,6 +65,7 @@ effects! {
     Outage: "outage",
     FullDisk: "full disk",
     Damage: "damaged file",
+    Repair: "repair of a file",
     Divergence: "diverged state",
     Replacement: "replaced store",
     StaleNode: "stale node",

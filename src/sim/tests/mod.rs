@@ -1,6 +1,7 @@
 //! Simulations of chosen scenarios that random seeds would rarely reach.
 
 mod aging;
+mod damaged_history;
 pub(super) mod departing_clients;
 mod extreme_requests;
 mod extreme_settings;

@@ -13,6 +13,7 @@ use crate::node::SnapshotJob;
 use crate::node::snapshot_codec::decode_head_prefix;
 use crate::paxos::{AcceptorState, Command, Slot};
 use crate::rsm::archive_store::PrefixTest;
+use crate::rsm::repair::{Repair, Repairer};
 use crate::rsm::{
     ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore, Spool, WriteSnapshot,
 };
@@ -42,8 +43,10 @@ struct ArchiveState {
     drops: Vec<Option<Slot>>,
     /// The number of file operations that succeed from the next drop on, if a test limits them.
     operations_after_drop: Option<u32>,
-    /// The files in which a bit has flipped. The gap that one leaves may outlast the file.
+    /// The files that were damaged. The gap that one leaves may outlast the file.
     damaged: Vec<String>,
+    /// Whether the files may have damage that is not repaired yet.
+    needs_scrub: bool,
 }
 
 /// A planned crash happens within this many file operations: about one snapshot or start.
@@ -76,6 +79,7 @@ impl SimArchive {
             drops: Vec::new(),
             operations_after_drop: None,
             damaged: Vec::new(),
+            needs_scrub: false,
         };
         SimArchive(Arc::new(Mutex::new(state)))
     }
@@ -84,18 +88,12 @@ impl SimArchive {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens the files for a starting node. Reads a damaged archive at once. A real node would stop
-    /// later, when it reads the damaged segment.
+    /// Opens the files for a starting node.
     pub(crate) fn open(&self, log: impl FnOnce() -> AcceptorState) -> Result<(), ArchiveError> {
         let mut state = self.state();
         state.store = without_logging(|| state.files.open_beside_log(state.segment_bytes, log))?;
         assert!(!state.files.has_unfinished(), "temporary files: a start leaves one");
         state.snapshots = None;
-        if state.files.is_rotten() {
-            let bases = without_logging(|| state.store.kept())?.into_iter();
-            let base = bases.map(|(_, snapshot)| base_of(&snapshot).end).max();
-            state.store.page(base.unwrap_or_default(), usize::MAX)?;
-        }
         Ok(())
     }
 
@@ -181,7 +179,8 @@ impl SimArchive {
 
     /// Flips a bit of a file, unless that is empty or damaged: a second flip could undo the first.
     pub(crate) fn damage(&self, path: &str, rng: &mut Rng) {
-        let ArchiveState { files, damaged, .. } = &mut *self.state();
+        let ArchiveState { files, damaged, needs_scrub, .. } = &mut *self.state();
+        *needs_scrub = true;
         if !damaged.iter().any(|it| it == path) && files.flip_bit(path, rng).is_some() {
             damaged.push(path.to_owned());
         }
@@ -189,7 +188,8 @@ impl SimArchive {
 
     /// Damages a snapshot or a segment while the node is down. Returns a description.
     pub(crate) fn rot(&self) -> Option<&'static str> {
-        let ArchiveState { rng, files, damaged, .. } = &mut *self.state();
+        let ArchiveState { rng, files, damaged, needs_scrub, .. } = &mut *self.state();
+        *needs_scrub = true;
         if rng.bool() {
             // Damages the newest snapshot most of the time, because it matters most.
             let paths = files.paths(".snap");
@@ -205,14 +205,71 @@ impl SimArchive {
         Some("a bit of the archive flips")
     }
 
+    /// Damages a random segment, and returns a description.
+    pub(crate) fn damage_segment(&self, rng: &mut Rng) -> Option<String> {
+        let mut state = self.state();
+        let path = rng.choice(state.files.paths(".seg"))?;
+        let what = format!("{path} {}", state.files.damage(&path, rng)?);
+        state.damaged.push(path);
+        state.needs_scrub = true;
+        Some(what)
+    }
+
+    /// Flips one bit of an intact entry. `choice` selects the bit.
+    #[cfg(test)]
+    pub(crate) fn damage_entry(&self, slot: Slot, body: &[u8], choice: usize) {
+        let mut state = self.state();
+        state.files.damage_entry(slot, body, choice);
+        state.needs_scrub = true;
+    }
+
+    /// Leaves the damage so far to be found by reads.
+    #[cfg(test)]
+    pub(crate) fn skip_scrub(&self) {
+        self.state().needs_scrub = false;
+    }
+
+    /// Whether the files hold this entry intact.
+    pub(crate) fn has_entry(&self, slot: Slot, body: &[u8]) -> bool {
+        self.state().files.find_entry(slot, body).is_some()
+    }
+
+    /// Whether the files may have damage that is not repaired yet.
+    pub(crate) fn needs_scrub(&self) -> bool {
+        self.state().needs_scrub
+    }
+
+    /// Scrubs a random file, at one in four calls.
+    pub(crate) fn scrub_one(&self, rng: &mut Rng) {
+        let store = &self.state().store;
+        if rng.u8(0..4) == 0
+            && let Some(file) = rng.choice(store.files())
+        {
+            store.scrub(file, &mut || true);
+        }
+    }
+
+    /// Scrubs all files, unless the running node can read its history from `first` on, and a
+    /// restart could too.
+    pub(crate) fn scrub_all(&self, first: Slot) {
+        let mut state = self.state();
+        let store = state.store.clone();
+        let is_readable = without_logging(|| {
+            let restarted = state.files.read_archive()?;
+            let newest = restarted.kept()?.into_iter().next();
+            let base = newest.map(|(_, snapshot)| base_of(&snapshot).end).unwrap_or_default();
+            restarted.page(base, usize::MAX)?;
+            store.page(first.max(base), usize::MAX)
+        });
+        state.needs_scrub = is_readable.is_err();
+        if state.needs_scrub {
+            store.files().into_iter().for_each(|file| store.scrub(file, &mut || true));
+        }
+    }
+
     /// Whether any file was ever damaged.
     pub(crate) fn is_rotten(&self) -> bool {
         !self.state().damaged.is_empty()
-    }
-
-    /// Whether a segment was ever damaged, which a node may be unable to repair.
-    pub(crate) fn has_rotten_segment(&self) -> bool {
-        self.state().damaged.iter().any(|path| path.starts_with("archive/"))
     }
 
     /// For each time that the node has dropped its snapshots, the slot of the older one.
@@ -348,6 +405,10 @@ impl ArchiveStore for SimArchive {
 
     fn check_base(&self, base: Extent) -> Result<(), ArchiveError> {
         self.state().store.check_base(base)
+    }
+
+    fn repairer(&self) -> Option<Repairer> {
+        self.state().store.repairer()
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

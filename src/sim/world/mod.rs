@@ -39,6 +39,7 @@ use super::checks::snapshot_schedule::SnapshotSchedule;
 use super::faults::Fault;
 use super::faults::features::Feature;
 use super::faults::files::FileFaults;
+use super::faults::history::HistoryFaults;
 use super::faults::leaps::Leaps;
 use super::faults::retention::Retainer;
 use super::faults::rollout::Rollout;
@@ -84,6 +85,7 @@ pub(super) struct World {
     pub(super) rollout: Rollout,
     pub(super) retainer: Retainer,
     pub(super) file_faults: FileFaults,
+    pub(super) history_faults: HistoryFaults,
     pub(super) trace: Trace,
     pub(super) faults: bool,
     /// Whether the nodes create their own stores.
@@ -123,6 +125,7 @@ impl World {
             releases,
             clocks: Clocks::new(seed, machines_max, scenario.polling),
             leaps: Leaps::new(seed, &scenario),
+            history_faults: HistoryFaults::new(seed, &scenario),
             aging: AgingChecker::default(),
             net: Net::new(machines_max, scenario.election_ticks, scenario.network.clone())
                 .with_bandwidth(seed),

@@ -4,6 +4,9 @@
 //! Appends and page reads do not wait for the snapshot writer's syncs: it locks the archive only to
 //! take the file descriptors. An append syncs a segment itself only if too many await a sync.
 
+mod repair;
+
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,6 +21,7 @@ use super::snapshots::{DROPPED, Folder, Snapshots};
 use crate::paxos::{Command, Slot};
 use crate::rsm::archive_store::PrefixTest;
 use crate::rsm::frozen::Pieces;
+use crate::rsm::repair::{Repairer, StoredFile};
 use crate::rsm::{
     ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore, Spool, WriteSnapshot,
 };
@@ -41,6 +45,16 @@ struct Shared {
     /// The lock that admits one new snapshot at a time.
     writer: Mutex<()>,
     failure: FirstFailure,
+    /// The files in which a read has failed, until the node looks at them.
+    suspects: Mutex<BTreeSet<StoredFile>>,
+}
+
+/// What to do with a store in which the last segment of every snapshot is damaged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DamagedEnd {
+    Refuse,
+    /// Opens it at the newest snapshot, for a caller that can get the entries elsewhere.
+    Accept,
 }
 
 /// The maximum size of a segment, in bytes. A thousand segments hold ten million short entries. A
@@ -139,14 +153,20 @@ impl DiskArchive {
         fingerprint: u32,
         segment_bytes: u64,
     ) -> Result<DiskArchive, ArchiveError> {
-        let archive = DiskArchive::read_in(files, store, fingerprint, segment_bytes)?;
-        let folder = &archive.shared.snapshot_folder;
+        DiskArchive::read_in(files, store, fingerprint, segment_bytes, DamagedEnd::Refuse)?
+            .make_writable()
+    }
+
+    /// Prepares a store that [`read_in`](DiskArchive::read_in) has returned for writes.
+    pub(super) fn make_writable(self) -> Result<DiskArchive, ArchiveError> {
+        self.remove_unfinished_repairs()?;
+        let folder = &self.shared.snapshot_folder;
         folder.remove_unfinished().map_err(|error| ArchiveError::io(&folder.path, error))?;
         // A killed process may have left changes that are visible but not durable. This one builds
         // on them, so a later power cut must not undo them.
-        archive.segments().sync_inherited()?;
-        archive.snapshots().sync_inherited()?;
-        Ok(archive)
+        self.segments().sync_inherited()?;
+        self.snapshots().sync_inherited()?;
+        Ok(self)
     }
 
     /// Like [`open_in`](DiskArchive::open_in), but syncs nothing. The caller must not write.
@@ -155,6 +175,7 @@ impl DiskArchive {
         store: &Path,
         fingerprint: u32,
         segment_bytes: u64,
+        damaged_end: DamagedEnd,
     ) -> Result<DiskArchive, ArchiveError> {
         let [archive, snapshots] = folders(store);
         for folder in [&archive, &snapshots] {
@@ -167,7 +188,16 @@ impl DiskArchive {
             Folder::new(Arc::clone(&files), &snapshots, fingerprint, segment_bytes);
         let mut snapshots = Snapshots::new(snapshot_folder.clone());
         let mut segments = Segments::new(files, &archive, fingerprint, segment_bytes);
-        seek_newest(&mut segments, &mut snapshots)?;
+        if let Err(error) = seek_newest(&mut segments, &mut snapshots) {
+            let is_accepted = damaged_end == DamagedEnd::Accept
+                && snapshots
+                    .intact()?
+                    .first()
+                    .is_some_and(|it| segments.seek_despite_damage(it.archive));
+            if !is_accepted {
+                return Err(error);
+            }
+        }
         // After a fallback to the older snapshot, the newer one lacks entries and must not be used.
         snapshots.cut(segments.extent());
         let shared = Shared {
@@ -177,6 +207,7 @@ impl DiskArchive {
             snapshot_folder,
             writer: Mutex::default(),
             failure: FirstFailure::default(),
+            suspects: Mutex::default(),
         };
         Ok(DiskArchive { shared: Arc::new(shared) })
     }
@@ -298,7 +329,7 @@ impl ArchiveStore for DiskArchive {
     }
 
     fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
-        self.segments().page(from, bytes_max)
+        self.segments().page(from, bytes_max).inspect_err(|error| self.suspect_segment(error))
     }
 
     fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
@@ -341,7 +372,7 @@ impl ArchiveStore for DiskArchive {
     }
 
     fn prefix(&self, from: Extent, test: PrefixTest<'_>) -> Result<Extent, ArchiveError> {
-        self.segments().prefix(from, test)
+        self.segments().prefix(from, test).inspect_err(|error| self.suspect_segment(error))
     }
 
     fn remove_before(&mut self, slot: Slot) -> Result<(), ArchiveError> {
@@ -378,7 +409,11 @@ impl ArchiveStore for DiskArchive {
     }
 
     fn check_base(&self, base: Extent) -> Result<(), ArchiveError> {
-        self.segments().index_of(base.end).map(drop)
+        self.segments().index_of(base.end).map(drop).inspect_err(|it| self.suspect_segment(it))
+    }
+
+    fn repairer(&self) -> Option<Repairer> {
+        Some(Repairer(Arc::new(self.clone())))
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

@@ -42,7 +42,7 @@ impl FileKind {
         Ok(slots)
     }
 
-    fn slot(&self, name: &str) -> Option<Slot> {
+    pub(super) fn slot(&self, name: &str) -> Option<Slot> {
         let digits = name.strip_suffix(self.suffix)?.strip_suffix('.')?;
         if digits.len() != DIGITS {
             return None;

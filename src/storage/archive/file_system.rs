@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rustix::fs::{Advice, fadvise};
 use tempfile::NamedTempFile;
 
 use crate::storage::disk::{lease, mode, sync};
@@ -59,6 +60,9 @@ pub(super) trait FileSystem: Debug + Send + Sync + RefUnwindSafe {
 
     /// Syncs a file, so that the next read comes from the disk, like [`sync::drop_cache`].
     fn sync_and_drop_cache(&self, path: &Path) -> io::Result<()>;
+
+    /// Asks the kernel to drop the clean pages of a file.
+    fn drop_cache(&self, _path: &Path) {}
 
     fn sync_folder(&self, folder: &Path) -> io::Result<()>;
 
@@ -155,6 +159,11 @@ impl FileSystem for Os {
 
     fn sync_and_drop_cache(&self, path: &Path) -> io::Result<()> {
         sync::drop_cache(path)
+    }
+
+    fn drop_cache(&self, path: &Path) {
+        // The read that follows reports a file that cannot be opened.
+        let _ = File::open(path).map(|file| fadvise(&file, 0, None, Advice::DontNeed));
     }
 
     fn sync_folder(&self, folder: &Path) -> io::Result<()> {

@@ -18,7 +18,8 @@
 //!   missing; the log or a state transfer restores them. Opening starts at the newest snapshot, and
 //!   recovers later entries only if they are complete, valid, and reread from the disk.
 //! - Entries below the newest snapshot are synced. A missing or changed entry there is reported as
-//!   damage, with its file and position, and nothing is removed.
+//!   damage, with its file and position, and nothing is removed. A repair replaces the file as a
+//!   whole, and only with entries that have the right hash.
 //! - Entries after a snapshot begin a new segment, so a torn append cannot damage synced entries.
 //! - A truncation, with its removals, is synced before a new segment begins.
 //! - Retention removes the oldest segments. Only the node knows where a snapshot needs the archive

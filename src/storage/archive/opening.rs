@@ -1,5 +1,6 @@
 //! The steps by which a starting node prepares its archive store: it makes room on a full disk,
-//! and removes snapshots that have lost their entries, if its log can replace them.
+//! and removes snapshots that have lost their entries, if its log can replace them. Otherwise it
+//! leaves those entries to a repair.
 //!
 //! The caller holds the lock of the store.
 
@@ -7,7 +8,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::disk_archive::{DiskArchive, SEGMENT_BYTES, folders};
+use rustix::io::Errno;
+
+use super::disk_archive::{DamagedEnd, DiskArchive, SEGMENT_BYTES, folders};
 use super::file_system::{FileSystem, Os};
 use super::snapshots::{Folder, Snapshots};
 use crate::paxos::AcceptorState;
@@ -36,8 +39,8 @@ impl DiskArchive {
         Ok(())
     }
 
-    /// Like [`open`](DiskArchive::open), but opens a store whose snapshots all lack entries if a
-    /// replay of its `log` can restore those.
+    /// Like [`open`](DiskArchive::open), but opens a store whose snapshots all lack entries. A
+    /// replay of its `log` restores those, or else the node must fetch them.
     pub(crate) fn open_beside_log(
         store: &Path,
         fingerprint: u32,
@@ -55,16 +58,27 @@ impl DiskArchive {
         log: impl FnOnce() -> AcceptorState,
     ) -> Result<DiskArchive, ArchiveError> {
         let open = || DiskArchive::open_in(Arc::clone(&files), store, fingerprint, segment_bytes);
-        let damage = match open() {
-            Err(damage @ ArchiveError::Damaged { .. }) => damage,
-            // A read error does not show damage.
-            opened @ (Ok(_) | Err(ArchiveError::Io { .. })) => return opened,
+        let open_for_repair = || {
+            let files = Arc::clone(&files);
+            DiskArchive::read_in(files, store, fingerprint, segment_bytes, DamagedEnd::Accept)?
+                .make_writable()
         };
+        match open() {
+            Ok(opened) => return Ok(opened),
+            Err(ArchiveError::Damaged { .. }) => (),
+            // A read error may pass, so it is no reason to remove anything.
+            Err(ArchiveError::Io { source, .. })
+                if Errno::from_io_error(&source) == Some(Errno::IO) =>
+            {
+                return open_for_repair();
+            }
+            Err(error @ ArchiveError::Io { .. }) => return Err(error),
+        }
         let log = log();
         let folder = snapshot_folder(Arc::clone(&files), store, fingerprint);
         // With any slot missing from the log, the snapshots may be all that is left of it.
         if log.known() < log.mark() || !folder.has_spilled_all_below(log.trimmed())? {
-            return Err(damage);
+            return open_for_repair();
         }
         tracing::warn!(
             target: LOG_TARGET,

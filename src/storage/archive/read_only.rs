@@ -10,10 +10,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::disk_archive::{DiskArchive, SEGMENT_BYTES};
+use super::disk_archive::{DamagedEnd, DiskArchive, SEGMENT_BYTES};
 use super::file_system::{FileSystem, Os};
 use crate::paxos::{Command, Slot};
 use crate::rsm::archive_store::PrefixTest;
+use crate::rsm::repair::Repairer;
 use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore};
 
 /// A read-only view of an archive store. All clones share the same view.
@@ -38,7 +39,20 @@ impl ReadOnlyArchive {
     ///
     /// Fails if a file is unreadable, or if every snapshot lacks archive entries.
     pub fn open(store: &Path, fingerprint: u32) -> Result<ReadOnlyArchive, ArchiveError> {
-        ReadOnlyArchive::open_in(Arc::new(Os), store, fingerprint)
+        ReadOnlyArchive::open_in(Arc::new(Os), store, fingerprint, DamagedEnd::Refuse)
+    }
+
+    /// Like [`open`](ReadOnlyArchive::open), even if every snapshot lacks its last entries.
+    pub(crate) fn open_damaged(
+        store: &Path,
+        fingerprint: u32,
+    ) -> Result<ReadOnlyArchive, ArchiveError> {
+        ReadOnlyArchive::open_in(Arc::new(Os), store, fingerprint, DamagedEnd::Accept)
+    }
+
+    /// Returns a handle of the files, whose methods for reading show what is left of them.
+    pub(crate) fn files(&self) -> Option<Repairer> {
+        self.layers().on_disk.as_ref()?.repairer()
     }
 
     /// Like [`open`](ReadOnlyArchive::open), on this file system.
@@ -46,10 +60,11 @@ impl ReadOnlyArchive {
         files: Arc<dyn FileSystem>,
         store: &Path,
         fingerprint: u32,
+        damaged_end: DamagedEnd,
     ) -> Result<ReadOnlyArchive, ArchiveError> {
         // A node creates the folders at its first start, so a sound store may have neither.
         let on_disk = if DiskArchive::exists(&*files, store)? {
-            Some(DiskArchive::read_in(files, store, fingerprint, SEGMENT_BYTES)?)
+            Some(DiskArchive::read_in(files, store, fingerprint, SEGMENT_BYTES, damaged_end)?)
         } else {
             None
         };

@@ -5,11 +5,15 @@
 //! of each entry is seeded with the node's fingerprint.
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
+
+use bytes::{Buf, Bytes};
 
 use super::file::{SEAL_BYTES, SEGMENT};
 use super::file_system::FileSystem;
 use crate::paxos::Slot;
+use crate::rsm::repair::Salvage;
 use crate::rsm::{ArchiveError, Extent};
 use crate::wire::codec;
 
@@ -27,6 +31,16 @@ pub(super) struct Entries<'a> {
     segment: &'a Segment,
     offset: usize,
     end: Slot,
+}
+
+/// The result of a search through a segment that may be damaged.
+#[derive(Debug)]
+pub(super) struct Scan {
+    /// The extent in the header, if that is intact.
+    pub(super) base: Option<Extent>,
+    pub(super) left: Salvage,
+    /// A description of the first fault.
+    pub(super) fault: Option<String>,
 }
 
 /// The length of a segment's header: the seal, the fingerprint, and the four numbers of an extent.
@@ -79,9 +93,8 @@ impl Segment {
             }
             Err(error) => return Err(ArchiveError::io(&path, error)),
         };
-        let base = base(&bytes, fingerprint)
-            .and_then(|base| if base.end == start { Ok(base) } else { Err(misnamed(base)) })
-            .map_err(|what| ArchiveError::damaged(&path, format!("the header: {what}")))?;
+        let base = named_base(&bytes, fingerprint, start)
+            .map_err(|what| ArchiveError::damaged(&path, what))?;
         Ok(Segment { path, fingerprint, base, bytes })
     }
 
@@ -132,23 +145,66 @@ impl Segment {
         if end == expected {
             return Ok(());
         }
-        let what = format!("entries are missing from slot {} up to slot {}", end.0, expected.0);
-        Err(ArchiveError::damaged(&self.path, what))
+        Err(ArchiveError::damaged(&self.path, missing(end, expected)))
     }
+}
 
-    fn entry(&self, offset: usize) -> Result<(Slot, &[u8]), &'static str> {
-        const SHORT: &str = "it is cut short";
-        let rest = &self.bytes[offset..];
-        let (header, rest) = rest.split_at_checked(ENTRY_HEADER_BYTES).ok_or(SHORT)?;
-        let (checksummed, fields) = header.split_at(4);
-        let (length, slot) = fields.split_at(4);
-        let length = u32::from_le_bytes(length.try_into().map_err(|_| SHORT)?);
-        let body = rest.get(..length as usize).ok_or(SHORT)?;
-        if checksummed != checksum(self.fingerprint, fields, body).to_le_bytes() {
-            return Err("its checksum does not match");
-        }
-        Ok((Slot(u64::from_le_bytes(slot.try_into().map_err(|_| SHORT)?)), body))
+/// Decodes and verifies the entry at the beginning of `bytes`.
+fn entry(bytes: &[u8], fingerprint: u32) -> Result<(Slot, &[u8]), &'static str> {
+    const SHORT: &str = "it is cut short";
+    let (header, rest) = bytes.split_at_checked(ENTRY_HEADER_BYTES).ok_or(SHORT)?;
+    let (checksummed, fields) = header.split_at(4);
+    let (length, slot) = fields.split_at(4);
+    let length = u32::from_le_bytes(length.try_into().map_err(|_| SHORT)?);
+    let body = rest.get(..length as usize).ok_or(SHORT)?;
+    if checksummed != checksum(fingerprint, fields, body).to_le_bytes() {
+        return Err("its checksum does not match");
     }
+    Ok((Slot(u64::from_le_bytes(slot.try_into().map_err(|_| SHORT)?)), body))
+}
+
+/// Finds the intact entries in the bytes of a segment that should cover these slots.
+pub(super) fn scan(bytes: Bytes, fingerprint: u32, slots: Range<Slot>) -> Scan {
+    let base = named_base(&bytes, fingerprint, slots.start);
+    let mut fault = base.clone().err();
+    let mut left = Salvage { end: slots.end, ..Salvage::default() };
+    let mut next = slots.start;
+    let mut offset = HEADER_BYTES;
+    let mut has_skipped = false;
+    while let Some(rest) = bytes.get(offset..).filter(|rest| !rest.is_empty()) {
+        // The slot is tested first, because that rules out most offsets without a checksum.
+        let slot = rest.get(8..ENTRY_HEADER_BYTES).map(|mut slot| Slot(slot.get_u64_le()));
+        let is_plausible = slot.is_some_and(|slot| (next..slots.end).contains(&slot));
+        if is_plausible && let Ok((slot, body)) = entry(rest, fingerprint) {
+            if std::mem::take(&mut has_skipped) && next < slot {
+                left.holes.push(next..slot);
+            }
+            left.entries.push((slot, bytes.slice_ref(body)));
+            next = slot.next();
+            offset += entry_bytes(body);
+        } else {
+            // The length of a damaged entry cannot be trusted, so the next may begin at any byte.
+            fault.get_or_insert_with(|| format!("the entry at byte {offset} is damaged"));
+            has_skipped = true;
+            offset += 1;
+        }
+    }
+    if next < slots.end {
+        fault.get_or_insert_with(|| missing(next, slots.end));
+        left.holes.push(next..slots.end);
+    }
+    Scan { base: base.ok(), left, fault }
+}
+
+fn missing(from: Slot, to: Slot) -> String {
+    format!("entries are missing from slot {} up to slot {}", from.0, to.0)
+}
+
+/// Decodes the header of the segment whose name has the slot `start`.
+fn named_base(bytes: &[u8], fingerprint: u32, start: Slot) -> Result<Extent, String> {
+    base(bytes, fingerprint)
+        .and_then(|base| if base.end == start { Ok(base) } else { Err(misnamed(base)) })
+        .map_err(|what| format!("the header: {what}"))
 }
 
 fn base(bytes: &[u8], fingerprint: u32) -> Result<Extent, String> {
@@ -178,9 +234,14 @@ impl<'a> Iterator for Entries<'a> {
         if offset == segment.bytes.len() {
             return None;
         }
-        let entry = segment.entry(offset).and_then(|(slot, body)| {
-            if self.end <= slot { Ok((slot, body)) } else { Err("its slot is not above the last") }
-        });
+        let entry =
+            entry(&segment.bytes[offset..], segment.fingerprint).and_then(|(slot, body)| {
+                if self.end <= slot {
+                    Ok((slot, body))
+                } else {
+                    Err("its slot is not above the last")
+                }
+            });
         Some(match entry {
             Ok((slot, body)) => {
                 self.offset += entry_bytes(body);
@@ -188,7 +249,7 @@ impl<'a> Iterator for Entries<'a> {
                 Ok((slot, body))
             }
             Err(what) => {
-                // The length of a damaged entry cannot be trusted, so no later entry can be found.
+                // The length of a damaged entry cannot be trusted. Only `scan` finds later entries.
                 self.offset = segment.bytes.len();
                 let what = format!("the entry at byte {offset}: {what}");
                 Err(ArchiveError::damaged(&segment.path, what))

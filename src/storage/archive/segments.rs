@@ -6,6 +6,7 @@
 //! Nothing is appended to a segment after its sync, because a torn write would destroy the synced
 //! entries in its last block.
 
+mod damage;
 mod retention;
 
 use std::io;
@@ -147,7 +148,11 @@ impl Segments {
         if self.starts.is_empty() {
             return Ok(());
         }
-        let file = self.open_last(false)?;
+        let file = match self.open_last(false) {
+            // A repair brings the segment back, without any trailing data.
+            Err(ArchiveError::Io { source, .. }) if is_missing(&source) => return Ok(()),
+            opened => opened?,
+        };
         // Even a truncation to the same length may write the last block again.
         if self.has_trailing_data()? {
             // Without the sync, a power cut could leave both the cut entries and the next segment.
@@ -258,6 +263,12 @@ impl Segments {
                 return Err(ArchiveError::damaged(&self.folder, what));
             }
         };
+        self.end_at(starts, to, offset);
+        Ok(())
+    }
+
+    /// Makes these the segments of the archive, of which the last has `offset` valid bytes.
+    fn end_at(&mut self, starts: Vec<Slot>, to: Extent, offset: u64) {
         self.starts = starts;
         self.extent = to;
         self.offset = offset;
@@ -268,7 +279,6 @@ impl Segments {
         self.gaps.retain(|gap| *gap < to.end);
         let last = self.starts.last();
         self.unsynced.retain(|written| Some(&written.start) <= last);
-        Ok(())
     }
 
     /// Recovers complete entries after the end of the archive, from the last segment or the segment
@@ -302,7 +312,7 @@ impl Segments {
         let path = SEGMENT.path(&self.folder, self.extent.end);
         match self.files.length(&path) {
             Ok(_) => Ok(Some(self.extent.end)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) if is_missing(&error) => Ok(None),
             Err(error) => Err(ArchiveError::io(&path, error)),
         }
     }
@@ -328,8 +338,10 @@ impl Segments {
         if self.starts.is_empty() {
             return Ok(false);
         }
-        let length = self.files.length(&self.path()).map_err(|error| self.error(error))?;
-        Ok(length > self.offset)
+        match self.files.length(&self.path()) {
+            Err(error) if is_missing(&error) => Ok(false),
+            length => Ok(length.map_err(|error| self.error(error))? > self.offset),
+        }
     }
 
     /// Takes the files that must be synced to make the archive durable up to an extent.
@@ -386,6 +398,10 @@ impl Unsynced {
         }
         sync_folder(&*self.files, &self.folder)
     }
+}
+
+fn is_missing(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound
 }
 
 fn sync_folder(files: &dyn FileSystem, folder: &Path) -> Result<(), ArchiveError> {

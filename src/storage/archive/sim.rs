@@ -9,16 +9,19 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use fastrand::Rng;
+use rustix::io::Errno;
 
-use super::file::SEAL_BYTES;
+use super::disk_archive::DamagedEnd;
+use super::file::{SEAL_BYTES, SEGMENT};
 use super::file_system::{FileSystem, OpenFile};
-use super::{DiskArchive, ReadOnlyArchive, room};
-use crate::paxos::AcceptorState;
+use super::{DiskArchive, ReadOnlyArchive, room, segment};
+use crate::paxos::{AcceptorState, Slot};
 use crate::rsm::ArchiveError;
 use crate::storage::disk::space::Space;
 use crate::storage::disk::sync::is_temporary;
@@ -61,6 +64,8 @@ struct Inode {
     /// The content at the last sync, if the file has changed since.
     synced: Option<Vec<u8>>,
     is_rotten: bool,
+    /// Whether each read fails, as on bad sectors.
+    is_unreadable: bool,
 }
 
 #[derive(Debug)]
@@ -120,7 +125,7 @@ impl SimFiles {
     pub(crate) fn read_archive(&self) -> Result<ReadOnlyArchive, ArchiveError> {
         let copy = SimFiles::copy(&lock(&self.0).names, |inode| inode.bytes.clone());
         copy.fail_after(Some(0));
-        ReadOnlyArchive::open_in(Arc::new(copy), Path::new(""), FINGERPRINT)
+        ReadOnlyArchive::open_in(Arc::new(copy), Path::new(""), FINGERPRINT, DamagedEnd::Accept)
     }
 
     /// Makes all writes and syncs fail after `operations` more have succeeded; never for `None`.
@@ -181,7 +186,7 @@ impl SimFiles {
     fn copy(names: &Names, mut content: impl FnMut(&Inode) -> Vec<u8>) -> SimFiles {
         let copy = |(path, inode): (&String, &Arc<Mutex<Inode>>)| {
             let inode = lock(inode);
-            let copy = Inode { bytes: content(&inode), synced: None, is_rotten: inode.is_rotten };
+            let copy = Inode { bytes: content(&inode), synced: None, ..*inode };
             (path.clone(), Arc::new(Mutex::new(copy)))
         };
         let names: Names = names.iter().map(copy).collect();
@@ -204,9 +209,59 @@ impl SimFiles {
         Some(())
     }
 
-    /// Whether any file has a flipped bit.
-    pub(crate) fn is_rotten(&self) -> bool {
-        lock(&self.0).names.values().any(|inode| lock(inode).is_rotten)
+    /// Damages a file in one of the ways in which disks do, and describes that.
+    pub(crate) fn damage(&self, path: &str, rng: &mut Rng) -> Option<&'static str> {
+        let inode = self.inode(Path::new(path)).ok()?;
+        let mut inode = lock(&inode);
+        let at = rng.choice(0..inode.bytes.len())?;
+        inode.is_rotten = true;
+        Some(match rng.u8(0..8) {
+            0 => {
+                let end = rng.usize(at..=inode.bytes.len());
+                inode.bytes[at..end].fill(0);
+                "has a block of zeros"
+            }
+            1 => {
+                inode.bytes.truncate(at);
+                "is cut short"
+            }
+            2 => {
+                inode.is_unreadable = true;
+                "cannot be read"
+            }
+            3 => {
+                drop(inode);
+                let state = &mut *lock(&self.0);
+                state.names.remove(path);
+                state.synced_names.remove(path);
+                "is gone"
+            }
+            _ => {
+                inode.bytes[at] ^= 1 << rng.u8(0..8);
+                "has a flipped bit"
+            }
+        })
+    }
+
+    /// Finds the bytes of an intact archive entry in the files, without the code that reads them.
+    pub(crate) fn find_entry(&self, slot: Slot, body: &[u8]) -> Option<(String, Range<usize>)> {
+        let mut entry = Vec::new();
+        segment::encode(FINGERPRINT, slot, body, &mut entry);
+        let state = lock(&self.0);
+        // The entry is in the last segment that begins at or below its slot.
+        let last = key(&SEGMENT.path(Path::new("archive"), slot)).to_owned();
+        let (path, inode) = state.names.range("archive/0".to_owned()..=last).next_back()?;
+        let bytes = lock(inode).read().ok()?.clone();
+        let at = bytes.windows(entry.len()).position(|window| window == entry)?;
+        Some((path.clone(), at..at + entry.len()))
+    }
+
+    /// Flips one bit of an intact archive entry. `choice` selects the bit.
+    #[cfg(test)]
+    pub(crate) fn damage_entry(&self, slot: Slot, body: &[u8], choice: usize) {
+        let (path, bytes) = self.find_entry(slot, body).expect("the entry is intact");
+        let inode = self.inode(Path::new(&path)).expect("the file was found");
+        lock(&inode).bytes[bytes.start + choice / 8 % bytes.len()] ^= 1 << (choice % 8);
     }
 
     fn inode(&self, path: &Path) -> io::Result<Arc<Mutex<Inode>>> {
@@ -254,6 +309,10 @@ impl State {
 }
 
 impl Inode {
+    fn read(&self) -> io::Result<&Vec<u8>> {
+        if self.is_unreadable { Err(Errno::IO.into()) } else { Ok(&self.bytes) }
+    }
+
     /// Returns the content for modification, after saving a copy of the synced content.
     fn modify(&mut self) -> &mut Vec<u8> {
         self.synced.get_or_insert_with(|| self.bytes.clone());
@@ -292,7 +351,7 @@ impl FileSystem for SimFiles {
     }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.inode(path).map(|inode| lock(&inode).bytes.clone())
+        lock(&*self.inode(path)?).read().cloned()
     }
 
     fn open(&self, path: &Path, is_new: bool) -> io::Result<Arc<dyn OpenFile>> {
@@ -364,7 +423,7 @@ impl FileSystem for SimFiles {
 impl OpenFile for Descriptor {
     fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
         let inode = lock(&self.inode);
-        let bytes = inode.bytes.get(offset as usize..offset as usize + length);
+        let bytes = inode.read()?.get(offset as usize..offset as usize + length);
         bytes.map(Bytes::copy_from_slice).ok_or_else(|| ErrorKind::UnexpectedEof.into())
     }
 
@@ -379,6 +438,10 @@ impl OpenFile for Descriptor {
             // A large snapshot gets its seal last.
             inode.modify()[..SEAL_BYTES].copy_from_slice(bytes);
             return Ok(());
+        }
+        // A file that has lost its end gets a hole.
+        if inode.is_rotten && offset > inode.bytes.len() as u64 {
+            inode.modify().resize(offset as usize, 0);
         }
         assert_eq!(offset, inode.bytes.len() as u64, "the archive only appends to a file");
         let fitting = free.min(bytes.len() as u64) as usize;

@@ -64,7 +64,7 @@ pub(super) enum Prepared {
 #[derive(Debug)]
 pub(super) struct Snapshots {
     folder: Folder,
-    /// The content or the damage of each large file that was verified.
+    /// The content or the damage of each large file that was verified, and of condemned files.
     large: BTreeMap<Slot, Result<Snapshot, String>>,
     /// The maximum number of archive entries for a valid snapshot. A snapshot with more entries
     /// belongs to a discarded history.
@@ -163,6 +163,11 @@ impl Snapshots {
     /// Invalidates the snapshots above `to`, after the archive was truncated to that extent.
     pub(super) fn cut(&mut self, to: Extent) {
         self.entries = self.entries.min(to.entries);
+    }
+
+    /// Treats a snapshot as damaged from now on, whatever an earlier or a later read shows.
+    pub(super) fn condemn(&mut self, slot: Slot) {
+        self.large.insert(slot, Err("a read has failed".to_owned()));
     }
 
     /// Deletes the snapshots that a cut has invalidated, before new entries are appended. If the

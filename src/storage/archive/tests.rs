@@ -23,6 +23,8 @@ mod leftovers;
 mod power_cuts;
 mod random;
 #[cfg(feature = "sim")]
+mod repairs;
+#[cfg(feature = "sim")]
 mod room;
 
 const FINGERPRINT: u32 = 0x1234_5678;

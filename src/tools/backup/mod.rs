@@ -13,6 +13,7 @@
 //! - The old cluster kept running after the backup. The fencing token of a lock is its slot, so a
 //!   restored lock cluster must begin above every slot of the old cluster.
 
+mod combined;
 mod conversion;
 mod erasure;
 mod fetch;

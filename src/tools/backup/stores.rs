@@ -2,8 +2,8 @@
 //!
 //! The state begins at the newest snapshot in any store. The decided commands of all logs follow,
 //! and then the accepted commands that a new leader would adopt, since these may be acknowledged.
-//! If that snapshot's archive is damaged, the next older snapshot is tried, and finally the empty
-//! state, in case the logs are untrimmed.
+//! Damaged entries of that snapshot's archive come from the other stores. If those lack one too,
+//! the next older snapshot is tried, and finally the empty state, in case the logs are untrimmed.
 
 use std::cmp::Reverse;
 use std::io;
@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::combined::CombinedArchive;
 use super::erasure::Erased;
 use super::file::{ArchivePage, Header, Writer};
 use super::log_time::now_ms;
@@ -18,10 +19,11 @@ use super::logs::{Log, Logs};
 use super::state::SnapshotSink;
 use super::{Error, custom_service};
 use crate::cluster::{Cluster, Service, describe_identity};
-use crate::node::snapshot_codec::Encoder;
+use crate::node::snapshot_codec::{Encoder, decode_head};
 use crate::node::{self, Pace, StoredFiles};
 use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
 use crate::rsm::frozen::{FrozenSnapshot, Pieces};
+use crate::rsm::repair::Repairer;
 use crate::rsm::{ArchiveError, Executor, Snapshot, SnapshotStore, StateMachine};
 use crate::services::chat::Message;
 use crate::services::table::{self, ServiceSpec};
@@ -153,7 +155,7 @@ impl Stores {
         for path in paths.iter().map(AsRef::as_ref) {
             let contents = Contents::read(path)?;
             let identity = contents.identity().clone();
-            let archive = ReadOnlyArchive::open(path, identity.fingerprint());
+            let archive = ReadOnlyArchive::open_damaged(path, identity.fingerprint());
             let log = Log { name: path.display().to_string(), identity, state: contents.state() };
             stores.push((log, archive));
             locks.push(contents);
@@ -168,9 +170,12 @@ impl Stores {
         first_voters: Option<Vec<NodeId>>,
     ) -> Result<Stores, StoresError> {
         let (mut logs, mut snapshots, mut read_error) = (Vec::new(), Vec::new(), None);
+        let files = stores.iter().filter_map(|(_, archive)| archive.as_ref().ok()?.files());
+        let files: Arc<[Repairer]> = files.collect();
         for (log, archive) in stores {
-            match archive.and_then(snapshots_in) {
-                Ok(found) => snapshots.extend(found.map(|files| (PathBuf::from(&log.name), files))),
+            match archive.and_then(|archive| snapshots_in(&archive, &files)) {
+                Ok(found) => snapshots
+                    .extend(found.into_iter().map(|files| (PathBuf::from(&log.name), files))),
                 Err(error) => skip(&error, &mut read_error),
             }
             logs.push(log);
@@ -374,15 +379,19 @@ fn apply<M: StateMachine>(executor: &mut Executor<M>, command: &Command) -> Resu
     Ok(())
 }
 
-/// Returns each intact snapshot of a store with the archive.
+/// Returns each intact snapshot of a store with the archive, which all `stores` can complete.
 fn snapshots_in(
-    archive: ReadOnlyArchive,
-) -> Result<impl Iterator<Item = StoredFiles>, ArchiveError> {
-    Ok(archive.stored()?.into_iter().map(move |snapshot| StoredFiles {
-        archive: Box::new(archive.clone()),
-        snapshots: vec![snapshot],
-        pace: Pace::NEVER,
-    }))
+    archive: &ReadOnlyArchive,
+    stores: &Arc<[Repairer]>,
+) -> Result<Vec<StoredFiles>, ArchiveError> {
+    let mut found = Vec::new();
+    for (slot, bytes) in archive.stored()? {
+        let base = decode_head(&bytes)?.map(|(head, _)| head.base()).unwrap_or_default();
+        let archive = CombinedArchive { own: archive.clone(), base, stores: Arc::clone(stores) };
+        let snapshots = vec![(slot, bytes)];
+        found.push(StoredFiles { archive: Box::new(archive), snapshots, pace: Pace::NEVER });
+    }
+    Ok(found)
 }
 
 /// Writes the header and the state of a backup.

@@ -36,7 +36,6 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("operations::executed_logs::a_file_that_is_not_its_own_ends_a_node", foreign),
         test("operations::executed_logs::holes_of_a_power_cut_keep_no_node_down", holes),
         test("operations::executed_logs::no_file_has_a_gap_after_a_cut", gap),
-        test("operations::executed_logs::verify_fails_on_damaged_history", damaged_history),
         test(
             "operations::executed_logs::a_released_filter_selects_the_same_lines",
             released_filter,
@@ -265,23 +264,6 @@ async fn gap() -> Result<(), Failed> {
     until("the file is continued", async || Ok(numbers(&file).contains(&149))).await?;
     let kept = numbers(&file);
     assert!(kept[0] > 9 && kept.windows(2).all(|pair| pair[0] + 1 == pair[1]), "{kept:?}");
-    Ok(())
-}
-
-/// Fails if `verify` ends with status 0 although a member could not read its history.
-async fn damaged_history() -> Result<(), Failed> {
-    let mut cluster = TestCluster::chat_alone(3, &["--snapshot-every=20"]).await?;
-    cluster.expect_faults();
-    cluster.send(&"line\n".repeat(100))?;
-    let segment = cluster.store(NodeId(1)).join(format!("archive/{:020}.seg", 0));
-    until(
-        "the history is in files",
-        async || Ok(fs::read(&segment).is_ok_and(|it| it.len() > 100)),
-    )
-    .await?;
-    File::options().write(true).open(&segment)?.write_all_at(b"damage", 70)?;
-    cluster.command("verify --timeout=30s").run()?.fails(UNAVAILABLE, "has broken off")?;
-    assert_eq!(cluster.wait_for_exit(NodeId(1)).await?.0, DISK);
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 mod compaction_kills;
 mod damaged_files;
+mod damaged_history;
 mod retention;
 mod transfers;
 
@@ -19,8 +20,13 @@ use crate::support::throttle::Throttle;
 const MODEST_LINK: (u64, Duration) = (20_000_000, Duration::ZERO);
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let parts =
-        [compaction_kills::tests(), damaged_files::tests(), retention::tests(), transfers::tests()];
+    let parts = [
+        compaction_kills::tests(),
+        damaged_files::tests(),
+        damaged_history::tests(),
+        retention::tests(),
+        transfers::tests(),
+    ];
     parts.into_iter().flatten().collect()
 }
 

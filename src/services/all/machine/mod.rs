@@ -249,6 +249,13 @@ impl StateMachine for All {
         self.polls.cut_keeping(first, archive, Polls::owes);
     }
 
+    fn read_for_cut(&self, first: Slot, archive: &Archive) {
+        if self.version > Version::V1 {
+            self.topics.read_for_cut(first, &self.room.history, archive);
+        }
+        self.polls.read_newest_below(first, archive);
+    }
+
     fn entry_time_ms(&self, entry: &[u8]) -> Option<u64> {
         topics::time_of(entry).filter(|time_ms| *time_ms > 0)
     }

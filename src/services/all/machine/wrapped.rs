@@ -77,14 +77,8 @@ impl<M: StateMachine + Default, const TAG: u8> Wrapped<M, TAG> {
         archive: &Archive,
         needs: impl Fn(&M, &[u8]) -> bool,
     ) {
-        let mut bytes = 0;
-        for (slot, ()) in self.slots.range(..first).rev() {
-            let Some(body) = read(archive, *slot) else { break };
-            bytes += body.len();
-            self.saved.insert(*slot, body);
-            if bytes > SAVED_BYTES_MAX {
-                break;
-            }
+        for (slot, body) in self.read_newest_below(first, archive) {
+            self.saved.insert(slot, body);
         }
         self.cut(first);
         let mut bytes: usize = self.saved.values().map(Bytes::len).sum();
@@ -96,6 +90,21 @@ impl<M: StateMachine + Default, const TAG: u8> Wrapped<M, TAG> {
             bytes -= body.len();
             self.saved.remove(&slot);
         }
+    }
+
+    /// Reads the entries below a slot that a cut may save, newest first.
+    pub(super) fn read_newest_below(&self, first: Slot, archive: &Archive) -> Vec<(Slot, Bytes)> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for (slot, ()) in self.slots.range(..first).rev() {
+            let Some(body) = read(archive, *slot) else { break };
+            bytes += body.len();
+            entries.push((*slot, body));
+            if bytes > SAVED_BYTES_MAX {
+                break;
+            }
+        }
+        entries
     }
 
     /// Activates a version of the machine. A restored machine has version 1.

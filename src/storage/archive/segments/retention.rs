@@ -3,12 +3,11 @@
 //! Removals need no sync and no order. After a power cut, any of the removed segments may be back,
 //! so the segments below the base of the stored snapshots may have gaps. Nothing reads them.
 
-use super::Segments;
+use super::{Segments, is_missing};
 use crate::paxos::Slot;
 use crate::rsm::archive_store::PrefixTest;
 use crate::rsm::{ArchiveError, Extent};
 use crate::storage::archive::file::SEGMENT;
-use crate::storage::archive::segment::HEADER_BYTES;
 
 impl Segments {
     /// Returns the index of the segment from which to read the entries from a slot on.
@@ -16,7 +15,12 @@ impl Segments {
         match self.starts.partition_point(|start| *start <= slot).checked_sub(1) {
             Some(index) => Ok(index),
             // No entries precede a skip, so the first segment may then begin above the slot.
-            None if self.starts.is_empty() || self.gaps.contains(&self.starts[0]) => Ok(0),
+            None if self.starts.first().is_some_and(|first| self.gaps.contains(first)) => Ok(0),
+            None if self.starts.is_empty()
+                && (slot >= self.extent.end || !self.gaps.is_empty()) =>
+            {
+                Ok(0)
+            }
             None => Err(ArchiveError::damaged(&self.folder, "its first segment is gone")),
         }
     }
@@ -28,20 +32,22 @@ impl Segments {
         from: Extent,
         test: PrefixTest<'_>,
     ) -> Result<Extent, ArchiveError> {
-        let mut low = self.index_of(from.end)?;
-        let mut high = self.starts.len();
+        // Damage below the end of the prefix must not fail the search: a cut is how it goes away.
+        let mut low = self.index_of(from.end);
+        let mut untested = low.as_ref().map_or(0, |low| low + 1)..self.starts.len();
         let mut found = from;
-        while low + 1 < high {
-            let middle = low.midpoint(high);
-            let base = self.read(self.starts[middle], HEADER_BYTES as u64)?.base();
-            if test(base, base.end) {
-                low = middle;
-                found = base;
-            } else {
-                high = middle;
+        while !untested.is_empty() {
+            let middle = untested.start.midpoint(untested.end);
+            match (middle..untested.end).find_map(|index| Some((index, self.base_of(index)?))) {
+                Some((index, base)) if test(base, base.end) => {
+                    low = Ok(index);
+                    found = base;
+                    untested.start = index + 1;
+                }
+                Some(_) | None => untested.end = middle,
             }
         }
-        for index in low..self.starts.len() {
+        for index in low?..self.starts.len() {
             let segment = self.segment(index)?;
             let mut entries = segment.entries();
             for entry in &mut entries {
@@ -66,7 +72,10 @@ impl Segments {
         let count = self.starts.partition_point(|start| *start <= slot).saturating_sub(1);
         for start in self.starts.drain(..count.min(count_max)) {
             let path = SEGMENT.path(&self.folder, start);
-            self.files.remove(&path).map_err(|error| ArchiveError::io(&path, error))?;
+            match self.files.remove(&path) {
+                Err(error) if is_missing(&error) => (),
+                removed => removed.map_err(|error| ArchiveError::io(&path, error))?,
+            }
         }
         let first = self.starts.first().copied().unwrap_or_default();
         self.gaps.retain(|gap| *gap > first);

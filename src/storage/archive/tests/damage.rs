@@ -101,11 +101,12 @@ fn an_archive_damaged_above_the_older_snapshot_goes_back_to_it() {
     assert_eq!(token.map(|it| it.slot()), Some(extent(5).end), "not the one that was lost");
 }
 
-/// Fails if a snapshot without its entries stops a node whose log reaches back to slot 0, or is
+/// Fails if a snapshot without its entries is kept although the log reaches back to slot 0, or is
 /// removed although the log does not.
 #[test]
 fn a_whole_log_replaces_a_snapshot_without_its_entries() {
-    for (trimmed, spilled, opens) in [(0, 0, true), (40, 40, true), (40, 39, false), (1, 0, false)]
+    for (trimmed, spilled, replays) in
+        [(0, 0, true), (40, 40, true), (40, 39, false), (1, 0, false)]
     {
         let case = TestArchive::with_snapshot(5);
         case.open_archive()
@@ -114,8 +115,8 @@ fn a_whole_log_replaces_a_snapshot_without_its_entries() {
         fs::write(case.segments().remove(0), "").expect("emptied");
         let log = || AcceptorState::replay(AcceptorState::default().trim(Slot(trimmed)));
         let opened = DiskArchive::open_beside_log(case.folder.path(), FINGERPRINT, log);
-        assert_eq!(opened.ok().map(|it| it.extent()), opens.then(Extent::default));
-        assert_eq!(case.snapshots().is_empty(), opens);
+        assert_eq!(opened.expect("opens").extent(), extent(if replays { 0 } else { 5 }));
+        assert_eq!(case.snapshots().is_empty(), replays);
     }
 }
 

@@ -144,6 +144,30 @@ fn an_accepted_change_needs_a_majority_of_the_new_members_too() {
     assert_eq!(incomplete(1, 2), None);
 }
 
+/// Flips a bit in the archive entry of a slot.
+fn damage(store: &Path, slot: u64) {
+    let segment = store.join("archive/00000000000000000000.seg");
+    let mut bytes = fs::read(&segment).expect("reads");
+    let command = format!("command {slot}");
+    let at = bytes.windows(9).position(|it| it == command.as_bytes()).expect("an entry");
+    bytes[at] ^= 1;
+    fs::write(&segment, bytes).expect("writes");
+}
+
+/// Fails if a backup needs one store with an intact archive, or goes on without an entry.
+#[test]
+fn damaged_archives_complete_each_other() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let content = |node| Content { node, decided: 5..7, snapshot: Some(5), ..Content::default() };
+    let [one, other] = [0, 1].map(|node| content(node).write(folder.path()));
+    [0, 2, 4].into_iter().for_each(|slot| damage(&one, slot));
+    [1, 3].into_iter().for_each(|slot| damage(&other, slot));
+    let (recovered, header) = back_up(&[&one, &other]).expect("a backup");
+    assert_eq!((recovered.entries, header.snapshot), (7, state_at(7)));
+    damage(&other, 2);
+    assert!(matches!(back_up(&[&one, &other]), Err(StoresError::Gap { .. })));
+}
+
 /// Fails if damage in the newest snapshot's archive ends the backup although a log has the same
 /// commands, or if the backup goes on without them.
 #[test]
@@ -152,12 +176,7 @@ fn a_log_takes_the_place_of_a_damaged_archive() {
     let trimmed = Content { decided: 3..6, snapshot: Some(5), ..Content::default() };
     let whole = Content { node: 1, decided: 0..3, ..Content::default() };
     let [trimmed, whole] = [trimmed, whole].map(|content| content.write(folder.path()));
-    let segment = fs::read_dir(trimmed.join("archive")).expect("reads").flatten().next();
-    let segment = segment.expect("a segment").path();
-    let mut bytes = fs::read(&segment).expect("reads");
-    let at = bytes.windows(9).position(|it| it == b"command 1").expect("an entry");
-    bytes[at] ^= 1;
-    fs::write(&segment, bytes).expect("writes");
+    damage(&trimmed, 1);
     assert!(matches!(back_up(&[&trimmed]), Err(StoresError::Gap { .. })));
     assert_eq!(back_up(&[&trimmed, &whole]).expect("a backup").1.snapshot, state_at(6));
 }

@@ -83,6 +83,14 @@ impl Topics {
         self.times.cut(first, &history.last_blocks(first, archive).1);
     }
 
+    /// Makes the reads of [`cut`](Topics::cut).
+    pub(super) fn read_for_cut(&self, first: Slot, history: &History, archive: &Archive) {
+        if self.tables.is_active {
+            CutTail::read(first, history, archive);
+        }
+        history.last_blocks(first, archive);
+    }
+
     /// Removes up to `count_max` of the producers that have been idle for too long.
     pub(super) fn expire_producers(&mut self, now_ms: u64, count_max: usize) {
         for _ in 0..count_max {

@@ -1,0 +1,46 @@
+//! The messages with which a member gets copies of the entries that it has lost.
+//!
+//! Those of a transfer would not do: they carry entries without a gap, and the intact entries of a
+//! damaged source have gaps. They are part of the wire protocol, so new variants go at the end.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::paxos::Slot;
+use crate::rsm::repair::Repair;
+
+/// A message of a repair, for nodes that support [`REPAIRS`](crate::wire::protocol::REPAIRS).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::node) enum RepairMessage {
+    Want(Want),
+    /// The answer to a request: the intact entries, and the request for the rest, if there is more.
+    /// An entry may be longer than a message, so the first and the last may be parts.
+    Copies(Want, Vec<(Slot, Bytes)>, Option<Want>),
+}
+
+/// A request for the intact entries in `from..end`, without the first `offset` bytes of the entry
+/// in slot `from`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::node) struct Want {
+    pub(super) from: Slot,
+    pub(super) offset: u64,
+    pub(super) end: Slot,
+}
+
+impl Want {
+    /// Answers with about `bytes_max` bytes.
+    pub(super) fn answer(self, files: &dyn Repair, bytes_max: usize) -> RepairMessage {
+        let mut found = files.salvage(self.from..self.end, bytes_max);
+        let mut rest = Want { from: found.end, offset: 0, end: self.end };
+        // Only the first entry can be too long for a message, and then it is the only one.
+        if let Some((slot, body)) = found.entries.first_mut() {
+            let sent = if *slot == self.from { self.offset as usize } else { 0 };
+            *body = body.slice(sent.min(body.len())..);
+            if body.len() > bytes_max {
+                body.truncate(bytes_max);
+                rest = Want { from: *slot, offset: (sent + bytes_max) as u64, end: self.end };
+            }
+        }
+        RepairMessage::Copies(self, found.entries, (rest.from < rest.end).then_some(rest))
+    }
+}

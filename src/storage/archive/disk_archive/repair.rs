@@ -1,0 +1,181 @@
+//! Scrubs and repairs the files of an archive store on disk.
+
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::PoisonError;
+
+use bytes::Bytes;
+use crc32fast::Hasher;
+use rustix::io::Errno;
+
+use super::{DiskArchive, LOG_TARGET, folders};
+use crate::paxos::Slot;
+use crate::rsm::repair::{Damage, Repair, Salvage, StoredFile};
+use crate::rsm::{ArchiveError, Extent};
+use crate::storage::archive::file::{FileKind, SEAL_BYTES, SEGMENT, SNAPSHOT, SPILLED_LOG};
+use crate::storage::archive::file_system::FileSystem;
+use crate::storage::disk::sync;
+
+/// The bytes of a large file that a scrub reads between two pauses.
+const SCRUB_BYTES: u64 = 1 << 20;
+
+impl DiskArchive {
+    fn suspect(&self, file: StoredFile) {
+        self.shared.suspects.lock().unwrap_or_else(PoisonError::into_inner).insert(file);
+    }
+
+    /// Makes a suspect of the segment in which a read has failed.
+    pub(super) fn suspect_segment(&self, error: &ArchiveError) {
+        let (ArchiveError::Io { path, .. } | ArchiveError::Damaged { path, .. }) = error;
+        // An error that names no segment is about the beginning of the archive.
+        let start = path.file_name().and_then(|name| SEGMENT.slot(name.to_str()?));
+        self.suspect(StoredFile::Segment(start.unwrap_or_default()));
+    }
+
+    /// Removes the temporary files that a crash during a repair has left.
+    pub(super) fn remove_unfinished_repairs(&self) -> Result<(), ArchiveError> {
+        let [folder, _] = folders(&self.shared.path);
+        let files = &self.shared.snapshot_folder.files;
+        let remove = || {
+            let mut names = files.names(&folder)?;
+            names.retain(|name| name.to_str().is_some_and(sync::is_temporary));
+            names.iter().try_for_each(|name| files.remove(&folder.join(name)))
+        };
+        remove().map_err(|error| ArchiveError::io(&folder, error))
+    }
+
+    fn is_segment_intact(&self, slot: Slot) -> bool {
+        // This statement releases the lock, so appends go on during the read.
+        let Some((span, to)) = self.segments().span_at(slot) else { return false };
+        uncached(&*self.shared.snapshot_folder.files, &span.path, || span.leads_to(to))
+    }
+
+    /// Whether a snapshot or a spilled file is intact, or is no longer of interest.
+    fn is_file_intact(&self, kind: &FileKind, slot: Slot, pause: &mut dyn FnMut() -> bool) -> bool {
+        let folder = &self.shared.snapshot_folder;
+        let (files, path) = (&*folder.files, kind.path(&folder.path, slot));
+        let checked = uncached(files, &path, || has_checksum(files, kind, &path, pause));
+        // The node may remove the file at any time.
+        checked.unwrap_or_else(|error| error.kind() == io::ErrorKind::NotFound || is_lack(&error))
+    }
+}
+
+/// Runs a read that must come from the disk, and that leaves nothing in the page cache.
+fn uncached<T>(files: &dyn FileSystem, path: &Path, read: impl FnOnce() -> T) -> T {
+    files.drop_cache(path);
+    let result = read();
+    files.drop_cache(path);
+    result
+}
+
+/// Compares a file with the checksum in its seal. Returns true if `pause` ends the read.
+fn has_checksum(
+    files: &dyn FileSystem,
+    kind: &FileKind,
+    path: &Path,
+    pause: &mut dyn FnMut() -> bool,
+) -> io::Result<bool> {
+    let length = files.length(path)?;
+    let file = files.open_to_read(path)?;
+    let seal = file.read(0, SEAL_BYTES)?;
+    let mut content = Hasher::new();
+    for offset in (SEAL_BYTES as u64..length).step_by(SCRUB_BYTES as usize) {
+        // The descriptor keeps the blocks of a removed file, so the read ends with its name.
+        if offset > SCRUB_BYTES && (!pause() || files.length(path)? != length) {
+            return Ok(true);
+        }
+        content.update(&file.read(offset, (length - offset).min(SCRUB_BYTES) as usize)?);
+    }
+    Ok(kind.unseal_with(&seal, |_| content.finalize()).is_ok())
+}
+
+/// Whether an error shows a lack of space or of descriptors, and no fault of the disk.
+fn is_lack(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
+impl Repair for DiskArchive {
+    fn files(&self) -> Vec<StoredFile> {
+        let mut starts = self.segments().starts().to_vec();
+        // The first segment may be gone.
+        if starts.first() != Some(&Slot(0)) {
+            starts.insert(0, Slot(0));
+        }
+        let folder = &self.shared.snapshot_folder;
+        // The next snapshot reports a folder that cannot be read.
+        let list = |kind: &FileKind| kind.list(&*folder.files, &folder.path).unwrap_or_default();
+        (starts.into_iter().map(StoredFile::Segment))
+            .chain(list(&SNAPSHOT).into_iter().map(StoredFile::Snapshot))
+            .chain(list(&SPILLED_LOG).into_iter().map(StoredFile::Spilled))
+            .collect()
+    }
+
+    fn scrub(&self, file: StoredFile, pause: &mut dyn FnMut() -> bool) {
+        let is_intact = match file {
+            StoredFile::Segment(slot) => self.is_segment_intact(slot),
+            StoredFile::Snapshot(slot) => self.is_file_intact(&SNAPSHOT, slot, pause),
+            StoredFile::Spilled(slot) => self.is_file_intact(&SPILLED_LOG, slot, pause),
+        };
+        if !is_intact {
+            self.suspect(file);
+        }
+    }
+
+    fn take_suspect(&self) -> Option<StoredFile> {
+        self.shared.suspects.lock().unwrap_or_else(PoisonError::into_inner).pop_first()
+    }
+
+    fn salvage(&self, slots: Range<Slot>, bytes_max: usize) -> Salvage {
+        self.segments().salvage(slots, bytes_max)
+    }
+
+    fn inspect(&self, base: Extent, slot: Slot) -> Option<Damage> {
+        self.segments().inspect(base, slot)
+    }
+
+    fn rewrite(&self, damage: &Damage, entries: &[(Slot, Bytes)]) -> Result<bool, ArchiveError> {
+        let is_written = self.write(|| {
+            // Like an append, this drops what the last file holds beyond the end of the archive.
+            if damage.to == self.segments().extent() {
+                self.prepare_append()?;
+            }
+            match self.segments().rewrite(damage.from, entries) {
+                Ok(()) => Ok(true),
+                // Such an error comes before the rename, so the old file is as it was.
+                Err(error) if is_lack(&error) => self.remove_unfinished_repairs().map(|()| false),
+                Err(error) => Err(ArchiveError::io(&folders(&self.shared.path)[0], error)),
+            }
+        })?;
+        if is_written {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "{}. This node has repaired the slots {}..{} of its history: check the disk",
+                damage.what, damage.from.end, damage.to.end
+            );
+        }
+        Ok(is_written)
+    }
+
+    fn cut_despite_damage(&self, to: Extent) -> bool {
+        let mut segments = self.segments();
+        if to.entries > segments.extent().entries || !segments.seek_despite_damage(to) {
+            return false;
+        }
+        drop(segments);
+        self.snapshots().cut(to);
+        self.suspect(StoredFile::Segment(Slot(to.end.0.saturating_sub(1))));
+        true
+    }
+
+    fn condemn_snapshot(&self, slot: Slot) {
+        let folder = &self.shared.snapshot_folder;
+        tracing::warn!(
+            target: LOG_TARGET,
+            "{}: this node replaces the damaged snapshot: check the disk",
+            SNAPSHOT.path(&folder.path, slot).display()
+        );
+        self.snapshots().condemn(slot);
+    }
+}

@@ -1,0 +1,250 @@
+//! Damaged segments: finds the entries that are left, and rewrites the files.
+//!
+//! A damaged file stays as it is until all its entries are at hand and verified, because it may
+//! hold the last copy of the intact ones. Each file is then replaced atomically.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Segments;
+use crate::paxos::Slot;
+use crate::rsm::Extent;
+use crate::rsm::repair::{Damage, REPAIR_BYTES_MAX, Salvage};
+use crate::storage::archive::file::SEGMENT;
+use crate::storage::archive::file_system::FileSystem;
+use crate::storage::archive::segment::{self, HEADER_BYTES, Scan};
+
+/// The unit in which a file with a read error is read again.
+const BLOCK_BYTES: usize = 4096;
+
+/// One segment and what is known about it, which can be read without the lock of the archive.
+#[derive(Debug)]
+pub(in crate::storage::archive) struct Span {
+    files: Arc<dyn FileSystem>,
+    pub(in crate::storage::archive) path: PathBuf,
+    fingerprint: u32,
+    /// The slots up to the next segment, or up to the end of the archive.
+    slots: Range<Slot>,
+    /// The number of valid bytes in the file.
+    limit: u64,
+}
+
+impl Span {
+    fn scan(&self) -> Scan {
+        let (bytes, error) = match self.files.read_start(&self.path, self.limit) {
+            Ok(bytes) => (bytes, None),
+            Err(error) => (read_blocks(&*self.files, &self.path, self.limit), Some(error)),
+        };
+        let mut scan = segment::scan(bytes.into(), self.fingerprint, self.slots.clone());
+        scan.fault = error.map(|error| error.to_string()).or(scan.fault);
+        scan
+    }
+
+    /// Whether the segment is intact, and leads to the extent `to`.
+    pub(in crate::storage::archive) fn leads_to(&self, to: Extent) -> bool {
+        let Scan { base, left, fault } = self.scan();
+        fault.is_none() && base.is_some_and(|base| base.and_all(&left.entries) == to)
+    }
+}
+
+/// Reads what it can of a file, with zeros in place of the unreadable blocks.
+fn read_blocks(files: &dyn FileSystem, path: &Path, limit: u64) -> Vec<u8> {
+    let (Ok(file), Ok(length)) = (files.open_to_read(path), files.length(path)) else {
+        return Vec::new();
+    };
+    let length = length.min(limit);
+    let mut bytes = vec![0; length as usize];
+    for (block, offset) in bytes.chunks_mut(BLOCK_BYTES).zip((0..).step_by(BLOCK_BYTES)) {
+        if let Ok(read) = file.read(offset, block.len()) {
+            block.copy_from_slice(&read);
+        }
+    }
+    bytes
+}
+
+impl Segments {
+    /// The first slot of each segment, ascending.
+    pub(in crate::storage::archive) fn starts(&self) -> &[Slot] {
+        &self.starts
+    }
+
+    /// The number of segments that begin at or below a slot.
+    fn count_up_to(&self, slot: Slot) -> usize {
+        self.starts.partition_point(|start| *start <= slot)
+    }
+
+    /// The first slot of a segment, or the end of the archive for the index after the last.
+    fn start_of(&self, index: usize) -> Slot {
+        self.starts.get(index).copied().unwrap_or(self.extent.end)
+    }
+
+    fn span(&self, index: usize) -> Span {
+        Span {
+            files: Arc::clone(&self.files),
+            path: SEGMENT.path(&self.folder, self.starts[index]),
+            fingerprint: self.fingerprint,
+            slots: self.starts[index]..self.start_of(index + 1),
+            limit: if index + 1 == self.starts.len() { self.offset } else { u64::MAX },
+        }
+    }
+
+    /// The extent of the archive before a segment, unless its header is damaged.
+    pub(super) fn base_of(&self, index: usize) -> Option<Extent> {
+        self.read(self.starts[index], HEADER_BYTES as u64).ok().map(|segment| segment.base())
+    }
+
+    /// Returns the segment that holds a slot, and the extent after it. Returns `None` if either is
+    /// missing.
+    pub(in crate::storage::archive) fn span_at(&self, slot: Slot) -> Option<(Span, Extent)> {
+        let next = self.count_up_to(slot);
+        let to = if next == self.starts.len() { self.extent } else { self.base_of(next)? };
+        Some((self.span(next.checked_sub(1)?), to))
+    }
+
+    /// Implements [`Repair::salvage`](crate::rsm::repair::Repair::salvage).
+    pub(in crate::storage::archive) fn salvage(
+        &self,
+        slots: Range<Slot>,
+        bytes_max: usize,
+    ) -> Salvage {
+        self.search(slots, bytes_max).0
+    }
+
+    /// Like [`salvage`](Segments::salvage). Also describes the first fault in the files.
+    fn search(&self, slots: Range<Slot>, bytes_max: usize) -> (Salvage, Option<String>) {
+        let end = slots.end.min(self.extent.end);
+        let mut found = Salvage { end: slots.end, ..Salvage::default() };
+        let mut fault = None;
+        let mut bytes = 0;
+        if slots.start < self.start_of(0) {
+            found.holes.push(slots.start..self.start_of(0));
+            fault = Some(format!("{}: its first segment is gone", self.folder.display()));
+        }
+        let first = self.count_up_to(slots.start).saturating_sub(1);
+        'segments: for index in (first..self.starts.len()).take_while(|it| self.starts[*it] < end) {
+            let span = self.span(index);
+            let scan = span.scan();
+            fault = fault.or(scan.fault.map(|what| format!("{}: {what}", span.path.display())));
+            found.holes.extend(scan.left.holes);
+            for (slot, body) in scan.left.entries.into_iter().filter(|it| slots.contains(&it.0)) {
+                bytes += segment::entry_bytes(&body);
+                if bytes > bytes_max && !found.entries.is_empty() {
+                    found.end = slot;
+                    break 'segments;
+                }
+                found.entries.push((slot, body));
+            }
+        }
+        found.holes.retain_mut(|hole| {
+            *hole = hole.start.max(slots.start)..hole.end.min(found.end);
+            !hole.is_empty()
+        });
+        (found, fault)
+    }
+
+    /// Implements [`Repair::inspect`](crate::rsm::repair::Repair::inspect).
+    pub(in crate::storage::archive) fn inspect(&self, cut: Extent, slot: Slot) -> Option<Damage> {
+        let slot = slot.max(cut.end);
+        // A transfer has skipped entries after this slot, so no extent says what came before.
+        if slot >= self.extent.end || self.gaps.iter().any(|gap| *gap > slot) {
+            return None;
+        }
+        let next = self.count_up_to(slot);
+        let to = (next..self.starts.len()).find_map(|it| self.base_of(it)).unwrap_or(self.extent);
+        let kept = (0..next).rev().take_while(|index| self.start_of(index + 1) > cut.end);
+        let from = kept.filter_map(|index| self.base_of(index)).next();
+        // The others may have removed the cut entries, so those are rewritten only if intact.
+        let from = from.filter(|from| from.end >= cut.end || self.leads_from(*from, cut));
+        let from = from.unwrap_or(cut);
+
+        let holes = Vec::from([from.end..to.end]);
+        let left = Salvage { entries: Vec::new(), holes, end: to.end };
+        let what = format!("{}: too many segments are damaged or gone", self.folder.display());
+        let unread = Damage { from, to, left, what };
+        if unread.is_too_long() {
+            return Some(unread);
+        }
+        let (mut left, fault) = self.search(unread.slots(), usize::MAX);
+        let is_complete = from.and_all(&left.entries) == to;
+        if is_complete && fault.is_none() {
+            return None;
+        }
+        // All checksums are right, so any of the entries may be the wrong one.
+        if !is_complete && left.holes.is_empty() {
+            left.holes = unread.left.holes;
+        }
+        let path = SEGMENT.path(&self.folder, from.end);
+        let what = fault.unwrap_or_else(|| format!("{}: its hash is wrong", path.display()));
+        Some(Damage { from, to, left, what })
+    }
+
+    /// Whether all entries between two extents are intact.
+    fn leads_from(&self, from: Extent, to: Extent) -> bool {
+        from.and_all(&self.salvage(from.end..to.end, REPAIR_BYTES_MAX as usize).entries) == to
+    }
+
+    /// Implements [`Repair::rewrite`](crate::rsm::repair::Repair::rewrite).
+    pub(in crate::storage::archive) fn rewrite(
+        &mut self,
+        from: Extent,
+        entries: &[(Slot, Bytes)],
+    ) -> io::Result<()> {
+        let mut segments: Vec<(Slot, Vec<u8>)> = Vec::new();
+        let mut extent = from;
+        for (slot, body) in entries {
+            // Each existing file keeps its first slot, so that one rename replaces it.
+            let has_file = self.starts.binary_search(&extent.end).is_ok();
+            let is_full = |(_, bytes): &(Slot, Vec<u8>)| {
+                (bytes.len() + segment::entry_bytes(body)) as u64 > self.segment_bytes
+            };
+            if has_file || segments.last().is_none_or(is_full) {
+                segments.push((extent.end, segment::header(self.fingerprint, extent)));
+            }
+            let (_, bytes) = segments.last_mut().expect("the first entry begins a segment");
+            segment::encode(self.fingerprint, *slot, body, bytes);
+            extent = extent.then(*slot, body);
+        }
+        // The last one first: a new file takes its entries before the one in front gives them up.
+        for (start, bytes) in segments.iter().rev() {
+            self.files.replace(&SEGMENT.path(&self.folder, *start), bytes)?;
+            if let Err(index) = self.starts.binary_search(start) {
+                self.starts.insert(index, *start);
+            }
+            // The old file has no name any more, and its sync could fail.
+            self.unsynced.retain(|written| written.start != *start);
+            if self.last() == *start {
+                self.offset = bytes.len() as u64;
+                self.is_open = false;
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves the end of the archive to an extent whose last segment is damaged or gone. Returns
+    /// false, without any effect, if that segment is intact or a repair could not cover the loss.
+    pub(in crate::storage::archive) fn seek_despite_damage(&mut self, to: Extent) -> bool {
+        let Ok(mut starts) = self.list() else { return false };
+        starts.truncate(starts.partition_point(|start| *start < to.end));
+        let files = Arc::clone(&self.files);
+        let mut moved = Segments::new(files, &self.folder, self.fingerprint, self.segment_bytes);
+        (moved.starts, moved.extent, moved.offset) = (starts, to, u64::MAX);
+        let last = moved.starts.len().checked_sub(1);
+        let base = last.and_then(|last| moved.base_of(last));
+        if let Some(base) = base {
+            moved.offset = HEADER_BYTES as u64 + to.size().saturating_sub(base.size());
+        }
+        let is_repairable = match last {
+            // Intact entries with another hash are of another history, which is no damage.
+            Some(last) => moved.span(last).scan().fault.is_some(),
+            None => to.size() <= REPAIR_BYTES_MAX,
+        };
+        if is_repairable {
+            self.end_at(moved.starts, to, moved.offset);
+        }
+        is_repairable
+    }
+}
