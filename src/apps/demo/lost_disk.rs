@@ -1,5 +1,6 @@
-//! The demonstration of a lost disk. A member rejoins on an empty store without breaking its
-//! earlier Paxos promises. A store that was rolled back to an old copy is refused.
+//! The demonstration of damaged and lost disks. The members repair each other's history. One
+//! rejoins on an empty store without breaking its earlier Paxos promises. A store that was rolled
+//! back to an old copy is refused.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -8,7 +9,7 @@ use tokio::time::sleep;
 
 use super::harness::{CLIENTS, DemoHarness, WAIT_TIMEOUT};
 use super::kill::prove;
-use super::{Error, Options, refuted};
+use super::{Error, Options, damaged_disks, refuted};
 use crate::paxos::NodeId;
 use crate::tools::local::LocalCluster;
 use crate::wire::drop::Loss;
@@ -28,8 +29,9 @@ pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> 
     let cluster = LocalCluster::format(options.local(NODES))?;
     writeln!(out, "{NODES} replicas start, each a process with a ledger of its own.")?;
     writeln!(out, "{CLIENTS} clients send messages; each waits for its answer.\n")?;
-    let mut harness = DemoHarness::open(cluster, Vec::new(), Loss::default(), out).await?;
-    sleep(STEP_INTERVAL).await;
+    let flags = vec![damaged_disks::FLAG.to_owned()];
+    let mut harness = DemoHarness::open(cluster, flags, Loss::default(), out).await?;
+    damaged_disks::flip_bits(&mut harness, &options.program).await?;
     let lost = lose_the_leaders_disk(&mut harness).await?;
     kill_original_member(&mut harness, lost).await?;
     restore_old_copy(&mut harness, lost).await?;

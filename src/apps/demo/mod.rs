@@ -3,6 +3,7 @@
 //! Each demo starts a cluster of real processes, describes its steps in plain sentences, and ends
 //! with an audit of the stores.
 
+mod damaged_disks;
 mod executed;
 mod harness;
 pub mod kill;

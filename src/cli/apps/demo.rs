@@ -30,7 +30,7 @@ pub enum Play {
     Live(LiveArgs),
     #[command(about = "Kill and pause lock holders, and try a deadlock")]
     Lock(LockPlayArgs),
-    #[command(about = "Delete the store of the leader, and bring the server back")]
+    #[command(about = "Damage all disks, delete the store of the leader, and recover")]
     LostDisk(LostDiskArgs),
     #[command(about = "Kill the primary and a client while a poll is open")]
     Poll(PollPlayArgs),
@@ -101,12 +101,14 @@ pub struct LiveArgs {
     pub listen: SocketAddr,
 }
 
-/// Delete the store of the leader, and bring the server back.
+/// Damage all disks, delete the store of the leader, and recover.
 ///
-/// The leader of three servers loses its store while messages flow. `replace` brings it back at
-/// another port. It votes once it knows what the others have promised and accepted, and the cluster
-/// then survives the failure of another server. A store that is restored from an old copy is
-/// refused. At the end the demonstration checks the stores. Exit status 70 if a check fails.
+/// While messages flow, a bit flips on each of three disks, and the servers repair each other.
+///
+/// Then the leader loses its store, and `replace` brings it back at another port. It votes once it
+/// knows what the others have promised and accepted, and the cluster then survives the failure of
+/// another server. A store that is restored from an old copy is refused. At the end the
+/// demonstration checks the stores. Exit status 70 if a check fails.
 #[derive(clap::Args, Clone, Debug)]
 pub struct LostDiskArgs {
     /// Flags for its folder

@@ -361,6 +361,11 @@ async fn refused() -> Result<(), Failed> {
 
 /// Fails if a replica never votes again, or if the proof does not hold.
 async fn demonstration() -> Result<(), Failed> {
-    let expected = ["the replaced one carries the quorum", "the store has lost some", "The proof."];
+    let expected = [
+        "Replica 2 has repaired the slots",
+        "the replaced one carries the quorum",
+        "the store has lost some",
+        "The proof.",
+    ];
     master::demonstration("lost-disk", &expected)
 }

@@ -1,0 +1,76 @@
+//! The scene of the demonstration of disks in which a bit flips on each of them, and the replicas
+//! repair each other.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+
+use super::harness::{DemoHarness, WAIT_TIMEOUT, print_command, replicas};
+use super::{Error, program, refuted};
+
+/// The flag with which the replicas soon have history that only their archives hold.
+pub(super) const FLAG: &str = "--snapshot-every=200";
+
+/// The number of files in an archive whose first one no snapshot ends in.
+const SEGMENTS: usize = 4;
+
+/// Flips another bit in the oldest file of each archive, and lets `verify` read all of them.
+pub(super) async fn flip_bits(harness: &mut DemoHarness<'_>, program: &Path) -> Result<(), Error> {
+    let nodes = replicas(&harness.cluster);
+    writeln!(harness.out, "On each disk, a bit flips in the oldest file of the history.")?;
+    for (number, node) in (1..).zip(&nodes) {
+        let archive = harness.cluster.store(*node).join("archive");
+        wait_for("the history does not grow", || segments(&archive).len() >= SEGMENTS).await?;
+        let path = &segments(&archive)[0];
+        let bytes = fs::read(path)?;
+        let at = bytes.len() * number / (nodes.len() + 1);
+        File::options().write(true).open(path)?.write_all_at(&[bytes[at] ^ 1], at as u64)?;
+        writeln!(harness.out, "  Replica {}: byte {at} of {}.", node.0, bytes.len())?;
+    }
+    writeln!(
+        harness.out,
+        "No replica has an intact copy of that file. A reader asks each for it:"
+    )?;
+    let (program, folder) = (program.to_owned(), harness.cluster.folder().to_owned());
+    let verify = ["verify", "-f", "cluster.toml"];
+    // On a thread of its own, so that the clients go on.
+    let verifying = tokio::task::spawn_blocking(move || program::run(&program, &folder, verify));
+    let output = verifying.await.map_err(std::io::Error::other)??;
+    if !output.ok {
+        return Err(refuted(format!("verify says {}", output.err)));
+    }
+    print_command(harness.out, &verify.join(" "), &output.out)?;
+    for node in nodes {
+        let repair = || {
+            let log = harness.cluster.log(node);
+            log.lines().find_map(|line| Some(line[line.find("has repaired")?..].to_owned()))
+        };
+        wait_for("a replica has not repaired its file", || repair().is_some()).await?;
+        writeln!(harness.out, "  Replica {} {}.", node.0, repair().unwrap_or_default())?;
+    }
+    let took = harness.wait_for_progress().await?;
+    writeln!(harness.out, "  No replica has stopped: the next answer came after {took:.0?}.\n")?;
+    Ok(())
+}
+
+/// Returns the files of an archive, oldest first.
+fn segments(archive: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(archive).into_iter().flatten().flatten();
+    let mut paths = Vec::from_iter(entries.map(|entry| entry.path()));
+    paths.sort();
+    paths
+}
+
+async fn wait_for(failure: &str, holds: impl Fn() -> bool) -> Result<(), Error> {
+    let until = Instant::now() + WAIT_TIMEOUT;
+    while !holds() {
+        if Instant::now() > until {
+            return Err(refuted(failure));
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
+}
