@@ -5,6 +5,9 @@
 //! row, as many clients write as reach about half the rate of 64; the goal is that they keep 0.7 of
 //! their rate. Each client sends its next message as soon as the last one is acknowledged.
 //!
+//! A second table compares that `replace` with the repair of one flipped bit, which a reader finds.
+//! The goal is a twentieth of the time and of the bytes. The scrubber reads beside all rows.
+//!
 //! `cargo bench --bench transfer -- MEGABYTES BYTES` selects the size of the history, and that of
 //! the clients' messages. `INDELIBLE_BENCH_DIR` selects the folder, and `INDELIBLE_PROGRAM` another
 //! program. Other load on the machine affects the results.
@@ -13,12 +16,14 @@
 
 mod support;
 
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use indelible::client::Client;
-use indelible::paxos::NodeId;
+use indelible::client::{Client, Probe};
+use indelible::paxos::{NodeId, Slot};
 use indelible::tools::local::LocalCluster;
 use support::{Outcome, TIMEOUT};
 use tokio::task::JoinHandle;
@@ -35,6 +40,13 @@ const WINDOW: Duration = Duration::from_secs(3);
 
 /// The time in which each printed rate without a transfer is measured.
 const BASELINE: Duration = Duration::from_secs(8);
+
+/// The bytes that have passed the loopback interface, and those that a node has written to disk.
+#[derive(Clone, Copy)]
+struct Traffic {
+    sent: f64,
+    written: f64,
+}
 
 /// Clients that write until this value is dropped.
 struct Writers {
@@ -57,7 +69,12 @@ async fn measure(megabytes: u64, message_bytes: usize) -> Outcome<()> {
     support::send(&cluster, 16, HISTORY_MESSAGE_BYTES as usize, messages).await?;
     let backup = support::back_up(&cluster, &cluster.cluster_file())?;
     let follower = wipe_follower(&mut cluster).await?;
+    let before = Traffic::now(&cluster, follower)?;
     let idle = replace(&mut cluster, follower).await?;
+    let of_replace = Traffic::now(&cluster, follower)?.since(before);
+    let before = Traffic::now(&cluster, follower)?;
+    let repair = repair_bit(&cluster, follower).await?;
+    let of_repair = Traffic::now(&cluster, follower)?.since(before);
     let size = megabytes as f64;
     println!("| `replace` with {megabytes} MB | seconds | compared with | ratio |");
     println!("|---|---:|---|---:|");
@@ -84,7 +101,57 @@ async fn measure(megabytes: u64, message_bytes: usize) -> Outcome<()> {
          {after:.0}, of {full:.0} writes/s | {:.2} |",
         during / before.midpoint(after)
     );
+
+    println!("\n| | repair of one bit | `replace` | ratio |");
+    println!("|---|---:|---:|---:|");
+    for (unit, repair, replace) in [
+        ("milliseconds", repair * 1e3, idle * 1e3),
+        ("kB on the network", of_repair.sent / 1e3, of_replace.sent / 1e3),
+        ("kB written", of_repair.written / 1e3, of_replace.written / 1e3),
+    ] {
+        println!("| {unit} | {repair:.0} | {replace:.0} | {:.4} |", repair / replace);
+    }
     Ok(())
+}
+
+/// Flips a bit in the middle of a node's history. Returns the seconds in which a reader gets the
+/// entries of that file from this node.
+async fn repair_bit(cluster: &LocalCluster, node: NodeId) -> Outcome<f64> {
+    let entries = fs::read_dir(cluster.store(node).join("archive"))?;
+    let mut segments = Vec::from_iter(entries.flatten().map(|entry| entry.path()));
+    segments.sort();
+    let path = &segments[segments.len() / 2];
+    let first = path.file_stem().and_then(|it| it.to_str()).ok_or("a name")?.parse()?;
+    let intact = fs::read(path)?;
+    File::options().write(true).open(path)?.write_all_at(&[intact[100] ^ 1], 100)?;
+    let member = cluster.cluster().member(node).ok_or("a member")?;
+    let mut probe = Probe::find(cluster.cluster(), member, TIMEOUT).await?;
+    let began = Instant::now();
+    probe.page(Slot(first)).await?;
+    let seconds = began.elapsed().as_secs_f64();
+    if fs::read(path)? == intact { Ok(seconds) } else { Err("the file is not repaired".into()) }
+}
+
+impl Traffic {
+    fn now(cluster: &LocalCluster, node: NodeId) -> Outcome<Traffic> {
+        let number_after = |text: &str, name: &str| {
+            let (_, rest) = text.split_once(name)?;
+            rest.split_whitespace().next()?.parse().ok()
+        };
+        let sent =
+            number_after(&fs::read_to_string("/proc/net/dev")?, "lo:").ok_or("no loopback")?;
+        let written = match cluster.process_id(node) {
+            Some(id) => {
+                number_after(&fs::read_to_string(format!("/proc/{id}/io"))?, "write_bytes:")
+            }
+            None => Some(0.0),
+        };
+        Ok(Traffic { sent, written: written.ok_or("no count of written bytes")? })
+    }
+
+    fn since(self, earlier: Traffic) -> Traffic {
+        Traffic { sent: self.sent - earlier.sent, written: self.written - earlier.written }
+    }
 }
 
 /// Removes the store of a follower, and returns that follower.
