@@ -85,7 +85,7 @@ fn the_index_has_every_page() {
 fn every_named_page_exists() {
     let readme = in_root("README.md");
     let mut dead = Vec::new();
-    for folder in ["src", "examples", "benches", "packaging"] {
+    for folder in ["src", "clients", "examples", "benches", "packaging"] {
         for file in files_below(&in_root(folder)) {
             for target in named_pages(&read(&file)) {
                 if !resolves(&readme, target) {

@@ -1,0 +1,69 @@
+"""The exceptions of the client, and the error codes of the API that they stand for."""
+
+import json
+
+
+class Error(Exception):
+    """A call has failed. `code` is the stable error code of the API."""
+
+    #: Whether a write may be in the log despite this error, now or within the next minute.
+    may_have_applied = False
+
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(code, message)
+        self.code = code
+        self.message = message
+
+    def __str__(self) -> str:
+        doubt = " (the write may have been applied)" if self.may_have_applied else ""
+        return f"{self.code}: {self.message}{doubt}"
+
+
+class Unavailable(Error):
+    """No gateway has reached a majority of the cluster before the deadline."""
+
+
+class Conflict(Error):
+    """The condition `if_last` is false."""
+
+    #: The slot of the topic's last event, if it has one.
+    last_slot: int | None = None
+
+
+class Busy(Error):
+    """Another holder has the lock."""
+
+
+class LockLost(Error):
+    """The lease has expired, or the lock was broken."""
+
+
+class Gap(Error):
+    """Retention has cut unread changes (`gone`), or the position is of another log."""
+
+
+def is_transient(error: Error) -> bool:
+    """Whether the same request may succeed later, or at another gateway."""
+    return isinstance(error, Unavailable) or error.code == "limit"
+
+
+def from_json(text: str) -> Error:
+    answer = json.loads(text)
+    code, message = answer["error"], answer["message"]
+    match code:
+        case "unavailable" | "overloaded" | "timeout":
+            return Unavailable(code, message)
+        case "not_last":
+            conflict = Conflict(code, message)
+            conflict.last_slot = answer.get("last_slot")
+            return conflict
+        case "busy":
+            return Busy(code, message)
+        case "hold_over" | "not_held":
+            return LockLost(code, message)
+        # Older gateways advise a position at which a reader would skip kept events.
+        case "gone":
+            return Gap(code, "retention has cut changes that this reader has not got")
+        case "other_log" | "beyond_end":
+            return Gap(code, "the position is from before a restore, or of another cluster")
+    return Error(code, message)
