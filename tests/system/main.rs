@@ -51,6 +51,7 @@ const ROLES: &[(&str, Role)] = &[
 /// Name prefixes of the tests that take ten seconds or more.
 const LONG: &[&str] = &[
     "api::leaders",
+    "api::python::the_programs",
     "cli::demonstrations::the_",
     "consensus::views::",
     "membership::joins::",

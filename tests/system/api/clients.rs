@@ -1,13 +1,12 @@
 //! Real clients, unchanged: curl and Python with the commands of the manual, Python's and Slack's
 //! libraries, nginx, and a browser.
 
-use std::path::Path;
-
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
 
 use super::http_client::ApiGateway;
+use super::python::Installed;
 use super::running;
 use crate::support::browser::Browser;
 use crate::support::nginx::nginx;
@@ -48,9 +47,8 @@ pub(super) async fn manual() -> Result<(), Failed> {
     assert!(answers("Idempotency-Key").await?[0]["slot"].is_u64());
     assert_eq!(answers("/v1/polls").await?[0]["choices"], json!(["pizza", "soup"]));
 
-    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
-    std::os::unix::fs::symlink(examples, cluster.path("examples"))?;
-    let fenced = || printed(&cluster, &gateway, "fenced.py");
+    let client = Installed::in_folder_of(&cluster)?;
+    let fenced = async || client.example("fenced.py", &gateway.http.address)?.run_async().await;
     let (one, other) = tokio::try_join!(fenced(), fenced())?;
     let mut outputs = [one.success()?, other.success()?];
     outputs.sort_by_key(|output| !output.contains("is 1\n"));
@@ -60,12 +58,12 @@ pub(super) async fn manual() -> Result<(), Failed> {
     // The first gateway accepts connections, and never answers.
     let hung = std::net::TcpListener::bind("127.0.0.1:0")?;
     let urls = [hung.local_addr()?.to_string(), gateway.http.address.clone()];
-    let mut worker = command("python3", "examples/fenced.py");
-    worker.arg("counter.db").args(urls.map(|it| format!("http://{it}"))).env("no_proxy", "*");
-    assert!(worker.current_dir(cluster.folder()).run_async().await?.success()?.ends_with("9\n"));
+    let mut worker = client.python("examples/fenced.py counter.db");
+    worker.args(urls.map(|it| format!("http://{it}")));
+    assert!(worker.run_async().await?.success()?.ends_with("9\n"));
     let later = "import sqlite3; db = sqlite3.connect('counter.db'); \
                  db.execute('UPDATE counter SET token = 999'); db.commit()";
-    command("python3", "-c").arg(later).current_dir(cluster.folder()).run()?.success()?;
+    client.python("-c").arg(later).run()?.success()?;
     fenced().await?.fails(1, "has seen a higher token").map(drop)
 }
 

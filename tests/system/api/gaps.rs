@@ -1,4 +1,4 @@
-//! Readers of topics under cuts and deletions: kept events, positions, and the manual's programs.
+//! Readers of topics under cuts and deletions: kept events, positions, and the example consumer.
 
 use std::fs;
 use std::path::Path;
@@ -8,14 +8,13 @@ use libtest_mimic::Failed;
 use serde_json::{Value, json};
 
 use super::http_client::{ApiGateway, Event, EventStream};
+use super::python::Installed;
 use super::topics::post;
 use super::{formatted, running};
 use crate::support::released::release;
-use crate::support::{PROGRAM, Run, TestCluster, command, until};
+use crate::support::{PROGRAM, Run, TestCluster, until};
 
-const MANUAL: &str = include_str!("../../../docs/topics.md");
-
-fn cut(cluster: &TestCluster, before: u64) -> Result<(), Failed> {
+pub(super) fn cut(cluster: &TestCluster, before: u64) -> Result<(), Failed> {
     cluster.command(&format!("retention --before={before}")).run()?.success().map(drop)
 }
 
@@ -119,11 +118,10 @@ pub(super) async fn quiet_readers() -> Result<(), Failed> {
     let http = &gateway.http;
     let kept = http.publish("alerts?keep=true", "1").await?;
     cut(&cluster, kept + 1)?;
+    let client = Installed::in_folder_of(&cluster)?;
     let consume = || {
-        let mut python = command("python3", "");
-        python.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/consume.py"));
-        python.args(["alerts", "position", &format!("http://{}", http.address)]);
-        python.env("no_proxy", "*").current_dir(cluster.folder());
+        let mut python = client.python("examples/consume.py alerts position");
+        python.arg(format!("http://{}", http.address));
         python
     };
     let mut consumer = consume().stdout(fs::File::create(cluster.path("output"))?).start()?;
@@ -145,39 +143,6 @@ pub(super) async fn quiet_readers() -> Result<(), Failed> {
     cut(&cluster, missed + 1)?;
     http.call(&format!("GET /v1/lines?from={}", position.id)).await?.ok();
     consume().run_async().await?.fails(1, "delete position").map(drop)
-}
-
-/// Fails if the manual's workers skip or repeat a job, alone, together or after a cut, or if one
-/// takes a topic that another holds.
-pub(super) async fn workers() -> Result<(), Failed> {
-    let cluster = running("all", 1).await?;
-    let gateway = ApiGateway::start(&cluster, "").await?;
-    let http = &gateway.http;
-    let mut blocks = MANUAL.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let recipe =
-        blocks.find(|block| block.contains("holds")).ok_or("the manual lacks the recipe")?;
-    let work = async || {
-        let mut shell = command("sh", "-c");
-        shell.arg(recipe.replace("127.0.0.1:7081", &http.address)).env("no_proxy", "*");
-        let done = shell.run_async().await?.success()?;
-        Ok::<Vec<u64>, Failed>(done.lines().map(str::parse).collect::<Result<_, _>>()?)
-    };
-    for job in 0..25 {
-        http.publish(&format!("jobs.{}", job % 2), &job.to_string()).await?;
-    }
-    let (one, other) = tokio::try_join!(work(), work())?;
-    let mut done = [one, other].concat();
-    done.sort_unstable();
-    assert!(done.iter().copied().eq(0..25), "{done:?}");
-
-    cut(&cluster, http.publish("other", "0").await? + 1)?;
-    http.publish("jobs.0", "25").await?;
-    http.publish("jobs.1", "26").await?;
-    http.call("PUT /v1/locks/jobs.0/holds/1?ttl_ms=600000").await?.ok();
-    assert_eq!(work().await?, [26]);
-    http.call("DELETE /v1/locks/jobs.0/holds/1").await?;
-    assert_eq!(work().await?, [25]);
-    Ok(())
 }
 
 /// Fails if a node of release 0.4.0 drops a request to keep an event in silence, if it cannot be

@@ -15,6 +15,7 @@ mod outages;
 mod page;
 mod partitions;
 mod positions;
+mod python;
 mod released;
 mod retries;
 mod rights;
@@ -76,13 +77,8 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::topics::deletions_are_writes_and_are_told", gaps::deletions),
         test_if(
             "api::topics::quiet_readers_outlast_cuts",
-            &[Program("python3")],
+            &[Program(clients::PYTHON)],
             gaps::quiet_readers,
-        ),
-        test_if(
-            "api::topics::the_workers_of_the_manual_share_topics",
-            &[Program("curl"), Program("jq"), Program("openssl")],
-            gaps::workers,
         ),
         test_if(
             "api::topics::new_writes_wait_for_the_upgrade",
@@ -92,7 +88,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::topics::conditions_hold_under_faults", conditions::run),
         test_if(
             "api::topics::the_manual_runs",
-            &[Program("curl"), Program("python3")],
+            &[Program("curl"), Program(clients::PYTHON)],
             topics::manual,
         ),
         test_if(
@@ -106,7 +102,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::leaders_and_gateways_are_killed", chaos::run),
         test_if(
             "api::the_manual_runs",
-            &[Program("curl"), Program("openssl"), Program("python3")],
+            &[Program("curl"), Program("openssl"), Program(clients::PYTHON)],
             clients::manual,
         ),
         test_if("api::slack_sdk_posts", &[Program(clients::PYTHON)], clients::slack),
@@ -121,6 +117,7 @@ pub(crate) fn tests() -> Vec<Trial> {
             clients::event_source,
         ),
     ];
+    tests.extend(python::tests());
     tests.extend(released::tests());
     tests.extend(comparison::tests());
     tests.extend(retries::tests());

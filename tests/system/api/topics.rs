@@ -1,7 +1,6 @@
 //! Topics through a gateway: data, reads, conditions, producers, rights, deadlines and the manual.
 
 use std::fs::{self, File};
-use std::path::Path;
 
 use libtest_mimic::Failed;
 use rustix::process::Signal;
@@ -9,8 +8,9 @@ use serde_json::{Value, json};
 
 use super::clients::printed;
 use super::http_client::{ApiGateway, Http};
+use super::python::Installed;
 use super::{running, texts};
-use crate::support::{Run, command, until};
+use crate::support::{Run, until};
 
 const JSON: &str = "Content-Type: application/json";
 
@@ -212,17 +212,12 @@ pub(super) async fn manual() -> Result<(), Failed> {
     let event = &answers[1]["events"][0];
     assert_eq!((&event["slot"], &event["data"]["id"]), (&answers[0]["slot"], &json!(17)));
 
-    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
-    std::os::unix::fs::symlink(examples, cluster.path("examples"))?;
-    let line =
-        super::clients::MANUAL.lines().find(|line| line.starts_with("python3 examples/consume"));
-    let line = line.ok_or("no command")?.replace("127.0.0.1:7081", &gateway.http.address);
+    let client = Installed::in_folder_of(&cluster)?;
+    let address = gateway.http.address.clone();
     let (output, position) = (cluster.path("output"), cluster.path("orders.position"));
     let start = || {
         let output = File::options().create(true).append(true).open(&output)?;
-        let mut shell = command("sh", "-c");
-        shell.arg(format!("exec {line}")).env("no_proxy", "*").current_dir(cluster.folder());
-        shell.stdout(output).start()
+        client.example("consume.py", &address)?.stdout(output).start()
     };
     let (mut consumer, http) = (start()?, gateway.http.clone());
     for number in 0..3 {
