@@ -6,9 +6,8 @@ pub(super) mod connection;
 mod id_watch;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
@@ -17,6 +16,7 @@ use super::attempt::{Attempt, Running};
 use super::cluster_identity::ClusterIdentity;
 use super::directory::Directory;
 use super::discovery::{introduced, with_members};
+use super::gaps::Gaps;
 use super::holdback::Holdback;
 use super::link::{Link, LinkError};
 use super::questions::PendingQuery;
@@ -174,13 +174,8 @@ impl Driver {
         }
     }
 
-    /// The first slot of the history, as far as nodes have reported it.
-    pub(super) fn lost_slots(&self) -> watch::Receiver<Option<Range<Slot>>> {
-        self.session.lost_slots.subscribe()
-    }
-
-    pub(super) fn first_slot(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.session.first_slot)
+    pub(super) fn gaps(&self) -> Arc<Gaps> {
+        Arc::clone(&self.session.gaps)
     }
 
     /// Marks the session as resumed from an earlier client. That client's requests may still be in

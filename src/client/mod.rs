@@ -40,6 +40,7 @@ mod discovery;
 mod driver;
 mod error;
 mod feed;
+mod gaps;
 mod holdback;
 mod inquiry;
 mod known_cluster;
@@ -62,7 +63,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -99,6 +100,7 @@ pub use relay::Way;
 pub(crate) use session::stepped;
 
 use driver::{Driver, DriverChannels, DriverRequest};
+use gaps::Gaps;
 use questions::PendingQuery;
 use session::Unanswered;
 use tagging::Tagging;
@@ -125,8 +127,7 @@ pub struct Client {
     refusal: watch::Receiver<Option<Refused>>,
     notices: broadcast::Sender<Notice>,
     is_backlogged: Arc<AtomicBool>,
-    first_slot: Arc<AtomicU64>,
-    lost_slots: watch::Receiver<Option<Range<Slot>>>,
+    gaps: Arc<Gaps>,
     tagging: Tagging,
 }
 
@@ -311,8 +312,7 @@ impl Client {
         if after.is_some() {
             driver.on_resumed();
         }
-        let first_slot = driver.first_slot();
-        let lost_slots = driver.lost_slots();
+        let gaps = driver.gaps();
         let is_backlogged = Arc::clone(&driver.is_backlogged);
         tokio::spawn(driver.run());
         let window = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
@@ -326,8 +326,7 @@ impl Client {
             refusal,
             notices,
             is_backlogged,
-            first_slot,
-            lost_slots,
+            gaps,
             tagging,
         }
     }
@@ -468,14 +467,14 @@ impl Client {
     /// cut all earlier entries. The value is up to date after [`ErrorKind::HistoryGone`].
     #[must_use]
     pub fn first_slot(&self) -> Slot {
-        Slot(self.first_slot.load(Ordering::SeqCst))
+        self.gaps.first_slot()
     }
 
     /// The slots that a node has last reported as damaged beyond repair, after
     /// [`ErrorKind::HistoryLost`] or at the end of a subscription. Later slots can be read.
     #[must_use]
     pub fn lost_slots(&self) -> Option<Range<Slot>> {
-        self.lost_slots.borrow().clone()
+        self.gaps.lost_slots()
     }
 
     /// Like [`Client::subscribe`], but on a cluster with `service = "all"` returns the entries of

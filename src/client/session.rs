@@ -16,16 +16,15 @@ pub(crate) mod stepped;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, broadcast, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, broadcast, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::feed::{Feed, PageOutcome};
+use super::gaps::Gaps;
 use super::lease::{Lease, LeaseState};
 use super::questions::{PendingQueries, PendingQuery};
 use super::retry::{Latency, RetryTimer};
@@ -49,10 +48,7 @@ pub(super) struct Session {
     queries: PendingQueries,
     multiplexing: Multiplexing,
     feed: Option<Feed>,
-    /// The highest first slot of the history that a node has reported.
-    pub(super) first_slot: Arc<AtomicU64>,
-    /// The slots that a node has last reported as lost.
-    pub(super) lost_slots: watch::Sender<Option<Range<Slot>>>,
+    pub(super) gaps: Arc<Gaps>,
     /// Whether the cluster has reported the session as ended or unknown.
     lost: bool,
     latency: Latency,
@@ -139,8 +135,7 @@ impl Session {
             queries: PendingQueries::default(),
             multiplexing: Multiplexing::default(),
             feed: None,
-            first_slot: Arc::default(),
-            lost_slots: watch::Sender::default(),
+            gaps: Arc::default(),
             lost: false,
             latency: Latency::default(),
             retried: 0,
@@ -417,30 +412,30 @@ impl Session {
             }
             FromNode::Answer { id, result: Ok(body) } => self.on_answer(id, Ok(body), now),
             FromNode::FirstSlot(first) => {
-                self.first_slot.fetch_max(first.0, Ordering::SeqCst);
+                self.gaps.on_cut(first);
                 Action::Continue
             }
             FromNode::Gone { first } => {
                 // The slot is stored first, because a subscriber reads it when its stream ends.
-                self.first_slot.fetch_max(first.0, Ordering::SeqCst);
+                self.gaps.on_cut(first);
                 // The message may answer an earlier subscription. One that is past the cut goes on.
                 self.feed.take_if(|feed| feed.cursor() < first);
                 Action::Continue
             }
             FromNode::Answer { id, result: Err(Refusal::Gone(first)) } => {
                 // The slot is stored first, because the caller repeats its query from there.
-                self.first_slot.fetch_max(first.0, Ordering::SeqCst);
+                self.gaps.on_cut(first);
                 self.on_answer(id, Err(Error::HISTORY_GONE), now)
             }
             FromNode::Lost(slots) => {
                 // The slots are stored first, because a subscriber reads them when its stream ends.
-                self.lost_slots.send_replace(Some(slots.clone()));
+                self.gaps.on_lost(slots.clone());
                 // The message may answer an earlier subscription.
                 self.feed.take_if(|feed| slots.contains(&feed.cursor()));
                 Action::Continue
             }
             FromNode::Answer { id, result: Err(Refusal::Lost(slots)) } => {
-                self.lost_slots.send_replace(Some(slots));
+                self.gaps.on_lost(slots);
                 self.on_answer(id, Err(Error::HISTORY_LOST), now)
             }
             FromNode::Answer { result: Err(why), .. } => on_query_rejected(&why),

@@ -104,7 +104,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             self.repairs.history = HistoryRepair::default();
             return Ok(());
         }
-        self.step_repair(actions, outputs, HistoryRepair::tick)?;
+        // A transfer removes the entries that its snapshot has cut, which would look like damage.
+        if !self.transfers.is_receiving() || self.executor.is_stalled() {
+            self.step_repair(actions, outputs, HistoryRepair::tick)?;
+        }
         if self.executor.is_stalled() && self.now >= self.repairs.retry_at {
             self.repairs.retry_at = self.now + self.replica.config().timing.election_ticks;
             self.retry_stalled_slot(outputs)?;

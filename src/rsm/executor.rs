@@ -43,8 +43,16 @@ pub struct Executor<M> {
     base_size: u64,
     /// The causes of the cuts since the last call of `take_cut_causes`.
     cut_causes: Causes,
-    /// The result of the next slot's command, while its cut waits for a repair of the archive.
-    stalled: Option<Box<(Applied, DueCut)>>,
+    stalled: Option<Box<Stalled>>,
+}
+
+/// The next slot, whose command has run and whose cut waits for a repair of the archive.
+#[derive(Clone, Debug)]
+struct Stalled {
+    applied: Applied,
+    due: DueCut,
+    /// The rolling hash before the command, which others can compare with theirs.
+    hash_before: Rolling,
 }
 
 /// Measures the time that snapshots take, since the executor has no clock.
@@ -231,7 +239,8 @@ impl<M: StateMachine> Executor<M> {
     /// The rolling hash over all commands and replies.
     #[must_use]
     pub fn digest(&self) -> Digest {
-        Digest { slot: self.applied, hash: self.hash.value() }
+        let hash = self.stalled.as_ref().map_or(self.hash, |stalled| stalled.hash_before);
+        Digest { slot: self.applied, hash: hash.value() }
     }
 
     /// The sessions of all clients.

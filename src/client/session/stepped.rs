@@ -135,7 +135,7 @@ impl Stepped {
     /// Forgets a subscription that has ended and is read out. Returns the history's first slot.
     pub(crate) fn take_end_of_stream(&mut self) -> Option<Slot> {
         self.pages.take_if(|pages| pages.is_closed() && pages.is_empty())?;
-        Some(Slot(self.session.first_slot.load(std::sync::atomic::Ordering::SeqCst)))
+        Some(self.session.gaps.first_slot())
     }
 
     pub(crate) fn awaited(&self) -> Awaited {

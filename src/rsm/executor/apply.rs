@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::{Applied, Executor, SlotEffect};
+use super::{Applied, Executor, SlotEffect, Stalled};
 use crate::paxos::{Command, Request, Slot};
 use crate::rsm::call::Call;
 use crate::rsm::hash::Rolling;
@@ -39,14 +39,15 @@ impl<M: StateMachine> Executor<M> {
     /// damaged entry. The executor then *stalls*, until a call with the same slot succeeds.
     pub(crate) fn try_apply(&mut self, slot: Slot, command: &Command) -> Option<Applied> {
         assert_eq!(slot, self.applied, "R2: commands are applied in slot order, without a gap");
+        let hash_before = Rolling::from_value(self.digest().hash);
         let (applied, due) = match self.stalled.take() {
-            Some(stalled) => (stalled.0, Some(stalled.1)),
+            Some(stalled) => (stalled.applied, Some(stalled.due)),
             None => self.execute(slot, command),
         };
         if let Some(due) = due {
             // All replicas must cut alike, so nothing changes unless every read succeeds.
             let Ok(cut) = self.archive.attempt(|| self.read_for_cut(due)) else {
-                self.stalled = Some(Box::new((applied, due)));
+                self.stalled = Some(Box::new(Stalled { applied, due, hash_before }));
                 return None;
             };
             self.cut_causes.add(due.causes);

@@ -32,6 +32,8 @@ impl World {
             !is_gone
                 && is_sound
                 && self.cluster.is_present(*node)
+                // A run ends before all repairs only if a quorum or a transfer has failed.
+                && !self.cluster[*node].archive.needs_scrub()
                 && !self.cluster[*node].has_gap_in_files()
         };
         let nodes: Vec<NodeId> = self.cluster.ids().filter(is_there).collect();

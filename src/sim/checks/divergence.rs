@@ -178,7 +178,10 @@ impl Divergence {
     /// Compares a node's state with the correct one after each event.
     pub(crate) fn after(&mut self, node: &Running, checks: &Checks) {
         let (id, executor) = (node.replica().config().node, node.executor());
-        if self.checked.insert(id, executor.applied()) == Some(executor.applied()) {
+        // A stalled state is between two slots, and is compared when it reaches the next.
+        if executor.is_stalled()
+            || self.checked.insert(id, executor.applied()) == Some(executor.applied())
+        {
             return;
         }
         self.learn(checks);

@@ -171,8 +171,10 @@ impl World {
     }
 
     fn are_files_repaired(&self) -> bool {
-        let mut running = self.cluster.iter().filter(|machine| machine.node.is_some());
-        running.all(|it| !self.cluster.is_present(it.id) || !it.archive.needs_scrub())
+        let can_repair = |node: &Running| !self.awaits_wrong_snapshot(node);
+        let mut damaged = self.cluster.iter().filter(|machine| machine.archive.needs_scrub());
+        !damaged
+            .any(|it| self.cluster.is_present(it.id) && it.node.as_ref().is_some_and(can_repair))
     }
 
     /// Whether the users, the lock holders and the voters have finished their work.

@@ -142,7 +142,7 @@ async fn lost() -> Result<(), Failed> {
     assert!(read.out.contains(" 9 x") && !read.out.contains(" 11 x"), "{read:?}");
     let (_, next) = read.err.trim_end().rsplit_once("--from ").ok_or("no advice")?;
     let rest = cluster.command(&format!("chat --from={next}")).run()?.success()?;
-    assert!(rest.out.lines().next().is_some_and(|line| line.contains(" 11 x")), "{rest:?}");
+    assert!(rest.lines().next().is_some_and(|line| line.contains(" 11 x")), "{rest:?}");
     cluster.command("verify --timeout=60s").run()?.fails(exit::UNAVAILABLE, "")?;
     until("status names the slots", async || {
         Ok(cluster.command("status --json").run()?.out.contains("HistoryLost"))
@@ -150,7 +150,7 @@ async fn lost() -> Result<(), Failed> {
     .await?;
     writer.say(1, 100).await?;
 
-    cluster.command(&format!("retention --before={next}")).run()?.fails(exit::USAGE, "damaged")?;
+    cluster.command(&format!("retention --before={next}")).run()?.fails(exit::CONFIG, "damaged")?;
     // The cut of `all` also reads the entries that closely precede it.
     writer.say(200, 4000).await?;
     let end = history::end(&mut cluster).await;
