@@ -7,7 +7,7 @@
 
 mod message;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -32,8 +32,8 @@ const ANSWER_BYTES: (usize, usize) = (64, 256 << 10);
 /// The damaged parts of a node's archive, and the attempt to repair one of them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct HistoryRepair {
-    /// The slots whose segments have not been inspected yet.
-    suspects: BTreeSet<Slot>,
+    /// The slots whose segments are to be inspected. In a queue, none can starve the others.
+    suspects: VecDeque<Slot>,
     /// The parts for which an attempt has failed, by their first slot.
     unrepaired: BTreeMap<Slot, Unrepaired>,
     attempt: Option<Attempt>,
@@ -101,8 +101,8 @@ impl HistoryRepair {
         let slot = slot.max(base.end);
         let is_known = self.unrepaired().any(|part| part.slots.contains(&slot))
             || self.attempt.as_ref().is_some_and(|it| it.damage.slots().contains(&slot));
-        if !is_known {
-            self.suspects.insert(slot);
+        if !is_known && !self.suspects.contains(&slot) {
+            self.suspects.push_back(slot);
         }
     }
 
@@ -131,13 +131,14 @@ impl HistoryRepair {
         }
     }
 
-    /// Inspects one suspect, or one part whose retry is due.
+    /// Queues the parts whose retry is due, and inspects the first suspect.
     fn begin(&mut self, lent: Lent<'_>) -> Result<Option<Progress>, ArchiveError> {
-        let due = || self.unrepaired.iter().find(|(_, part)| part.retry_at <= lent.now);
-        let Some(slot) = self.suspects.first().or(due().map(|(first, _)| first)).copied() else {
-            return Ok(None);
-        };
-        self.suspects.remove(&slot);
+        for (first, part) in &self.unrepaired {
+            if part.retry_at <= lent.now && !self.suspects.contains(first) {
+                self.suspects.push_back(*first);
+            }
+        }
+        let Some(slot) = self.suspects.pop_front() else { return Ok(None) };
         let Some(damage) = lent.files.inspect(lent.base, slot) else {
             self.unrepaired.remove(&slot);
             return Ok(None);
