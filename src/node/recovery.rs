@@ -103,13 +103,13 @@ pub enum Error<E> {
     #[error(
         "this node stops, because a majority has another state ({0}). Its answers since then may \
          be wrong: compare the executed logs with `indelible verify -f FILE`. If the members run \
-         different programs, one has probably changed the service's snapshot or commands without \
-         a new version (docs/service.md): run the majority's program here. Start the node \
-         again: it rebuilds its state from its snapshot and its log. If it stops again, keep its \
-         folder. If the others lack acknowledged writes, they have begun a second history on empty \
-         or old stores: stop them, and start them on their earlier ones. If not, the snapshot is wrong, \
-         too: replace the node, in another folder. With equal programs, the cause is bad memory \
-         or a bug: please report it"
+         different programs, one has probably changed the service's snapshot or commands without a \
+         new version (docs/service.md): run the majority's program here. Start the node again: it \
+         rebuilds its state from its snapshot and its log. If it stops again, keep its folder. If \
+         the others lack acknowledged writes, they have begun a second history on empty or old \
+         stores: stop them, and start them on their earlier ones. If not, the snapshot is wrong, \
+         too: replace the node, in another folder. With equal programs, the cause is bad memory or \
+         a bug: please report it"
     )]
     Differs(Box<Difference>),
 }

@@ -87,6 +87,7 @@ fn a_transfer_that_the_limit_makes_useless_is_counted() {
     let mut world = restoring(LOG_BYTES);
     assert_eq!(repeated_transfers(&world), 0);
     world.slow_restores.restore_ticks = 0;
+    world.slow_restores.write_ticks = 0;
     assert!(!world.catches_up_from_log(AWAY));
     assert!(world.catches_up_from_log(AWAY));
     assert_eq!(repeated_transfers(&world), 1);
