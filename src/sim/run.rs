@@ -2,6 +2,8 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use tracing::dispatcher::{self, Dispatch};
+
 use super::faults::scenario::Scenario;
 use super::report::Report;
 use super::report::effects::{Effects, Pairs};
@@ -42,7 +44,7 @@ pub fn run_traced(seed: u64, scenario: Scenario, sinks: Sinks) -> Report {
 }
 
 fn run_seed(seed: u64, scenario: Scenario, mut sinks: Sinks) -> (Report, Effects) {
-    twins::run(seed, sinks.sink.as_mut());
+    without_logging(|| twins::run(seed, sinks.sink.as_mut()));
     let mut world = World::new(seed, scenario, sinks);
     (run_world(&mut world), world.effects)
 }
@@ -60,19 +62,26 @@ pub fn run_observed(
 ) -> Result<Report, String> {
     catch_panic(|| {
         let report = run_world(&mut World::new(seed, scenario, sink));
-        twins::run(seed, None);
+        without_logging(|| twins::run(seed, None));
         report
     })
 }
 
+/// Runs real stores without their warnings about damage, which is intended here.
+fn without_logging<T>(run: impl FnOnce() -> T) -> T {
+    dispatcher::with_default(&Dispatch::none(), run)
+}
+
 fn run_world(world: &mut World) -> Report {
-    world.run_with_faults();
-    if !world.end_with_bare_majority() {
-        world.run_with_lasting_faults();
-        world.calm();
-        world.run_slow_return();
-    }
-    world.final_checks()
+    without_logging(|| {
+        world.run_with_faults();
+        if !world.end_with_bare_majority() {
+            world.run_with_lasting_faults();
+            world.calm();
+            world.run_slow_return();
+        }
+        world.final_checks()
+    })
 }
 
 /// The results of many runs.

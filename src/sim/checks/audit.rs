@@ -8,7 +8,7 @@ use crate::paxos::{NodeId, Record, Slot};
 use crate::rsm::{ArchiveStore, Executor, SnapshotStore};
 use crate::services::{all, table};
 use crate::sim::world::World;
-use crate::sim::world::archive::{base_of, without_logging};
+use crate::sim::world::archive::base_of;
 use crate::sim::world::state_machine::{ChatInput, SimStateMachine, admitted};
 use crate::storage::archive::ReadOnlyArchive;
 use crate::tools::audit::{self, Acknowledged, Book, StoreLog};
@@ -38,7 +38,7 @@ impl World {
         };
         let nodes: Vec<NodeId> = self.cluster.ids().filter(is_there).collect();
         let read = |node: &NodeId| {
-            let archive = without_logging(|| self.cluster[*node].archive.read_only());
+            let archive = self.cluster[*node].archive.read_only();
             let archive =
                 archive.unwrap_or_else(|why| panic!("{node} would not start again: {why}"));
             (*node, self.cluster[*node].disk.records(), archive)
@@ -68,7 +68,7 @@ impl World {
         archive: &'a ReadOnlyArchive,
     ) -> Result<Book<'a>, audit::Failed> {
         let log = StoreLog::read("disk", self.cluster[node].disk.store(), records)?;
-        let snapshots = without_logging(|| archive.kept())?;
+        let snapshots = archive.kept()?;
         let files = RecoveredFiles {
             shelf: archive.clone_box(),
             snapshots: snapshots.clone(),

@@ -10,7 +10,6 @@ use fastrand::Rng;
 use crate::paxos::{AcceptorState, Command, NodeId, TimeCheck};
 use crate::rsm::{Executor, StateMachine};
 use crate::sim::world::World;
-use crate::sim::world::archive::without_logging;
 use crate::sim::world::machine::Machine;
 use crate::sim::world::state_machine::SimStateMachine;
 use crate::storage::wal::Identity;
@@ -74,17 +73,16 @@ impl World {
         if nodes.is_empty() {
             return;
         }
-        let made = without_logging(|| {
-            let stores = nodes.iter().map(|node| {
-                let Machine { disk, archive, .. } = &self.cluster[*node];
-                let identity = Identity::new("sim", *node, disk.store().1);
-                let state = disk.inspect(AcceptorState::clone);
-                let log = Log { name: node.to_string(), identity, state };
-                (log, archive.after_power_cut(rng))
-            });
-            let first_voters = (0..self.scenario.members).map(NodeId).collect();
-            Stores::new(stores.collect(), Some(first_voters))?.recover(SimStateMachine::default)
+        let stores = nodes.iter().map(|node| {
+            let Machine { disk, archive, .. } = &self.cluster[*node];
+            let identity = Identity::new("sim", *node, disk.store().1);
+            let state = disk.inspect(AcceptorState::clone);
+            let log = Log { name: node.to_string(), identity, state };
+            (log, archive.after_power_cut(rng))
         });
+        let first_voters = (0..self.scenario.members).map(NodeId).collect();
+        let made = Stores::new(stores.collect(), Some(first_voters))
+            .and_then(|mut stores| stores.recover(SimStateMachine::default));
         let is_member = |node: &NodeId| self.cluster.is_member(*node);
         let shortfall = match made {
             Ok((backup, recovered)) => {

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use fastrand::Rng;
-use tracing::dispatcher::{self, Dispatch};
 
 use crate::node::SnapshotJob;
 use crate::node::snapshot_codec::decode_head_prefix;
@@ -52,11 +51,6 @@ struct ArchiveState {
 /// A planned crash happens within this many file operations: about one snapshot or start.
 const CRASH_OPERATIONS: u32 = 14;
 
-/// Runs code of the real store without its warnings about damage, which is intended here.
-pub(crate) fn without_logging<T>(run: impl FnOnce() -> T) -> T {
-    dispatcher::with_default(&Dispatch::none(), run)
-}
-
 /// Returns the extent of the entries that an encoded snapshot does not need.
 pub(crate) fn base_of(snapshot: &[u8]) -> Extent {
     decode_head_prefix(snapshot).map(|(head, _)| head.base()).unwrap_or_default()
@@ -91,7 +85,7 @@ impl SimArchive {
     /// Opens the files for a starting node.
     pub(crate) fn open(&self, log: impl FnOnce() -> AcceptorState) -> Result<(), ArchiveError> {
         let mut state = self.state();
-        state.store = without_logging(|| state.files.open_beside_log(state.segment_bytes, log))?;
+        state.store = state.files.open_beside_log(state.segment_bytes, log)?;
         assert!(!state.files.has_unfinished(), "temporary files: a start leaves one");
         state.snapshots = None;
         Ok(())
@@ -254,14 +248,14 @@ impl SimArchive {
     pub(crate) fn scrub_all(&self, first: Slot) {
         let mut state = self.state();
         let store = state.store.clone();
-        let is_readable = without_logging(|| {
+        let read = || {
             let restarted = state.files.read_archive()?;
             let newest = restarted.kept()?.into_iter().next();
             let base = newest.map(|(_, snapshot)| base_of(&snapshot).end).unwrap_or_default();
             restarted.page(base, usize::MAX)?;
             store.page(first.max(base), usize::MAX)
-        });
-        state.needs_scrub = is_readable.is_err();
+        };
+        state.needs_scrub = read().is_err();
         if state.needs_scrub {
             store.files().into_iter().for_each(|file| store.scrub(file, &mut || true));
         }
@@ -312,7 +306,7 @@ impl ArchiveStore for SimArchive {
     }
 
     fn append_up_to(&mut self, entries: &[(Slot, Bytes)], to: Extent) -> Result<(), ArchiveError> {
-        without_logging(|| self.state().store.append_up_to(entries, to))
+        self.state().store.append_up_to(entries, to)
     }
 
     fn extent(&self) -> Extent {
@@ -361,7 +355,7 @@ impl ArchiveStore for SimArchive {
     }
 
     fn read_spilled(&self, from: Slot) -> Result<Vec<Command>, ArchiveError> {
-        without_logging(|| self.state().store.read_spilled(from))
+        self.state().store.read_spilled(from)
     }
 
     fn prefix(&self, from: Extent, test: PrefixTest<'_>) -> Result<Extent, ArchiveError> {
@@ -388,7 +382,7 @@ impl ArchiveStore for SimArchive {
         if let Some(operations) = state.operations_after_drop.take() {
             state.files.fail_after(Some(operations));
         }
-        without_logging(|| state.store.drop_snapshots())
+        state.store.drop_snapshots()
     }
 
     fn has_dropped_snapshots(&self) -> Result<bool, ArchiveError> {
@@ -400,7 +394,7 @@ impl ArchiveStore for SimArchive {
     }
 
     fn skip_to(&mut self, base: Extent) -> Result<(), ArchiveError> {
-        without_logging(|| self.state().store.skip_to(base))
+        self.state().store.skip_to(base)
     }
 
     fn check_base(&self, base: Extent) -> Result<(), ArchiveError> {
@@ -420,7 +414,7 @@ impl SnapshotStore for SimArchive {
     fn store(&mut self, slot: Slot, archive: Extent, snapshot: &[u8]) -> Result<(), ArchiveError> {
         let mut state = self.state();
         state.snapshots = None;
-        without_logging(|| state.store.store(slot, archive, snapshot))
+        state.store.store(slot, archive, snapshot)
     }
 
     fn store_from(
@@ -432,18 +426,18 @@ impl SnapshotStore for SimArchive {
     ) -> Result<(), ArchiveError> {
         let mut state = self.state();
         state.snapshots = None;
-        without_logging(|| state.store.store_from(slot, archive, length, write))
+        state.store.store_from(slot, archive, length, write)
     }
 
     fn stored(&self) -> Result<Vec<(Slot, SnapshotBytes)>, ArchiveError> {
-        without_logging(|| self.state().store.stored())
+        self.state().store.stored()
     }
 
     fn kept(&self) -> Result<Vec<(Slot, Bytes)>, ArchiveError> {
         let mut state = self.state();
         let snapshots = match state.snapshots.take() {
             Some(snapshots) => snapshots,
-            None => without_logging(|| state.store.kept())?,
+            None => state.store.kept()?,
         };
         Ok(state.snapshots.insert(snapshots).clone())
     }

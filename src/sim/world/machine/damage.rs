@@ -6,7 +6,6 @@ use super::Machine;
 use crate::node::{self, Pace, RecoveredFiles};
 use crate::paxos::{AcceptorState, Slot};
 use crate::rsm::{ArchiveStore, SnapshotStore};
-use crate::sim::world::archive::without_logging;
 use crate::sim::world::state_machine::SimStateMachine;
 
 impl Machine {
@@ -51,13 +50,11 @@ impl Machine {
         if !self.archive.is_rotten() || self.is_witness {
             return false;
         }
-        without_logging(|| {
-            let Ok(archive) = self.archive.read_only() else { return false };
-            let snapshots = archive.kept().unwrap_or_default();
-            let files = RecoveredFiles { shelf: archive.clone_box(), snapshots, pace: Pace::NEVER };
-            let machine = SimStateMachine::default();
-            let replayed = self.disk.inspect(|log| node::replay::<_, ()>(log, files, machine));
-            matches!(replayed, Err(node::Error::NoSnapshot(_)))
-        })
+        let Ok(archive) = self.archive.read_only() else { return false };
+        let snapshots = archive.kept().unwrap_or_default();
+        let files = RecoveredFiles { shelf: archive.clone_box(), snapshots, pace: Pace::NEVER };
+        let machine = SimStateMachine::default();
+        let replayed = self.disk.inspect(|log| node::replay::<_, ()>(log, files, machine));
+        matches!(replayed, Err(node::Error::NoSnapshot(_)))
     }
 }
