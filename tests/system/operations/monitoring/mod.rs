@@ -36,7 +36,7 @@ pub(crate) fn tests() -> Vec<Trial> {
 }
 
 /// All metrics, in the order of `/metrics`. Alerts and dashboards depend on these names.
-const METRICS: [&str; 52] = [
+const METRICS: [&str; 55] = [
     "indelible_info gauge",
     "indelible_certificate_expiry_timestamp_seconds gauge",
     "indelible_certificate_reload_failed gauge",
@@ -51,6 +51,9 @@ const METRICS: [&str; 52] = [
     "indelible_decided_slot gauge",
     "indelible_applied_slot gauge",
     "indelible_missing_slots gauge",
+    "indelible_history_damaged gauge",
+    "indelible_history_lost gauge",
+    "indelible_repairs_total counter",
     "indelible_trimmed_slot gauge",
     "indelible_commit_duration_seconds histogram",
     "indelible_committed_records_total counter",
