@@ -14,7 +14,8 @@
 //! Invariant: snapshots are due at the same slots on all replicas, so that stores can be compared.
 //! The byte count therefore depends only on the log. The count restarts at each slot
 //! where a snapshot is due, even if this node skips that snapshot. After a restart or a transfer,
-//! the count begins at the slot of the restored snapshot.
+//! the count begins at the slot of the restored snapshot. The exception is a snapshot that replaces
+//! a damaged file: it may shift that node's snapshots until the next multiple of the slot interval.
 
 use super::Pace;
 use crate::paxos::{AcceptorState, Command, Retain, Slot};

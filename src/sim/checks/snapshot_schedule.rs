@@ -18,8 +18,8 @@ pub(crate) struct SnapshotSchedule {
     /// Each of those slots, with the size of all commands below it.
     due: BTreeMap<Slot, u64>,
     reached: Slot,
-    /// The size of the commands below each slot up to `reached`, in bytes.
-    bytes_below: BTreeMap<Slot, u64>,
+    /// The size of the commands below `reached`, in bytes.
+    bytes: u64,
     /// For each node: the slot up to which the snapshots that it has skipped are checked.
     checked: BTreeMap<NodeId, Slot>,
 }
@@ -56,8 +56,13 @@ impl SnapshotSchedule {
         let Some((skipped, bytes)) = self.due.range(checked.next()..=applied).next_back() else {
             return;
         };
-        // The snapshot after a repair is at a slot where none is due.
-        let covered = self.bytes_below.get(&node.snapshot_slot()).copied().unwrap_or(0);
+        let covered = match self.due.get(&node.snapshot_slot()) {
+            Some(covered) => *covered,
+            None if node.snapshot_slot() == Slot(0) => 0,
+            // The snapshot after a repair is at a slot where none is due. The node counts its bytes
+            // from there, so `skipped` need not be due on it.
+            None => return,
+        };
         let replayed = bytes.saturating_sub(covered);
         assert!(
             replayed <= 2 * snapshot_bytes,
@@ -70,13 +75,12 @@ impl SnapshotSchedule {
     fn examine(&mut self, end: Slot, checks: &Checks, scenario: &Scenario) {
         for (slot, command) in checks.log_from(self.reached).take_while(|(slot, _)| *slot < end) {
             self.reached = slot.next();
-            let bytes = self.bytes_below.get(&slot).unwrap_or(&0) + command.weight() as u64;
-            self.bytes_below.insert(self.reached, bytes);
-            let counted = bytes - self.due.last_key_value().map_or(0, |(_, bytes)| *bytes);
+            self.bytes += command.weight() as u64;
+            let counted = self.bytes - self.due.last_key_value().map_or(0, |(_, bytes)| *bytes);
             let is_multiple = self.reached.0.is_multiple_of(scenario.snapshot_slots);
             let is_ordered = *command == Command::Retain(Retain::Snapshot);
             if is_multiple || is_ordered || counted >= scenario.log_bytes / 4 {
-                self.due.insert(self.reached, bytes);
+                self.due.insert(self.reached, self.bytes);
             }
         }
     }
