@@ -97,7 +97,7 @@ impl World {
             archive.damage(&path, &mut self.file_faults.rng);
             self.file_faults.has_damage = true;
             self.effects.insert(Effect::Damage);
-            self.log(node, "rot", || format!("a bit of {path} flips"));
+            self.log(node, "rot", || format!("{path} is damaged"));
         }
     }
 

@@ -171,11 +171,15 @@ impl SimArchive {
         self.state().files.paths(suffix)
     }
 
-    /// Flips a bit of a file, unless that is empty or damaged: a second flip could undo the first.
+    /// Flips a bit of a file or makes it unreadable, unless it is empty or damaged: a second flip
+    /// could undo the first.
     pub(crate) fn damage(&self, path: &str, rng: &mut Rng) {
         let ArchiveState { files, damaged, needs_scrub, .. } = &mut *self.state();
         *needs_scrub = true;
         if !damaged.iter().any(|it| it == path) && files.flip_bit(path, rng).is_some() {
+            if rng.u8(0..4) == 0 {
+                files.make_unreadable(path);
+            }
             damaged.push(path.to_owned());
         }
     }

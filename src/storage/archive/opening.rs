@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustix::io::Errno;
+use super::file::is_unreadable;
 
 use super::disk_archive::{DamagedEnd, DiskArchive, SEGMENT_BYTES, folders};
 use super::file_system::{FileSystem, Os};
@@ -67,9 +67,7 @@ impl DiskArchive {
             Ok(opened) => return Ok(opened),
             Err(ArchiveError::Damaged { .. }) => (),
             // A read error may pass, so it is no reason to remove anything.
-            Err(ArchiveError::Io { source, .. })
-                if Errno::from_io_error(&source) == Some(Errno::IO) =>
-            {
+            Err(ArchiveError::Io { source, .. }) if is_unreadable(&source) => {
                 return open_for_repair();
             }
             Err(error @ ArchiveError::Io { .. }) => return Err(error),

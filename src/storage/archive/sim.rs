@@ -209,6 +209,12 @@ impl SimFiles {
         Some(())
     }
 
+    /// Makes each read of a file fail, until the file is replaced.
+    pub(crate) fn make_unreadable(&self, path: &str) {
+        let inode = self.inode(Path::new(path)).expect("the file exists");
+        lock(&inode).is_unreadable = true;
+    }
+
     /// Damages a file in one of the ways in which disks do, and describes that.
     pub(crate) fn damage(&self, path: &str, rng: &mut Rng) -> Option<&'static str> {
         let inode = self.inode(Path::new(path)).ok()?;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::file::SNAPSHOT;
+use super::file::{SNAPSHOT, is_unreadable};
 use super::file_system::FileSystem;
 use super::large_snapshot::{self, STATE_OFFSET};
 use super::spool;
@@ -256,8 +256,7 @@ impl Snapshots {
         let slots = self.folder.snapshot_slots()?;
         for slot in &slots {
             let path = SNAPSHOT.path(&self.folder.path, *slot);
-            let read = self.read(*slot, &path).map_err(|error| ArchiveError::io(&path, error))?;
-            if read.is_err_and(|what| what == FOREIGN) {
+            if self.read(*slot, &path)?.is_err_and(|what| what == FOREIGN) {
                 return Ok(false);
             }
         }
@@ -299,7 +298,7 @@ impl Snapshots {
         let mut whole = Vec::new();
         for slot in slots.into_iter().rev() {
             let path = SNAPSHOT.path(&self.folder.path, slot);
-            match self.read(slot, &path).map_err(|error| ArchiveError::io(&path, error))? {
+            match self.read(slot, &path)? {
                 Ok(snapshot) => whole.push(snapshot),
                 // A snapshot is never torn, so this is damage. The other snapshot may still serve.
                 Err(what) => tracing::warn!(
@@ -313,7 +312,14 @@ impl Snapshots {
     }
 
     /// Returns the content of a file, or a description of its damage.
-    fn read(&mut self, slot: Slot, path: &Path) -> io::Result<Result<Snapshot, String>> {
+    fn read(&mut self, slot: Slot, path: &Path) -> Result<Result<Snapshot, String>, ArchiveError> {
+        match self.verify(slot, path) {
+            Err(error) if is_unreadable(&error) => Ok(Err(error.to_string())),
+            result => result.map_err(|error| ArchiveError::io(path, error)),
+        }
+    }
+
+    fn verify(&mut self, slot: Slot, path: &Path) -> io::Result<Result<Snapshot, String>> {
         // Each new snapshot lists the old ones, and must not read through a large file again.
         if let Some(verified) = self.large.get(&slot) {
             return Ok(verified.clone());

@@ -10,7 +10,7 @@
 use std::io;
 use std::path::Path;
 
-use super::file::SPILLED_LOG;
+use super::file::{SPILLED_LOG, is_unreadable};
 use super::snapshots::Folder;
 use crate::paxos::{Command, Slot};
 use crate::rsm::ArchiveError;
@@ -64,6 +64,7 @@ impl Folder {
             Ok(sealed) => self.decode_spilled(&path, first, &sealed),
             // The writer's thread may remove an old file at any time.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(error) if is_unreadable(&error) => ignore_damaged(&path, &error.to_string()),
             Err(error) => return Err(ArchiveError::io(&path, error)),
         };
         Ok(commands.split_off(from.since(first).min(commands.len() as u64) as usize))
@@ -108,7 +109,7 @@ impl Folder {
         Ok(written)
     }
 
-    /// Returns the commands of a file. A damaged file has none, and gets a warning.
+    /// Returns the commands of a file. A damaged file has none.
     fn decode_spilled(&self, path: &Path, first: Slot, sealed: &[u8]) -> Vec<Command> {
         let decoded = SPILLED_LOG.unseal(sealed).and_then(|content| {
             let (fingerprint, slot, commands): (u32, Slot, Vec<Command>) =
@@ -118,14 +119,16 @@ impl Folder {
             }
             Ok(commands)
         });
-        // A crash during a spill leaves a torn file, whose slots the log still holds. Only the
-        // caller knows whether it needs these commands.
-        decoded.unwrap_or_else(|what| {
-            let path = path.display();
-            tracing::warn!(target: LOG_TARGET, "{path}: this node ignores a damaged file: {what}");
-            Vec::new()
-        })
+        decoded.unwrap_or_else(|what| ignore_damaged(path, &what))
     }
+}
+
+/// Warns of a damaged file, and returns no commands. A crash during a spill leaves a torn file,
+/// whose slots the log still holds, so only the caller knows whether it needs these commands.
+fn ignore_damaged(path: &Path, what: &str) -> Vec<Command> {
+    let path = path.display();
+    tracing::warn!(target: LOG_TARGET, "{path}: this node ignores a damaged file: {what}");
+    Vec::new()
 }
 
 #[cfg(test)]
