@@ -20,7 +20,7 @@ RELEASES := tests/released/releases.txt
 .PHONY: build run demo test all-tests test-build test-subject seeds cases lint lint-scripts tools \
 	quick check licenses soak sim api-schema bench-api bench-room bench-retention bench-topics \
 	bench-holds bench-failover \
-	sabotage bench bench-growth bench-transfer bench-state bench-waits bench-peers \
+	sabotage bench bench-growth bench-transfer bench-scrub bench-state bench-waits bench-peers \
 	bench-check rivals man released released-all dist clean help
 
 ## Builds the release program, target/release/indelible (the default).
@@ -163,6 +163,10 @@ MEGABYTES ?= 1000
 ## Measures `replace` with a long history, idle and beside clients: MEGABYTES=300.
 bench-transfer:
 	@$(BENCH) --bench transfer -- $(MEGABYTES)
+
+## Measures the rate of writers while the nodes scrub: ROUNDS=9.
+bench-scrub:
+	@$(BENCH) --bench scrub -- $(ROUNDS)
 
 MB ?= 1000
 ## Measures writes and recovery with a large state of examples/kv.rs: MB=200.

@@ -18,15 +18,13 @@ mod support;
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use indelible::client::{Client, Probe};
+use indelible::client::Probe;
 use indelible::paxos::{NodeId, Slot};
 use indelible::tools::local::LocalCluster;
-use support::{Outcome, TIMEOUT};
-use tokio::task::JoinHandle;
+use support::writers::Writers;
+use support::{Outcome, TIMEOUT, number_after};
 use tokio::time::sleep;
 
 /// The size of the messages in the history.
@@ -48,12 +46,6 @@ struct Traffic {
     written: f64,
 }
 
-/// Clients that write until this value is dropped.
-struct Writers {
-    acknowledged: Arc<AtomicU64>,
-    task: JoinHandle<()>,
-}
-
 fn main() -> Outcome<()> {
     let numbers = support::numbers()?;
     let megabytes = numbers.first().copied().unwrap_or(1000);
@@ -69,7 +61,7 @@ async fn measure(megabytes: u64, message_bytes: usize) -> Outcome<()> {
     support::send(&cluster, 16, HISTORY_MESSAGE_BYTES as usize, messages).await?;
     let backup = support::back_up(&cluster, &cluster.cluster_file())?;
     let follower = wipe_follower(&mut cluster).await?;
-    let before = Traffic::now(&cluster, follower)?;
+    let before = Traffic { sent: bytes_sent()?, written: 0.0 };
     let idle = replace(&mut cluster, follower).await?;
     let of_replace = Traffic::now(&cluster, follower)?.since(before);
     let before = Traffic::now(&cluster, follower)?;
@@ -132,21 +124,15 @@ async fn repair_bit(cluster: &LocalCluster, node: NodeId) -> Outcome<f64> {
     if fs::read(path)? == intact { Ok(seconds) } else { Err("the file is not repaired".into()) }
 }
 
+fn bytes_sent() -> Outcome<f64> {
+    number_after("/proc/net/dev", "lo:")
+}
+
 impl Traffic {
     fn now(cluster: &LocalCluster, node: NodeId) -> Outcome<Traffic> {
-        let number_after = |text: &str, name: &str| {
-            let (_, rest) = text.split_once(name)?;
-            rest.split_whitespace().next()?.parse().ok()
-        };
-        let sent =
-            number_after(&fs::read_to_string("/proc/net/dev")?, "lo:").ok_or("no loopback")?;
-        let written = match cluster.process_id(node) {
-            Some(id) => {
-                number_after(&fs::read_to_string(format!("/proc/{id}/io"))?, "write_bytes:")
-            }
-            None => Some(0.0),
-        };
-        Ok(Traffic { sent, written: written.ok_or("no count of written bytes")? })
+        let process = cluster.process_id(node).ok_or("the node does not run")?;
+        let written = number_after(&format!("/proc/{process}/io"), "write_bytes:")?;
+        Ok(Traffic { sent: bytes_sent()?, written })
     }
 
     fn since(self, earlier: Traffic) -> Traffic {
@@ -178,34 +164,5 @@ async fn replace(cluster: &mut LocalCluster, node: NodeId) -> Outcome<f64> {
         if began.elapsed() > TIMEOUT || !cluster.is_alive(node) {
             return Err(format!("node {node} does not recover:\n{}", cluster.log(node)).into());
         }
-    }
-}
-
-impl Writers {
-    fn start(cluster: &LocalCluster, clients: usize, bytes: usize) -> Writers {
-        let acknowledged = Arc::new(AtomicU64::new(0));
-        let (config, counter) = (cluster.cluster().clone(), Arc::clone(&acknowledged));
-        let count = move || _ = counter.fetch_add(1, Ordering::Relaxed);
-        let load = support::load(clients, bytes, u64::MAX);
-        let writing = load.run(move || Client::connect(&config), count);
-        Writers { acknowledged, task: tokio::spawn(async { drop(writing.await) }) }
-    }
-
-    fn count(&self) -> f64 {
-        self.acknowledged.load(Ordering::Relaxed) as f64
-    }
-
-    /// Returns the acknowledgements per second, after a warm-up.
-    async fn rate(&self, window: Duration) -> f64 {
-        sleep(WINDOW / 4).await;
-        let (first, began) = (self.count(), Instant::now());
-        sleep(window).await;
-        (self.count() - first) / began.elapsed().as_secs_f64()
-    }
-}
-
-impl Drop for Writers {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }

@@ -2,6 +2,8 @@
 
 #![allow(dead_code, reason = "each bench uses a part")]
 
+pub(crate) mod writers;
+
 use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -40,6 +42,13 @@ pub(crate) fn conditions() -> Outcome<String> {
     let date = humantime::format_rfc3339_seconds(SystemTime::now());
     let (kernel, load) = (kernel.trim(), load.split(' ').next().unwrap_or("?"));
     Ok(format!("{date}, {cores} cores, Linux {kernel}, load {load} before"))
+}
+
+/// Returns the number that follows `name` in a file of `/proc`.
+pub(crate) fn number_after(path: &str, name: &str) -> Outcome<f64> {
+    let text = std::fs::read_to_string(path)?;
+    let number = text.split_once(name).and_then(|(_, rest)| rest.split_whitespace().next());
+    Ok(number.ok_or_else(|| format!("no {name} in {path}"))?.parse()?)
 }
 
 /// Starts a chat cluster whose nodes have these flags, and waits until it is ready.
