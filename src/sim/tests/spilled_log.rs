@@ -97,7 +97,7 @@ fn a_lagging_peer_catches_up_from_the_spilled_log() {
     assert!(served > 0, "no peer has caught up without a snapshot");
 }
 
-/// Flips a bit in the file with the slots just below a node's log.
+/// Damages the file with the slots just below a node's log.
 fn damage_spilled(world: &mut World, node: NodeId) {
     let trimmed = world.cluster[node].disk.inspect(AcceptorState::trimmed);
     let archive = &world.cluster[node].archive;
@@ -153,6 +153,7 @@ fn a_damaged_spilled_file_does_not_stall_a_bare_majority() {
         let idle = world.now + 4 * world.scenario.election_ticks;
         run_until(&mut world, "the last jobs", |world| world.now > idle);
         damage_spilled(&mut world, SOURCE);
+        world.cluster[SOURCE].archive.postpone_scrub();
         world.restart(AWAY);
         decide(&mut world, 10);
     }

@@ -184,6 +184,12 @@ impl SimArchive {
         }
     }
 
+    /// Leaves the damage so far to the node's own reads, as if the next scrub were hours away.
+    #[cfg(test)]
+    pub(crate) fn postpone_scrub(&self) {
+        self.state().needs_scrub = false;
+    }
+
     /// Damages a snapshot or a segment while the node is down. Returns a description.
     pub(crate) fn rot(&self) -> Option<&'static str> {
         let ArchiveState { rng, files, damaged, needs_scrub, .. } = &mut *self.state();
