@@ -5,6 +5,7 @@
 //! service = "chat"            # optional: what runs on its log, "chat", "lock", "poll" or "all"
 //! election = "400ms"          # optional: the one timeout that all others follow from (polls: 8s)
 //! configuration = 3           # only after a change of members: how many there were. Ids have gaps
+//! cluster_id = "6f1c0b5e9d2a4c7f8e3b1a0d5c9f2e47"   # optional: the cluster exists, with this id
 //!
 //! [[node]]
 //! id = 0
@@ -34,6 +35,8 @@ use crate::text;
 pub use access::{Access, is_name};
 #[doc(hidden)]
 pub use revision::revise;
+#[cfg(feature = "cli")]
+pub(crate) use revision::with_id;
 
 use access::Permissions;
 
@@ -143,6 +146,8 @@ struct File {
     /// The number of the last reconfiguration, if there was any.
     #[serde(skip_serializing_if = "Option::is_none")]
     configuration: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster_id: Option<String>,
     #[serde(default)]
     node: Vec<FileNode>,
     #[serde(default, skip_serializing)]
@@ -288,6 +293,16 @@ impl Cluster {
         read_as(path, Cluster::parse)
     }
 
+    /// Like [`read`](Cluster::read), and also returns the file's `cluster_id`. Pass that to
+    /// [`expect_id`](crate::client::expect_id): a `Cluster` does not hold it.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Cluster::read`].
+    pub fn read_with_id(path: &Path) -> Result<(Cluster, Option<String>), Error> {
+        read_as(path, |text| Ok((Cluster::parse(text)?, File::parse(text)?.cluster_id)))
+    }
+
     /// Returns the configuration number in a cluster file; `None` for the initial members.
     ///
     /// # Errors
@@ -369,6 +384,11 @@ impl Cluster {
     fn parse(text: &str) -> Result<Cluster, String> {
         let file = File::parse(text)?;
         file.tls.check()?;
+        if file.cluster_id.as_ref().is_some_and(|id| uuid::Uuid::try_parse(id.trim()).is_err()) {
+            return Err(
+                "cluster_id: expected 32 hexadecimal digits, as `status` prints them".into()
+            );
+        }
         Cluster::check(file)
     }
 
@@ -415,7 +435,7 @@ impl Cluster {
 impl File {
     fn named(name: &str, node: Vec<FileNode>) -> File {
         let (cluster, service, tls) = (name.to_owned(), FileService::Chat, Permissions::default());
-        File { cluster, service, election: None, configuration: None, node, tls }
+        File { cluster, service, election: None, configuration: None, cluster_id: None, node, tls }
     }
 
     fn parse(text: &str) -> Result<File, String> {

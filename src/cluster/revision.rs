@@ -40,6 +40,14 @@ pub fn revise(text: &str, cluster: &Cluster, configuration: u32) -> Result<Strin
     if is_right { Ok(edited) } else { Err("give each member a block [[node]] first".to_owned()) }
 }
 
+/// Returns the text of a cluster file with this `cluster_id`.
+#[cfg(feature = "cli")]
+pub(crate) fn with_id(text: &str, id: &str) -> String {
+    let mut blocks = split(text);
+    blocks[0] = with_setting(&blocks[0], "cluster_id", Some(format!("\"{id}\"")));
+    blocks.concat()
+}
+
 impl File {
     fn sorted(mut self) -> File {
         self.node.sort_by_key(|node| node.id);
@@ -53,7 +61,8 @@ fn edit(text: &str, wanted: &File) -> String {
     let (mut blocks, mut place) = (Vec::new(), None);
     for (at, block) in split(text).into_iter().enumerate() {
         if at == 0 {
-            blocks.push(with_configuration(&block, wanted.configuration));
+            let number = wanted.configuration.map(|number| number.to_string());
+            blocks.push(with_setting(&block, "configuration", number));
         } else if let Some(old) = member(&block) {
             let new = missing.remove(&old.id);
             blocks.extend(new.map(|new| with_address(&block, &old.address, &new.address)));
@@ -120,20 +129,20 @@ fn with_address(block: &str, old: &str, new: &str) -> String {
     block.split_inclusive('\n').map(replace).collect()
 }
 
-/// Sets the key `configuration` in the file's first block. A new key follows the last setting.
-fn with_configuration(block: &str, configuration: Option<u32>) -> String {
+/// Sets or removes a key in the file's first block. A new key follows the last setting.
+fn with_setting(block: &str, name: &str, value: Option<String>) -> String {
     let key = |line: &str| line.split_once('=').map(|(key, _)| key.trim().to_owned());
     let is_setting = |line: &&str| !line.trim_start().starts_with('#') && key(line).is_some();
-    let is_number = |line: &&str| key(line).is_some_and(|key| key == "configuration");
-    let number = configuration.map(|number| format!("configuration = {number}\n"));
+    let is_named = |line: &&str| key(line).is_some_and(|key| key == name);
+    let setting = value.map(|value| format!("{name} = {value}\n"));
     let lines: Vec<&str> = block.split_inclusive('\n').collect();
-    let others = lines.iter().copied().filter(|line| !is_number(line));
+    let others = lines.iter().copied().filter(|line| !is_named(line));
     let mut edited: Vec<String> = others.map(str::to_owned).collect();
-    let place = match lines.iter().position(is_number) {
+    let place = match lines.iter().position(is_named) {
         Some(place) => place,
         None => lines.iter().rposition(is_setting).map_or(0, |last| last + 1),
     };
-    edited.splice(place..place, number);
+    edited.splice(place..place, setting);
     edited.concat()
 }
 

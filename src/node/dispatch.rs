@@ -172,7 +172,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         if suspicion != Suspicion::None {
             self.replica.require_confirmation();
         }
-        if suspicion == Suspicion::Confirmed && self.replica.is_empty_first_store() {
+        let is_emptied = suspicion == Suspicion::Confirmed && self.replica.is_empty_first_store();
+        let has_grown = matches!(meeting, Meeting::Call { is_reconfigured: true, .. })
+            && self.replica.is_unused_cluster_of_one();
+        if is_emptied || has_grown {
             return Err(Error::Unadmitted { node, by: stranger, members });
         }
         Ok(())

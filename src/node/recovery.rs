@@ -68,9 +68,10 @@ pub enum Error<E> {
     },
     /// A newer store of the same node has replaced this one.
     #[error(
-        "a newer store of node {} has replaced this one, and votes in its place. Keep this folder \
-         until `indelible audit STORE..` has proved the other stores",
-        .0.0
+        "a newer store of node {} has replaced this one, and votes in its place. Start the node on \
+         that store. If it is gone, move this folder away, and run `indelible replace {} -f FILE \
+         --store DIR`. Keep this folder until `indelible audit STORE..` has proved the other stores",
+        .0.0, .0.0
     )]
     Replaced(NodeId),
     /// This store is empty, but another member has recorded an earlier store of this node.
@@ -136,6 +137,14 @@ fn remedy(node: NodeId, members: u16) -> String {
     if members > 2 {
         return format!(
             "If it is lost, run `indelible replace {} -f FILE --store DIR`. {LOST_MAJORITY}",
+            node.0
+        );
+    }
+    if members == 1 {
+        return format!(
+            "If it is lost: this node lists no other member, but its cluster has grown. Update the \
+             cluster file with `indelible members --write FILE`, and run `indelible replace {} -f \
+             FILE --store DIR` with a new folder",
             node.0
         );
     }

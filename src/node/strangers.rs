@@ -6,11 +6,16 @@
 //! operator. It needs strangers at most addresses, or one that lasts: an emptied store may meet
 //! only one member, and a new store that is stopped by mistake has lost nothing.
 //!
-//! A store that holds anything is never stopped by a stranger.
+//! A cluster of one has nobody to wait for, and votes at once. If a stranger from a reconfigured
+//! cluster calls it, it is most likely the emptied founder of that cluster. It stops at the first
+//! such call, unless a client has written to it.
+//!
+//! No other store that holds anything is ever stopped by a stranger.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::paxos::NodeId;
+use crate::wire::introduction::Introduction;
 
 /// The time for which a single stranger must stand in place of a member.
 pub(crate) const STRANGER_TIMEOUT_MS: u64 = 10_000;
@@ -29,8 +34,20 @@ pub(crate) struct Strangers {
 pub(crate) enum Meeting {
     /// The stranger has answered at a member's address.
     Answer,
-    /// The stranger has called, under an id that this node does or does not list as a member.
-    Call { is_listed: bool },
+    /// The stranger has called.
+    Call {
+        /// Whether this node lists the stranger's id as a member.
+        is_listed: bool,
+        /// Whether the members of the stranger's cluster have ever changed.
+        is_reconfigured: bool,
+    },
+}
+
+impl Meeting {
+    pub(crate) fn call(is_listed: bool, theirs: &Introduction) -> Meeting {
+        let is_reconfigured = theirs.configuration.as_ref().is_some_and(|it| it.number > 0);
+        Meeting::Call { is_listed, is_reconfigured }
+    }
 }
 
 /// The meaning of a stranger for an empty store.
@@ -64,7 +81,7 @@ impl Strangers {
         }
         // Such calls stop nothing, because one stale address makes all members of a twin call. They
         // withhold the vote, because an emptied store hears of a member that moved in no other way.
-        if meeting == (Meeting::Call { is_listed: true }) {
+        if matches!(meeting, Meeting::Call { is_listed: true, .. }) {
             return Suspicion::Possible;
         }
         let since_ms = *self.since_ms.entry(node).or_insert(now_ms);
@@ -95,7 +112,7 @@ mod tests {
         assert_eq!(strangers.clone().on_stranger(NodeId(2), Answer, 3, 6), Suspicion::Confirmed);
         assert_eq!(strangers.clone().on_stranger(NodeId(2), Answer, 5, 6), Suspicion::Possible);
         assert_eq!(strangers.clone().on_stranger(NodeId(1), Answer, 3, late), Suspicion::Confirmed);
-        let call = Call { is_listed: true };
+        let call = Call { is_listed: true, is_reconfigured: false };
         assert_eq!(strangers.on_stranger(NodeId(2), call, 3, late), Suspicion::Possible);
         strangers.on_accepted(NodeId(1));
         assert_eq!(strangers.on_stranger(NodeId(1), Answer, 3, late), Suspicion::None);

@@ -9,6 +9,7 @@ use crate::client::Present;
 use crate::cluster::{self, Cluster};
 use crate::storage::disk;
 use crate::text;
+use crate::wire::cluster_id::ClusterId;
 
 /// The reason why a cluster file was not updated.
 #[derive(Debug, thiserror::Error)]
@@ -24,8 +25,13 @@ pub(crate) enum Error {
 }
 
 /// Writes the current members into the file at `path`. A new file begins as a copy of `source`.
-/// Returns `false` if the file was up to date.
-pub(crate) fn update(path: &Path, source: Option<&Path>, present: &Present) -> Result<bool, Error> {
+/// Also writes `id`, if it is given. Returns `false` if the file was up to date.
+pub(crate) fn update(
+    path: &Path,
+    source: Option<&Path>,
+    present: &Present,
+    id: Option<ClusterId>,
+) -> Result<bool, Error> {
     let failed = |error| cluster::Error::Io { path: path.to_owned(), error };
     let unrevisable = |reason| Error::Unrevisable { path: path.to_owned(), reason };
     let bytes = match if path.exists() { Some(path) } else { source } {
@@ -41,6 +47,9 @@ pub(crate) fn update(path: &Path, source: Option<&Path>, present: &Present) -> R
     let before = text::decode(&bytes).map_err(|error| unrevisable(error.to_string()))?;
     let after = cluster::revise(&before, &present.cluster, present.configuration());
     let mut after = after.map_err(unrevisable)?;
+    if let Some(id) = id {
+        after = cluster::with_id(&after, &id.to_string());
+    }
     if path.exists() && before == after {
         return Ok(false);
     }

@@ -1,6 +1,7 @@
 //! `indelible members`: lists the current members of a cluster, and updates its cluster file.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -13,6 +14,10 @@ use crate::cluster::{Cluster, Member};
 use crate::paxos::Members;
 use crate::tools::blocking::Blocking;
 use crate::tools::cluster_file;
+use crate::wire::cluster_id::ClusterId;
+
+/// The time that a member may take to report the id.
+const ID_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Show the current members of a cluster, and update its cluster file.
 ///
@@ -38,6 +43,10 @@ pub(crate) struct MembersArgs {
     /// Cluster file to update or create
     #[arg(long, env = "INDELIBLE_WRITE", value_name = "FILE", conflicts_with = "json")]
     write: Option<PathBuf>,
+    /// Also write the cluster's id into that file, so that its users refuse every other cluster.
+    /// Releases before 0.6.0 cannot read such a file
+    #[arg(long, env = "INDELIBLE_WITH_ID", requires = "write")]
+    with_id: bool,
     /// Print the result as one JSON object
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
@@ -56,7 +65,10 @@ pub(crate) fn run(args: &MembersArgs) -> Result<(), Failure> {
     });
     match (&args.write, failure) {
         (Some(_), Some(failure)) => Err(failure),
-        (Some(path), None) => crate::cli::write_line(&write(path, args.cluster.file(), &present)?),
+        (Some(path), None) => {
+            let id = args.with_id.then(|| runtime.wait_for(settled_id(&present))).transpose()?;
+            crate::cli::write_line(&write(path, args.cluster.file(), &present, id)?)
+        }
         (None, failure) => {
             let text = if args.json {
                 to_json(&present).to_string()
@@ -67,6 +79,15 @@ pub(crate) fn run(args: &MembersArgs) -> Result<(), Failure> {
             failure.map_or(Ok(()), Err)
         }
     }
+}
+
+/// Asks the members for the id of their cluster.
+async fn settled_id(Present { cluster, .. }: &Present) -> Result<ClusterId, Failure> {
+    let answers = admin::ask_all(cluster, &cluster.nodes, ID_TIMEOUT, admin::status).await;
+    let id = answers.iter().flatten().find_map(|(probe, _)| probe.affiliation().id.settled());
+    let line = "the cluster has no id yet, and nothing is written. It gets one as soon as all \
+                members run 0.5.0 or later at the same time";
+    id.ok_or_else(|| Failure::new(Status::Unavailable, line))
 }
 
 fn role(present: &Present, member: &Member) -> &'static str {
@@ -120,13 +141,19 @@ fn difference(file: Option<&Path>, present: &Present) -> String {
 }
 
 /// Writes the current members into a cluster file. Returns the line to print.
-fn write(path: &Path, source: Option<&Path>, present: &Present) -> Result<String, Failure> {
-    let has_changed = cluster_file::update(path, source, present).map_err(|error| match error {
-        cluster_file::Error::File(error) => Failure::from(error),
-        cluster_file::Error::OtherCluster { .. } | cluster_file::Error::Unrevisable { .. } => {
-            Failure::new(Status::Config, error)
-        }
-    })?;
+fn write(
+    path: &Path,
+    source: Option<&Path>,
+    present: &Present,
+    id: Option<ClusterId>,
+) -> Result<String, Failure> {
+    let has_changed =
+        cluster_file::update(path, source, present, id).map_err(|error| match error {
+            cluster_file::Error::File(error) => Failure::from(error),
+            cluster_file::Error::OtherCluster { .. } | cluster_file::Error::Unrevisable { .. } => {
+                Failure::new(Status::Config, error)
+            }
+        })?;
     let ids: Vec<_> = present.cluster.nodes.iter().map(|member| member.id.0.to_string()).collect();
     let (path, ids) = (path.display(), ids.join(", "));
     Ok(match has_changed {
@@ -192,14 +219,14 @@ mod tests {
         assert_eq!((&json["since"], &json["members"][3]["role"]), (&json!(9), &json!("learner")));
 
         assert!(difference(Some(&file), &present).contains("lists others"));
-        let written = write(&file, None, &present).expect("written");
+        let written = write(&file, None, &present, None).expect("written");
         assert!(written.ends_with("room.toml has the members 1, 2, 3 now"), "{written}");
         assert_eq!(difference(Some(&file), &present), "");
-        let again = write(&file, None, &present).expect("written");
+        let again = write(&file, None, &present, None).expect("written");
         assert!(again.contains("is up to date"), "{again}");
         assert_eq!(Cluster::configuration_in(&file).expect("a file"), Some(4));
         let other = folder.path().join("copy.toml");
-        write(&other, Some(&file), &present).expect("a new file");
+        write(&other, Some(&file), &present, None).expect("a new file");
         assert_eq!(fs::read(&other).expect("read"), fs::read(&file).expect("read"));
     }
 
@@ -211,10 +238,10 @@ mod tests {
         let present = present(&file);
         fs::write(&hall, "cluster = \"hall\"\n[[node]]\nid = 0\naddress = \"a:1\"\n")
             .expect("a file");
-        let refused = write(&hall, Some(&file), &present).expect_err("refused");
+        let refused = write(&hall, Some(&file), &present, None).expect_err("refused");
         assert!(refused.is(Status::Config) && refused.to_string().contains("describes \"hall\""));
         fs::write(&hall, "dear diary").expect("a file");
-        assert!(write(&hall, Some(&file), &present).is_err());
+        assert!(write(&hall, Some(&file), &present, None).is_err());
         assert_eq!(fs::read(&hall).expect("read"), b"dear diary");
     }
 }

@@ -7,6 +7,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use clap::{Arg, ArgMatches, Command};
 
@@ -16,6 +17,7 @@ use super::home;
 use crate::cli::node::revive::{absolute, flag};
 use crate::cluster::{Cluster, Service};
 use crate::services::table::{self, ServiceSpec};
+use crate::wire::cluster_id::ClusterId;
 
 /// The default name of a cluster that is given by addresses.
 const NAME_DEFAULT: &str = "room";
@@ -66,6 +68,9 @@ pub(crate) struct ClusterArgs {
     #[arg(long = "f", env = "INDELIBLE_F", value_name = "N", value_parser = failures)]
     #[arg(help_heading = HEADING)]
     faults: Option<u16>,
+    /// The id in the cluster file, once that is read. A pipe can be read only once.
+    #[arg(skip)]
+    id_in_file: OnceLock<ClusterId>,
 }
 
 impl ClusterArgs {
@@ -207,7 +212,7 @@ impl ClusterArgs {
             return Err(Failure::new(Status::Missing, line));
         }
         match (self.replicas.is_empty(), self.peer.is_empty(), file) {
-            (true, true, Some(file)) => from_file(file, name),
+            (true, true, Some(file)) => self.read_file(file, name),
             (true, true, None) => {
                 Err(usage("which cluster? Give its file (-f FILE) or its addresses (--replicas)"))
             }
@@ -227,18 +232,27 @@ impl ClusterArgs {
             )),
         }
     }
-}
 
-/// Reads a cluster file, and checks the name of the cluster if one is given.
-fn from_file(file: &Path, name: Option<&str>) -> Result<Cluster, Failure> {
-    let cluster = Cluster::read(file)?;
-    match name {
-        Some(name) if name != cluster.short_name() => {
-            let (found, file) = (cluster.short_name(), file.display());
-            let line = format!("cluster file {file} describes \"{found}\", not \"{name}\"");
-            Err(Failure::new(Status::Config, line))
+    /// Returns the id in the cluster file. Call this after [`cluster`](ClusterArgs::cluster).
+    pub(crate) fn id_in_file(&self) -> Option<ClusterId> {
+        self.id_in_file.get().copied()
+    }
+
+    /// Reads a cluster file, and checks the name of the cluster if one is given.
+    fn read_file(&self, file: &Path, name: Option<&str>) -> Result<Cluster, Failure> {
+        let (cluster, id) = Cluster::read_with_id(file)?;
+        if let Some(id) = id {
+            self.id_in_file
+                .get_or_init(|| id.parse().expect("a file with an invalid id is refused"));
         }
-        Some(_) | None => Ok(cluster),
+        match name {
+            Some(name) if name != cluster.short_name() => {
+                let (found, file) = (cluster.short_name(), file.display());
+                let line = format!("cluster file {file} describes \"{found}\", not \"{name}\"");
+                Err(Failure::new(Status::Config, line))
+            }
+            Some(_) | None => Ok(cluster),
+        }
     }
 }
 

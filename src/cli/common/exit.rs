@@ -95,6 +95,11 @@ impl Failure {
         Failure { code, line: None, quorum_symptom: None }
     }
 
+    /// Returns the same failure with one more sentence.
+    pub(crate) fn and(self, sentence: impl fmt::Display) -> Failure {
+        Failure { line: Some(format!("{self}. {sentence}")), ..self }
+    }
+
     /// Returns the same failure with another exit status.
     #[must_use]
     pub fn with_code(self, code: u8) -> Failure {

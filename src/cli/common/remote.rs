@@ -20,7 +20,7 @@ pub(crate) struct RemoteArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
     /// Id that the cluster must have, as `indelible status` shows it. Any other cluster of the same
-    /// name is refused
+    /// name is refused, and a node never founds a new one
     #[arg(long, env = "INDELIBLE_CLUSTER_ID", value_name = "ID", help_heading = "Cluster")]
     cluster_id: Option<ClusterId>,
     /// Folder with the certificate of this member or client, from `indelible certs`. All
@@ -73,6 +73,19 @@ impl RemoteArgs {
         Ok(known.flatten().unwrap_or(0))
     }
 
+    /// The id that the cluster must have, from the flag or from the cluster file.
+    pub(crate) fn given_id(&self) -> Option<ClusterId> {
+        self.cluster_id.or(self.cluster.id_in_file())
+    }
+
+    /// Names the setting that gives the id, for a message.
+    pub(crate) fn id_source(&self) -> &'static str {
+        match self.cluster_id {
+            Some(_) => "--cluster-id (or INDELIBLE_CLUSTER_ID)",
+            None => "`cluster_id` in the cluster file",
+        }
+    }
+
     /// Whether any flag names a cluster.
     pub(crate) fn is_given(&self) -> bool {
         self.cluster.is_given()
@@ -89,13 +102,13 @@ impl RemoteArgs {
     ) -> Result<(), Failure> {
         // The server warns of a file that it cannot read.
         let StoredId { id, inherited } = StoredId::read(folder, store).unwrap_or_default();
-        if let Some((own, expected)) = id.settled().zip(self.cluster_id)
+        if let Some((own, expected)) = id.settled().zip(self.given_id())
             && own != expected
         {
             let line = format!(
-                "{} belongs to the cluster with id {own}, but --cluster-id (or \
-                 INDELIBLE_CLUSTER_ID) is {expected}",
-                folder.display()
+                "{} belongs to the cluster with id {own}, but {} is {expected}",
+                folder.display(),
+                self.id_source()
             );
             return Err(Failure::new(Status::Config, line));
         }
@@ -115,13 +128,20 @@ impl RemoteArgs {
 
     /// Makes the process remember until its end which cluster it meets, and its members.
     fn remember(&self, cluster: &Cluster) {
-        if let Some(id) = self.cluster_id {
+        if let Some(id) = self.given_id() {
             expect_id(cluster, id);
         }
         pin_members(cluster, self.cluster.file());
     }
 
     fn prepared(&self, cluster: Cluster) -> Result<Cluster, Failure> {
+        if let Some((given, listed)) = self.cluster_id.zip(self.cluster.id_in_file())
+            && given != listed
+        {
+            let source = self.id_source();
+            let line = format!("{source} is {given}, but the cluster file has the id {listed}");
+            return Err(Failure::new(Status::Config, line));
+        }
         self.remember(&cluster);
         let mode = match self.tls {
             Some(Allowed::Off) => return Ok(cluster),

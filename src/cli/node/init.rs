@@ -5,6 +5,7 @@
 use super::revive::Own;
 use super::{BallastArgs, check_is_new};
 use crate::cli::common::exit::{Failure, Status};
+use crate::storage::wal::cluster_id::StoredId;
 use crate::storage::wal::{Identity, Store};
 
 /// Flags for a node that creates its store.
@@ -16,7 +17,7 @@ pub(super) struct InitArgs {
     init: bool,
     /// If the folder has no store although this member has had one, replace the lost store as
     /// `indelible replace` does. A volume that is merely not mounted counts as lost, too. A damaged
-    /// store is never overwritten
+    /// or replaced store is first moved into DIR/set-aside, and never deleted
     #[arg(long, env = "INDELIBLE_REPLACE_LOST", requires = "init")]
     pub(super) replace_lost: bool,
     #[command(flatten)]
@@ -29,6 +30,9 @@ impl InitArgs {
         let Own { cluster, named, node, store } = *own;
         if !self.init || !Store::is_vacant(store) {
             return Ok(());
+        }
+        if named.given_id().is_some() {
+            return Err(refuse_to_found(own, "there is no store here"));
         }
         check_is_new(named.offline())?;
         if cluster.member(node).is_none() {
@@ -46,4 +50,31 @@ impl InitArgs {
         tracing::info!(store = %store.display(), "created the store");
         Ok(())
     }
+}
+
+/// Refuses a store that would found a new cluster, although the node is given an id.
+pub(super) fn check_founds_nothing(own: &Own<'_>, store: &Store) -> Result<(), Failure> {
+    let Some(given) = own.named.given_id() else { return Ok(()) };
+    let stored = StoredId::read(own.store, store.identity().incarnation).unwrap_or_default();
+    if stored.id.any() == Some(given) {
+        return Ok(());
+    }
+    // A replacement founds nothing, and a store that has voted may only have lost its id.
+    let state = store.state();
+    if !state.is_fit() || state.promised().is_some() {
+        return Ok(());
+    }
+    Err(refuse_to_found(own, "this store has never run in a cluster"))
+}
+
+fn refuse_to_found(own: &Own<'_>, cause: &str) -> Failure {
+    let line = format!(
+        "{}: {cause}, and {} says that the cluster exists. Check the path, and mount the volume. \
+         If the store is lost, run `indelible replace {} -f FILE --store DIR`. A new or restored \
+         cluster gets a new id, so start it without one",
+        own.store.display(),
+        own.named.id_source(),
+        own.node.0
+    );
+    Failure::new(Status::Config, line)
 }

@@ -212,14 +212,18 @@ pub(super) fn format(args: &FormatArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Refuses a cluster file that records a membership change, because that cluster already exists.
+/// Refuses a cluster file with an id or a membership change, because that cluster already exists.
 pub(super) fn check_is_new(cluster: &ClusterArgs) -> Result<(), Failure> {
     let Some(file) = cluster.file() else { return Ok(()) };
-    if Cluster::configuration_in(file)?.is_none() {
+    let key = if cluster.id_in_file().is_some() {
+        "cluster_id"
+    } else if Cluster::configuration_in(file)?.is_some() {
+        "configuration"
+    } else {
         return Ok(());
-    }
+    };
     let line = format!(
-        "{} has a line `configuration`: it lists the members of a running cluster. Another one \
+        "{} has a line `{key}`: it lists the members of a running cluster. Another one \
          joins with `indelible join ID -f FILE --store DIR`, and a lost store comes back with \
          `indelible replace ID -f FILE --store DIR`. A new cluster needs a file without that line",
         file.display()

@@ -1,12 +1,15 @@
-//! `indelible node --init --replace-lost`: replaces a lost store within the usual start.
+//! `indelible node --init --replace-lost`: replaces a lost or unusable store in the usual start.
 //!
-//! An empty folder alone does not tell a first start from a loss. The node therefore runs on a
-//! founding store, as with `--init` alone, and replaces that store only after a member has refused
-//! it. No timeout takes part in this decision.
+//! An empty folder alone does not tell a first start from a loss. Unless it is given an id, the
+//! node therefore runs on a founding store, as with `--init` alone, and replaces that store only
+//! after a member has refused it. No timeout takes part in this decision.
 //!
-//! **Invariant:** only a founding store or an unfinished one is overwritten. Neither has voted. The
-//! new store is that of `indelible replace`, which votes only after its recovery from a majority.
+//! **Invariant:** only a founding store or an unfinished one is overwritten. Neither has voted. An
+//! unusable store is set aside, and only when the replacement can begin: until then it may be
+//! needed for a new cluster. The new store is that of `indelible replace`, which votes only after
+//! its recovery from a majority.
 
+mod loss;
 mod next_step;
 
 use std::time::Duration;
@@ -18,122 +21,88 @@ use super::revive::Own;
 use super::runner::{Process, Runner};
 use crate::cli::common::exit::Failure;
 use crate::client::Probe;
-use crate::node;
-use crate::paxos::{Incarnation, NodeId};
+use crate::server::Meter;
+use crate::server::membership::callers::Callers;
+use crate::server::membership::joining::preflight::open_port;
 use crate::server::membership::replacement;
-use crate::server::{self, Meter};
-use crate::storage::wal::{self, Options, Store};
-use next_step::{Step, next_step};
+use crate::storage::wal::{Options, Store};
+use loss::Loss;
+use next_step::{Reach, Step, next_step};
 
 const LOG_TARGET: &str = "indelible::server::replacement";
 
 /// The pause before the members are asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// A node's refusal of a founding store. That node may belong to another cluster.
-#[derive(Clone, Copy, Debug)]
-struct Refusal {
-    by: NodeId,
-    /// The incarnation of the founding store.
-    founding: Incarnation,
-}
+/// The wait for the calls of the members before they are asked again. It spans several retries.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs a member until a signal or an error stops it, and replaces its store if that is lost.
 pub(super) fn run(own: &Own<'_>, init: &InitArgs, args: &RunArgs) -> Result<(), Failure> {
     let options = init.ballast.options()?;
-    let is_lost = is_evidently_lost(own)?;
-    if !is_lost {
+    let mut evident = Loss::evident(own)?;
+    if evident.is_none() {
         init.create_store(own)?;
     }
     let process = Process::new()?;
     let runner = Runner::new(own, args, &process)?;
-    let mut opened = if is_lost { None } else { Some(runner.open(None)?) };
+    // A signal must end the process at once while the first store opens, which can take long.
+    let mut opened = evident.is_none().then(|| runner.open(None));
     process.run(&runner, async {
         loop {
-            let refusal = match opened.take() {
-                Some(opened) => match runner.serve(opened).await {
+            let loss = match opened.take() {
+                Some(Ok(storage)) => match runner.serve(runner.prepare(storage)?).await {
                     Ok(()) => return Ok(()),
-                    Err(error) => Some(refusal(error, own)?),
+                    Err(error) => Loss::behind(error, own, options)?,
                 },
-                None => None,
+                Some(Err(error)) => Loss::behind(error.into(), own, options)?,
+                None => evident.take().expect("only an evident loss leaves no store to open"),
             };
-            let replacing = replace(own, refusal, options, &runner.monitor.meter);
+            let replacing = replace(own, args, loss, options, &runner.monitor.meter);
             let Some(made) = runner.monitor.stopping.run_until_cancelled(replacing).await else {
                 if Store::exists(own.store) {
                     own.record_stop();
                 }
                 return Ok(());
             };
-            opened = Some(runner.open(made?)?);
+            opened = Some(runner.open(made?));
         }
     })
-}
-
-/// Whether the folder has no store that has voted, although this cannot be a first start.
-fn is_evidently_lost(own: &Own<'_>) -> Result<bool, Failure> {
-    let Own { cluster, named, node, store } = *own;
-    if Store::is_unfinished_replacement(store) {
-        return Ok(true);
-    }
-    let is_empty = Store::is_vacant(store) || Store::founding_identity(store).is_some();
-    // Only the first members found a cluster, and only before any reconfiguration.
-    let may_found = cluster.member(node).is_some() && named.configuration()? == 0;
-    Ok(is_empty && !may_found)
-}
-
-/// Returns the refusal that has ended a server. Any other error ends the process.
-fn refusal(error: server::Error<wal::Error>, own: &Own<'_>) -> Result<Refusal, Failure> {
-    match (&error, Store::founding_identity(own.store)) {
-        // An empty store of `format` is refused in the same way, but is never overwritten.
-        (server::Error::Node(node::Error::Unadmitted { by, .. }), Some(identity)) => {
-            Ok(Refusal { by: *by, founding: identity.incarnation })
-        }
-        _ => Err(error.into()),
-    }
 }
 
 /// Waits until the store can be replaced, and returns the new one. Returns `None` if the node is to
 /// run on its founding store again.
 async fn replace(
     own: &Own<'_>,
-    refusal: Option<Refusal>,
+    args: &RunArgs,
+    loss: Loss,
     options: Options,
     meter: &Meter,
 ) -> Result<Option<Store>, Failure> {
     let Own { cluster, named, node, store } = *own;
-    // The clients of this process have kept to the founding store, and would refuse the members.
-    named.meet_again(cluster);
-    let cause = match refusal {
-        Some(Refusal { by, .. }) => format!("node {} knows an earlier one", by.0),
-        None => "the cluster is not new".to_owned(),
-    };
+    if loss.founding().is_some() {
+        // This process has kept to the founding store, and would refuse the members.
+        named.meet_again(cluster);
+    }
     tracing::warn!(
         target: LOG_TARGET,
-        "{} has no store that has voted, but {cause}. This member takes its store for lost \
-         (--replace-lost)",
+        "{} {loss}. This member takes its store for lost (--replace-lost)",
         store.display()
     );
     meter.record_wait_for_store("it asks the other members");
-    let founding = refusal.map(|refusal| refusal.founding);
-    let mut logged = String::new();
-    loop {
-        match next_step(cluster, node, founding).await? {
-            Step::Replace => break,
-            Step::RunFoundingStore => {
-                let line = "no member that answers knows an earlier store: nothing is replaced";
-                tracing::warn!(target: LOG_TARGET, "{line}");
-                // The founding store may be refused again at once.
-                tokio::time::sleep(RETRY_DELAY).await;
-                return Ok(None);
-            }
-            Step::Wait(reason) if reason != logged => {
-                tracing::warn!(target: LOG_TARGET, "the store is not replaced yet: {reason}");
-                meter.record_wait_for_store(&reason);
-                logged = reason;
-            }
-            Step::Wait(_) => (),
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
+    match wait_for_members(own, args, &loss, meter).await {
+        Ok(true) => (),
+        Ok(false) => return Ok(None),
+        Err(obstacle) => return Err(loss.despite(obstacle)),
+    }
+    if loss.has_store() {
+        let kept = Store::set_aside(store)?;
+        tracing::warn!(
+            target: LOG_TARGET,
+            "the old store is now in {}. Remove it once this member votes again: while it is there, \
+             no other store is set aside",
+            kept.display()
+        );
     }
     let check = |replica: &Probe| check_service(cluster, replica);
     let made = replacement::format_checked(store, cluster, node, options, check).await?;
@@ -144,4 +113,66 @@ async fn replace(
         node.0
     );
     Ok(Some(made))
+}
+
+/// Waits until the members are ready for the replacement, and reach this process. Returns false if
+/// nothing shows a loss any more.
+async fn wait_for_members(
+    own: &Own<'_>,
+    args: &RunArgs,
+    loss: &Loss,
+    meter: &Meter,
+) -> Result<bool, Failure> {
+    let Own { cluster, node, .. } = *own;
+    let listen = async |address: &str| -> Result<Callers, Failure> {
+        let listener = open_port(cluster, node, address, args.listen.clone()).await?;
+        Ok(Callers::listen(listener, cluster.identity(), node))
+    };
+    // A second process on the member's machine ends here, and cannot wait for the port to be free.
+    let mut port = match args.address.as_ref().or(cluster.member(node).map(|it| &it.address)) {
+        Some(address) => Some(listen(address).await?),
+        None => None,
+    };
+    let mut logged = String::new();
+    let is_ready = loop {
+        let reason = match next_step(cluster, node, loss.founding()).await? {
+            Step::Replace(Reach { address, callers, stores }) => {
+                let port = match &mut port {
+                    Some(port) => port,
+                    None => port.insert(listen(&address).await?),
+                };
+                // Otherwise a stray process could void the store of a member that only restarts.
+                if port.wait_for(callers, &stores, CALL_TIMEOUT).await {
+                    break true;
+                }
+                format!(
+                    "the others do not reach this process at the address of node {id}. Check --id, \
+                     --listen and the firewall. If the member has moved, run `indelible replace \
+                     {id} -f FILE --store DIR --address HOST:PORT`",
+                    id = node.0
+                )
+            }
+            Step::RunFoundingStore => {
+                let line = "no member that answers knows an earlier store: nothing is replaced";
+                tracing::warn!(target: LOG_TARGET, "{line}");
+                // The founding store may be refused again at once.
+                tokio::time::sleep(RETRY_DELAY).await;
+                break false;
+            }
+            Step::Wait(reason) => {
+                port.iter().for_each(Callers::forget);
+                reason
+            }
+        };
+        if reason != logged {
+            tracing::warn!(target: LOG_TARGET, "the store is not replaced yet: {reason}");
+            meter.record_wait_for_store(&reason);
+            logged = reason;
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    };
+    if let Some(port) = port {
+        port.close().await;
+    }
+    Ok(is_ready)
 }

@@ -11,6 +11,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+use super::init::check_founds_nothing;
 use super::revive::Own;
 use super::signals::{self, Hangups};
 use super::{Commit, RunArgs, check_log_file, no_failover};
@@ -18,7 +19,7 @@ use crate::apps::replay::texts;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::{logging, volume};
 use crate::net::{http, tls};
-use crate::node::{Pace, Storage};
+use crate::node::{self, Pace, Storage};
 use crate::paxos::{Slot, Wal};
 use crate::rsm::{Flip, Flipped};
 use crate::server::monitoring::{self, Monitor};
@@ -41,7 +42,7 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) fn serve(own: &Own<'_>, made: Option<Store>, args: &RunArgs) -> Result<(), Failure> {
     let process = Process::new()?;
     let runner = Runner::new(own, args, &process)?;
-    let opened = runner.open(made)?;
+    let opened = runner.prepare(runner.open(made)?)?;
     process.run(&runner, async { Ok(runner.serve(opened).await?) })
 }
 
@@ -141,17 +142,29 @@ impl<'a> Runner<'a> {
     }
 
     /// Opens the member's store. `made` is its open log, if this process has just created it.
+    pub(super) fn open(
+        &self,
+        made: Option<Store>,
+    ) -> Result<Storage<Store, DiskArchive>, node::Error<wal::Error>> {
+        let Own { cluster, node, store, .. } = *self.own;
+        match made {
+            Some(wal) => Storage::beside(store, wal),
+            None => Storage::open_as(store, &cluster.identity(), node),
+        }
+    }
+
+    /// Checks an open store against the flags, and applies them to it.
     ///
     /// A founding store may still be replaced, so the process must not take it for evidence of its
     /// cluster: it would refuse the real members.
-    pub(super) fn open(&self, made: Option<Store>) -> Result<Opened, Failure> {
+    pub(super) fn prepare(
+        &self,
+        mut storage: Storage<Store, DiskArchive>,
+    ) -> Result<Opened, Failure> {
         let Own { cluster, node, store, .. } = *self.own;
-        let mut storage = match made {
-            Some(wal) => Storage::beside(store, wal)?,
-            None => Storage::open_as(store, &cluster.identity(), node)?,
-        };
         let incarnation = storage.wal.identity().incarnation;
         self.own.named.keep_to_store(cluster, store, node, incarnation)?;
+        check_founds_nothing(self.own, &storage.wal)?;
         storage.wal.set_commit_mode(match self.args.commit {
             Commit::Tail => CommitMode::Tail,
             Commit::Sled => CommitMode::Sled,

@@ -70,6 +70,15 @@ impl Replica {
         state.is_fit() && state.promised().is_none() && self.decided() == Slot(0)
     }
 
+    /// Whether this node has founded a cluster of one, in which no client has written yet.
+    pub(crate) fn is_unused_cluster_of_one(&self) -> bool {
+        let (config, state) = (self.config(), &self.acceptor.state);
+        let is_alone = config.members == 1 && config.configuration() == 0;
+        is_alone
+            && state.trimmed() == Slot(0)
+            && state.votes(Slot(0)).all(|(_, vote)| vote.command.request().is_none())
+    }
+
     /// The members for which a founding store waits; `None` for any other store. Once the set is
     /// empty, the node clears the founding flag and calls [`end_founding`](Replica::end_founding).
     pub(crate) fn awaited_founders(&self) -> Option<&BTreeSet<NodeId>> {

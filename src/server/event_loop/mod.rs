@@ -176,6 +176,7 @@ impl EventLoop {
         let (commit_sender, finished_commits) = channel();
         let mut event_loop = EventLoop {
             empty_slots: EmptySlots::new(node.replica()),
+            recovery_log: RecoveryLog::new(&node),
             retention_log: RetentionLog::new(node.executor().archive().first()),
             node,
             due_commit: None,
@@ -192,7 +193,6 @@ impl EventLoop {
             publisher: parts.publisher,
             book: parts.book,
             stores,
-            recovery_log: RecoveryLog::default(),
             routes: BTreeMap::new(),
             unflushed: Vec::new(),
             bulk_sender: parts.bulk_sender,

@@ -31,6 +31,8 @@ pub(crate) struct RecoveryLog {
     logged: Option<(usize, Instant)>,
     /// Whether this node was a learner at the last check.
     is_learner: bool,
+    /// Whether the node was founding at the last check.
+    is_founding: bool,
     /// The time at which a founding node next logs that it waits for its peers.
     founding_due: Option<Instant>,
     /// The time of the last line about a repair, until that has ended.
@@ -38,6 +40,11 @@ pub(crate) struct RecoveryLog {
 }
 
 impl RecoveryLog {
+    pub(crate) fn new(node: &ServerNode) -> RecoveryLog {
+        let is_founding = node.replica().awaited_founders().is_some();
+        RecoveryLog { is_founding, ..RecoveryLog::default() }
+    }
+
     /// Records the sender if the event is a recovery response for this store.
     pub(crate) fn record_response(&mut self, event: &Event, config: &Config) {
         if let Event::Message(envelope) = event
@@ -65,10 +72,16 @@ impl RecoveryLog {
         self.log_repair(node);
         let config = node.replica().config();
         if let Some(awaited) = node.replica().awaited_founders() {
+            self.is_founding = true;
             return self.log_founding(config.node, awaited, book);
         }
-        if self.founding_due.take().is_some() && self.logged.take().is_some() {
-            tracing::warn!(target: LOG_TARGET, "all members have answered: this node votes");
+        if std::mem::take(&mut self.is_founding) {
+            (self.founding_due, self.logged) = (None, None);
+            tracing::warn!(
+                target: LOG_TARGET,
+                "all members have answered: this node votes, as a founder of a NEW cluster. Give \
+                 its id to the nodes, so that empty volumes never found another (docs/running.md)"
+            );
         }
         self.is_learner = config.is_learner(config.node);
         let is_unled_learner = self.is_learner && node.leader().is_none();

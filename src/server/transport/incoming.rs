@@ -201,6 +201,14 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
     Ok((incoming, introduction))
 }
 
+/// Reads the hello of a caller, and closes the connection without an answer.
+#[cfg(feature = "cli")]
+pub(crate) async fn read_hello(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+) -> Result<Hello, Refused> {
+    read(&mut Frames::new(stream, frame::codec(HELLO_BYTES_MAX))).await
+}
+
 /// Refuses a caller that belongs to another cluster of the same name.
 fn check_cluster(
     caller: &Caller,
@@ -224,7 +232,7 @@ fn check_cluster(
             if !theirs.is_from_stranger(&mine, me.members) {
                 return Ok(());
             }
-            let meeting = Meeting::Call { is_listed: book.is_listed(*from) };
+            let meeting = Meeting::call(book.is_listed(*from), theirs);
             book.affiliation.on_stranger(*from, meeting);
             Err(format!("node {} calls, but {}", from.0, describe_stranger(theirs, &mine)))
         }

@@ -300,7 +300,7 @@ impl Twins {
             }
             self.record_handshake(callee, caller);
             if theirs.is_from_stranger(&mine, members) {
-                self.on_stranger(callee, caller, Meeting::Call { is_listed });
+                self.on_stranger(callee, caller, Meeting::call(is_listed, theirs));
                 return false;
             }
         }

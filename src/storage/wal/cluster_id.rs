@@ -13,7 +13,7 @@ use crate::paxos::{Incarnation, NodeId};
 use crate::wire::cluster_id::{Affiliation, IdState};
 use crate::wire::introduction::Stores;
 
-const FILE_NAME: &str = "cluster-id";
+pub(super) const FILE_NAME: &str = "cluster-id";
 
 const FILE: SealedFile = SealedFile { magic: b"INDELCID", format: 1, name: "cluster id" };
 

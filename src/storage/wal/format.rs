@@ -386,6 +386,13 @@ const STORE_FILES: [&str; 5] =
 const RESTORED_FILES: [&str; 5] =
     ["archive", "snapshots", "members", "restored", service::FILE_NAME];
 
+/// All files and folders that a finished store can have, except the lock.
+#[cfg(feature = "cli")]
+pub(super) fn all_files() -> impl Iterator<Item = &'static str> {
+    let others = ["tail", REPLACEMENT, super::cluster_id::FILE_NAME];
+    STORE_FILES.into_iter().chain(RESTORED_FILES).chain(others)
+}
+
 fn remove(path: &Path, parts: &[&str]) -> io::Result<()> {
     parts.iter().try_for_each(|part| remove_if_there(&path.join(part)))
 }

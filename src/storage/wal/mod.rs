@@ -31,6 +31,8 @@ mod repair;
 mod restored;
 mod sealed;
 mod service;
+#[cfg(feature = "cli")]
+mod set_aside;
 #[cfg(feature = "sim")]
 #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "`make sabotage` runs it"))]
 pub(crate) mod sim;

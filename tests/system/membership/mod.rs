@@ -2,6 +2,7 @@
 
 mod cluster_id;
 mod commands;
+mod given_id;
 mod init;
 mod joins;
 mod long_lived_clients;
@@ -17,6 +18,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     let parts = [
         cluster_id::tests(),
         commands::tests(),
+        given_id::tests(),
         init::tests(),
         joins::tests(),
         long_lived_clients::tests(),

@@ -21,6 +21,8 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("membership::replace_lost::a_lost_majority_waits", lost_majority),
         test("membership::replace_lost::after_reconfigurations", reconfigured),
         test("membership::replace_lost::other_stores_stay", other_stores),
+        test("membership::replace_lost::unusable_stores_are_set_aside", set_aside),
+        test("membership::replace_lost::a_stray_process_replaces_nothing", stray),
         test("membership::replace_lost::a_stale_address_replaces_nothing_in_a_twin", twin),
         test("membership::replace_lost::a_wrong_cluster_id_replaces_nothing", wrong_id),
     ]
@@ -260,18 +262,19 @@ async fn reconfigured() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Starts [`VICTIM`], and checks that it exits with this status and keeps its store.
-async fn keeps_store(cluster: &mut TestCluster, status: i32) -> Result<(), Failed> {
+/// Starts [`VICTIM`], and checks that it exits with this status and keeps its store. Returns its
+/// last line.
+async fn keeps_store(cluster: &mut TestCluster, status: i32) -> Result<String, Failed> {
     let identity = |store: &Path| fs::read(store.join("identity")).ok();
     let before = identity(&cluster.store(VICTIM));
     cluster.start(VICTIM)?;
     let (found, line) = cluster.wait_for_exit(VICTIM).await?;
     assert_eq!((found, identity(&cluster.store(VICTIM))), (status, before), "{line}");
-    Ok(())
+    Ok(line)
 }
 
-/// Fails if a second process takes the place of a running member, or if a replaced store, a damaged
-/// one or one of `format` is overwritten.
+/// Fails if a second process takes the place of a running member, or if a store of `format` is
+/// overwritten.
 async fn other_stores() -> Result<(), Failed> {
     let (mut cluster, _http) = running().await?;
     cluster.node(VICTIM, "--replace-lost").run_async().await?.fails(USAGE, "--init")?;
@@ -286,18 +289,59 @@ async fn other_stores() -> Result<(), Failed> {
     assert!(!Store::exists(&cluster.path("second")));
     drop(second);
 
+    cluster.wipe(VICTIM)?;
+    cluster.on_store(VICTIM, "format --id=1 --ballast=0").run_async().await?.success()?;
+    keeps_store(&mut cluster, CONFIG).await.map(drop)
+}
+
+/// Fails if a replaced or a damaged store keeps its member down, or is deleted; if it moves before
+/// a majority is there; or if a second store is set aside.
+async fn set_aside() -> Result<(), Failed> {
+    let (mut cluster, ports) = running().await?;
+    let (store, aside) = (cluster.store(VICTIM), cluster.store(VICTIM).join("set-aside"));
     cluster.kill(VICTIM);
-    fs::rename(cluster.store(VICTIM), cluster.path("unmounted"))?;
+    fs::rename(&store, cluster.path("unmounted"))?;
     cluster.start(VICTIM)?;
     cluster.wait_for_vote(VICTIM).await?;
     cluster.wipe(VICTIM)?;
-    fs::rename(cluster.path("unmounted"), cluster.store(VICTIM))?;
-    keeps_store(&mut cluster, CONFIG).await?;
-    fs::remove_file(cluster.store(VICTIM).join("identity"))?;
-    keeps_store(&mut cluster, DISK).await?;
-    cluster.wipe(VICTIM)?;
-    cluster.on_store(VICTIM, "format --id=1 --ballast=0").run_async().await?.success()?;
-    keeps_store(&mut cluster, CONFIG).await
+    fs::rename(cluster.path("unmounted"), &store)?;
+    let identity = fs::read(store.join("identity"))?;
+    let without_flag = cluster.node(VICTIM, "--init").run_async().await?;
+    without_flag.fails(CONFIG, "run `indelible replace 1")?;
+    cluster.start(VICTIM)?;
+    until("a second replacement", async || Ok(cluster.log(VICTIM).matches(VOTES).count() == 2))
+        .await?;
+    assert_eq!(fs::read(aside.join("identity"))?, identity);
+
+    cluster.kill(VICTIM);
+    fs::remove_file(store.join("high-water"))?;
+    let line = keeps_store(&mut cluster, DISK).await?;
+    assert!(line.contains("set-aside holds an earlier store"), "{line}");
+    fs::remove_dir_all(&aside)?;
+    cluster.kill(NodeId(2));
+    cluster.start(VICTIM)?;
+    waits_because(ports.port(0), "1 more of the others run and vote").await?;
+    assert!(store.join("log").exists() && !aside.exists());
+    cluster.start(NodeId(2))?;
+    wait_for(ports.port(0), "/readyz", 200).await?;
+    assert!(aside.join("log").exists());
+    victim_counts(cluster).await
+}
+
+/// Fails if a process that the members do not reach takes the restart of a member for a loss.
+async fn stray() -> Result<(), Failed> {
+    let (mut cluster, _http) = running().await?;
+    let ports = Ports::reserve(1)?;
+    let listen = format!("--listen=127.0.0.1:{}", ports.port(0));
+    let line = format!("node --id=1 --store=stray {} {listen} {}", FLAGS.join(" "), cluster.flag);
+    let _stray = cluster.spawn(VICTIM, &mut cluster.offline(&line))?;
+    cluster.wait_for_log(VICTIM, "another process answers as node 1").await?;
+    cluster.kill(VICTIM);
+    cluster.wait_for_log(VICTIM, "the others do not reach this process").await?;
+    cluster.start(VICTIM)?;
+    cluster.wait_for_vote(VICTIM).await?;
+    assert!(!cluster.log(VICTIM).contains(REPLACED));
+    victim_counts(cluster).await
 }
 
 /// The twin's member 1 is down, so the twin would accept a replacement. Fails if one of its nodes

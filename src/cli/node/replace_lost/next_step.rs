@@ -12,17 +12,30 @@ use crate::cli::node::replace::{ASK_TIMEOUT, check_replaceable};
 use crate::client::{Present, Probe, admin};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::{Incarnation, NodeId};
+use crate::server::membership::callers::Stores;
 use crate::wire::client::NodeStatus;
 use crate::wire::cluster_id::{Affiliation, Relation};
 
 /// The next step of a member without a usable store.
 #[derive(Debug)]
 pub(super) enum Step {
-    Replace,
+    /// The members are ready. The store is replaced once they reach this process.
+    Replace(Reach),
     /// Nothing shows a loss any more, so the cluster may be new after all.
     RunFoundingStore,
     /// The node asks again later, for this reason.
     Wait(String),
+}
+
+/// The calls that show that this process is at the member's address.
+#[derive(Debug)]
+pub(super) struct Reach {
+    /// The member's address, as the others have it.
+    pub(super) address: String,
+    /// The number of members that must call.
+    pub(super) callers: usize,
+    /// The stores that the members have on record.
+    pub(super) stores: Stores,
 }
 
 /// The answer of a node at its address in the cluster file.
@@ -125,7 +138,9 @@ async fn step_in_confirmed_cluster(listed: &Cluster, node: NodeId) -> Result<Ste
         )));
     }
     if missing == 0 {
-        return Ok(Step::Replace);
+        let address = members.member(node).expect("it can be replaced").address.clone();
+        let stores = statuses.into_iter().flat_map(|status| status.stores).collect();
+        return Ok(Step::Replace(Reach { address, callers: members.quorum(), stores }));
     }
     let reason = awaiting(missing, others.into_iter().filter(|it| it.id != node));
     if let Some(refusal) = refusal {
