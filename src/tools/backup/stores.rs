@@ -243,8 +243,8 @@ impl Stores {
     ///
     /// # Errors
     ///
-    /// If the stores record another service, if decided slots are missing, if the service cannot
-    /// read the snapshot, or if the file cannot be written. No file is left behind.
+    /// If the stores record another service or were emptied, if decided slots are missing, if the
+    /// service cannot read the snapshot, or if the file cannot be written. No file is left behind.
     pub fn back_up<M: StateMachine>(
         self,
         machine: impl Fn() -> M,
@@ -263,6 +263,12 @@ impl Stores {
         let mut file = Writer::create(target)?.erasing(erases);
         let service = self.service_of_backup(machine().service())?.to_owned();
         let (mut executor, recovered) = self.recover(machine)?;
+        // Only a majority proves that a cluster has decided nothing.
+        if executor.applied() == Slot(0) && recovered.incomplete.is_some() {
+            let line = "the stores hold no command, as after the loss of their disks. Give a store \
+                        that is left, or restore an earlier backup";
+            return Err(StoresError::Mismatch(line.to_owned()));
+        }
 
         let cluster = self.name().to_owned();
         // `restore` uses this time to estimate how many more slots the old cluster has decided.

@@ -29,6 +29,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test("backups::from_stores_by_the_manual", manual),
         test("backups::from_stores_of_any_majority", majorities),
         test("backups::from_stores_of_locks_no_token_returns", tokens),
+        test("backups::from_stores_an_emptied_one_is_refused", emptied),
         test_if("backups::from_stores_of_releases", &[Need::Program("xz")], releases),
     ]
 }
@@ -121,6 +122,22 @@ async fn majorities() -> Result<(), Failed> {
         backup(&stores, flags)?.0.fails(CONFIG, "")?;
     }
     assert!(checksums(&stores)? == before, "a file has changed");
+    Ok(())
+}
+
+/// Fails if the store of a member that waits on an empty volume gives an empty backup.
+async fn emptied() -> Result<(), Failed> {
+    let mut cluster = TestCluster::formatted(3)?;
+    cluster.wipe(NodeId(2))?;
+    cluster.set_flags(&["--init", "--ballast=0"]);
+    cluster.start(NodeId(2))?;
+    cluster.wait_for_log(NodeId(2), "this store is new").await?;
+    cluster.kill(NodeId(2));
+    cluster
+        .offline("backup --from-store node-2 --to last.backup")
+        .run()?
+        .fails(CONFIG, "no command")?;
+    assert!(!cluster.path("last.backup").exists());
     Ok(())
 }
 
