@@ -1,7 +1,7 @@
 //! Queries to all members of a cluster, for the commands and tools of operators.
 //!
 //! All members are queried concurrently, so any number of dead members costs only one timeout.
-//! The answers are all of one cluster, which `census` chooses first.
+//! The answers are all of one cluster, which `identity` chooses first.
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "the library needs only a part"))]
 
@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::future::{join_all, select_all};
 use tokio::time::sleep;
 
-use super::census::{Minority, identify};
 use super::directory::current;
 use super::{ClusterIdentity, LinkError, Present, Probe, View};
 use crate::cluster::{Cluster, Member};
@@ -37,7 +36,7 @@ pub(crate) async fn ask_all<T, F: Future<Output = Result<T, LinkError>>>(
     query: impl Fn(Probe) -> F,
 ) -> Vec<Result<T, LinkError>> {
     let identity = ClusterIdentity::of(cluster);
-    if let Err(why) = identify(&identity, cluster, timeout, Minority::Refused).await {
+    if let Err(why) = identity.identify(timeout).await {
         return members.iter().map(|member| Err(why.error_of(member))).collect();
     }
     let query = &query;
@@ -52,12 +51,11 @@ pub(crate) async fn status(mut probe: Probe) -> Result<(Probe, NodeStatus), Link
 }
 
 /// Returns the current members, or an error if the cluster refuses this client permanently, or if
-/// the addresses leave in doubt which cluster is meant.
+/// the addresses lead to several clusters.
 pub(crate) async fn discover(cluster: &Cluster) -> Result<Present, LinkError> {
     let identity = ClusterIdentity::of(cluster);
     let mut present = Present::in_log(&current(cluster), None);
-    let minority = Minority::AcceptedWithoutQuorum;
-    if let Err(why) = identify(&identity, &present.cluster, TIMEOUT, minority).await {
+    if let Err(why) = identity.identify(TIMEOUT).await {
         // If nobody answers, the cluster may still be starting.
         return why.lasting().map_or(Ok(present), Err);
     }
@@ -101,7 +99,7 @@ pub(crate) async fn wait_for_leader(
     };
     let identity = ClusterIdentity::of(cluster);
     let first = async {
-        while identify(&identity, cluster, timeout, Minority::Refused).await.is_err() {
+        while identity.identify(timeout).await.is_err() {
             sleep(RECONNECT_DELAY).await;
         }
         select_all(cluster.nodes.iter().map(|member| Box::pin(until_it_leads(member)))).await
@@ -147,7 +145,7 @@ impl MemberReport {
 pub(crate) async fn reports(cluster: &Cluster, timeout: Duration) -> (Cluster, Vec<MemberReport>) {
     let identity = ClusterIdentity::of(cluster);
     let mut present = Present::in_log(&current(cluster), None);
-    if let Err(why) = identify(&identity, &present.cluster, timeout, Minority::Accepted).await {
+    if let Err(why) = identity.identify(timeout).await {
         let failed = |member| MemberReport::failed(member, why.error_of(member));
         let reports = present.cluster.nodes.iter().map(failed).collect();
         return (present.cluster, reports);

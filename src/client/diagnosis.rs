@@ -1,9 +1,11 @@
-//! Finds out why a request timed out, by asking each member for its status.
+//! Turns the members' answers into the reason why a command cannot go on.
 //!
-//! A timeout alone does not show the cause. The remedy differs by case: no node answers, too few
-//! nodes answer, or a majority runs but the request is stuck.
+//! A timeout alone does not show the cause, and the remedies differ. Advice for a lost majority
+//! makes an operator restore a cluster, so it is given only if a majority neither answers nor
+//! refuses. An address is blamed only if another cluster answers there, and a majority is missing.
 
-use super::admin;
+use super::admin::{self, MemberReport};
+use super::link::LinkError;
 use crate::cluster::{Cluster, LOST_MAJORITY};
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::Role;
@@ -13,12 +15,11 @@ use crate::wire::client::Role;
 pub(crate) struct Diagnosis {
     members: usize,
     quorum: usize,
-    silent: Vec<NodeId>,
+    /// The members that have reported no status.
+    failed: Vec<(NodeId, LinkError)>,
     /// The number of members that answer, and whose votes count.
     voters: usize,
     leader: Option<Leader>,
-    /// The error for a member in whose place another cluster answers.
-    stranger: Option<String>,
 }
 
 /// The member that reports itself as leader.
@@ -29,54 +30,63 @@ struct Leader {
     hole: Option<Slot>,
 }
 
+/// Returns the error that explains why too few members have answered, or `None` if they are down
+/// or have lost their stores. A member that refuses has answered, so its store is not lost.
+pub(crate) fn obstacle<'e>(
+    errors: impl IntoIterator<Item = &'e LinkError>,
+) -> Option<&'e LinkError> {
+    let refusals = errors.into_iter().filter(|error| matches!(error, LinkError::Refused(..)));
+    // A refusal by a member holds at any address, so it comes before another cluster.
+    refusals.min_by_key(|error| error.is_other_cluster())
+}
+
 impl Diagnosis {
     /// Asks all members for their status.
     pub(crate) async fn of(cluster: &Cluster) -> Diagnosis {
-        let (cluster, mut reports) = admin::reports(cluster, admin::TIMEOUT).await;
+        let (cluster, reports) = admin::reports(cluster, admin::TIMEOUT).await;
+        Diagnosis::of_reports(&cluster, &reports)
+    }
+
+    fn of_reports(cluster: &Cluster, reports: &[MemberReport]) -> Diagnosis {
+        let mut failed = Vec::new();
+        let mut answers = Vec::new();
         // Learners report too, but do not count towards a quorum.
-        reports.retain(|report| cluster.member(report.member.id).is_some());
-        let silent = reports.iter().filter(|it| it.status.is_err()).map(|it| it.member.id);
-        let answers = reports.iter().filter_map(|report| report.status.as_ref().ok());
-        let voters = answers.clone().filter(|it| it.votes).count();
+        for report in reports.iter().filter(|it| cluster.member(it.member.id).is_some()) {
+            match &report.status {
+                Ok(status) => answers.push(status),
+                Err(error) => failed.push((report.member.id, error.clone())),
+            }
+        }
         // A deposed leader may not have noticed its successor yet.
-        let leader = answers.filter(|it| it.role == Role::Leader).max_by_key(|it| it.ballot);
-        let mut errors = reports.iter().filter_map(|report| report.status.as_ref().err());
+        let leader = answers.iter().filter(|it| it.role == Role::Leader).max_by_key(|it| it.ballot);
         Diagnosis {
-            stranger: errors.find(|error| error.is_other_cluster()).map(ToString::to_string),
-            members: reports.len(),
+            members: answers.len() + failed.len(),
             quorum: cluster.quorum(),
-            silent: silent.collect(),
-            voters,
+            failed,
+            voters: answers.iter().filter(|it| it.votes).count(),
             leader: leader
                 .map(|it| Leader { node: it.node, hole: it.holes.first().map(|(from, _)| *from) }),
         }
     }
 
     pub(crate) fn has_majority(&self) -> bool {
-        self.members - self.silent.len() >= self.quorum
+        self.members - self.failed.len() >= self.quorum
+    }
+
+    /// Returns the refusal that keeps this client from a majority, if any.
+    pub(crate) fn obstacle(&self) -> Option<&LinkError> {
+        if self.has_majority() {
+            return None;
+        }
+        obstacle(self.failed.iter().map(|(_, error)| error))
     }
 
     /// Returns sentences with the cause and the remedy.
     pub(crate) fn advice(&self) -> String {
         let Diagnosis { members, quorum, .. } = *self;
-        let answering = members - self.silent.len();
-        // The advice for a lost majority would make an operator restore a healthy cluster.
-        if let Some(stranger) = &self.stranger
-            && !self.has_majority()
-        {
-            return format!("{answering} of {members} nodes answer, and {stranger}");
-        }
-        if answering == 0 {
-            let start = "No node answers: start the nodes, or check their addresses";
-            return format!("{start}. {LOST_MAJORITY}");
-        }
+        let answering = members - self.failed.len();
         if !self.has_majority() {
-            let silent: Vec<String> = self.silent.iter().map(|node| node.0.to_string()).collect();
-            return format!(
-                "A majority is {quorum} of {members} nodes, and these do not answer: {}. Start \
-                 them first. {LOST_MAJORITY}",
-                silent.join(", ")
-            );
+            return self.advice_without_majority();
         }
         let cause = match self.leader {
             Some(Leader { node: NodeId(node), hole: Some(slot) }) => format!(
@@ -96,27 +106,78 @@ impl Diagnosis {
         };
         format!("{answering} of {members} nodes answer, but {cause}")
     }
+
+    fn advice_without_majority(&self) -> String {
+        let Diagnosis { members, quorum, .. } = *self;
+        let silent = self.nodes_with(LinkError::is_silence);
+        let emptied = self.nodes_with(LinkError::is_empty_store);
+        if silent.len() == members {
+            let start = "No node answers: start the nodes, or check their addresses";
+            return format!("{start}. {LOST_MAJORITY}");
+        }
+        let mut advice = format!("A majority is {quorum} of {members} nodes");
+        if !emptied.is_empty() {
+            advice += &format!(", and these have empty stores: {}", emptied.join(", "));
+        }
+        if !silent.is_empty() {
+            advice +=
+                &format!(", and these do not answer: {}. Start them first", silent.join(", "));
+        }
+        match self.obstacle() {
+            Some(refusal) => format!("{advice}. {refusal}"),
+            None => format!("{advice}. {LOST_MAJORITY}"),
+        }
+    }
+
+    fn nodes_with(&self, has_error: fn(&LinkError) -> bool) -> Vec<String> {
+        let failed = self.failed.iter().filter(|(_, error)| has_error(error));
+        failed.map(|(node, _)| node.0.to_string()).collect()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::link::EMPTY_STORE;
+    use crate::wire::reason::Reason;
 
-    /// Fails if disaster recovery is advised where a majority runs, or before a start of the nodes.
+    /// Each letter is a member: it is `d`own, has an `e`mpty store, `r`efuses the client, has a
+    /// `t`win at its address, or answers.
+    fn advice(members: &str, leader: Option<Leader>) -> String {
+        let address = || "a:1".to_owned();
+        let error = |letter| match letter {
+            'd' => Some(LinkError::Unreachable(address(), "no route".to_owned())),
+            'e' => Some(LinkError::Unreachable(address(), EMPTY_STORE.to_owned())),
+            'r' => Some(LinkError::Refused(address(), Reason::TlsRequired.format(&[]))),
+            't' => Some(LinkError::Refused(address(), Reason::OtherCluster.format(&[&"twin"]))),
+            _ => None,
+        };
+        let failed = (0..).zip(members.chars());
+        let failed = failed.filter_map(|(id, letter)| Some((NodeId(id), error(letter)?))).collect();
+        Diagnosis { members: 3, quorum: 2, failed, voters: 2, leader }.advice()
+    }
+
+    /// Fails if disaster recovery is advised where a majority runs, or before a start of the nodes,
+    /// or if an address is blamed for an outage that has another cause.
     #[test]
     fn each_cause_has_its_advice() {
-        let advice = |silent: &[u16], leader| {
-            let silent = silent.iter().copied().map(NodeId).collect();
-            Diagnosis { members: 3, quorum: 2, silent, voters: 2, leader, stranger: None }.advice()
-        };
-        assert!(advice(&[0, 1, 2], None).starts_with("No node answers: start"));
-        let few = advice(&[0, 2], None);
-        assert!(
-            few.ends_with(&format!("answer: 0, 2. Start them first. {LOST_MAJORITY}")),
-            "{few}"
-        );
-        assert!(advice(&[0], None).starts_with("2 of 3 nodes answer, but nobody leads"));
-        let hole = advice(&[], Some(Leader { node: NodeId(1), hole: Some(Slot(4)) }));
+        // The members, the cause, and whether the advice names a lost majority, and the twin.
+        let cases = [
+            ("ddd", "No node answers: start", true, false),
+            ("d.d", "these do not answer: 0, 2. Start them first", true, false),
+            ("ed.", "these have empty stores: 0, and these do not answer: 1.", true, false),
+            ("rdr", "requires TLS", false, false),
+            ("trr", "requires TLS", false, false),
+            ("td.", "these do not answer: 1.", false, true),
+            ("t..", "2 of 3 nodes answer, but nobody leads", false, false),
+        ];
+        for (members, cause, names_loss, names_twin) in cases {
+            let advice = advice(members, None);
+            assert!(advice.contains(cause), "{members}: {advice}");
+            assert_eq!(advice.ends_with(LOST_MAJORITY), names_loss, "{members}: {advice}");
+            assert_eq!(advice.contains("twin"), names_twin, "{members}: {advice}");
+        }
+        let hole = advice("...", Some(Leader { node: NodeId(1), hole: Some(Slot(4)) }));
         assert!(
             hole.starts_with("3 of 3 nodes answer, but node 1 has left slot 4 empty"),
             "{hole}"

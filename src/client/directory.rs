@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::identity::{Census, Choice};
 use super::inquiry::SharedInquiry;
-use super::known_cluster::KnownCluster;
 use super::router::Hint;
 use crate::cluster::{Cluster, Member};
 use crate::paxos::NodeId;
-use crate::wire::cluster_id::{Affiliation, ClusterId};
+use crate::wire::cluster_id::ClusterId;
 
 static ENTRIES: Mutex<Vec<Weak<Mutex<Entry>>>> = Mutex::new(Vec::new());
 
@@ -27,7 +27,15 @@ pub(super) struct Directory(Arc<Mutex<Entry>>);
 #[derive(Debug, Default)]
 struct Entry {
     identity: String,
-    known: KnownCluster,
+    choice: Choice,
+    /// The entry of new clients, once the choice has yielded. It lasts as long as this one.
+    successor: Option<Directory>,
+    /// The members whose addresses have made the choice.
+    listed: Vec<Member>,
+    /// The last census of an open choice. The client that takes the next one holds the lock.
+    last_census: Arc<tokio::sync::Mutex<Option<Arc<Census>>>>,
+    /// The time of the last census that was taken to check a provisional choice.
+    counted_at: Option<Instant>,
     /// The time of the last handshake that was made only to learn the id.
     asked_at: Option<Instant>,
     /// The number of voters.
@@ -53,7 +61,7 @@ pub(crate) fn current(cluster: &Cluster) -> Cluster {
 
 /// Makes this process expect the cluster with this id, which `indelible status` shows.
 ///
-/// Without this call, the clients of a process keep to the cluster that one of them has met first,
+/// Without this call, the clients of a process keep to the cluster at a majority of the addresses,
 /// as long as any of them is open. After it, every client that is opened for `cluster` refuses the
 /// nodes of all other clusters from the start, and [`Client::refusal`](super::Client::refusal)
 /// says so. The same holds for backups, joins and replacements. Open clients that have met another
@@ -67,14 +75,14 @@ pub(crate) fn current(cluster: &Cluster) -> Cluster {
 /// ```
 pub fn expect_id(cluster: &Cluster, id: ClusterId) {
     let mut directory = Directory::of(cluster);
-    let known = directory.known();
-    if known.id() != Some(id) {
-        if known.is_identified() {
+    let choice = directory.with_choice(|choice| choice.clone());
+    if choice.id() != Some(id) || !choice.is_final() {
+        if !choice.is_open() && choice.id() != Some(id) {
             // The sessions of open clients must not go on in another cluster.
             forget_cluster(cluster);
             directory = Directory::of(cluster);
         }
-        lock(&directory.0).known = KnownCluster::with_id(id);
+        directory.with_choice(|choice| *choice = Choice::of_id(id));
     }
     // The id must hold even while no client is open.
     std::mem::forget(directory);
@@ -100,6 +108,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+fn take_turn(last: &mut Option<Instant>, interval: Duration, now: Instant) -> bool {
+    let is_due = last.is_none_or(|at| now >= at + interval);
+    if is_due {
+        *last = Some(now);
+    }
+    is_due
+}
+
 fn addresses(members: &[Member]) -> impl Iterator<Item = (NodeId, String)> {
     members.iter().map(|member| (member.id, member.address.clone()))
 }
@@ -118,39 +134,62 @@ impl Directory {
         });
         Directory(known.unwrap_or_else(|| {
             let size = cluster.members();
-            let entry = Arc::new(Mutex::new(Entry { identity, size, seen, ..Entry::default() }));
+            let listed = cluster.nodes.clone();
+            let entry = Entry { identity, size, seen, listed, ..Entry::default() };
+            let entry = Arc::new(Mutex::new(entry));
             entries.push(Arc::downgrade(&entry));
             entry
         }))
     }
 
-    pub(super) fn known(&self) -> KnownCluster {
-        lock(&self.0).known.clone()
+    pub(super) fn with_choice<T>(&self, call: impl FnOnce(&mut Choice) -> T) -> T {
+        call(&mut lock(&self.0).choice)
     }
 
-    /// Checks a node's evidence of its cluster, as [`KnownCluster::admit`] describes.
-    pub(super) fn admit(&self, node: &Affiliation) -> Result<(), String> {
-        let mut entry = lock(&self.0);
-        let size = entry.size;
-        entry.known.admit(node, size)
-    }
-
-    /// Makes the cluster of a store of this process the known one, unless one is known already.
-    pub(super) fn keep_to_store(&self, store: &Affiliation) {
-        let mut entry = lock(&self.0);
-        if !entry.known.is_identified() {
-            entry.known = KnownCluster::of_store(store);
+    /// Gives later clients an entry with this choice, and without anything that the cluster of this
+    /// entry has reported.
+    pub(super) fn yield_to(&self, choice: Choice) {
+        let mut entries = lock(&ENTRIES);
+        let mut old = lock(&self.0);
+        let new = Arc::new(Mutex::new(Entry {
+            identity: old.identity.clone(),
+            choice,
+            size: old.listed.len() as u16,
+            seen: addresses(&old.listed).collect(),
+            file: old.file.clone(),
+            ..Entry::default()
+        }));
+        // A forgotten entry has no place, and its successor gets none.
+        if let Some(place) = entries.iter_mut().find(|it| it.as_ptr() == Arc::as_ptr(&self.0)) {
+            *place = Arc::downgrade(&new);
         }
+        old.successor = Some(Directory(new));
+    }
+
+    pub(super) fn size(&self) -> u16 {
+        lock(&self.0).size
+    }
+
+    pub(super) fn listed(&self) -> Vec<Member> {
+        lock(&self.0).listed.clone()
+    }
+
+    pub(super) fn set_listed(&self, members: &[Member]) {
+        lock(&self.0).listed = members.to_vec();
+    }
+
+    pub(super) fn last_census(&self) -> Arc<tokio::sync::Mutex<Option<Arc<Census>>>> {
+        Arc::clone(&lock(&self.0).last_census)
     }
 
     /// Returns true if no client has asked for the id within `interval`. The caller then asks.
     pub(super) fn take_turn_to_ask(&self, interval: Duration, now: Instant) -> bool {
-        let mut entry = lock(&self.0);
-        let is_due = entry.asked_at.is_none_or(|at| now >= at + interval);
-        if is_due {
-            entry.asked_at = Some(now);
-        }
-        is_due
+        take_turn(&mut lock(&self.0).asked_at, interval, now)
+    }
+
+    /// Like [`Directory::take_turn_to_ask`], for the census of a provisional choice.
+    pub(super) fn take_turn_to_count(&self, interval: Duration, now: Instant) -> bool {
+        take_turn(&mut lock(&self.0).counted_at, interval, now)
     }
 
     /// Records addresses of members, so that a cluster with only these has the same entry.
@@ -264,7 +303,7 @@ mod tests {
         expect_id(&cluster, ClusterId(1));
         let open = Directory::of(&cluster);
         expect_id(&cluster, ClusterId(2));
-        assert_eq!(open.known().id(), Some(ClusterId(1)));
-        assert_eq!(Directory::of(&cluster).known().id(), Some(ClusterId(2)));
+        assert_eq!(open.with_choice(|it| it.id()), Some(ClusterId(1)));
+        assert_eq!(Directory::of(&cluster).with_choice(|it| it.id()), Some(ClusterId(2)));
     }
 }

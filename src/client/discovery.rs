@@ -1,8 +1,8 @@
 //! Discovers the current members of a cluster by querying its nodes.
 //!
 //! A cluster file may be older than the last reconfiguration. Discovery needs only one listed
-//! member that still answers, because each member knows all others. `census` decides whether that
-//! member is of the right cluster.
+//! member that still answers, because each member knows all others. `identity` decides whether
+//! that member is of the right cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,7 +13,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time;
 
-use super::census::{Minority, identify};
 use super::directory::current;
 use super::{ClusterIdentity, LinkError, Probe};
 use crate::cluster::{Cluster, Member};
@@ -56,7 +55,7 @@ impl Present {
     pub async fn ask(cluster: &Cluster, timeout: Duration) -> Present {
         let mut present = Present::in_log(&current(cluster), None);
         let identity = ClusterIdentity::of(cluster);
-        if identify(&identity, &present.cluster, timeout, Minority::Refused).await.is_ok() {
+        if identity.identify(timeout).await.is_ok() {
             present.ask_majority(&identity, timeout).await;
         }
         present
@@ -104,12 +103,16 @@ impl Present {
         mut pick: impl FnMut(&Present, Result<MemberAnswer, LinkError>) -> Option<T>,
     ) -> Option<T> {
         let identity = ClusterIdentity::of(&self.cluster);
-        match identify(&identity, &self.cluster, timeout, Minority::Refused).await {
+        match identity.identify(timeout).await {
             Ok(()) => self.ask_identified(&identity, timeout, pick).await,
             Err(why) => {
                 let errors = self.cluster.nodes.iter().map(|member| why.error_of(member));
-                // The doubt comes first, because callers report the first error.
-                why.doubt.clone().into_iter().chain(errors).find_map(|error| pick(self, Err(error)))
+                // The conflict comes first, because callers report the first error.
+                why.conflict
+                    .clone()
+                    .into_iter()
+                    .chain(errors)
+                    .find_map(|error| pick(self, Err(error)))
             }
         }
     }

@@ -3,7 +3,6 @@
 //! `connection` serves the session while a connection is open.
 
 pub(super) mod connection;
-mod id_watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,11 +12,12 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::attempt::{Attempt, Running};
-use super::cluster_identity::ClusterIdentity;
+use super::diagnosis::obstacle;
 use super::directory::Directory;
 use super::discovery::{introduced, with_members};
 use super::gaps::Gaps;
 use super::holdback::Holdback;
+use super::identity::ClusterIdentity;
 use super::link::{Link, LinkError};
 use super::questions::PendingQuery;
 use super::relay::Relay;
@@ -132,6 +132,12 @@ impl From<LinkError> for End {
     }
 }
 
+/// Returns a router whose first attempt goes to the member with the index `first`.
+fn new_router(cluster: &Cluster, first: usize) -> Router {
+    let route = Route::new(cluster.nodes.iter().map(|it| it.id), first, fastrand::u64(..));
+    Router::new(route, cluster.election)
+}
+
 impl Driver {
     pub(super) fn new(
         cluster: Cluster,
@@ -146,8 +152,7 @@ impl Driver {
         let session = Session::new(id.get(), options.ttl, relay.are_used(), notices);
         // A random start spreads new clients over the members.
         let first = fastrand::usize(..usize::from(u16::MAX));
-        let route = Route::new(cluster.nodes.iter().map(|it| it.id), first, fastrand::u64(..));
-        let router = Router::new(route, cluster.election);
+        let router = new_router(&cluster, first);
         Driver {
             directory: identity.directory().clone(),
             cluster,
@@ -186,6 +191,11 @@ impl Driver {
 
     /// Keeps the session connected until the handle is dropped.
     pub(super) async fn run(mut self) {
+        // A random member may be a dead host, which would cost a whole timeout.
+        let reachable = self.identity.find_reachable().await;
+        if let Some(first) = self.cluster.nodes.iter().position(|it| Some(it.id) == reachable) {
+            self.router = new_router(&self.cluster, first);
+        }
         let mut next = self.connect().await;
         while let Some(link) = next {
             let node = link.node;
@@ -239,7 +249,13 @@ impl Driver {
                 self.publish_refusal.send_replace(Some(Refused { cause, is_final: true }));
                 return false;
             }
-            End::Failed(reason) => tracing::debug!(client = %self.id.get(), %node, "{reason}"),
+            End::Failed(reason) => {
+                tracing::debug!(client = %self.id.get(), %node, "{reason}");
+                // The other cluster is gone from this address.
+                if self.refusals.get(&node).is_some_and(LinkError::is_other_cluster) {
+                    self.record_refusal(node, None);
+                }
+            }
             End::Refused(refusal) => {
                 tracing::debug!(client = %self.id.get(), %node, "{refusal}");
                 self.record_refusal(node, Some(refusal));
@@ -264,7 +280,12 @@ impl Driver {
         let is_lasting =
             |member: &Member| self.refusals.get(&member.id).is_some_and(LinkError::is_lasting);
         let is_final = self.cluster.nodes.iter().all(is_lasting);
-        let cause = self.refusals.values().next().map(LinkError::to_string);
+        // A stale address is not why the client waits while the others can form a majority.
+        let has_majority_left =
+            self.refusals.len() + self.cluster.quorum() <= self.cluster.nodes.len();
+        let cause = obstacle(self.refusals.values())
+            .filter(|refusal| !(refusal.is_other_cluster() && has_majority_left))
+            .map(LinkError::to_string);
         self.publish_refusal.send_replace(cause.map(|cause| Refused { cause, is_final }));
     }
 

@@ -23,8 +23,8 @@ use crate::wire::introduction::Introduction;
 use crate::wire::protocol::{INTRODUCED, NEWEST, Since};
 use crate::wire::reason::{BY_CLIENT, Reason, with_address};
 
-/// The address in the error for a cluster that too few addresses confirm.
-pub(super) const MAJORITY: &str = "a majority of the addresses";
+/// The reason in the error for a node that runs on an empty store.
+pub(super) const EMPTY_STORE: &str = "its store is empty, and has no vote";
 
 /// The reason why a connection could not be opened, or has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -51,14 +51,14 @@ impl LinkError {
         matches!(self, LinkError::Refused(_, why) if is_lasting(why))
     }
 
-    /// Whether a node has answered, but belongs to another cluster, or may do so.
-    pub(crate) fn doubts_cluster(&self) -> bool {
-        self.is_other_cluster() || self.is_unconfirmed()
+    /// Whether a node runs at the address, but on an empty store.
+    pub(super) fn is_empty_store(&self) -> bool {
+        matches!(self, LinkError::Unreachable(_, why) if why == EMPTY_STORE)
     }
 
-    /// Whether a node has answered, but too few addresses confirm its cluster.
-    pub(crate) fn is_unconfirmed(&self) -> bool {
-        matches!(self, LinkError::Unreachable(it, _) if it == MAJORITY)
+    /// Whether no node has answered at all.
+    pub(super) fn is_silence(&self) -> bool {
+        !matches!(self, LinkError::Refused(..)) && !self.is_empty_store()
     }
 
     /// Whether the node belongs to another cluster.

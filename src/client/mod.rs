@@ -14,16 +14,15 @@
 //! - `inquiry` asks another member for the successor of a silent leader.
 //! - `driver` owns the connection (`link`), and `relay` sends requests through other nodes.
 //! - [`Probe`] queries one node, `admin` queries all, and [`Present`] discovers the members.
-//! - `cluster_identity` refuses nodes of another cluster, by the rule in `known_cluster`. `census`
-//!   chooses the cluster for a command that asks several members.
+//! - `identity` chooses the cluster, and refuses the nodes of any other.
 //! - `diagnosis` explains why a request waits, and `error` why it has failed.
 //!
 //! A client that cannot connect to the leader sends its requests through a follower.
 //!
 //! Clients follow reconfigurations, and the clients of one process share the members and the leader
 //! (`directory`). While any client is open, a new client connects directly to the leader, even if
-//! all members in its [`Cluster`] have been replaced. They also keep to the cluster that one of
-//! them has met first, or to the one of [`expect_id`], if another of the same name answers.
+//! all members in its [`Cluster`] have been replaced. They also keep to one cluster if another of
+//! the same name answers: the one of [`expect_id`], or else the one at a majority of the addresses.
 //!
 //! A slow subscriber does not delay replies: its stream pauses, and later resumes at the same slot.
 //! A node that stops reading cannot block the client: the connection times out.
@@ -32,8 +31,6 @@
 
 pub(crate) mod admin;
 mod attempt;
-pub(crate) mod census;
-mod cluster_identity;
 mod diagnosis;
 mod directory;
 mod discovery;
@@ -42,8 +39,8 @@ mod error;
 mod feed;
 mod gaps;
 mod holdback;
+mod identity;
 mod inquiry;
-mod known_cluster;
 mod lease;
 #[doc(hidden)]
 pub mod leased;
@@ -78,8 +75,7 @@ use crate::wire::client::Entry;
 use crate::wire::drop::Loss;
 use crate::wire::frame::BODY_BYTES_MAX;
 
-pub(crate) use cluster_identity::ClusterIdentity;
-pub(crate) use diagnosis::Diagnosis;
+pub(crate) use diagnosis::{Diagnosis, obstacle};
 pub use directory::expect_id;
 #[cfg(feature = "cli")]
 pub(crate) use directory::{current, forget_cluster, pin_members};
@@ -87,6 +83,7 @@ pub(crate) use discovery::MemberAnswer;
 #[doc(hidden)]
 pub use discovery::{Present, View};
 pub use error::{Error, ErrorKind};
+pub(crate) use identity::ClusterIdentity;
 pub use lease::Lease;
 #[doc(hidden)]
 pub use link::LinkError;
@@ -516,7 +513,8 @@ impl Client {
     }
 
     /// Returns the reason why a member refuses this client: wrong cluster, wrong service, or too
-    /// many clients. If the result is `None`, a missing answer means that there is no quorum.
+    /// many clients. Another cluster counts only at so many addresses that no majority is left. If
+    /// the result is `None`, a missing answer means that there is no quorum.
     #[must_use]
     pub fn refusal(&self) -> Option<Refused> {
         self.refusal.borrow().clone()

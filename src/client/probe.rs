@@ -18,8 +18,8 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
-use super::cluster_identity::ClusterIdentity;
 use super::directory::{Directory, current};
+use super::identity::ClusterIdentity;
 use super::link::{Dialing, Link, LinkError};
 use super::{Page, Present, View};
 use crate::cluster::{ALL, Cluster, Member};

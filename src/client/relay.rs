@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::cluster_identity::ClusterIdentity;
+use super::identity::ClusterIdentity;
 use super::link::LinkError;
 use crate::cluster::Cluster;
 use crate::net::tls::BoundId;

@@ -14,6 +14,7 @@ use super::*;
 use crate::cluster::{Member, Service};
 use crate::paxos::{self, Config, Incarnation, Timing};
 use crate::wire::client::{FromNode, NodeStatus, Outcome, Refusal, ToNode};
+use crate::wire::cluster_id::Affiliation;
 use crate::wire::frame;
 use crate::wire::hello::{Greeting, Hello};
 use crate::wire::introduction::{Introduction, Members};
@@ -25,22 +26,27 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 struct MockNode {
     id: NodeId,
     listener: TcpListener,
+    /// The choice of the cluster, which spares the scripts the handshakes of a census.
+    identity: Option<ClusterIdentity>,
 }
 
 /// A client's connection to a scripted node.
 struct MockConnection(Framed<TcpStream, LengthDelimitedCodec>);
 
 async fn mocks(count: u16) -> (Cluster, Vec<MockNode>) {
-    let (mut nodes, mut mocks) = (Vec::new(), Vec::new());
+    let (mut nodes, mut listeners) = (Vec::new(), Vec::new());
     for id in (0..count).map(NodeId) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("any port");
         let address = listener.local_addr().expect("bound").to_string();
         nodes.push(Member { id, address, witness: false });
-        mocks.push(MockNode { id, listener });
+        listeners.push((id, listener));
     }
     let (name, service) = ("room".to_owned(), Service::Chat);
     // Most scripted nodes send no pings, and a shorter timeout would cause inquiries.
-    (Cluster { name, service, election: 100 * TEST_TIMEOUT, nodes }, mocks)
+    let cluster = Cluster { name, service, election: 100 * TEST_TIMEOUT, nodes };
+    let identity = ClusterIdentity::of_store(&cluster, &Affiliation::default());
+    let mock = |(id, listener)| MockNode { id, listener, identity: Some(identity.clone()) };
+    (cluster, listeners.into_iter().map(mock).collect())
 }
 
 impl MockNode {
@@ -185,6 +191,29 @@ async fn a_resumed_session_goes_on_with_its_numbers() {
     within(client.leave()).await;
     while let Some(message) = conn.next::<ToNode>().await {
         assert_ne!(message, ToNode::Leave);
+    }
+}
+
+/// Node 0 hangs, and reads nothing. Fails if the session tries it, or any other node than the
+/// leader that has answered the census.
+#[tokio::test]
+async fn a_new_client_goes_straight_to_the_leader_that_has_answered() {
+    // Without the census, the first node is a random one.
+    for _ in 0..8 {
+        let (cluster, mut mocks) = mocks(3).await;
+        for mock in &mut mocks {
+            drop(mock.identity.take());
+        }
+        let client = Client::open(&cluster, ClientId(1));
+        let _ticket = client.submit(body("a")).await.expect("taken");
+        let _census =
+            tokio::join!(mocks[0].accept(), mocks[1].open(Some(2)), mocks[2].open(Some(2)));
+        let mut conn = tokio::select! {
+            conn = mocks[2].open(Some(2)) => conn,
+            _ = mocks[0].accept() => panic!("node 0 has not answered"),
+            _ = mocks[1].accept() => panic!("node 1 does not lead"),
+        };
+        assert_eq!(conn.request().await, 1);
     }
 }
 

@@ -53,7 +53,9 @@ pub(crate) fn run(args: &RemoveArgs, matches: &ArgMatches) -> Result<(), Failure
         let line = "nothing has changed. To name a member, type `indelible remove ID`";
         return Err(Failure::new(Status::Failed, line));
     }
-    crate::cli::runtime()?.wait_for(remove(&cluster, NodeId(args.id)))
+    let runtime = crate::cli::runtime()?;
+    let removed = runtime.wait_for(remove(&cluster, NodeId(args.id)));
+    removed.map_err(|failure| runtime.wait_for(unanswered::explained(&cluster, failure)))
 }
 
 async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {

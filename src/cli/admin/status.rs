@@ -8,8 +8,8 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::table::table;
 use crate::cli::common::unanswered;
+use crate::client::ClusterIdentity;
 use crate::client::admin::{self, MemberReport};
-use crate::client::census;
 use crate::cluster::Member;
 use crate::paxos::{NodeId, Slot};
 use crate::text::terminal::harmless;
@@ -71,10 +71,10 @@ pub(crate) struct StatusArgs {
 pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
     let timeout = *args.timeout;
+    let identity = ClusterIdentity::of(&cluster);
     // The reports hide a stale address, because they find the member at its real one.
-    let asking = async {
-        tokio::join!(admin::reports(&cluster, timeout), census::clusters(&cluster, timeout))
-    };
+    let asking =
+        async { tokio::join!(admin::reports(&cluster, timeout), identity.clusters(timeout)) };
     let ((cluster, reports), clusters) = crate::cli::runtime()?.wait_for(asking);
     let is_voter = |report: &&MemberReport| cluster.member(report.member.id).is_some();
     let answers = reports.iter().filter(is_voter).filter(|report| report.status.is_ok()).count();

@@ -4,9 +4,8 @@ mod page;
 mod secrets;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join_all};
+use futures_util::future::OptionFuture;
 use rustix::process::Signal;
 use tokio_util::sync::CancellationToken;
 
@@ -17,8 +16,7 @@ use crate::cli::common::args::{ClusterArgs, service};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::lock::signals::ended_by;
 use crate::cli::node::signals::on_hangup;
-use crate::client::census::{Minority, identify};
-use crate::client::{self, ClusterIdentity};
+use crate::client;
 use crate::cluster::{Cluster, Service};
 use crate::net::limits::raise_file_limit;
 use crate::net::tls::{self, Mode, Tls};
@@ -27,9 +25,6 @@ use crate::services::table::{self, ServiceSpec};
 use crate::tools::blocking::Blocking;
 use crate::wire::cluster_id::ClusterId;
 pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
-
-/// The time for which a silent member may delay the start, while no majority answers.
-const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serve the chat room to browsers, and the HTTP API to programs.
 ///
@@ -114,7 +109,6 @@ pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
         for line in page.iter().map(WebPage::line).chain(api.iter().map(Api::line)) {
             crate::cli::write_line(&line)?;
         }
-        join_all(clusters.iter().map(prefer_majority)).await;
         let ending = CancellationToken::new();
         let end = async {
             interrupted.await;
@@ -123,16 +117,6 @@ pub(crate) fn run(args: &WebArgs) -> Result<(), Failure> {
         tokio::join!(serve(page.zip(behind_page), api, &clusters, &args.page.host, &ending), end);
         Ok(())
     })
-}
-
-/// Makes the gateway keep to the cluster that a majority of the addresses shows. A gateway may
-/// start before its nodes, so without such a majority it keeps to the first that answers.
-async fn prefer_majority(cluster: &Cluster) {
-    let identity = ClusterIdentity::of(cluster);
-    let identified = identify(&identity, cluster, IDENTIFY_TIMEOUT, Minority::Refused).await;
-    if let Some(doubt) = identified.err().and_then(|why| why.doubt) {
-        tracing::warn!("this gateway keeps to the first cluster that it meets: {doubt}");
-    }
 }
 
 /// Serves the page and the API, with one monitor for both, until `ending` is cancelled. `hosts` are

@@ -87,7 +87,7 @@ impl From<Error> for Failure {
                 Failure::new(Status::Unavailable, error)
             }
             Error::FilesBesideStates => Failure::new(Status::Usage, error),
-            Error::Unidentified(doubt) => unanswered::by_link(doubt.clone()),
+            Error::Unidentified(conflict) => unanswered::by_link(conflict.clone()),
             Error::NoQuorum { errors, .. } => unanswered::by_members(errors, &error.to_string()),
         }
     }

@@ -1,7 +1,7 @@
 //! Builds the error message and exit status for a request that was refused or timed out.
 
 use super::exit::{Failure, Status};
-use crate::client::{Client, Diagnosis, Error, ErrorKind, LinkError, Refused, leased};
+use crate::client::{Client, Diagnosis, Error, ErrorKind, LinkError, Refused, leased, obstacle};
 use crate::cluster::{Cluster, LOST_MAJORITY};
 use crate::text::terminal::harmless;
 use crate::wire::reason::{Kind, Reason};
@@ -18,7 +18,12 @@ pub(crate) async fn by_client(cluster: &Cluster, refusal: Option<&Refused>, what
 pub(crate) fn by_diagnosis(diagnosis: &Diagnosis, what: &str) -> Failure {
     let state = if diagnosis.has_majority() { "the request waits" } else { "no quorum answers" };
     let line = format!("{state}: {what} (see `indelible status -f FILE`). {}", diagnosis.advice());
-    Failure::new(Status::Unavailable, line)
+    Failure::new(status_of_diagnosis(diagnosis), harmless(line.as_bytes()))
+}
+
+fn status_of_diagnosis(diagnosis: &Diagnosis) -> Status {
+    let reason = diagnosis.obstacle().and_then(|refusal| Reason::parse(&refusal.to_string()));
+    status_of(reason, false)
 }
 
 /// If `failure` blames a lost majority, asks the members for the real cause and corrects the
@@ -29,7 +34,18 @@ pub(crate) async fn diagnosed(cluster: &Cluster, failure: Failure) -> Failure {
     if diagnosis.has_majority() {
         return by_diagnosis(&diagnosis, "no answer in time");
     }
-    Failure::new(Status::Unavailable, format!("{symptom}. {}", diagnosis.advice()))
+    with_advice(symptom, &diagnosis)
+}
+
+/// Like [`diagnosed`], for a symptom that holds even if a majority answers.
+pub(crate) async fn explained(cluster: &Cluster, failure: Failure) -> Failure {
+    let Some(symptom) = failure.quorum_symptom() else { return failure };
+    with_advice(symptom, &Diagnosis::of(cluster).await)
+}
+
+fn with_advice(symptom: &str, diagnosis: &Diagnosis) -> Failure {
+    let advice = harmless(diagnosis.advice().as_bytes());
+    Failure::new(status_of_diagnosis(diagnosis), format!("{symptom}. {advice}"))
 }
 
 /// Returns the failure of a command that found no majority, with the remedies.
@@ -54,8 +70,7 @@ pub(crate) fn by_members<'e>(
     errors: impl IntoIterator<Item = &'e LinkError>,
     what: &str,
 ) -> Failure {
-    let refusal = errors.into_iter().find(|error| matches!(error, LinkError::Refused(..)));
-    match refusal {
+    match obstacle(errors) {
         Some(error) => refused(&Refused { cause: error.to_string(), is_final: false }, what),
         None => no_quorum(&format!("no quorum: {what}")),
     }

@@ -72,7 +72,8 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), Failure> {
             return Err(Failure::new(Status::Usage, line));
         };
         let newcomer = Newcomer { node, address, is_witness: args.witness };
-        crate::cli::runtime()?.wait_for(async {
+        let runtime = crate::cli::runtime()?;
+        let joined = runtime.wait_for(async {
             // Check first, so that a member that cannot run is never added as a learner.
             let listener = args.run.preflight(&own, &newcomer.address).await?;
             let present = check(&cluster, &newcomer).await?;
@@ -82,7 +83,8 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), Failure> {
                 server::join(&args.store, &present.cluster, &newcomer, options).await?;
             made = Some(store);
             write_line(&learns(node, since))
-        })?;
+        });
+        joined.map_err(|failure| runtime.wait_for(unanswered::explained(&cluster, failure)))?;
     }
     serve(&own, made, &args.run)
 }

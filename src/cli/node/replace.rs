@@ -12,9 +12,9 @@ use super::preflight::check_service;
 use super::revive::Own;
 use super::{BallastArgs, RunArgs, serve};
 use crate::cli::admin::reconfiguration::check_voter;
-use crate::cli::common::confirm;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
+use crate::cli::common::{confirm, unanswered};
 use crate::client::{Present, Probe, admin};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::NodeId;
@@ -77,6 +77,13 @@ pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
         return serve(&own, None, &args.run);
     }
     let runtime = crate::cli::runtime()?;
+    // Another cluster may only hold the address of a member that is down, and `replace` waits for
+    // those. No waiting ends a refusal of the certificate.
+    if let Err(refusal) = runtime.wait_for(Probe::check_admission(&cluster))
+        && !refusal.is_other_cluster()
+    {
+        return Err(unanswered::by_link(refusal));
+    }
     // The members may have changed since the cluster file was written.
     let present = runtime.wait_for(async { Present::ask(&cluster, ASK_TIMEOUT).await });
     check_replaceable(&present, node)?;

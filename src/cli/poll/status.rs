@@ -13,8 +13,6 @@ use crate::cli::common::exit::Failure;
 use crate::cli::common::table::table;
 use crate::cli::lock::text;
 use crate::cli::write_line;
-use crate::client::ClusterIdentity;
-use crate::client::census::{Minority, identify};
 use crate::client::{LinkError, Present, Probe, admin};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::ClientId;
@@ -81,10 +79,6 @@ async fn ask_quorum(poll_client: &PollClient) -> Result<PollStatus, Error> {
 }
 
 async fn ask_members(cluster: &Cluster) -> Vec<MemberClients> {
-    // A member that is cut off must be shown although no other address confirms its cluster. If
-    // no cluster is chosen, `ask_all` reports why.
-    let identity = ClusterIdentity::of(cluster);
-    let _ = identify(&identity, cluster, admin::TIMEOUT, Minority::Accepted).await;
     let present = Present::ask(cluster, admin::TIMEOUT).await;
     let query = async |mut probe: Probe| Ok((probe.status().await?, probe.guests().await?));
     let members = present.all();

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::id_watch::IdWatch;
 use super::{Driver, DriverRequest, End, REMOVED};
+use crate::client::identity::ChoiceWatch;
 use crate::client::link::{Link, LinkError};
 use crate::client::retry::{RETRY_TIMEOUT_MIN, backoff};
 use crate::client::router::CONNECT_TIMEOUT;
@@ -44,7 +44,7 @@ const BATCH_MAX: usize = 64;
 pub(super) struct Connection<'d> {
     driver: &'d mut Driver,
     link: Link,
-    id_watch: IdWatch,
+    choice_watch: ChoiceWatch,
     /// Whether the router currently allows the session's messages on this connection.
     is_open: bool,
     /// The time of the node's last expected answer; initially the time of connecting.
@@ -68,7 +68,7 @@ impl<'d> Connection<'d> {
         driver.session.on_handshake(link.leader, link.introduction.decided);
         Connection {
             driver,
-            id_watch: IdWatch::new(&link, now),
+            choice_watch: ChoiceWatch::new(&link, now),
             link,
             is_open: false,
             answered_at: now,
@@ -338,7 +338,7 @@ impl<'d> Connection<'d> {
     }
 
     fn on_tick(&mut self, now: Instant) -> Option<End> {
-        if let Err(refusal) = self.id_watch.on_tick(&self.driver.identity, &self.link, now) {
+        if let Err(refusal) = self.choice_watch.on_tick(&self.driver.identity, &self.link, now) {
             return Some(refusal.into());
         }
         // On a slow link one frame can take longer than the silence timeout, so its parts count.

@@ -5,7 +5,7 @@
 //! promotion to voter, which the leader refuses until the learner has caught up.
 //!
 //! All functions ask the members in the cluster file first, and then any further members that the
-//! answers name. `client::census` makes sure that all answers are of the cluster that is meant.
+//! answers name. `client::identity` makes sure that all answers are of the cluster that is meant.
 
 #[cfg(feature = "cli")]
 pub(crate) mod callback;
@@ -226,11 +226,13 @@ pub(crate) fn check_address(address: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Asks for the members until a member answers.
+/// Asks for the members until a member answers, of a cluster for which a store may be made.
 async fn first_answer(cluster: &Cluster, timeout: Duration) -> Result<Answer, ChangeError> {
     let until = Instant::now() + timeout;
     loop {
-        match query_members(cluster).await {
+        let identity = ClusterIdentity::of(cluster);
+        let answer = query_members(cluster).await;
+        match identity.objection_to_store().map_or(answer, |why| Err(ChangeError::NoAnswer(why))) {
             Ok(answer) => return Ok(answer),
             Err(error) if Instant::now() >= until => return Err(error),
             Err(_) => sleep(RETRY_DELAY.1).await,

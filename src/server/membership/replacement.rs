@@ -1,11 +1,10 @@
 //! Creates the replacement for a member's lost store, with an incarnation above all known ones.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use super::joining;
-use crate::client::{ClusterIdentity, LinkError, Probe, admin};
+use crate::client::{ClusterIdentity, Probe, admin, obstacle};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::{Incarnation, NodeId};
 use crate::storage::wal::cluster_id::StoredId;
@@ -84,10 +83,11 @@ async fn ask_majority<E>(
     node: NodeId,
     check: impl Fn(&Probe) -> Result<(), E>,
 ) -> Result<Succession, E> {
-    let identity = ClusterIdentity::of(listed);
-    let mut reported = None;
-    let mut reported_doubts = BTreeSet::new();
+    let _first = ClusterIdentity::of(listed);
+    let mut logged = String::new();
     loop {
+        // The process may have yielded to another cluster since the last round.
+        let identity = ClusterIdentity::of(listed);
         // The members may have changed since the cluster file was written.
         let described = joining::describe(listed).await;
         let (cluster, facts) =
@@ -96,24 +96,18 @@ async fn ask_majority<E>(
         let others: Vec<_> = cluster.nodes.iter().filter(|it| it.id != node).cloned().collect();
         let needed = cluster.quorum();
         let answers = admin::ask_all(&cluster, &others, STATUS_TIMEOUT, admin::status).await;
-        let mut errors = answers.iter().filter_map(|answer| answer.as_ref().err());
-        let doubt = errors.find(|error| error.doubts_cluster()).map(ToString::to_string);
-        // These members run, so the operator must not be told to start them.
-        let mut unconfirmed = Vec::new();
-        for (other, answer) in others.iter().zip(&answers) {
-            if answer.as_ref().is_err_and(LinkError::is_unconfirmed) {
-                unconfirmed.push(other.id);
-            }
-        }
+        let errors = answers.iter().filter_map(|answer| answer.as_ref().err());
+        let refusal = obstacle(errors).map(ToString::to_string);
+        let objection = identity.objection_to_store();
         let answers: Vec<_> = answers.into_iter().flatten().collect();
         let witnesses = cluster.witnesses();
-        if !witnesses.contains(&node) {
+        if objection.is_none() && !witnesses.contains(&node) {
             let mut replicas = answers.iter().filter(|(_, it)| !witnesses.contains(&it.node));
             replicas.try_for_each(|(probe, _)| check(probe))?;
         }
         let voters = answers.into_iter().filter(|(_, status)| status.votes);
         let (probes, voters): (Vec<Probe>, Vec<NodeStatus>) = voters.unzip();
-        if voters.len() >= needed {
+        if objection.is_none() && voters.len() >= needed {
             let stores = voters.into_iter().flat_map(|status| status.stores);
             let known = stores.filter(|(of, _)| *of == node).map(|(_, store)| store).max();
             // All voters report the same initial state: otherwise they would refuse each other.
@@ -126,22 +120,24 @@ async fn ask_majority<E>(
             });
         }
         drop(probes);
-        if let Some(doubt) = doubt
-            && reported_doubts.insert(doubt.clone())
-        {
-            tracing::warn!(target: LOG_TARGET, "{doubt}");
-        }
-        let running: Vec<NodeId> = voters.iter().map(|it| it.node).chain(unconfirmed).collect();
-        if reported.replace(running.len()) != Some(running.len()) {
-            let is_silent = |other: &&Member| !running.contains(&other.id);
-            let place = |other: &Member| format!("node {} at {}", other.id.0, other.address);
-            let silent: Vec<String> = others.iter().filter(is_silent).map(place).collect();
-            tracing::warn!(
-                target: LOG_TARGET,
-                "this member waits until {} more of the others run and vote: {}. {LOST_MAJORITY}",
-                needed.saturating_sub(running.len()),
-                silent.join(", ")
-            );
+        let reason = match objection {
+            // These members run, so the operator must not be told to start them.
+            Some(objection) if voters.len() >= needed => format!("this member waits: {objection}"),
+            Some(_) | None => {
+                let is_awaited = |other: &&Member| voters.iter().all(|it| it.node != other.id);
+                let place = |other: &Member| format!("node {} at {}", other.id.0, other.address);
+                let awaited: Vec<String> = others.iter().filter(is_awaited).map(place).collect();
+                format!(
+                    "this member waits until {} more of the others run and vote: {}. {}",
+                    needed - voters.len(),
+                    awaited.join(", "),
+                    refusal.as_deref().unwrap_or(LOST_MAJORITY)
+                )
+            }
+        };
+        if reason != logged {
+            tracing::warn!(target: LOG_TARGET, "{reason}");
+            logged = reason;
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }

@@ -22,7 +22,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::runtime::Runtime;
 
-use crate::client::census::{Minority, identify};
 use crate::client::{ClusterIdentity, LinkError, Present};
 use crate::cluster::Cluster;
 use crate::tools::blocking::Blocking;
@@ -79,12 +78,11 @@ pub(crate) fn verify(
         sources.push(Source::File(file));
     }
     let identity = cluster.map(ClusterIdentity::of);
-    if let Some((identity, cluster)) = identity.as_ref().zip(cluster) {
+    if let Some(identity) = &identity {
         // The logs of two clusters differ, and would be reported as a violation of safety.
-        let minority = Minority::AcceptedWithoutQuorum;
-        let identified = runtime.wait_for(identify(identity, cluster, timeout, minority));
-        if let Some(doubt) = identified.err().and_then(|why| why.doubt) {
-            return Err(Error::Unidentified(doubt));
+        let identified = runtime.wait_for(identity.identify(timeout));
+        if let Some(conflict) = identified.err().and_then(|why| why.conflict) {
+            return Err(Error::Unidentified(conflict));
         }
     }
     let cluster = cluster.map(|cluster| runtime.wait_for(Present::ask(cluster, timeout)).cluster);

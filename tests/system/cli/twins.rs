@@ -1,5 +1,6 @@
 //! Tests of commands and clients whose addresses lead to another cluster of the same name.
 
+use std::fs;
 use std::path::Path;
 
 use indelible::client::{self, Client};
@@ -7,6 +8,7 @@ use indelible::paxos::NodeId;
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
 
+use crate::api::http_client::ApiGateway;
 use crate::support::exit::{CONFIG, UNAVAILABLE};
 use crate::support::need::Need;
 use crate::support::{PROGRAM, Run, TestCluster, command, released, test, test_if, until};
@@ -15,6 +17,8 @@ pub(super) fn tests() -> Vec<Trial> {
     let release = [Need::Released(released::release("0.4.0"))];
     vec![
         test("cli::twins::commands_never_mix_clusters", stale_addresses),
+        test("cli::twins::a_gateway_yields_to_a_majority", yielding_gateway),
+        test("cli::twins::an_emptied_member_is_no_other_cluster", emptied_member),
         test("cli::twins::only_the_expected_cluster_is_used", expected_id),
         test("cli::twins::a_client_keeps_to_its_first_cluster", running_client),
         test_if("cli::twins::releases_work_without_an_id", &release, without_id),
@@ -30,8 +34,8 @@ async fn with_line(nodes: u16, line: &str) -> Result<(TestCluster, String), Fail
     Ok((cluster, id))
 }
 
-/// Fails if the first answer chooses the cluster, if `status` hides a stale address, or if a
-/// command acts on a cluster that only one address of three shows.
+/// Fails if the first answer chooses the cluster, if `status` hides a stale address, or if silent
+/// addresses stop a command, get no warning, or let a store be replaced.
 async fn stale_addresses() -> Result<(), Failed> {
     let (own, id) = with_line(3, "own\n").await?;
     let (twin, twin_id) = with_line(3, "twin\n").await?;
@@ -48,18 +52,72 @@ async fn stale_addresses() -> Result<(), Failed> {
     let table = run("status", majority)?.prints(0, &format!("\ncluster id: {id}"))?.out;
     assert!(table.contains(&format!("{stale} to the cluster with id {twin_id}")), "{table}");
     run("verify", majority)?.success()?;
+    // A session tries a random address first.
+    for _ in 0..12 {
+        let lines = run("chat", majority)?.success()?;
+        assert!(lines.contains("own") && !lines.contains("twin"), "{lines}");
+    }
 
-    let ports = Ports::reserve(2)?;
+    let ports = Ports::reserve(3)?;
     let silent = [0, 1].map(|at| format!("127.0.0.1:{}", ports.port(at)));
     let contested = [second, &silent[0]];
     run("status", contested)?.prints(UNAVAILABLE, "the addresses lead to several clusters")?;
     run("backup --to=room.backup", contested)?.fails(CONFIG, "--cluster-id")?;
     run(&format!("verify --cluster-id={id}"), contested)?.success()?;
 
-    for line in ["backup --to=room.backup", "remove 2", "verify"] {
-        run(line, [&silent[0], &silent[1]])?.fails(UNAVAILABLE, "--cluster-id")?;
+    run("chat --wait=1s", contested)?.fails(UNAVAILABLE, "several clusters")?;
+
+    let alone = [&*silent[0], &*silent[1]];
+    for line in ["backup --to=room.backup", "retention", "chat"] {
+        let output = run(line, alone)?.prints(0, "")?;
+        assert_eq!(output.err.matches("most addresses are silent").count(), 1, "{output:?}");
     }
+    let replace = format!("replace 1 --store=new --ballast=0 --listen=127.0.0.1:{}", ports.port(2));
+    let replace = format!("{replace} --replicas={stale},{}", alone.join(","));
+    let _replace = own.spawn(NodeId(1), &mut own.offline(&replace))?;
+    own.wait_for_log(NodeId(1), "this member waits: most addresses are silent").await?;
+    assert!(!own.path("new").exists());
     Ok(())
+}
+
+/// Fails if a process that has met only a twin stops asking, or if the gateway stays unready
+/// after it has yielded.
+async fn yielding_gateway() -> Result<(), Failed> {
+    let (mut own, id) = with_line(3, "own\n").await?;
+    let (twin, _) = with_line(1, "twin\n").await?;
+    twin.expect_warnings(&["a client of the cluster with id"]);
+    own.kill_all(&[NodeId(0), NodeId(1), NodeId(2)]);
+    let file = fs::read_to_string(own.cluster_file())?;
+    fs::write(own.cluster_file(), file.replace(own.address(NodeId(0)), twin.address(NodeId(0))))?;
+    let gateway = ApiGateway::start(&own, "").await?;
+    fs::write(own.cluster_file(), file)?;
+    assert_eq!(gateway.http.lines(10).await?[0]["text"], "twin");
+
+    own.up().await?;
+    let has_yielded = async || {
+        let lines = gateway.http.try_send("GET /v1/lines?from=0", b"").await?;
+        let readiness = gateway.http.try_send("GET /readyz", b"").await?;
+        Ok(lines.body.contains("own") && readiness.head.contains(" 200 "))
+    };
+    until("the gateway serves the majority", has_yielded).await?;
+    gateway.http.append("later").await?;
+    assert!(own.command(&format!("chat --cluster-id={id}")).run()?.success()?.contains("later"));
+    Ok(())
+}
+
+/// Fails if an outage with an empty store is blamed on its address.
+async fn emptied_member() -> Result<(), Failed> {
+    let (mut cluster, id) = with_line(3, "one\n").await?;
+    cluster.kill_all(&[NodeId(0), NodeId(1), NodeId(2)]);
+    cluster.wipe(NodeId(0))?;
+    cluster.set_flags_of(NodeId(0), &["--init", "--ballast=0"]);
+    cluster.start(NodeId(0))?;
+    let chat = format!("chat --wait=1s --cluster-id={id}");
+    until("the empty store is named", async || {
+        let err = cluster.command(&chat).run()?.fails(UNAVAILABLE, "no quorum")?.err;
+        Ok(err.contains("these have empty stores: 0, and these do not answer: 1, 2"))
+    })
+    .await
 }
 
 /// Fails if a session or a node ignores the flag or its variable.

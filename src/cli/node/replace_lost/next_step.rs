@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::node::replace::{ASK_TIMEOUT, check_replaceable};
-use crate::client::{Present, Probe, admin};
+use crate::client::{LinkError, Present, Probe, admin, obstacle};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::{Incarnation, NodeId};
 use crate::server::membership::callers::Stores;
@@ -54,7 +54,9 @@ pub(super) async fn next_step(
 ) -> Result<Step, Failure> {
     let others: Vec<&Member> = listed.nodes.iter().filter(|it| it.id != node).collect();
     let answers = join_all(others.iter().map(|member| ask(listed, member))).await;
-    let answers: Vec<Answer<'_>> = answers.into_iter().flatten().collect();
+    let errors = answers.iter().filter_map(|answer| answer.as_ref().err());
+    let refusal = obstacle(errors).map(ToString::to_string);
+    let answers: Vec<Answer<'_>> = answers.into_iter().flatten().flatten().collect();
     // Only voters count: the empty store of another member knows no more than this one.
     let voters: Vec<&Answer<'_>> = answers.iter().filter(|it| it.status.votes).collect();
     if let Some(reason) = contradiction(&voters, listed.members()) {
@@ -72,6 +74,9 @@ pub(super) async fn next_step(
     }
     let is_awaited = |other: &&Member| voters.iter().all(|it| it.member.id != other.id);
     let reason = awaiting(needed - voters.len(), others.into_iter().filter(is_awaited));
+    if let Some(refusal) = refusal {
+        return Ok(Step::Wait(format!("{reason}. {refusal}")));
+    }
     Ok(Step::Wait(format!(
         "{reason}. If members have left or moved, restart with a current cluster file. \
          {LOST_MAJORITY}"
@@ -79,11 +84,12 @@ pub(super) async fn next_step(
 }
 
 /// Unlike [`Probe::find`], this follows no address that a node reports.
-async fn ask<'a>(cluster: &Cluster, member: &'a Member) -> Option<Answer<'a>> {
-    let mut probe = Probe::dial(&member.address, &cluster.identity(), ASK_TIMEOUT).await.ok()?;
-    let status = probe.status().await.ok()?;
+async fn ask<'a>(cluster: &Cluster, member: &'a Member) -> Result<Option<Answer<'a>>, LinkError> {
+    let mut probe = Probe::dial(&member.address, &cluster.identity(), ASK_TIMEOUT).await?;
+    let status = probe.status().await?;
     // Two addresses that lead to one node must not count twice.
-    (status.node == member.id).then(|| Answer { member, affiliation: probe.affiliation(), status })
+    let is_member = status.node == member.id;
+    Ok(is_member.then(|| Answer { member, affiliation: probe.affiliation(), status }))
 }
 
 /// Names two voters that belong to different clusters.

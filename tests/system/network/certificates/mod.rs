@@ -210,7 +210,7 @@ fn rights(cluster: &TestCluster) -> Result<(), Failed> {
 /// Checks that commands without a certificate report the refusal of the nodes that run, and not
 /// that no member leads.
 fn without_certificate(cluster: &TestCluster) -> Result<(), Failed> {
-    for line in ["handover", "backup --to=room.backup"] {
+    for line in ["handover", "backup --to=room.backup", "replace 0 --store=new --ballast=0"] {
         let why = cluster.command(line).run()?.fails(CONFIG, "")?.err;
         assert!(why.ends_with(" refuses: this node requires TLS: give --certs\n"), "{line}: {why}");
     }

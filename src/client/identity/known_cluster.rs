@@ -1,8 +1,7 @@
-//! The cluster that a process has pinned, and the rule by which it refuses nodes of another.
+//! The evidence that a process has of its cluster, and its comparison with that of a node.
 //!
-//! One configuration may run many times, so a twin of the same name may answer at a known address.
-//! A process keeps to the cluster that it has met first, or whose id it was given. It pins only a
-//! settled id. Until a node of the cluster shows one, the stores are the evidence.
+//! Only a settled id is recorded. Until a node of the cluster shows one, the stores are the
+//! evidence.
 
 use crate::wire::cluster_id::{Affiliation, ClusterId, IdState, Relation};
 
@@ -35,7 +34,7 @@ impl KnownCluster {
 
     /// Whether the evidence tells this cluster from any other. Less than a majority of the stores
     /// does not: they may all be emptied ones.
-    pub(super) fn is_identified(&self) -> bool {
+    fn is_identified(&self) -> bool {
         !self.0.is_incomplete
     }
 
@@ -57,7 +56,7 @@ impl KnownCluster {
                     "{}, not the one {} that this client has met first. Correct the address, or \
                      restart the client if it is meant for that cluster",
                     by_id(node),
-                    if self.id().is_some() { by_id(&self.0) } else { "on other stores".to_owned() }
+                    self.describe()
                 ));
             }
             // The node may be a replacement of an earlier release, so it is used. It is not
@@ -73,6 +72,11 @@ impl KnownCluster {
             self.0.is_incomplete = false;
         }
         Ok(())
+    }
+
+    /// Returns the words that tell this cluster from another in a message.
+    pub(super) fn describe(&self) -> String {
+        if self.id().is_some() { by_id(&self.0) } else { "on other stores".to_owned() }
     }
 
     fn merge(&mut self, node: &Affiliation) {
@@ -110,7 +114,7 @@ pub(super) mod tests {
         Affiliation { id, stores, ..Affiliation::default() }
     }
 
-    fn released(stores: &[u64]) -> Affiliation {
+    pub(in crate::client) fn released(stores: &[u64]) -> Affiliation {
         Affiliation { is_incomplete: true, ..node(Missing, stores) }
     }
 

@@ -1,0 +1,326 @@
+//! Chooses the cluster of a process, and opens connections only to its nodes.
+//!
+//! Sessions, probes and admin commands all dial through [`ClusterIdentity`]. A connection is
+//! checked before it is returned, so nothing that a stranger says is ever used: neither its leader,
+//! nor its addresses, nor its members.
+//!
+//! - `choice` is the rule. It counts answers with `tally`, and compares nodes with
+//!   `known_cluster`. These three do no IO.
+//! - `census` asks the listed addresses, and `watch` goes on asking while a connection lasts.
+
+mod census;
+mod choice;
+mod known_cluster;
+mod tally;
+mod watch;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{self, Instant};
+
+use super::directory::Directory;
+use super::link::{Dialing, EMPTY_STORE, Link, LinkError};
+use super::router::CONNECT_TIMEOUT;
+use crate::cluster::{Cluster, Member, split_identity};
+use crate::net::tls::BoundId;
+use crate::paxos::NodeId;
+use crate::wire::cluster_id::{Affiliation, ClusterId};
+use crate::wire::protocol::NEWEST;
+use crate::wire::reason::Reason;
+use choice::{Effect, Objection};
+use known_cluster::by_id;
+use tally::{Answer, Tally};
+
+pub(super) use census::Census;
+pub(super) use choice::Choice;
+pub(super) use watch::ChoiceWatch;
+
+/// The interval between the censuses of a process while most members are silent.
+const DOUBTFUL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The interval for any other provisional choice. With an old cluster file, it may last for months.
+const PROVISIONAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The steps of a handshake, each of which has the whole timeout.
+const HANDSHAKE_STEPS: u32 = 3;
+
+/// The cluster that a node must belong to. The process remembers which cluster it has chosen as
+/// long as such a value exists, so a task with several steps holds one throughout.
+#[derive(Clone, Debug)]
+pub(crate) struct ClusterIdentity {
+    /// The name of the cluster, as in handshakes.
+    name: String,
+    /// The service that the client requires, if any.
+    service: Option<&'static str>,
+    listed: Arc<[Member]>,
+    directory: Directory,
+}
+
+/// The reason why no cluster was chosen.
+#[derive(Clone, Debug)]
+pub(crate) struct Unidentified {
+    /// For each listed address: why it has not answered, or why its answer is not used.
+    errors: BTreeMap<String, LinkError>,
+    /// The error to report if the addresses lead to several clusters.
+    pub(crate) conflict: Option<LinkError>,
+}
+
+impl ClusterIdentity {
+    pub(crate) fn of(cluster: &Cluster) -> ClusterIdentity {
+        ClusterIdentity::with_service(cluster, None)
+    }
+
+    /// The identity for the clients that run beside a node with this store.
+    pub(crate) fn of_store(cluster: &Cluster, store: &Affiliation) -> ClusterIdentity {
+        let identity = ClusterIdentity::of(cluster);
+        identity.directory.with_choice(|choice| {
+            if choice.is_open() {
+                *choice = Choice::of_store(store);
+            }
+        });
+        identity
+    }
+
+    pub(super) fn with_service(
+        cluster: &Cluster,
+        service: Option<&'static str>,
+    ) -> ClusterIdentity {
+        ClusterIdentity {
+            name: cluster.identity(),
+            service,
+            listed: cluster.nodes.as_slice().into(),
+            directory: Directory::of(cluster),
+        }
+    }
+
+    /// Records that `cluster` is this cluster with newer members.
+    pub(crate) fn add_addresses(&self, cluster: &Cluster) {
+        self.directory.add_addresses(&cluster.nodes);
+    }
+
+    pub(super) fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    /// Returns the id of the cluster, if it was given, or a node has shown it as settled.
+    pub(crate) fn id(&self) -> Option<ClusterId> {
+        self.directory.with_choice(|choice| choice.id())
+    }
+
+    /// Whether the process has yielded to another cluster. This value then refuses all nodes.
+    pub(crate) fn is_overruled(&self) -> bool {
+        self.directory.with_choice(|choice| choice.overruled().is_some())
+    }
+
+    /// Returns the reason why no store may be made for this cluster yet. A store outlasts the
+    /// process, and cannot yield to a majority later.
+    pub(crate) fn objection_to_store(&self) -> Option<String> {
+        if self.is_overruled() {
+            return Some("a majority of the addresses shows another cluster now".to_owned());
+        }
+        let doubt = self.directory.with_choice(|choice| choice.doubt().cloned())?;
+        // Without an id, the operator would have no means to confirm the cluster.
+        doubt.evidence.id.settled()?;
+        Some(describe_doubt(&doubt))
+    }
+
+    /// Makes sure that the process has chosen its cluster. Waits for nobody if it has already.
+    pub(crate) async fn identify(&self, timeout: Duration) -> Result<(), Unidentified> {
+        let Some(census) = self.census_if_open(timeout).await else { return Ok(()) };
+        if !self.is_open() {
+            return Ok(());
+        }
+        let mut errors = census.errors.clone();
+        let mut conflict = None;
+        for answer in &census.tally.answers {
+            if let Err(error) = self.admit(answer) {
+                errors.insert(answer.address.clone(), error.clone());
+                conflict.get_or_insert(error);
+            }
+        }
+        // The empty stores of a new cluster can be asked, although they decide nothing.
+        if conflict.is_none() && !census.tally.answers.is_empty() {
+            return Ok(());
+        }
+        Err(Unidentified { errors, conflict })
+    }
+
+    /// Chooses the cluster ahead of a session's first connection. Returns a node that has answered.
+    pub(super) async fn find_reachable(&self) -> Option<NodeId> {
+        // The session's own handshake is the census of a single address.
+        if self.listed.len() == 1 {
+            return None;
+        }
+        self.census_if_open(CONNECT_TIMEOUT).await?.reachable
+    }
+
+    /// Returns the clusters to which the listed addresses lead, each with its addresses.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn clusters(&self, timeout: Duration) -> Vec<(Affiliation, Vec<String>)> {
+        Census::take(self, &self.listed, timeout, |_| false).await.tally.clusters()
+    }
+
+    /// Connects to a node of this cluster, without a session. `timeout` applies to each step of the
+    /// handshake.
+    pub(super) async fn dial(&self, address: &str, timeout: Duration) -> Result<Link, LinkError> {
+        self.dial_with(NEWEST, address, None, timeout).await
+    }
+
+    /// Like [`ClusterIdentity::dial`], but for a session, and tries the given protocol version
+    /// first.
+    pub(super) async fn dial_with(
+        &self,
+        protocol: u16,
+        address: &str,
+        session: Option<BoundId>,
+        timeout: Duration,
+    ) -> Result<Link, LinkError> {
+        if self.listed.len() > 1
+            && let Some(census) = self.census_if_open(timeout).await
+            && let Some(error) = census.errors.get(address)
+        {
+            // A second attempt would double the wait for a dead host.
+            return Err(error.clone());
+        }
+        self.follow_choice(address)?;
+        let dialing = Dialing { cluster: &self.name, expected: self.id(), session, timeout };
+        let link = Link::dial_with(protocol, address, dialing).await?;
+        self.check(&link)?;
+        Ok(link)
+    }
+
+    fn is_open(&self) -> bool {
+        self.directory.with_choice(|choice| choice.is_open())
+    }
+
+    /// Takes a census if no cluster is chosen yet. Clients that start together share one.
+    async fn census_if_open(&self, timeout: Duration) -> Option<Arc<Census>> {
+        if !self.is_open() {
+            return None;
+        }
+        let asked_at = Instant::now();
+        let shared = self.directory.last_census();
+        // The client whose turn it is may be on a runtime that nobody drives any more.
+        let turn = time::timeout(timeout.saturating_mul(HANDSHAKE_STEPS), shared.lock()).await;
+        let mut last = turn.ok();
+        let last_census = last.as_deref().and_then(Option::as_ref);
+        if let Some(census) = last_census.filter(|census| census.ended_at > asked_at) {
+            return Some(Arc::clone(census));
+        }
+        if !self.is_open() {
+            return None;
+        }
+        self.directory.set_listed(&self.listed);
+        let census = Arc::new(self.take_census(&self.listed, timeout).await);
+        if let Some(last) = &mut last {
+            **last = Some(Arc::clone(&census));
+        }
+        Some(census)
+    }
+
+    async fn take_census(&self, listed: &[Member], timeout: Duration) -> Census {
+        let census = Census::take(self, listed, timeout, Tally::has_majority).await;
+        match self.directory.with_choice(|choice| choice.on_tally(&census.tally)) {
+            Some(Effect::Warn(doubt)) => tracing::warn!("going on: {}", describe_doubt(&doubt)),
+            Some(Effect::Yield(successor)) => {
+                self.directory.yield_to(successor);
+                tracing::warn!(
+                    "a majority of the addresses now shows another cluster than the one that this \
+                     process has used. Its sessions there end, and new ones go to the majority"
+                );
+            }
+            None => (),
+        }
+        census
+    }
+
+    /// Repeats the census of a provisional choice in the background, when that is due. Fails with
+    /// the error for the node at `address` if the choice has yielded.
+    fn follow_choice(&self, address: &str) -> Result<(), LinkError> {
+        let interval = self.directory.with_choice(|choice| match choice.overruled() {
+            Some(objection) => Err(self.refusal(address, &objection)),
+            None if choice.doubt().is_some() => Ok(Some(DOUBTFUL_INTERVAL)),
+            None => Ok(choice.is_provisional().then_some(PROVISIONAL_INTERVAL)),
+        })?;
+        if interval.is_some_and(|it| self.directory.take_turn_to_count(it, Instant::now())) {
+            let identity = self.clone();
+            // This client may list members that a twin has reported, and they would confirm it.
+            let listed = self.directory.listed();
+            tokio::spawn(async move { identity.take_census(&listed, CONNECT_TIMEOUT).await });
+        }
+        Ok(())
+    }
+
+    /// Checks the node's introduction, and learns from it. A node of release 0.1.0 sends none, and
+    /// is accepted unless an id was given.
+    fn check(&self, link: &Link) -> Result<(), LinkError> {
+        // This comes first, or a cluster of another service could become the chosen one.
+        self.check_service(link)?;
+        self.admit(&census::answer_of(link, &self.listed))
+    }
+
+    fn check_service(&self, link: &Link) -> Result<(), LinkError> {
+        let node = &link.introduction;
+        let Some(wanted) = self.service else { return Ok(()) };
+        // A node without an introduction names neither its members nor its service.
+        if node.members.is_none() || node.service == wanted {
+            return Ok(());
+        }
+        let runs = match node.service.as_str() {
+            "" => "a service of its own".to_owned(),
+            other => format!("the service {other:?}"),
+        };
+        let difference = format!("with {runs}, not with {wanted:?}");
+        Err(self.refusal(link.address(), &Objection::OtherCluster(difference)))
+    }
+
+    fn admit(&self, answer: &Answer) -> Result<(), LinkError> {
+        let listed = census::ids(&self.listed);
+        let members = self.directory.size();
+        let admitted = self.directory.with_choice(|choice| choice.admit(answer, &listed, members));
+        admitted.map_err(|objection| self.refusal(&answer.address, &objection))
+    }
+
+    fn refusal(&self, address: &str, objection: &Objection) -> LinkError {
+        match objection {
+            // This is no refusal: it ends when the store is replaced.
+            Objection::EmptyStore => {
+                LinkError::Unreachable(address.to_owned(), EMPTY_STORE.to_owned())
+            }
+            Objection::OtherCluster(difference) => {
+                let (name, _service) = split_identity(&self.name);
+                let reason = Reason::OtherCluster.format(&[&format!("{name:?} {difference}")]);
+                LinkError::Refused(address.to_owned(), reason)
+            }
+        }
+    }
+}
+
+fn describe_doubt(Answer { address, evidence, .. }: &Answer) -> String {
+    let remedy = match evidence.id.settled() {
+        Some(_) => "Check the other addresses, or give --cluster-id",
+        None => "Check the other addresses",
+    };
+    format!(
+        "most addresses are silent, so the cluster {} at {address} may be another of the same \
+         name. {remedy}",
+        by_id(evidence)
+    )
+}
+
+impl Unidentified {
+    /// Returns the error for one member.
+    pub(super) fn error_of(&self, member: &Member) -> LinkError {
+        let error = self.errors.get(&member.address).or(self.conflict.as_ref()).cloned();
+        error.unwrap_or_else(|| {
+            LinkError::Unreachable(member.address.clone(), "no listed member answers".to_owned())
+        })
+    }
+
+    /// Returns the error that waiting does not end, if there is one.
+    pub(super) fn lasting(self) -> Option<LinkError> {
+        self.conflict.or_else(|| self.errors.into_values().find(LinkError::is_lasting))
+    }
+}
