@@ -62,6 +62,8 @@ pub(super) async fn watch(cluster: &Cluster, publish: impl Fn(Quorum)) {
             loop {
                 match timeout(std::mem::replace(&mut limit, READ_TIMEOUT), &mut read).await {
                     Ok(answer) => break answer.is_ok(),
+                    // Only a new client gets to the cluster to which the process has yielded.
+                    Err(_) if client.refusal().is_some_and(|it| it.is_final) => break false,
                     Err(_) => reporter.on_failure(&client, since),
                 }
             }

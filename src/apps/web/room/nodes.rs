@@ -148,6 +148,7 @@ async fn poll_statuses(
     publish_log: watch::Sender<LogId>,
 ) {
     let mut probes = BTreeMap::new();
+    let identity = ClusterIdentity::of(&cluster);
     loop {
         let cluster = client::current(&cluster);
         let ask = |member: &Member| (member.clone(), probes.remove(&member.id));
@@ -161,11 +162,13 @@ async fn poll_statuses(
         if end.is_some() {
             publish_end.send_replace(end);
         }
-        let id = ClusterIdentity::of(&cluster).id();
+        let id = identity.id();
         for status in statuses() {
             publish_log.send_if_modified(|log| log.learn(status, id));
         }
-        let trouble = queries.refusal().filter(|_| running.is_empty()).map(|cause| {
+        // The room has the lines of its first cluster, even if the nodes of another one answer.
+        let is_cut_off = running.is_empty() || identity.is_overruled();
+        let trouble = queries.refusal().filter(|_| is_cut_off).map(|cause| {
             format!(
                 "The nodes refuse the gateway: {cause}. Start `web` again with the cluster's \
                  present file and certificate."
