@@ -126,8 +126,10 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
     }
     let cluster = args.cluster.cluster()?;
     let start = Instant::now();
-    let (fetched, erased) =
-        crate::cli::runtime()?.wait_for(fetch(&cluster, target, args.erase_hidden))?;
+    let runtime = crate::cli::runtime()?;
+    let (fetched, erased) = runtime
+        .wait_for(fetch(&cluster, target, args.erase_hidden))
+        .map_err(|failure| runtime.wait_for(unanswered::explained(&cluster, failure)))?;
     report(
         target,
         &format!(
@@ -246,17 +248,24 @@ fn check_service(
 /// Reads a whole backup, and prints what it holds.
 fn check(path: &Path) -> Result<(), Failure> {
     let mut reader = Reader::open(path)?;
-    while reader.page()?.is_some() {}
+    // A backup has no cluster id, but two clusters hardly begin with the same entry.
+    let mut first_entry = None;
+    while let Some(page) = reader.page()? {
+        if let (None, Some((slot, body))) = (&first_entry, page.first()) {
+            first_entry = Some(format!("slot {slot}, checksum {}", crc32fast::hash(body)));
+        }
+    }
     let (header, bytes) = (reader.header(), reader.bytes());
     crate::cli::write_line(&format!(
-        "{}: {} ({}), all below slot {}, {} entries, {}, made at {}",
+        "{}: {} ({}), all below slot {}, {} entries, {}, made at {}\nfirst entry: {}",
         path.display(),
         harmless(header.cluster.as_bytes()),
         harmless(header.service.as_bytes()),
         header.snapshot.applied,
         header.snapshot.archive.entries - header.snapshot.base().entries,
         size(bytes),
-        text::date(Duration::from_millis(header.made_ms))
+        text::date(Duration::from_millis(header.made_ms)),
+        first_entry.as_deref().unwrap_or("none, the history is empty")
     ))
 }
 
@@ -317,8 +326,9 @@ impl From<backup::Error> for Failure {
             backup::Error::Shelf(error) => {
                 return Failure::from(node::Error::<wal::Error>::Shelf(Arc::new(error)));
             }
-            backup::Error::Unanswered { what, errors } => {
-                return unanswered::by_members(&errors, &what);
+            // A majority may have answered, so the errors of the others need not be the cause.
+            backup::Error::Unanswered { what, .. } => {
+                return unanswered::no_quorum(&format!("no quorum: {what}"));
             }
             backup::Error::Refused(refusal) => {
                 return unanswered::by_link(refusal);

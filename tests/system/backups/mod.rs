@@ -28,6 +28,7 @@ use crate::support::{
 mod from_stores;
 mod pipes;
 mod read_only;
+mod rotation;
 mod unreadable;
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -38,6 +39,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("backups::tokens_of_locks_do_not_return", tokens),
         test("backups::pipes_work_in_place_of_files", pipes::write_check_and_restore),
         test("backups::an_emptied_volume_of_a_restored_cluster_is_replaced", emptied),
+        test("backups::a_new_cluster_removes_no_backup_of_the_lost_one", rotation::founded_again),
         test("backups::an_io_error_is_no_damage", read_only::an_io_error_is_no_damage),
         test_if(
             "backups::readers_neither_write_nor_sync_a_store",

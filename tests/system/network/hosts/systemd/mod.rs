@@ -130,7 +130,8 @@ fn add_unit(machine: &Machine, name: &str, text: &str) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if a second backup of a day has the name of the first, or if a failed one is not retried.
+/// Fails if a second backup of a day has the name of the first, if a failed one is not retried, or
+/// if old backups stay although they are of this cluster, or go although they are of another.
 fn nightly_backup(machine: &Machine) -> Result<(), Failed> {
     let unit = block(BACKUP, "Type=oneshot");
     assert!(unit.contains("\nRestart=on-failure\n"));
@@ -138,6 +139,10 @@ fn nightly_backup(machine: &Machine) -> Result<(), Failed> {
     let start = "systemctl start indelible-backup";
     let files = machine.run(&format!("{start}; {start}; ls /var/backups/indelible"))?;
     assert_eq!(files.lines().count(), 2, "{files}");
+    let other = format!("20200101T030000.000Z-{:032}.backup", 1);
+    let age = format!("cd /var/backups/indelible; touch -d '40 days ago' *.backup {other}");
+    let files = machine.run(&format!("{age}; {start}; ls"))?;
+    assert!(files.lines().count() == 2 && files.contains(&other), "{files}");
     Ok(())
 }
 
