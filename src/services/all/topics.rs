@@ -402,8 +402,16 @@ impl Selection {
     }
 }
 
+#[cfg(test)]
+thread_local! {
+    /// The number of calls of [`matches`], by which tests measure the cost of a query.
+    pub(crate) static COMPARISONS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// Whether a name, which may end in `*`, stands for this topic.
 pub(crate) fn matches(pattern: &str, topic: &str) -> bool {
+    #[cfg(test)]
+    COMPARISONS.set(COMPARISONS.get() + 1);
     pattern.strip_suffix('*').map_or(pattern == topic, |prefix| topic.starts_with(prefix))
 }
 

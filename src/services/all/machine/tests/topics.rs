@@ -216,6 +216,38 @@ fn deleting_a_topic_makes_room() {
     assert_eq!(node.ask_topics(&list), topics::Answer::Topics { topics, has_more: false });
 }
 
+/// Fails if each page of last events visits all topics, or if patterns that overlap or are out of
+/// order make it skip or repeat a topic.
+#[test]
+fn pages_of_last_events_visit_each_topic_once() {
+    let mut node = AllHarness::new();
+    let names: Vec<String> = (0..1000).map(|number| format!("{number:03}")).collect();
+    for name in &names {
+        node.add(name);
+    }
+    let mut read_all = |patterns| {
+        let mut found: Vec<String> = Vec::new();
+        loop {
+            let after = found.last().cloned().unwrap_or_default();
+            let answer =
+                node.ask_topics(&topics::Query::Last { topics: selection(patterns), after });
+            let topics::Answer::Last { events, has_more, .. } = answer else {
+                panic!("{answer:?}")
+            };
+            found.extend(events.into_iter().map(|(_, event)| event.topic));
+            if !has_more {
+                return found;
+            }
+        }
+    };
+    topics::COMPARISONS.set(0);
+    assert_eq!(read_all("*"), names);
+    let comparisons = topics::COMPARISONS.get();
+    assert!(comparisons < 2 * names.len(), "{comparisons} comparisons");
+    let expected = [&names[7..8], &names[100..200], &names[990..]].concat();
+    assert_eq!(read_all("99*,12*,150,1*,007,20,x*"), expected);
+}
+
 /// Fails if a read of a rare topic or of the room scans the other events or misses one of its own,
 /// or if an event shows as a line.
 #[test]

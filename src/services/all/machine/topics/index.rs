@@ -178,6 +178,28 @@ impl Index {
         selected
     }
 
+    /// Iterates over the selected topics whose names come after this one, ascending. The iterator
+    /// is lazy, so the cost of a page does not grow with the table.
+    pub(super) fn select_after<'a>(
+        &'a self,
+        selection: &'a Selection,
+        after: &str,
+    ) -> impl Iterator<Item = (&'a str, &'a Track)> {
+        let first = self.first_after(selection, after);
+        std::iter::successors(first, |(name, _)| self.first_after(selection, name))
+    }
+
+    fn first_after(&self, selection: &Selection, after: &str) -> Option<(&str, &Track)> {
+        let first_match = |pattern: &String| {
+            let prefix = pattern.trim_end_matches('*');
+            let from =
+                if prefix > after { Bound::Included(prefix) } else { Bound::Excluded(after) };
+            let (name, track) = self.topics.range::<str, _>((from, Bound::Unbounded)).next()?;
+            matches(pattern, name).then_some((name.as_str(), track))
+        };
+        selection.0.iter().filter_map(first_match).min_by_key(|(name, _)| *name)
+    }
+
     /// Returns the first slot from this one on that may hold an entry of these tracks.
     pub(super) fn next(&self, tracks: &[&Track], from: Slot) -> Option<Slot> {
         let mut next: Option<Slot> = None;

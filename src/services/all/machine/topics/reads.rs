@@ -102,8 +102,7 @@ impl Topics {
                 Answer::Search(search)
             }
             Query::List { topics, after } => {
-                let selected = self.index.select(topics).into_iter();
-                let mut later = selected.filter(|(name, _)| *name > after.as_str());
+                let mut later = self.index.select_after(topics, after);
                 let page = later.by_ref().take(PAGE_ITEMS_MAX);
                 let topics = page.map(|(name, track)| (name.to_owned(), track.last())).collect();
                 Answer::Topics { topics, has_more: later.next().is_some() }
@@ -126,7 +125,7 @@ impl Topics {
         let mut events = Vec::new();
         let mut bytes = 0;
         let mut reads = 0;
-        for (topic, track) in self.index.select(topics).into_iter().filter(|(it, _)| *it > after) {
+        for (topic, track) in self.index.select_after(topics, after) {
             if events.len() == PAGE_ITEMS_MAX || bytes > PAGE_BYTES_MAX || reads == ENTRY_READS_MAX
             {
                 return Answer::Last { events, has_more: true, end };
