@@ -12,6 +12,9 @@ use crate::services::all::Refusal;
 /// The challenges of a 401. Some clients send a password only after the second one.
 const CHALLENGES: [&str; 2] = [r#"Bearer realm="indelible""#, r#"Basic realm="indelible""#];
 
+/// The advice after a refused position. Slot 0 may be cut, and a new stream begins at the end.
+pub(super) const BEGIN_AGAIN: &str = "read a page without a position, and go on from its `next`";
+
 /// The kind of an error. Only `unavailable` leaves the outcome of a call unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
@@ -58,7 +61,8 @@ pub(super) struct Error {
     /// With `out_of_sequence`: the number of the producer's last event; 0 if it has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) last_seq: Option<u64>,
-    /// With `gone`: the slot from which a reader can go on.
+    /// With `gone`: the slot from which a reader can go on. A reader of topics would skip the kept
+    /// events below it, which a page without a position has.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) first: Option<u64>,
 }
@@ -93,13 +97,22 @@ impl Code {
 }
 
 impl Error {
-    /// Returns the error for a read of history that retention has cut below this slot.
+    /// Returns the error for a read of lines that retention has cut below this slot.
     pub(super) fn gone(first: Slot) -> Error {
         let message = format!(
             "retention has cut the history before slot {first}: read on with from={first}, and \
              expect a gap"
         );
         Error { first: Some(first.0), ..Code::Gone.with(message) }
+    }
+
+    /// Like [`gone`](Error::gone), for topics. These may have kept events below that slot.
+    pub(super) fn events_gone(first: Slot) -> Error {
+        let message = format!(
+            "retention has cut changes that this reader has not got: {BEGIN_AGAIN}. That page has \
+             the kept events, too"
+        );
+        Error { message, ..Error::gone(first) }
     }
 
     /// Returns the error for a cluster reply that cannot be decoded or has the wrong type.

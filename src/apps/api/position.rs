@@ -14,7 +14,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use serde::Deserialize;
 
 use super::digest;
-use super::error::{Code, Error};
+use super::error::{BEGIN_AGAIN, Code, Error};
 use super::input::lossy;
 use super::service::ServiceClient;
 use crate::paxos::{Incarnation, NodeId, Slot};
@@ -155,13 +155,13 @@ impl Position {
         if self.log.as_ref().is_some_and(|own| !own.is_same_log(log)) {
             return Err(Code::OtherLog.with(format!(
                 "position {from} is of another log, from before a restore or of another cluster: \
-                 begin again with from=0"
+                 {BEGIN_AGAIN}"
             )));
         }
         match end.filter(|end| from > *end) {
             Some(end) => Err(Code::BeyondEnd.with(format!(
                 "the log ends at {end}, so position {from} is of another log, or from before a \
-                 restore: begin again with from=0"
+                 restore: {BEGIN_AGAIN}"
             ))),
             None => Ok(()),
         }

@@ -76,6 +76,36 @@ pub(super) async fn registers() -> Result<(), Failed> {
     Ok(())
 }
 
+/// Fails if a refusal advises a read that skips a kept event, or one that is refused in turn.
+pub(super) async fn advice() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let http = &gateway.http;
+    http.append("cut").await?;
+    http.publish("config.once?keep=true", "1").await?;
+    http.publish("config.twice?keep=true", "2").await?;
+    cut(&cluster, http.publish("config.twice?keep=true", "3").await? + 1)?;
+    let line = http.append("left").await?;
+
+    let (events, lines) = ("GET /v1/topics/config.*/events", "GET /v1/lines");
+    for (request, error) in [
+        (format!("{events}?from=0"), "410 gone"),
+        (format!("{events}?from=999999"), "409 beyond_end"),
+        (format!("{lines}?from={line}&log=abcdef"), "409 other_log"),
+    ] {
+        let message = http.call(&request).await?.fails(error);
+        assert!(message.contains("a page without a position") && !message.contains("from="));
+    }
+    for (request, items, name, expected) in
+        [(events, "events", "data", json!([1, 3])), (lines, "lines", "text", json!(["left"]))]
+    {
+        let page = http.call(request).await?.ok();
+        assert_eq!(field(&page[items], name), expected);
+        http.call(&format!("{request}?from={}", page["next"])).await?.ok();
+    }
+    Ok(())
+}
+
 /// Fails if a deletion ignores a condition or its key, or if a live stream, a resumed one or a page
 /// does not tell it.
 pub(super) async fn deletions() -> Result<(), Failed> {

@@ -74,6 +74,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::topics::refused_appends_add_nothing", topics::refusals),
         test("api::topics::tokens_reach_only_their_topics", topics::rights),
         test("api::topics::registers_outlast_cuts", gaps::registers),
+        test("api::topics::the_advice_after_a_gap_loses_nothing", gaps::advice),
         test("api::topics::deletions_are_writes_and_are_told", gaps::deletions),
         test_if(
             "api::topics::quiet_readers_outlast_cuts",

@@ -16,7 +16,7 @@ pub(super) async fn ask(service: &ServiceClient, query: Query) -> Result<Answer,
             "topics and `since_ms` need version 2 of the service, which is not active: upgrade \
              and start all members of the cluster",
         )),
-        Answer::Gone { first } => Err(Error::gone(first)),
+        Answer::Gone { first } => Err(Error::events_gone(first)),
         answer => Ok(answer),
     }
 }
