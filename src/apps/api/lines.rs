@@ -21,7 +21,7 @@ use super::keys::{self, Key};
 use super::position::{self, LogName, Position};
 use super::rights::{Access, Area};
 use super::service::ServiceClient;
-use super::start::{Begin, Start};
+use super::start::Start;
 use super::stream::{self, Batch, Feed, Item, Source};
 use super::unused::{NoBody, NoConditions, NoVersion, UnusedBody};
 use super::{Gateway, sse};
@@ -172,9 +172,10 @@ pub(super) async fn hide(
 ///
 /// With `Accept: text/event-stream`, the answer is an endless stream of server-sent events. The
 /// data of each unnamed event is a `Line`. Named events are no lines: `start` gives the position of
-/// a stream without `from`, `position` that of a quiet stream, and `hidden` the slot of a line that
-/// was hidden. `unavailable` repeats while the gateway reaches no majority, so that lines may be
-/// missing, and `available` ends that. `error` ends the stream.
+/// a stream that begins at the end. `position` gives that of a quiet stream, and comes first with
+/// `last` or `since_ms`. `hidden` has the slot of a line that was hidden. `unavailable` repeats
+/// while the gateway reaches no majority, so that lines may be missing, and `available` ends that.
+/// `error` ends the stream.
 #[utoipa::path(
     get, path = "/v1/lines",
     params(
@@ -212,11 +213,7 @@ pub(super) async fn read(
     let backend = gateway.lines()?;
     let limit = page_limit(limit.or(last))?;
     body.check_number("limit", Some(limit as u64))?;
-    let mut slot = match &begin {
-        Begin::Named(position) => position.slot,
-        Begin::Newest(slot) => *slot,
-        Begin::Default => Slot(0),
-    };
+    let mut slot = begin.position().map_or(Slot(0), |position| position.slot);
     let page = loop {
         match backend.page(slot, limit).await {
             // Without a position, a page begins where the history does.

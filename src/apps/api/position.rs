@@ -36,12 +36,15 @@ pub(super) struct LogName {
     older_stores: Arc<str>,
 }
 
-/// A position as a caller gives it: `SLOT`, or `SLOT-LOG` as in the id of an event.
+/// A position as a caller gives it: `SLOT`, or the id of an event. That is `SLOT-LOG`, or
+/// `SLOT-LOG-LOSS` if the slot is below a known loss.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(super) struct Position {
     pub(super) slot: Slot,
     pub(super) log: Option<LogName>,
+    /// The losses below this slot had happened before the reader began, so they are no gap for it.
+    pub(super) known_loss: Slot,
 }
 
 impl LogName {
@@ -123,16 +126,34 @@ impl TryFrom<String> for Position {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Position, &'static str> {
-        let (slot, log) = text.split_once('-').map_or((&*text, None), |(a, b)| (a, Some(b)));
-        let log = log.map(|log| LogName::try_from(log.to_owned())).transpose();
-        match (slot.parse(), log) {
-            (Ok(slot), Ok(log)) => Ok(Position { slot: Slot(slot), log }),
+        let mut parts = text.splitn(3, '-');
+        let slot = parts.next().unwrap_or_default().parse().map(Slot);
+        let log = parts.next().map(|log| LogName::try_from(log.to_owned())).transpose();
+        let known_loss = parts.next().unwrap_or("0").parse().map(Slot);
+        match (slot, log, known_loss) {
+            (Ok(slot), Ok(log), Ok(known_loss)) => Ok(Position { slot, log, known_loss }),
             _ => Err("expected a slot, or the id of an event"),
         }
     }
 }
 
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Position { slot, log, known_loss } = self;
+        match log {
+            Some(log) if slot < known_loss => write!(f, "{slot}-{log}-{known_loss}"),
+            Some(log) => write!(f, "{slot}-{log}"),
+            None => write!(f, "{slot}"),
+        }
+    }
+}
+
 impl Position {
+    /// Returns a bare slot as a position.
+    pub(super) fn at(slot: Slot) -> Position {
+        Position { slot, ..Position::default() }
+    }
+
     /// Returns the position of a call: the header `Last-Event-ID`, or else the parameters.
     pub(super) fn requested(
         headers: &HeaderMap,

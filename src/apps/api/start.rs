@@ -21,23 +21,30 @@ pub(super) struct Start {
 
 /// The place at which a read begins.
 pub(super) enum Begin {
-    /// The caller has named a slot or a time, and must learn of each loss from there on.
+    /// The caller has named a slot, and must learn of each loss from there on.
     Named(Position),
-    /// The slot of the oldest of the newest events. The caller has missed nothing yet.
-    Newest(Slot),
+    /// The same for the slot of a time.
+    Since(Position),
+    /// The position of the oldest of the newest events. The caller has missed nothing yet.
+    Newest(Position),
     /// A page begins with the history, and a stream at its end.
     Default,
 }
 
 impl Begin {
+    /// Returns the position if the caller must learn of each loss from there on.
     pub(super) fn named(&self) -> Option<&Position> {
-        if let Begin::Named(position) = self { Some(position) } else { None }
+        match self {
+            Begin::Named(position) | Begin::Since(position) => Some(position),
+            Begin::Newest(_) | Begin::Default => None,
+        }
     }
 
-    pub(super) fn position(self) -> Option<Position> {
+    pub(super) fn position(&self) -> Option<&Position> {
         match self {
-            Begin::Named(position) => Some(position),
-            Begin::Newest(slot) => Some(Position { slot, log: None }),
+            Begin::Named(position) | Begin::Since(position) | Begin::Newest(position) => {
+                Some(position)
+            }
             Begin::Default => None,
         }
     }
@@ -65,9 +72,11 @@ impl Start {
                 let why = "`last` and `since_ms` need a cluster with service = \"all\": use `from`";
                 Err(Code::Unsupported.with(why))
             }
-            (None, Some(last), _) => Ok(Begin::Newest(of_last(service, topics, last).await?)),
+            (None, Some(last), _) => {
+                Ok(Begin::Newest(Position::at(of_last(service, topics, last).await?)))
+            }
             (None, _, Some(time_ms)) => {
-                Ok(Begin::Named(Position { slot: of_time(service, time_ms).await?, log: None }))
+                Ok(Begin::Since(Position::at(of_time(service, time_ms).await?)))
             }
             (position, ..) => Ok(position.map_or(Begin::Default, Begin::Named)),
         }

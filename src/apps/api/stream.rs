@@ -7,7 +7,8 @@
 //! A subscription cannot distinguish an idle log from a lost majority. The feed therefore also
 //! sends periodic queries, and streams report `unavailable` when those time out.
 //!
-//! A quiet stream sends its position now and then, so that a client resumes near the log's end.
+//! A stream begins with its position, unless the client has named one. A quiet stream sends it now
+//! and then, so that a client resumes near the log's end.
 //!
 //! Invariant: a stream has sent exactly the events from its start to its cursor, in order, and all
 //! of one log.
@@ -73,7 +74,7 @@ pub(super) trait Source: Send + Sync + 'static {
     fn log_in_ids<'a>(&self, log: &'a LogName) -> Option<&'a LogName> {
         Some(log)
     }
-    /// Returns the slot below which positions are refused, although the stream has events there.
+    /// Returns the slot below which plain positions are refused, although there are events.
     fn known_loss(&self) -> Slot {
         Slot(0)
     }
@@ -157,7 +158,7 @@ pub(super) async fn open(
     }
     let log = end.as_ref().map(|(log, _)| log.clone());
     let mut response = sse::respond(gateway, caller, permit, move |gateway, output| async move {
-        Stream { gateway, source: Arc::new(source), output }.run(begin.position(), end).await
+        Stream { gateway, source: Arc::new(source), output }.run(begin, end).await
     });
     if let Some(log) = log {
         log.add_to(response.headers_mut());
@@ -170,23 +171,21 @@ impl Item {
         Item { slot, name: None, topic: Bytes::new(), data: sse::data(data) }
     }
 
-    fn write(&self, text: &mut String, id: Option<Slot>, log: Option<&LogName>) {
+    fn write(&self, text: &mut String, id: Option<&Position>) {
         if let Some(name) = self.name {
             text.extend(["event: ", name, "\n"]);
         }
-        // Writing to a string cannot fail.
-        let _ = match (id, log) {
-            (Some(id), Some(log)) => writeln!(text, "id: {id}-{log}"),
-            (Some(id), None) => writeln!(text, "id: {id}"),
-            (None, _) => Ok(()),
-        };
+        if let Some(id) = id {
+            // Writing to a string cannot fail.
+            let _ = writeln!(text, "id: {id}");
+        }
         text.extend(["data: ", &self.data, "\n\n"]);
     }
 }
 
 impl Stream {
     /// Sends events until the client disconnects, or its position proves to be unusable.
-    async fn run(&self, from: Option<Position>, mut end: Option<(LogName, Slot)>) -> Option<()> {
+    async fn run(&self, begin: Begin, mut end: Option<(LogName, Slot)>) -> Option<()> {
         let service = self.source.service(&self.gateway).ok()?;
         let (log, end) = loop {
             match end {
@@ -195,13 +194,18 @@ impl Stream {
             }
             self.output.report(end.is_some()).await?;
         };
-        let slot = from.as_ref().map_or(end, |from| from.slot);
-        if let Some(Err(error)) = from.as_ref().map(|from| from.check(&log, Some(end))) {
+        let from = begin.position().cloned().unwrap_or(Position::at(end));
+        if let Err(error) = from.check(&log, Some(end)) {
             return self.output.fail(&error).await;
         }
-        if from.is_none() {
-            // Without an id, a client that reconnects before the first event would skip events.
-            self.send_position("start", end, &log).await?;
+        // Without an id, a client that reconnects before the first event would skip events.
+        match begin {
+            Begin::Named(_) => (),
+            // Released clients take `start` for the end of the log.
+            Begin::Since(_) | Begin::Newest(_) => {
+                self.send_position("position", from.slot, &log).await?
+            }
+            Begin::Default => self.send_position("start", from.slot, &log).await?,
         }
         let mut has_majority = self.source.feed(&self.gateway).has_majority.subscribe();
         let reporting = async {
@@ -212,7 +216,7 @@ impl Stream {
             }
         };
         tokio::select! {
-            ended = self.follow(Position { slot, log: Some(log) }, end) => ended,
+            ended = self.follow(Position { log: Some(log), ..from }, end) => ended,
             ended = reporting => ended,
         }
     }
@@ -222,7 +226,7 @@ impl Stream {
         let (mut chunks, fed) = self.join_feed(cursor.log.clone()?, end);
         let mut progress = Progress { last_id: cursor.slot, last_id_at: Instant::now(), cursor };
         self.catch_up(&mut progress, end.max(fed)).await?;
-        // Old kept events have no ids, so the client still lacks a position at which to resume.
+        // Old kept events have no ids, so a client that resumed now would get them again.
         if progress.last_id < self.source.known_loss() {
             self.send_cursor(&mut progress).await?;
         }
@@ -307,7 +311,9 @@ impl Stream {
         let data = json!({ "next": next.0, "log": log.to_string() });
         let mut text = String::new();
         let item = Item { name: Some(name), ..Item::new(next, &data) };
-        item.write(&mut text, Some(next), self.source.log_in_ids(log));
+        let log = self.source.log_in_ids(log).cloned();
+        let id = Position { slot: next, log, known_loss: self.source.known_loss() };
+        item.write(&mut text, Some(&id));
         self.output.send(text).await
     }
 
@@ -421,19 +427,20 @@ async fn watch_log_name(service: &ServiceClient, log: &Mutex<LogName>) -> Option
 }
 
 impl Chunk {
-    /// Encodes items. An id below `known_loss` is left out, since a client could not resume there.
+    /// Encodes items. An id below `known_loss` is left out, since released gateways would refuse it.
     fn new(slots: Range<Slot>, items: Vec<Item>, log: Option<&LogName>, known_loss: Slot) -> Chunk {
         // A string that grows would double the memory of a long event.
         let bytes = items.iter().map(|item| item.data.len() + EVENT_OVERHEAD_BYTES).sum();
         let (mut text, mut events) =
             (String::with_capacity(bytes), Vec::with_capacity(items.len()));
         let mut items = items.into_iter().peekable();
+        let mut id = Position { log: log.cloned(), ..Position::default() };
         while let Some(item) = items.next() {
             // A client that resumes amid the events of one slot gets all of them again.
             let is_last = items.peek().is_none_or(|next| next.slot != item.slot);
-            let id = if is_last { item.slot.next() } else { item.slot };
+            id.slot = if is_last { item.slot.next() } else { item.slot };
             let start = text.len();
-            item.write(&mut text, (id >= known_loss).then_some(id), log);
+            item.write(&mut text, (id.slot >= known_loss).then_some(&id));
             events.push((item.slot, item.topic, start..text.len()));
         }
         Chunk { slots, bytes: text.into(), events }

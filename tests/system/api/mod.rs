@@ -19,6 +19,7 @@ mod python;
 mod released;
 mod retries;
 mod rights;
+mod streams;
 mod topic_rates;
 mod topics;
 mod webhook;
@@ -122,6 +123,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     tests.extend(released::tests());
     tests.extend(comparison::tests());
     tests.extend(retries::tests());
+    tests.extend(streams::tests());
     tests.extend(connections::tests());
     tests.extend(many_holds::tests());
     tests

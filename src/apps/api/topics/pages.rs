@@ -94,7 +94,7 @@ pub(super) async fn fill(
 }
 
 /// Sends one query for changes, in the form that the node knows.
-async fn read(
+pub(super) async fn read(
     service: &ServiceClient,
     topics: &Selection,
     cursor: Cursor,
@@ -160,7 +160,9 @@ impl Source for TopicSource {
     fn read<'a>(&'a self, gateway: &'a Gateway, from: Slot) -> BoxFuture<'a, Result<Batch, Error>> {
         Box::pin(async move {
             let cursor = Cursor { from: Some(from), known_loss: self.known_loss };
-            let page = fill(gateway.topics()?, &self.topics, cursor, LIMIT_DEFAULT).await?.page;
+            // With its known loss, a stream can go on among kept events, so one query is enough.
+            let page =
+                read(gateway.topics()?, &self.topics, cursor, LIMIT_DEFAULT as u32).await?.page;
             let items = page.changes.into_iter().map(|(slot, change)| item(slot, change)).collect();
             Ok(Batch { items, next: page.next, more: page.next < page.end })
         })

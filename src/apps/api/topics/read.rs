@@ -146,15 +146,18 @@ pub(in super::super) async fn events(
     let start = Start { from, log, last, since_ms };
     let begin = start.resolve(&headers, service, Some(&topics)).await?;
     let cursor = match &begin {
-        Begin::Named(position) => Cursor::at(position.slot),
-        Begin::Newest(slot) => Cursor::new_reader(Some(*slot)),
+        Begin::Named(from) | Begin::Since(from) => {
+            Cursor { from: Some(from.slot), known_loss: from.known_loss }
+        }
+        Begin::Newest(from) => Cursor::new_reader(Some(from.slot)),
         Begin::Default => Cursor::new_reader(None),
     };
     if sse::is_wanted(&headers) {
-        let known_loss = match begin {
+        let known_loss = match &begin {
             // The newest events may include kept ones from before the last loss.
-            Begin::Newest(_) => pages::fill(service, &topics, cursor, 1).await?.page.lost,
-            Begin::Named(_) | Begin::Default => Slot(0),
+            Begin::Newest(_) => pages::read(service, &topics, cursor, 1).await?.page.lost,
+            Begin::Named(from) | Begin::Since(from) => from.known_loss,
+            Begin::Default => Slot(0),
         };
         return stream::open(gateway, caller, TopicSource { topics, known_loss }, begin).await;
     }

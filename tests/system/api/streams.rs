@@ -1,0 +1,86 @@
+//! The life of a stream: its first position, and the readers that keep or lose it.
+
+use libtest_mimic::{Failed, Trial};
+use serde_json::json;
+
+use super::gaps::cut;
+use super::http_client::{ApiGateway, EventStream, Http};
+use super::running;
+use crate::support::test;
+
+pub(super) fn tests() -> Vec<Trial> {
+    vec![
+        test("api::streams::a_position_comes_first", first_position),
+        test("api::streams::a_position_among_kept_events_skips_nothing", kept_events),
+    ]
+}
+
+/// Opens a stream, and returns a client that resumes it at its first event, which has this name.
+async fn resuming(http: &Http, path: &str, name: &str) -> Result<Http, Failed> {
+    let mut stream = http.stream(path).await?;
+    loop {
+        let first = stream.next_or_position().await?.ok_or("the stream has ended")?;
+        if !first.name.ends_with("available") {
+            assert_eq!(first.name, name, "{path}");
+            return Ok(http.with(&format!("Last-Event-ID: {}", first.id)));
+        }
+    }
+}
+
+async fn next_slots<const N: usize>(mut stream: EventStream) -> Result<[u64; N], Failed> {
+    let mut slots = [0; N];
+    for slot in &mut slots {
+        *slot = stream.event().await?.data["slot"].as_u64().ok_or("no slot")?;
+    }
+    Ok(slots)
+}
+
+/// Fails if a client that reconnects with its first URL before any event skips some.
+async fn first_position() -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let http = &gateway.http;
+    for route in ["/v1/lines", "/v1/topics/alerts/events"] {
+        let append = async || {
+            let answer = http.send(&format!("POST {route}"), "hi").await?;
+            answer.ok()["slot"].as_u64().ok_or(Failed::from("no slot"))
+        };
+        let mut clients = Vec::new();
+        for (query, name) in [("", "start"), ("?last=1", "position"), ("?since_ms=0", "position")] {
+            let path = format!("{route}{query}");
+            clients.push((resuming(http, &path, name).await?, path));
+        }
+        clients.push((resuming(&http.with("Last-Event-ID:"), route, "start").await?, route.into()));
+        let slots = [append().await?, append().await?];
+        // With events to send, the position still comes before them.
+        let newest = format!("{route}?last=2");
+        clients.push((resuming(http, &newest, "position").await?, newest));
+        append().await?;
+        for (client, path) in clients {
+            assert_eq!(next_slots(client.stream(&path).await?).await?, slots, "{path}");
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the first position of a stream of kept events is refused for a loss from before the
+/// stream, or if it hides a later loss.
+async fn kept_events() -> Result<(), Failed> {
+    const PATH: &str = "/v1/topics/config.*/events?last=1";
+    let cluster = running("all", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let http = &gateway.http;
+    let kept = http.publish("config.a?keep=true", "1").await?;
+    cut(&cluster, http.publish("config.b", "2").await? + 1)?;
+    let client = resuming(http, PATH, "position").await?;
+    let slots = [kept, http.publish("config.c", "3").await?, http.publish("config.c", "4").await?];
+    assert_eq!(next_slots(client.stream(PATH).await?).await?, slots);
+
+    cut(&cluster, slots[2])?;
+    let refusal = client.call(&format!("GET {PATH}")).await?;
+    assert_eq!(
+        (refusal.error().as_str(), &refusal.json()["first"]),
+        ("410 gone", &json!(slots[2]))
+    );
+    Ok(())
+}
