@@ -80,7 +80,8 @@ const CALLS_MAX: usize = 512;
 /// The maximum number of calls that wait for a lock. The other calls remain for renewals.
 const WAITS_MAX: usize = CALLS_MAX / 2;
 
-const LIMITS: http::Limits = http::Limits { connections: 1024, bytes_per_second: None };
+const LIMITS: http::Limits =
+    http::Limits { connections: 1024, bytes_per_second: None, has_streams: true };
 
 /// The state that all calls share.
 struct Gateway {

@@ -32,7 +32,8 @@ pub const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 const READ_BYTES: usize = 4 * 1024;
 
 /// Allows four connections per tab, since a browser loads a page over several connections.
-const LIMITS: Limits = Limits { connections: 4 * TABS_MAX, bytes_per_second: Some(64 << 10) };
+const LIMITS: Limits =
+    Limits { connections: 4 * TABS_MAX, bytes_per_second: Some(64 << 10), has_streams: false };
 
 /// A static file that is embedded in the program.
 #[derive(Clone, Copy, Debug)]

@@ -8,7 +8,7 @@
 //! | [`BUFFER_BYTES`] of headers | 431 |
 //! | [`Limits::connections`] | a connection without a request gives way; else 503 |
 //! | [`Limits::bytes_per_second`] from one connection, WebSockets too | reading pauses |
-//! | `WRITE_TIMEOUT` for a client that reads nothing | the connection closes |
+//! | [`WRITE_TIMEOUT`] for a client that reads nothing | the connection closes |
 //!
 //! A request is cancelled soon after its client has hung up. A client that has only shut down its
 //! sending side gets its response.
@@ -43,6 +43,10 @@ use stream::LimitedStream;
 /// The time in which a client must send the headers of a request. Use it for bodies, too.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The time after which a write fails if the client has read nothing. A client's kernel reports
+/// reads in steps of about 128 KiB, so a longer time keeps slower clients.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(45);
+
 /// The maximum size of a connection's read buffer, and of its write buffer.
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -62,6 +66,8 @@ pub(crate) struct Limits {
     pub(crate) connections: usize,
     /// The maximum read rate of a connection. A burst may use four seconds of this rate at once.
     pub(crate) bytes_per_second: Option<u32>,
+    /// Whether responses may be endless, so that only TCP shows whether their client still reads.
+    pub(crate) has_streams: bool,
 }
 
 /// Serves `routes` until `ending` is cancelled. Handlers can extract `ConnectInfo<SocketAddr>`.
@@ -104,6 +110,10 @@ pub(crate) async fn serve(
         };
         // Disable Nagle's algorithm, because messages are short and must not be delayed.
         let _ = stream.set_nodelay(true);
+        if limits.has_streams {
+            // This fails only if the connection is over already.
+            let _ = track_delivery(&stream);
+        }
         let socket = SharedSocket::new(stream);
         let stream = LimitedStream::new(socket.clone(), permit, limits.bytes_per_second);
         let has_request = CancellationToken::new();
@@ -115,6 +125,19 @@ pub(crate) async fn serve(
     drop(listener);
     // Dropping the set aborts the connections that have not finished by then.
     let _ = timeout(GRACE, async { while connections.join_next().await.is_some() {} }).await;
+}
+
+/// Makes [`WRITE_TIMEOUT`] count from the last data that the client has acknowledged.
+fn track_delivery(stream: &TcpStream) -> std::io::Result<()> {
+    #[cfg(target_os = "linux")]
+    {
+        let socket = socket2::SockRef::from(stream);
+        // Short writes to a vanished client never block, and Linux resends them for 15 minutes.
+        socket.set_tcp_user_timeout(Some(WRITE_TIMEOUT))?;
+        // Otherwise a write stays blocked until a slow client has read over a megabyte.
+        socket.set_tcp_notsent_lowat(BUFFER_BYTES as u32)?;
+    }
+    Ok(())
 }
 
 /// The permits for the connections of one port.

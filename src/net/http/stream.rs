@@ -9,11 +9,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Sleep, sleep};
 
+use super::WRITE_TIMEOUT;
 use super::socket::SharedSocket;
 use crate::net::limits::RateLimit;
-
-/// The time after which a write fails if the client has read nothing.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum burst of a client, in seconds of its read rate.
 const BURST_SECONDS: u32 = 4;

@@ -21,7 +21,7 @@ async fn start(connections: usize, bytes_per_second: Option<u32>) -> SocketAddr 
         "slow"
     };
     let routes = routes.route("/slow", get(slow));
-    let limits = Limits { connections, bytes_per_second };
+    let limits = Limits { connections, bytes_per_second, has_streams: false };
     tokio::spawn(serve(listener, routes, limits, CancellationToken::new()));
     address
 }

@@ -39,7 +39,8 @@ use crate::server::Meter;
 const LOG_TARGET: &str = "indelible::monitoring";
 
 /// The monitoring port allows few connections, to leave file descriptors for the node's archive.
-const LIMITS: Limits = Limits { connections: 16, bytes_per_second: Some(16 << 10) };
+const LIMITS: Limits =
+    Limits { connections: 16, bytes_per_second: Some(16 << 10), has_streams: false };
 
 const HELP: &str = "There are /metrics, /livez, /readyz and /readyz?verbose.\n";
 

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 use serde_json::Value;
+use socket2::{SockFilter, SockRef};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -188,6 +189,14 @@ impl Http {
         }
     }
 
+    /// Returns how much of a limit is in use, by the gateway's metrics.
+    pub(crate) async fn in_use(&self, kind: &str) -> Result<u64, Failed> {
+        let name = format!("indelible_gateway_in_use{{kind=\"{kind}\"}} ");
+        let metrics = self.call("GET /metrics").await?.body;
+        let value = metrics.lines().find_map(|line| line.strip_prefix(&name));
+        Ok(value.ok_or("the metric is missing")?.parse()?)
+    }
+
     /// Opens a stream of lines. Fails unless the answer is 200.
     pub(crate) async fn follow(&self, query: &str) -> io::Result<EventStream> {
         self.stream(&format!("/v1/lines{query}")).await
@@ -230,6 +239,12 @@ impl Answer {
 }
 
 impl EventStream {
+    /// Drops all packets that arrive from now on, as if this machine had lost its power.
+    pub(crate) fn vanish(&self) -> io::Result<()> {
+        let accept_no_bytes = SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
+        SockRef::from(self.0.get_ref()).attach_filter(&[accept_no_bytes])
+    }
+
     /// Returns the next event of the log, or `None` at the end of the stream. A busy machine can
     /// cause reports about the majority at any time.
     pub(crate) async fn next(&mut self) -> Result<Option<Event>, Failed> {

@@ -1,17 +1,21 @@
 //! The life of a stream: its first position, and the readers that keep or lose it.
 
+use std::time::{Duration, Instant};
+
 use libtest_mimic::{Failed, Trial};
 use serde_json::json;
+use tokio::time::sleep;
 
 use super::gaps::cut;
 use super::http_client::{ApiGateway, EventStream, Http};
 use super::running;
-use crate::support::test;
+use crate::support::{TIMEOUT, test};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
         test("api::streams::a_position_comes_first", first_position),
         test("api::streams::a_position_among_kept_events_skips_nothing", kept_events),
+        test("api::streams::only_readers_that_make_progress_keep_them", progress),
     ]
 }
 
@@ -82,5 +86,34 @@ async fn kept_events() -> Result<(), Failed> {
         (refusal.error().as_str(), &refusal.json()["first"]),
         ("410 gone", &json!(slots[2]))
     );
+    Ok(())
+}
+
+/// Fails if a vanished or a stalled reader keeps its stream, or if a slow one loses it.
+async fn progress() -> Result<(), Failed> {
+    // The slow reader takes 16 KiB a second, and the events exceed the buffers of its socket.
+    const EVENT_BYTES: usize = 16 << 10;
+    const EVENTS: usize = 400;
+    let cluster = running("all", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let http = &gateway.http;
+    for _ in 0..EVENTS {
+        http.publish("jobs", &"x".repeat(EVENT_BYTES)).await?;
+    }
+    let mut slow = http.stream("/v1/topics/jobs/events?from=0").await?;
+    let _stalled = http.stream("/v1/topics/jobs/events?from=0").await?;
+    let vanished = http.stream("/v1/topics/quiet/events").await?;
+    vanished.vanish()?;
+
+    let (start, mut unread) = (Instant::now(), EVENTS);
+    while http.in_use("streams").await? > 1 {
+        assert!(start.elapsed() < 2 * TIMEOUT, "a stream is not freed");
+        slow.event().await?;
+        unread -= 1;
+        sleep(Duration::from_secs(1)).await;
+    }
+    for _ in 0..unread {
+        slow.event().await?;
+    }
     Ok(())
 }
