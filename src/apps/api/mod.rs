@@ -71,7 +71,8 @@ use crate::cluster::{self, Cluster};
 use crate::net::http;
 use crate::services::all;
 
-const STREAMS_MAX: usize = 256;
+/// The default of the limit on open streams.
+pub(crate) const STREAMS_DEFAULT: u16 = 256;
 
 /// The maximum number of concurrent calls. Each call for a hold opens its own connection to the
 /// leader, and a node accepts 1,024 connections from one address.
@@ -80,8 +81,8 @@ const CALLS_MAX: usize = 512;
 /// The maximum number of calls that wait for a lock. The other calls remain for renewals.
 const WAITS_MAX: usize = CALLS_MAX / 2;
 
-const LIMITS: http::Limits =
-    http::Limits { connections: 1024, bytes_per_second: None, has_streams: true };
+/// The number of connections that the port accepts in addition to one for each stream.
+const OTHER_CONNECTIONS_MAX: usize = 768;
 
 /// The state that all calls share.
 struct Gateway {
@@ -117,6 +118,7 @@ pub(crate) async fn serve(
     listener: TcpListener,
     clusters: &[Cluster],
     mut tokens: Option<TokenFile>,
+    streams_max: usize,
     hosts: &[String],
     monitor: &GatewayMonitor,
     ending: CancellationToken,
@@ -144,7 +146,7 @@ pub(crate) async fn serve(
         refused_hooks: RefusalLog::default(),
         calls: Limit::new(CALLS_MAX, "calls in progress"),
         waits: Limit::new(WAITS_MAX, "calls that wait for locks"),
-        streams: Limit::new(STREAMS_MAX, "open streams"),
+        streams: Limit::new(streams_max, "open streams, the limit of --api-streams"),
         ending: ending.clone(),
     });
     let following = async {
@@ -157,7 +159,9 @@ pub(crate) async fn serve(
     gateway.waits.export("waits", monitor);
     gateway.streams.export("streams", monitor);
     let routes = monitor.routes().merge(routes(&gateway));
-    let serving = http::serve(listener, routes, LIMITS, ending.clone());
+    let connections = streams_max + OTHER_CONNECTIONS_MAX;
+    let limits = http::Limits { connections, bytes_per_second: None, has_streams: true };
+    let serving = http::serve(listener, routes, limits, ending.clone());
     tokio::join!(serving, ending.run_until_cancelled(following));
 }
 

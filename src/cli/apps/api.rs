@@ -30,6 +30,11 @@ pub(crate) struct ApiArgs {
     #[arg(long, env = "INDELIBLE_API_TOKENS", hide_env_values = true, value_name = "LIST")]
     #[arg(requires = "api", conflicts_with = "tokens")]
     api_tokens: Option<String>,
+    /// The most streams that the API keeps open. Each takes a connection, and the API uses at most
+    /// half of `ulimit -Hn`
+    #[arg(long, env = "INDELIBLE_API_STREAMS", value_name = "COUNT", requires = "api")]
+    #[arg(default_value_t = api::STREAMS_DEFAULT, value_parser = clap::value_parser!(u16).range(1..))]
+    api_streams: u16,
 }
 
 /// The API's listening socket and tokens, before serving starts.
@@ -37,6 +42,7 @@ pub(crate) struct Api {
     listener: TcpListener,
     address: SocketAddr,
     tokens: Option<TokenFile>,
+    streams_max: usize,
 }
 
 impl ApiArgs {
@@ -85,7 +91,7 @@ impl ApiArgs {
             );
             return Err(Failure::new(Status::Usage, line));
         }
-        Ok(Some(Api { listener, address, tokens }))
+        Ok(Some(Api { listener, address, tokens, streams_max: self.api_streams.into() }))
     }
 }
 
@@ -103,6 +109,7 @@ impl Api {
         monitor: &GatewayMonitor,
         ending: CancellationToken,
     ) {
-        api::serve(self.listener, clusters, self.tokens, hosts, monitor, ending).await;
+        api::serve(self.listener, clusters, self.tokens, self.streams_max, hosts, monitor, ending)
+            .await;
     }
 }

@@ -3,19 +3,22 @@
 use std::time::{Duration, Instant};
 
 use libtest_mimic::{Failed, Trial};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::gaps::cut;
 use super::http_client::{ApiGateway, EventStream, Http};
 use super::running;
-use crate::support::{TIMEOUT, test};
+use crate::support::exit::USAGE;
+use crate::support::{Run, TIMEOUT, test};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
         test("api::streams::a_position_comes_first", first_position),
         test("api::streams::a_position_among_kept_events_skips_nothing", kept_events),
         test("api::streams::only_readers_that_make_progress_keep_them", progress),
+        test("api::streams::their_limit_is_a_setting", limit),
     ]
 }
 
@@ -116,4 +119,24 @@ async fn progress() -> Result<(), Failed> {
         slow.event().await?;
     }
     Ok(())
+}
+
+/// Fails if the flag is ignored, or if the connections of the port do not grow with it.
+async fn limit() -> Result<(), Failed> {
+    const STREAMS: usize = 1100;
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
+    let cluster = running("all", 1).await?;
+    let mut without_streams = cluster.offline("web --api=127.0.0.1:0 --api-streams=0");
+    without_streams.arg(cluster.cluster_file()).run()?.fails(USAGE, "--api-streams")?;
+
+    let gateway = ApiGateway::start(&cluster, &format!("--api-streams={STREAMS}")).await?;
+    let http = &gateway.http;
+    let mut streams = Vec::new();
+    for _ in 0..STREAMS {
+        streams.push(http.follow("").await?);
+    }
+    let refusal = http.with("Accept: text/event-stream").call("GET /v1/lines").await?;
+    assert!(refusal.fails("429 limit").contains("--api-streams"));
+    http.append("calls still have room").await.map(drop)
 }
