@@ -38,14 +38,20 @@ client = Client(GATEWAY, secret="secret\n", timeout=60)
 
 
 class Proxy(BaseHTTPRequestHandler):
-    """Forwards requests to the gateway. The hooks change a path, and decide on an answer."""
+    """Forwards requests to the gateway. The hooks refuse, change a path, or drop an answer."""
 
+    refusal: Callable[[str, str], tuple[int, str] | None]
     rewrite: Callable[[str], str]
     answers: Callable[[str], bool]
 
     def forward(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         headers = {name: value for name, value in self.headers.items() if name != "Host"}
+        if refusal := Proxy.refusal(self.command, self.path):
+            self.send_response_only(refusal[0])
+            self.end_headers()
+            self.wfile.write(refusal[1].encode())
+            return
         path = Proxy.rewrite(self.path)
         with http.stream(self.command, path, headers=headers, content=body) as answer:
             if not Proxy.answers(path):
@@ -65,6 +71,7 @@ class Proxy(BaseHTTPRequestHandler):
 @contextmanager
 def proxied(answers: Callable[[str], bool] = lambda _: True) -> Iterator[Client]:
     Proxy.rewrite, Proxy.answers = str, answers
+    Proxy.refusal = lambda *_: None
     server = ThreadingHTTPServer(("127.0.0.1", 0), Proxy)
     threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
     yield Client(f"http://127.0.0.1:{server.server_port}", secret="secret", timeout=60)
@@ -163,6 +170,40 @@ def refusals() -> None:
         with raises(Error) as caught:
             next(changes)
         assert caught.error.code == "unauthorized"
+
+
+def limits() -> None:
+    """A 429 that ends a call early or casts doubt on a write, or a refused hold's id in reuse."""
+    full = 429, '{"error": "limit", "message": "the table is full"}'
+    over = 410, '{"error": "hold_over", "message": "the hold was refused"}'
+    with proxied() as limited:
+        replies = itertools.cycle([full, (429, "a proxy's page"), None])
+        Proxy.refusal = lambda *_: next(replies)
+        limited.append("limited", 1)
+        assert take(limited.follow("limited", "0"), 1)[0].data == 1
+
+        Proxy.refusal = lambda *_: full
+        # An attempt that the deadline cuts short leaves doubt, so one clean refusal is enough.
+        while True:
+            with raises(Error) as caught:
+                limited.append("limited", 2, timeout=0.5)
+            if not caught.error.may_have_applied:
+                break
+        assert caught.error.code == "limit"
+
+        # A gateway ends a hold that a full table has refused.
+        holds: list[str] = []
+
+        def refuse_first_hold(method: str, path: str) -> tuple[int, str] | None:
+            holds.append(path.partition("?")[0])
+            if method != "PUT" or holds[-1] != holds[0]:
+                return None
+            return full if len(holds) == 1 else over
+
+        Proxy.refusal = refuse_first_hold
+        with limited.lock("limited", ttl=600) as hold:
+            client.append("limited", 3, fence=hold)
+    assert history("limited") == [1, 3]
 
 
 def following() -> None:
@@ -289,7 +330,7 @@ def token_of(lock: str) -> int:
 
 # The first check forks, so no other may have left threads before it.
 CHECKS = [producers, lost_answers, unknown_outcomes, refusals, following, gaps, watching_pages]
-for check in [*CHECKS, locking, working]:
+for check in [*CHECKS, limits, locking, working]:
     # Most bugs make a check wait for ever. This ends it, and shows where.
     faulthandler.dump_traceback_later(60, exit=True)
     check()
