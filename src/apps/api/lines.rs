@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
 
+use super::backend::Backend;
+use super::budget::Reservation;
 use super::caller::Caller;
 use super::error::{Code, Error};
 use super::input::{self, Body, Kind, NoParams, Params, Segments, lossy};
@@ -21,7 +23,7 @@ use super::keys::{self, Key};
 use super::position::{self, LogName, Position};
 use super::rights::{Access, Area};
 use super::service::ServiceClient;
-use super::start::Start;
+use super::start::{Begin, Start};
 use super::stream::{self, Batch, Feed, Item, Source};
 use super::unused::{NoBody, NoConditions, NoVersion, UnusedBody};
 use super::{Gateway, sse};
@@ -213,6 +215,15 @@ pub(super) async fn read(
     let backend = gateway.lines()?;
     let limit = page_limit(limit.or(last))?;
     body.check_number("limit", Some(limit as u64))?;
+    gateway.budget.read(|reservation| read_page(backend, &begin, limit, reservation)).await
+}
+
+async fn read_page(
+    backend: &dyn Backend,
+    begin: &Begin,
+    limit: usize,
+    reservation: Reservation,
+) -> Result<Response, Error> {
     let mut slot = begin.position().map_or(Slot(0), |position| position.slot);
     let page = loop {
         match backend.page(slot, limit).await {
@@ -223,7 +234,8 @@ pub(super) async fn read(
     };
     let is_at_end = page.lines.is_empty() && !page.more;
     let log = position::check(backend.service(), begin.named(), is_at_end).await?;
-    Ok(([("indelible-log", log.clone())], Json(Page { log, ..page })).into_response())
+    let headers = [("indelible-log", log.clone())];
+    Ok((headers, reservation.json(Page { log, ..page })?).into_response())
 }
 
 /// Checks the size of a page.

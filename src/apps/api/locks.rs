@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 use utoipa::{IntoParams, ToSchema};
 
+use super::budget::Reservation;
 use super::caller::Caller;
 use super::error::{Code, Error};
 use super::input::{NoParams, Params, Segments, check_id, check_text, lossy};
@@ -247,12 +248,21 @@ pub(super) async fn list(
     caller: Caller,
     Params(ListParams { prefix, after }): Params<ListParams>,
     body: UnusedBody,
-) -> Result<Json<Locks>, Error> {
+) -> Result<Response, Error> {
     caller.may(Access::Read, Area::Locks)?;
     body.check_text("prefix", prefix.as_deref())?;
     body.check_text("after", after.as_deref())?;
     let (prefix, after) = (prefix.unwrap_or_default().into(), after.map(Bytes::from));
-    let answer = gateway.locks()?.query_page(Question::List { after, prefix }.encode()).await?;
+    let (locks, query) = (gateway.locks()?, Question::List { after, prefix }.encode());
+    gateway.budget.read(|reservation| list_page(locks, query.clone(), reservation)).await
+}
+
+async fn list_page(
+    service: &ServiceClient,
+    query: Bytes,
+    reservation: Reservation,
+) -> Result<Response, Error> {
+    let answer = service.query_page(query).await?;
     let Answer::List { mut locks, next } = answer else { return Err(Error::unexpected()) };
     // A server of release 0.4.0 lists markers with any prefix.
     locks.retain(|(name, ..)| !is_marker(name));
@@ -262,7 +272,7 @@ pub(super) async fn list(
         waiting,
         current: None,
     });
-    Ok(Json(Locks { locks: locks.collect(), next: next.as_deref().map(lossy) }))
+    reservation.json(Locks { locks: locks.collect(), next: next.as_deref().map(lossy) })
 }
 
 /// Show or watch a lock, or check a fencing token

@@ -5,6 +5,7 @@
 //! | `topics`, `lines`, `stream`, `hook`, `locks`, `polls` | the routes |
 //! | `sse`, `position`, `slack` | server-sent events; read positions; Slack's messages as text |
 //! | `start`, `deadline` | the parameters `last` and `since_ms`; the deadlines of keyed calls |
+//! | `budget` | the memory that answers and streams share |
 //! | `openapi` | the OpenAPI document, generated from the routes |
 //! | `input`, `charset`, `caller`, `error` | the parts of a request, its sender, and the errors |
 //! | `unused`, `keys` | input that a route ignores or refuses; idempotency keys |
@@ -20,6 +21,7 @@
 //! command, and no route sends a command that needs operator rights.
 
 mod backend;
+mod budget;
 mod caller;
 mod charset;
 mod deadline;
@@ -58,6 +60,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::backend::{Backend, RoomBackend, SingleBackend};
+use self::budget::Budget;
 use self::caller::Caller;
 use self::error::{Code, Error};
 use self::refusals::{HookCall, RefusalLog};
@@ -102,6 +105,7 @@ struct Gateway {
     calls: Limit,
     waits: Limit,
     streams: Limit,
+    budget: Budget,
     ending: CancellationToken,
 }
 
@@ -147,6 +151,7 @@ pub(crate) async fn serve(
         calls: Limit::new(CALLS_MAX, "calls in progress"),
         waits: Limit::new(WAITS_MAX, "calls that wait for locks"),
         streams: Limit::new(streams_max, "open streams, the limit of --api-streams"),
+        budget: Budget::new(),
         ending: ending.clone(),
     });
     let following = async {
@@ -158,6 +163,7 @@ pub(crate) async fn serve(
     gateway.calls.export("calls", monitor);
     gateway.waits.export("waits", monitor);
     gateway.streams.export("streams", monitor);
+    gateway.budget.export(monitor);
     let routes = monitor.routes().merge(routes(&gateway));
     let connections = streams_max + OTHER_CONNECTIONS_MAX;
     let limits = http::Limits { connections, bytes_per_second: None, has_streams: true };

@@ -2,7 +2,8 @@
 //!
 //! All streams of one kind share a subscription, the [`Feed`], which encodes each event once. A
 //! stream that lags behind the feed queries pages instead, one at a time as its client reads them.
-//! Streams therefore cost the nodes little, and a stalled client uses little memory.
+//! Streams therefore cost the nodes little, and a stalled client uses little memory. Each chunk
+//! counts once against the gateway's [`Budget`], however many streams share it.
 //!
 //! A subscription cannot distinguish an idle log from a lost majority. The feed therefore also
 //! sends periodic queries, and streams report `unavailable` when those time out.
@@ -28,6 +29,7 @@ use tokio::sync::{Semaphore, broadcast, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::Gateway;
+use super::budget::{Budget, Reservation};
 use super::caller::Caller;
 use super::error::{Code, Error};
 use super::position::{LogName, Position};
@@ -183,6 +185,33 @@ impl Item {
     }
 }
 
+impl Batch {
+    /// Keeps only the first slots, until their items have this size.
+    fn truncate(&mut self, bytes_max: usize) {
+        let mut bytes = 0;
+        let last = self.items.windows(2).position(|pair| {
+            bytes += pair[0].data.len();
+            bytes >= bytes_max && pair[0].slot < pair[1].slot
+        });
+        if let Some(last) = last {
+            self.next = self.items[last + 1].slot;
+            self.more = true;
+            self.items.truncate(last + 1);
+        }
+    }
+}
+
+impl Progress {
+    /// Records that the slots below `end` are sent. `last_event` is the last one with an event.
+    fn advance(&mut self, end: Slot, last_event: Option<Slot>) {
+        self.cursor.slot = self.cursor.slot.max(end);
+        if let Some(slot) = last_event {
+            self.last_id = slot.next();
+            self.last_id_at = Instant::now();
+        }
+    }
+}
+
 impl Stream {
     /// Sends events until the client disconnects, or its position proves to be unusable.
     async fn run(&self, begin: Begin, mut end: Option<(LogName, Slot)>) -> Option<()> {
@@ -244,8 +273,10 @@ impl Stream {
                 Err(RecvError::Lagged(_)) => continue,
                 Err(RecvError::Closed) => return None,
             };
-            self.catch_up(&mut progress, chunk.slots.start).await?;
-            self.send_chunk(&mut progress, &chunk, |topic| self.source.wants(topic)).await?;
+            // A read may wait for room in the budget, so it begins only when the chunk is dropped.
+            let chunk_end = chunk.slots.end;
+            self.send_chunk(&mut progress, chunk).await?;
+            self.catch_up(&mut progress, chunk_end).await?;
         }
     }
 
@@ -253,8 +284,11 @@ impl Stream {
     async fn catch_up(&self, progress: &mut Progress, target: Slot) -> Option<()> {
         while progress.cursor.slot < target {
             self.output.wait_for_room().await?;
-            let (Batch { mut items, next, more }, log) = match self.read(&progress.cursor).await {
+            let read = |reservation| self.read(&progress.cursor, target, reservation);
+            let (chunk, log) = match self.gateway.budget.read(read).await {
                 Ok(read) => read,
+                // The budget is full. A stream can wait for longer than a call.
+                Err(error) if error.error == Code::Limit => continue,
                 Err(error) if error.error == Code::Unavailable => {
                     self.output.report(false).await?;
                     sleep(RETRY_DELAY).await;
@@ -262,41 +296,26 @@ impl Stream {
                 }
                 Err(error) => return self.output.fail(&error).await,
             };
-            let (mut next, mut bytes) = (if more { next } else { target.max(next) }, 0);
-            let cut = items.windows(2).position(|pair| {
-                bytes += pair[0].data.len();
-                bytes >= CATCH_UP_BYTES && pair[0].slot < pair[1].slot
-            });
-            if let Some(last) = cut {
-                next = items[last + 1].slot;
-                items.truncate(last + 1);
-            }
-            let slots = progress.cursor.slot..next;
-            let known_loss = self.source.known_loss();
-            let chunk = Chunk::new(slots, items, self.source.log_in_ids(&log), known_loss);
             progress.cursor.log = Some(log);
             self.output.report(true).await?;
-            self.send_chunk(progress, &chunk, |_| true).await?;
+            progress.advance(chunk.slots.end, chunk.events.last().map(|(slot, ..)| *slot));
+            self.output.send(chunk.bytes).await?;
         }
         Some(())
     }
 
-    /// Sends the events of a chunk that lie from the cursor on, and whose topics are wanted.
-    async fn send_chunk(
-        &self,
-        progress: &mut Progress,
-        chunk: &Chunk,
-        wants: impl Fn(&[u8]) -> bool,
-    ) -> Option<()> {
+    /// Sends the wanted events of a chunk of the feed, from the cursor on. Sends nothing if earlier
+    /// slots are missing, or if the budget has no room for a copy.
+    async fn send_chunk(&self, progress: &mut Progress, chunk: Arc<Chunk>) -> Option<()> {
         let from = progress.cursor.slot;
-        let is_wanted = |slot, topic: &[u8]| slot >= from && wants(topic);
-        let bytes = chunk.select(is_wanted);
-        if !bytes.is_empty() {
-            let (last, ..) = chunk.events.iter().rfind(|(slot, it, _)| is_wanted(*slot, it))?;
-            progress.last_id = last.next();
-            progress.last_id_at = Instant::now();
+        if from < chunk.slots.start {
+            return Some(());
         }
-        progress.cursor.slot = from.max(chunk.slots.end);
+        let is_wanted = |slot, topic: &[u8]| slot >= from && self.source.wants(topic);
+        let Ok(bytes) = chunk.select(is_wanted, &self.gateway.budget) else { return Some(()) };
+        let last = chunk.events.iter().rfind(|(slot, topic, _)| is_wanted(*slot, topic));
+        progress.advance(chunk.slots.end, last.map(|(slot, ..)| *slot));
+        drop(chunk);
         self.output.send(bytes).await
     }
 
@@ -317,14 +336,25 @@ impl Stream {
         self.output.send(text).await
     }
 
-    /// Reads one page. The cluster may have been replaced since the last one.
-    async fn read(&self, cursor: &Position) -> Result<(Batch, LogName), Error> {
+    /// Reads the next chunk on the way to `target`, and the current name of the log.
+    async fn read(
+        &self,
+        cursor: &Position,
+        target: Slot,
+        mut reservation: Reservation,
+    ) -> Result<(Chunk, LogName), Error> {
         let permit = self.source.feed(&self.gateway).reads.acquire().await;
-        let batch = self.source.read(&self.gateway, cursor.slot).await?;
+        let mut batch = self.source.read(&self.gateway, cursor.slot).await?;
         drop(permit);
+        batch.truncate(CATCH_UP_BYTES);
+        let Batch { items, next, more } = batch;
+        reservation.cover(items.iter().map(|item| item.data.len()).sum())?;
+        // The cluster may have been replaced since the last chunk.
         let log = self.source.service(&self.gateway)?.log_name().await?;
         cursor.check(&log, None)?;
-        Ok((batch, log))
+        let slots = cursor.slot..if more { next } else { target.max(next) };
+        let (ids, known_loss) = (self.source.log_in_ids(&log), self.source.known_loss());
+        Ok((Chunk::new(slots, items, ids, known_loss, reservation)?, log))
     }
 
     /// Returns future chunks and their first slot. Starts the subscription at `end` if needed.
@@ -365,8 +395,11 @@ impl Feed {
         let (client, log) = (service.open(Duration::ZERO), Mutex::new(log));
         let encode = |page: client::Page| {
             let items = page.entries.iter().flat_map(|entry| source.decode(gateway, entry));
-            let slots = page.first..page.next;
-            Chunk::new(slots, items.collect(), source.log_in_ids(&lock(&log)), Slot(0))
+            let (slots, log) = (page.first..page.next, lock(&log));
+            let reservation = gateway.budget.reservation();
+            // If the budget is full, the streams find these slots missing, and read them as pages.
+            Chunk::new(slots, items.collect(), source.log_in_ids(&log), Slot(0), reservation)
+                .unwrap_or_else(|_| Chunk::empty(page.next))
         };
         tokio::select! {
             ended = self.publish_chunks(&client, from, encode) => ended,
@@ -428,7 +461,13 @@ async fn watch_log_name(service: &ServiceClient, log: &Mutex<LogName>) -> Option
 
 impl Chunk {
     /// Encodes items. An id below `known_loss` is left out, since released gateways would refuse it.
-    fn new(slots: Range<Slot>, items: Vec<Item>, log: Option<&LogName>, known_loss: Slot) -> Chunk {
+    fn new(
+        slots: Range<Slot>,
+        items: Vec<Item>,
+        log: Option<&LogName>,
+        known_loss: Slot,
+        reservation: Reservation,
+    ) -> Result<Chunk, Error> {
         // A string that grows would double the memory of a long event.
         let bytes = items.iter().map(|item| item.data.len() + EVENT_OVERHEAD_BYTES).sum();
         let (mut text, mut events) =
@@ -443,17 +482,26 @@ impl Chunk {
             item.write(&mut text, (id.slot >= known_loss).then_some(&id));
             events.push((item.slot, item.topic, start..text.len()));
         }
-        Chunk { slots, bytes: text.into(), events }
+        Ok(Chunk { slots, bytes: reservation.attach(text.into())?, events })
+    }
+
+    /// Returns a chunk that only shows how far the log has advanced.
+    fn empty(end: Slot) -> Chunk {
+        Chunk { slots: end..end, bytes: Bytes::new(), events: Vec::new() }
     }
 
     /// Returns the wanted events. A stream that wants all shares the bytes with the others.
-    fn select(&self, is_wanted: impl Fn(Slot, &[u8]) -> bool) -> Bytes {
+    fn select(
+        &self,
+        is_wanted: impl Fn(Slot, &[u8]) -> bool,
+        budget: &Budget,
+    ) -> Result<Bytes, Error> {
         if self.events.iter().all(|(slot, topic, _)| is_wanted(*slot, topic)) {
-            return self.bytes.clone();
+            return Ok(self.bytes.clone());
         }
         let wanted = self.events.iter().filter(|(slot, topic, _)| is_wanted(*slot, topic));
         let parts: Vec<_> = wanted.map(|(.., place)| &self.bytes[place.clone()]).collect();
-        parts.concat().into()
+        budget.reservation().attach(parts.concat())
     }
 }
 
@@ -468,9 +516,13 @@ mod tests {
         for (log, last) in [(None, "id: 6\ndata: 5\n\n"), (Some(&log), "id: 6-abc123\ndata: 5\n\n")]
         {
             let items = [4, 5].map(|slot| Item::new(Slot(slot), &slot));
-            let chunk = Chunk::new(Slot(4)..Slot(6), items.into(), log, Slot(0));
-            assert_eq!(chunk.select(|_, _| true).as_ptr(), chunk.bytes.as_ptr());
-            assert_eq!(chunk.select(|slot, _| slot == Slot(5)), last);
+            let budget = Budget::new();
+            let chunk =
+                Chunk::new(Slot(4)..Slot(6), items.into(), log, Slot(0), budget.reservation());
+            let chunk = chunk.expect("room");
+            let all = chunk.select(|_, _| true, &budget).expect("room");
+            assert_eq!(all.as_ptr(), chunk.bytes.as_ptr());
+            assert_eq!(chunk.select(|slot, _| slot == Slot(5), &budget).expect("room"), last);
         }
     }
 
@@ -478,7 +530,8 @@ mod tests {
     #[test]
     fn events_before_the_known_loss_have_no_id() {
         let items = [10, 20].map(|slot| Item::new(Slot(slot), &slot));
-        let chunk = Chunk::new(Slot(10)..Slot(21), items.into(), None, Slot(21));
-        assert_eq!(chunk.bytes, "data: 10\n\nid: 21\ndata: 20\n\n");
+        let reservation = Budget::new().reservation();
+        let chunk = Chunk::new(Slot(10)..Slot(21), items.into(), None, Slot(21), reservation);
+        assert_eq!(chunk.expect("room").bytes, "data: 10\n\nid: 21\ndata: 20\n\n");
     }
 }

@@ -123,7 +123,11 @@ impl Http {
 
     /// Sends a request such as `GET /v1/lines`, and reads the head of the answer. With HTTP/1.0,
     /// the body is not chunked.
-    async fn begin(&self, request: &str, body: &[u8]) -> io::Result<(Answer, EventStream)> {
+    pub(crate) async fn begin(
+        &self,
+        request: &str,
+        body: &[u8],
+    ) -> io::Result<(Answer, EventStream)> {
         let mut head = format!("{request} HTTP/1.0\r\n{}", self.headers);
         for (name, value) in [("Host", &self.address), ("Content-Length", &body.len().to_string())]
         {

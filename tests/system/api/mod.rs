@@ -11,6 +11,7 @@ pub(crate) mod http_client;
 mod limits;
 mod locks;
 mod many_holds;
+mod memory;
 mod outages;
 mod page;
 mod partitions;
@@ -126,6 +127,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     tests.extend(streams::tests());
     tests.extend(connections::tests());
     tests.extend(many_holds::tests());
+    tests.extend(memory::tests());
     tests
 }
 

@@ -8,6 +8,7 @@ use utoipa::ToSchema;
 
 use super::super::Gateway;
 use super::super::backend::{FILLED_BYTES, QUERIES_MAX};
+use super::super::budget::Reservation;
 use super::super::error::{Code, Error};
 use super::super::input::lossy;
 use super::super::lines::LIMIT_DEFAULT;
@@ -20,6 +21,9 @@ use crate::wire::client::Entry;
 
 /// The size that a deletion counts in a page, without its name.
 const DELETION_BYTES: usize = 64;
+
+/// An estimate of the memory that a change takes beside its data.
+pub(super) const CHANGE_OVERHEAD_BYTES: usize = 256;
 
 /// An event of a topic.
 #[derive(Serialize, ToSchema)]
@@ -65,6 +69,7 @@ pub(super) async fn fill(
     topics: &Selection,
     start: Cursor,
     limit: usize,
+    reservation: &mut Reservation,
 ) -> Result<Filled, Error> {
     let mut filled = Filled::default();
     let mut cursor = start;
@@ -83,8 +88,9 @@ pub(super) async fn fill(
             }
             Err(error) => return Err(error),
         }
-        let page = &filled.page;
-        let is_full = filled.event_count() >= limit || filled.bytes() >= FILLED_BYTES;
+        let (page, bytes) = (&filled.page, filled.bytes());
+        reservation.cover(bytes + page.changes.len() * CHANGE_OVERHEAD_BYTES)?;
+        let is_full = filled.event_count() >= limit || bytes >= FILLED_BYTES;
         if page.is_resumable() && (is_full || page.next >= page.end || queries == QUERIES_MAX) {
             return Ok(filled);
         }

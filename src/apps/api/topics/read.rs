@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
@@ -10,16 +9,18 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::super::backend::QUERIES_MAX;
+use super::super::budget::Reservation;
 use super::super::caller::Caller;
 use super::super::error::{Code, Error};
 use super::super::input::{Params, Segments};
 use super::super::lines::page_limit;
 use super::super::position::{self, LogName, Position};
 use super::super::rights::{Access, Area};
+use super::super::service::ServiceClient;
 use super::super::start::{Begin, Start};
 use super::super::unused::NoBody;
 use super::super::{Gateway, sse, stream};
-use super::pages::{self, Deletion, Event, Filled, TopicSource};
+use super::pages::{self, CHANGE_OVERHEAD_BYTES, Deletion, Event, Filled, TopicSource};
 use super::{ask, selection};
 use crate::paxos::Slot;
 use crate::services::all::messages::PAGE_ITEMS_MAX;
@@ -161,11 +162,17 @@ pub(in super::super) async fn events(
         };
         return stream::open(gateway, caller, TopicSource { topics, known_loss }, begin).await;
     }
-    let page =
-        Events::from(pages::fill(service, &topics, cursor, page_limit(limit.or(last))?).await?);
-    let is_at_end = page.events.is_empty() && !page.more;
-    let log = position::check(service, begin.named(), is_at_end).await?;
-    Ok(([("indelible-log", log.clone())], Json(Events { log, ..page })).into_response())
+    let limit = page_limit(limit.or(last))?;
+    let (topics, from) = (&topics, begin.named());
+    let reading = gateway.budget.read(|mut reservation| async move {
+        let page =
+            Events::from(pages::fill(service, topics, cursor, limit, &mut reservation).await?);
+        let is_at_end = page.events.is_empty() && !page.more;
+        let log = position::check(service, from, is_at_end).await?;
+        let headers = [("indelible-log", log.clone())];
+        Ok((headers, reservation.json(Events { log, ..page })?).into_response())
+    });
+    reading.await
 }
 
 /// Read the last event of each topic
@@ -184,11 +191,20 @@ pub(in super::super) async fn last(
     State(gateway): State<Arc<Gateway>>,
     caller: Caller,
     Segments(names): Segments<String>,
-    Params(LastParams { mut after }): Params<LastParams>,
+    Params(LastParams { after }): Params<LastParams>,
     _: NoBody,
 ) -> Result<Response, Error> {
     let topics = readable(&caller, &names)?;
     let service = gateway.topics()?;
+    gateway.budget.read(|reservation| last_page(service, &topics, after.clone(), reservation)).await
+}
+
+async fn last_page(
+    service: &ServiceClient,
+    topics: &Selection,
+    mut after: Option<String>,
+    mut reservation: Reservation,
+) -> Result<Response, Error> {
     let mut page = Vec::new();
     let mut bytes = 0;
     let mut next = u64::MAX;
@@ -210,13 +226,14 @@ pub(in super::super) async fn last(
         }
         bytes += events.iter().map(|(_, event)| event.data.bytes.len()).sum::<usize>();
         page.extend(events.into_iter().map(|(slot, event)| Event::new(slot, event)));
+        reservation.cover(bytes + page.len() * CHANGE_OVERHEAD_BYTES)?;
         if after.is_none() || page.len() >= PAGE_ITEMS_MAX || bytes >= LAST_BYTES {
             break;
         }
     }
     let log = service.log_name().await?.to_string();
     let headers = [("indelible-log", log.clone())];
-    Ok((headers, Json(LastEvents { events: page, after, next, log })).into_response())
+    Ok((headers, reservation.json(LastEvents { events: page, after, next, log })?).into_response())
 }
 
 /// List the topics that the caller may read
@@ -235,7 +252,18 @@ pub(in super::super) async fn list(
     if !prefix.is_empty() {
         topics::check_name(&prefix)?;
     }
-    let (mut page, mut after) = (Topics { topics: Vec::new(), next: None }, after);
+    let read = |reservation| list_page(service, &caller, &prefix, after.clone(), reservation);
+    gateway.budget.read(read).await
+}
+
+async fn list_page(
+    service: &ServiceClient,
+    caller: &Caller,
+    prefix: &str,
+    mut after: Option<String>,
+    reservation: Reservation,
+) -> Result<Response, Error> {
+    let mut page = Topics { topics: Vec::new(), next: None };
     // `next` is always a name that the caller may see.
     while page.next.is_none() {
         let selection = Selection(vec![format!("{prefix}*")]);
@@ -251,7 +279,8 @@ pub(in super::super) async fn list(
         }
         page.next = page.topics.last().map(|topic| topic.name.clone());
     }
-    Ok((service.log_headers().await, Json(page)).into_response())
+    let answer = reservation.json(page)?;
+    Ok((service.log_headers().await, answer).into_response())
 }
 
 /// Parses a list of topics, all of which the caller must be allowed to read.

@@ -41,7 +41,8 @@ pub(super) fn write(page: &mut MetricsPage<'_>, monitor: &GatewayMonitor) -> fmt
     let help = "1 if the last reload of a file has failed.";
     page.group("indelible_gateway_reload_failed", help, Gauge)?
         .values("file", reloads.into_iter().map(|(file, failed)| (file, u64::from(failed))))?;
-    page.group("indelible_gateway_in_use", "Open tabs, calls, waits and streams.", Gauge)?
+    let help = "Open tabs, calls, waits and streams, and the bytes of unsent answers.";
+    page.group("indelible_gateway_in_use", help, Gauge)?
         .values("kind", stats.limits.iter().map(|(kind, it)| (kind, (it.in_use)() as u64)))?;
     page.group("indelible_gateway_limit", "The limit of each of them.", Gauge)?
         .values("kind", stats.limits.iter().map(|(kind, it)| (kind, it.max as u64)))?;
