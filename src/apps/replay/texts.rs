@@ -1,9 +1,9 @@
 //! Short texts for the commands of the services, as the cells of a replay show them.
 
-use std::fmt::Debug;
-
 use crate::cluster::{ALL, Service};
 use crate::node::trace::annotation::TextOf;
+use crate::services::all::moderation::{Measure, NameChange, Who};
+use crate::services::all::topics;
 use crate::services::chat::Message;
 use crate::services::table::ServiceSpec;
 use crate::services::{all, lock, poll};
@@ -25,46 +25,111 @@ pub(crate) fn of(spec: &ServiceSpec) -> TextOf {
 }
 
 fn of_all(command: &[u8]) -> Option<String> {
-    match service_tag::split_deadline(command).1.split_first()? {
+    let command = service_tag::split_deadline(command).1;
+    match command.split_first()? {
         (&service_tag::CHAT, body) => of_chat(body),
         (&service_tag::LOCK, body) => of_lock(body),
         (&service_tag::POLL, body) => of_poll(body),
-        _ => all::message_of_command(command).as_ref().map(line),
+        (&service_tag::TOPIC, _) => topics::Command::decode(command).map(of_topic),
+        _ => all::Command::decode(command).map(of_room),
     }
 }
 
 fn of_chat(command: &[u8]) -> Option<String> {
-    Message::decode(command).as_ref().map(line)
+    Message::decode(command).map(|message| line(&message.sender, &message.text))
 }
 
-fn line(message: &Message) -> String {
-    format!("{}: {}", short(&message.sender), short(&message.text))
+/// Returns the text of a chat message.
+pub(super) fn line(sender: &[u8], text: &[u8]) -> String {
+    format!("{}: {}", short(sender), short(text))
 }
 
 fn of_lock(command: &[u8]) -> Option<String> {
-    match lock::Ask::decode(command)? {
-        lock::Ask::Lock { names, .. } => Some(format!("lock {}", short(&names.join(&b',')))),
-        lock::Ask::Unlock { name, .. } => Some(format!("unlock {}", short(&name))),
-        lock::Ask::Break { name, .. } => Some(format!("break {}", short(&name))),
-        other => Some(kind(&other)),
-    }
+    Some(match lock::Ask::decode(command)? {
+        lock::Ask::Lock { names, .. } => format!("lock {}", short(&names.join(&b','))),
+        lock::Ask::Unlock { name, .. } => format!("unlock {}", short(&name)),
+        lock::Ask::Break { name, .. } => format!("break {}", short(&name)),
+        lock::Ask::Cancel => "a client stops waiting for a lock".to_owned(),
+    })
 }
 
 fn of_poll(command: &[u8]) -> Option<String> {
-    match poll::Ask::decode(command)? {
-        poll::Ask::Join { name } => Some(format!("{} joins", short(&name))),
-        poll::Ask::Open { question, .. } => Some(format!("open poll: {}", short(&question))),
+    Some(match poll::Ask::decode(command)? {
+        poll::Ask::Join { name } => format!("{} joins", short(&name)),
+        poll::Ask::Leave => "a voter leaves".to_owned(),
+        poll::Ask::Open { question, .. } => format!("open poll: {}", short(&question)),
         poll::Ask::Vote { poll, yes } => {
-            Some(format!("{} in poll {poll}", if yes { "yes" } else { "no" }))
+            format!("{} in poll {poll}", if yes { "yes" } else { "no" })
         }
-        poll::Ask::Close { poll } => Some(format!("close poll {poll}")),
-        other => Some(kind(&other)),
+        poll::Ask::Close { poll } => format!("close poll {poll}"),
+        poll::Ask::Confirm { name, up_to } => {
+            format!("{} has the results up to poll {up_to}", short(&name))
+        }
+        poll::Ask::Preside { server, .. } => format!("node {} becomes the primary", server.id),
+        poll::Ask::Attend { server, .. } => format!("node {} joins as a backup", server.id),
+        poll::Ask::Dismiss { id, .. } => format!("node {id} is no backup any more"),
+    })
+}
+
+fn of_room(command: all::Command) -> String {
+    use all::Command;
+    match command {
+        Command::Say { by, text, .. } => line(&by.name.shown, &text),
+        Command::Claim { by } => format!("{} joins", shown(&by.name)),
+        Command::Identify { by } => format!("{} returns", shown(&by.name)),
+        Command::Free { name, .. } => format!("free the name {}", shown(&name)),
+        Command::Block { name, .. } => format!("block the name {}", shown(&name)),
+        Command::Hide { line, .. } => format!("hide the line in slot {line}"),
+        Command::Open { poll, .. } => format!("open poll: {}", short(poll.question.as_bytes())),
+        // The page is shown to others, and must not tell who has voted for what.
+        Command::Vote { poll, .. } => format!("a vote in poll {poll}"),
+        Command::Close { poll, .. } => format!("close poll {poll}"),
+        Command::Moderate { measure, .. } => of_measure(measure),
     }
 }
 
-/// Returns the name of an enum's variant.
-fn kind(command: &impl Debug) -> String {
-    format!("{command:?}").chars().take_while(char::is_ascii_alphabetic).collect()
+fn of_measure(measure: Measure) -> String {
+    match measure {
+        Measure::People { who, change, .. } => {
+            let verb = match change {
+                Some(NameChange::Free) => "free",
+                Some(NameChange::Block) => "block",
+                None => "hide the lines of",
+            };
+            let names: Vec<String> = match who {
+                Who::Names(names) => names.iter().map(shown).collect(),
+                Who::Author { name, .. } => vec![shown(&name)],
+            };
+            format!("{verb} {}", short(names.join(", ").as_bytes()))
+        }
+        Measure::HidePoll(poll) => format!("hide poll {poll}"),
+        Measure::Close(true) => "close the room".to_owned(),
+        Measure::Close(false) => "open the room".to_owned(),
+        Measure::RestrictPolls(true) => "only moderators open polls".to_owned(),
+        Measure::RestrictPolls(false) => "everybody may open polls".to_owned(),
+        Measure::Pin(notice) if notice.is_empty() => "remove the pinned notice".to_owned(),
+        Measure::Pin(notice) => format!("pin: {}", short(notice.as_bytes())),
+    }
+}
+
+fn of_topic(command: topics::Command) -> String {
+    use topics::{Action, Command};
+    let (topic, action) = match command {
+        Command::Append(append) => (append.topic, Action::Append(append.data)),
+        Command::Delete { topic } => (topic, Action::Delete),
+        Command::Write(write) => (write.topic, write.action),
+    };
+    let topic = short(topic.as_bytes());
+    match action {
+        Action::Append(data) | Action::Keep(data) => {
+            format!("topic {topic}: {}", short(&data.bytes))
+        }
+        Action::Delete => format!("delete topic {topic}"),
+    }
+}
+
+fn shown(name: &all::Name) -> String {
+    short(&name.shown)
 }
 
 fn short(text: &[u8]) -> String {
@@ -93,6 +158,16 @@ mod tests {
         for (service, tag, command, expected) in cases {
             assert_eq!(text(service, &command).as_deref(), Some(expected));
             assert_eq!(text(ALL, &service_tag::tagged(tag, &command)).as_deref(), Some(expected));
+        }
+        let by = all::Actor::new("ann", all::Proof::None);
+        let vote = all::Command::Vote { by: by.clone(), poll: poll::PollId(3), choice: 1 };
+        let cases = [
+            (all::Command::Claim { by }.encode(), "ann joins"),
+            (vote.encode(), "a vote in poll 3"),
+            (topics::Command::Delete { topic: "jobs".to_owned() }.encode(), "delete topic jobs"),
+        ];
+        for (command, expected) in cases {
+            assert_eq!(text(ALL, &command).as_deref(), Some(expected));
         }
     }
 }
