@@ -182,7 +182,7 @@ impl<'c> Server<'c> {
         Server { trace_at_once, ..self }
     }
 
-    /// Adds the texts of commands to a trace that is written at once.
+    /// Annotates the trace for a replay, with these texts of commands. It is then written at once.
     #[cfg(feature = "cli")]
     pub(crate) fn trace_texts(self, trace_texts: Option<TextOf>) -> Server<'c> {
         Server { trace_texts, ..self }

@@ -28,7 +28,7 @@ use super::node_thread::NodeThread;
 use super::output::log_file::LogFile;
 use super::output::log_writer::LogWriter;
 use super::output::slow_snapshots::SlowSnapshots;
-use super::output::trace_file::{self, TraceFile};
+use super::output::trace_file::{self, Annotator, TraceFile};
 use super::stats::recorder::StatsRecorder;
 use super::transport::address_book::AddressBook;
 use super::transport::incoming::Identity;
@@ -37,6 +37,7 @@ use super::{
     Error, LogFileError, Options, Server, Shared, disk_space, own_address, panicked, scrubber,
 };
 use crate::cluster::Cluster;
+use crate::node::trace::annotation::Fault;
 use crate::node::{Node, Settings, StoredFiles, Unreadable};
 use crate::paxos::{Config, Timing, Wal};
 use crate::rsm::call::Call;
@@ -115,7 +116,7 @@ impl Running {
         if config.present().member(config.node).is_none() && !config.has_removed(config.node) {
             return Err(Error::Stranger(config.node.0));
         }
-        let trace = open_trace(&server, &mut node)?;
+        let (trace, annotator) = open_trace(&server, &mut node)?;
         let log_file = open_log_file(options, &node)?;
         let recorder = StatsRecorder::start(meter.as_ref(), &mut node);
         tracing::info!(
@@ -160,6 +161,7 @@ impl Running {
             recorder,
             alert_watch,
             id_orders,
+            annotator,
         };
         let (result_sender, loop_result) = oneshot::channel();
         let loop_jobs = jobs.clone();
@@ -281,15 +283,27 @@ fn open_book(cluster: &Cluster, me: &Identity, node: &ServerNode) -> AddressBook
 fn open_trace(
     server: &Server<'_>,
     node: &mut ServerNode,
-) -> Result<Option<TraceFile>, LogFileError> {
-    let Some(path) = &server.options.trace else { return Ok(None) };
+) -> Result<(Option<TraceFile>, Option<Annotator>), LogFileError> {
+    let options = &server.options;
+    let Some(path) = &options.trace else { return Ok((None, None)) };
+    if let Some(text_of) = server.trace_texts {
+        let annotator = Annotator::open(path, text_of)?;
+        node.listen(Box::new(annotator.clone()));
+        if options.loss.share() > 0.0 {
+            annotator.record_fault(Fault::Loss(options.loss.share()));
+        }
+        if !options.skip_slots.is_empty() {
+            annotator.record_fault(Fault::EmptySlots(options.skip_slots.iter().copied().collect()));
+        }
+        return Ok((None, Some(annotator)));
+    }
     if server.trace_at_once {
-        node.listen(trace_file::write_at_once(path, server.trace_texts)?);
-        return Ok(None);
+        node.listen(trace_file::write_at_once(path)?);
+        return Ok((None, None));
     }
     let trace = TraceFile::open(path)?;
     node.listen(trace.observer());
-    Ok(Some(trace))
+    Ok((Some(trace), None))
 }
 
 /// Opens the log file, if one is configured. Before the node serves clients, the file is compared

@@ -22,6 +22,11 @@ impl Loss {
         (0.0..=1.0).contains(&share).then_some(Loss { share, seed })
     }
 
+    /// The fraction of messages to drop.
+    pub(crate) fn share(self) -> f64 {
+        self.share
+    }
+
     /// Creates the dropper for one link of one process, with a random sequence of its own.
     #[must_use]
     pub fn dropper(self, process: u64, link: u64) -> Dropper {

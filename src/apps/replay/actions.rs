@@ -20,6 +20,8 @@ const NAMED_VALUES_MAX: usize = 6;
 pub(super) enum Action {
     /// The node sends the same message to these nodes.
     Sends { message: MessageSummary, to: Vec<NodeId> },
+    /// The node receives a message of this kind from these nodes.
+    Gets { kind: Cow<'static, str>, from: Vec<NodeId> },
     /// The node writes these records.
     Writes(Vec<Written>),
     /// The node learns that the slots in `first..end` are decided.
@@ -91,6 +93,9 @@ impl MessageSummary {
 
     /// Adds what an annotated trace has.
     pub(super) fn add_details(&mut self, details: &Details) {
+        if let Some(kind) = &details.kind {
+            self.kind = Cow::Owned(kind.clone());
+        }
         self.yes = details.yes;
         self.bound = details.watermark;
         if details.values.len() > NAMED_VALUES_MAX {
@@ -109,10 +114,10 @@ impl MessageSummary {
 /// Whether nodes exchange this kind of message all the time.
 pub(super) fn is_routine(kind: &str) -> bool {
     matches!(kind, "Heartbeat" | "Echo" | "Pledged" | "Holds" | "HoldsAmong")
-        || matches!(kind, "Recall" | "Recollection" | "ForkCheck")
+        || matches!(kind, "Recall" | "Recollection" | "ForkCheck" | "Read" | "Report")
 }
 
-/// Adds an action to a node's actions in one step. Merges equal messages to different nodes.
+/// Adds an action to a node's actions in one step. Merges like messages to or from several nodes.
 pub(super) fn add(actions: &mut Vec<Action>, action: Action) {
     match action {
         // List a decision before the messages that it causes.
@@ -138,6 +143,10 @@ pub(super) fn add(actions: &mut Vec<Action>, action: Action) {
                 None => actions.push(Action::Sends { message, to: more }),
             }
         }
+        Action::Gets { kind, from: more } => match actions.last_mut() {
+            Some(Action::Gets { kind: last, from }) if *last == kind => from.extend(more),
+            _ => actions.push(Action::Gets { kind, from: more }),
+        },
         action => actions.push(action),
     }
 }

@@ -9,13 +9,14 @@ use std::process::ExitStatus;
 
 use rustix::process::Signal;
 
-use super::narration;
-use super::overview::{Overview, When};
+use super::folding::{Folding, ShownSteps};
+use super::overview::{Finding, Overview, When};
 use super::recorder::{DOWN, Recorder};
-use super::recording::Recording;
 use super::trace_file::{Event, TraceFile};
 use super::traces::Error;
-use crate::node::trace::{Line, Sent};
+use super::{narration, texts};
+use crate::node::trace::annotation::{Annotation, Details};
+use crate::node::trace::{Line, Sent, Written};
 use crate::paxos::NodeId;
 use crate::tools::local::journal::{Cause, Journal, Step};
 
@@ -28,18 +29,21 @@ const SILENCE_TIMEOUT_US: u64 = 300_000;
 const JOURNAL_SILENCE_TIMEOUT_US: u64 = 3_000_000;
 
 /// The merged run.
-#[derive(Default)]
 pub(super) struct Run {
     /// The time of the first step.
     pub(super) begin_us: u64,
-    pub(super) recording: Recording,
-    /// The numbers of the steps that show a command of the script.
-    pub(super) commands: Vec<u64>,
+    pub(super) steps: ShownSteps,
     pub(super) overview: Overview,
+    pub(super) outcome: Vec<Finding>,
+    /// Whether some trace lacks receipts and roles.
+    pub(super) has_estimates: bool,
 }
 
 struct Merge {
-    run: Run,
+    begin_us: u64,
+    folding: Folding,
+    overview: Overview,
+    has_estimates: bool,
     recorder: Recorder,
     journal: Journal,
     /// The number of the journal's steps that are recorded.
@@ -65,8 +69,16 @@ pub(super) fn run(mut traces: Vec<TraceFile>, journal: Journal) -> Result<Run, E
     let times = traces.iter().map(|trace| trace.us).chain(journal.steps.first().map(|it| it.us));
     let begin_us = times.min().unwrap_or_default();
     let end_us = journal.end_us.unwrap_or(u64::MAX);
+    let mut overview = Overview::new(roles.len());
+    for message in &journal.messages {
+        let text = texts::line(message.client.to_string().as_bytes(), &message.text);
+        overview.expect_message(message.line, text);
+    }
     let mut merge = Merge {
-        run: Run { begin_us, overview: Overview::new(roles.len()), ..Run::default() },
+        begin_us,
+        folding: Folding::new(),
+        overview,
+        has_estimates: false,
         recorder: Recorder::new(&roles),
         journal,
         steps: 0,
@@ -81,11 +93,14 @@ pub(super) fn run(mut traces: Vec<TraceFile>, journal: Journal) -> Result<Run, E
         merge.record_journal(us);
         merge.end_silent(&traces, &traces[next]);
         merge.record_next(&mut traces[next])?;
-        merge.run.recording.add(&merge.recorder.take(us));
+        merge.folding.add(&merge.recorder.take(us));
     }
     merge.record_journal(u64::MAX);
-    merge.run.recording.add(&merge.recorder.take(u64::MAX));
-    Ok(merge.run)
+    let Merge { mut folding, mut overview, mut recorder, has_estimates, .. } = merge;
+    folding.add(&recorder.take(u64::MAX));
+    overview.explain_all();
+    let outcome = overview.outcome(&recorder.running(), recorder.leader());
+    Ok(Run { begin_us, steps: folding.finish(), overview, outcome, has_estimates })
 }
 
 fn initial_roles(traces: &[TraceFile]) -> Result<Vec<&'static str>, Error> {
@@ -110,8 +125,10 @@ impl Merge {
     fn record_next(&mut self, trace: &mut TraceFile) -> Result<(), Error> {
         let us = trace.us;
         let node = trace.node;
-        if let Some(event) = trace.next.take() {
-            self.record_event(us, node, event);
+        match trace.next.take() {
+            Some(Event::Line(line, details)) => self.record_line(us, node, &line, details.as_ref()),
+            Some(Event::Annotation(annotation)) => self.record_annotation(us, node, annotation),
+            None => {}
         }
         trace.advance()?;
         let Some(process) = self.processes.get_mut(&node) else { return Ok(()) };
@@ -130,30 +147,39 @@ impl Merge {
         Ok(())
     }
 
-    fn record_event(&mut self, us: u64, node: NodeId, event: Event) {
-        let (line, details) = match event {
-            Event::Line(line, details) => (line, details),
-            Event::Takeover(takeover) => {
-                self.recorder.record_takeover(us, node, &takeover);
-                let when = self.when(us);
-                return self.run.overview.record_takeover(when, takeover);
-            }
-        };
+    fn record_annotation(&mut self, us: u64, node: NodeId, annotation: Annotation) {
+        let was_taking_over = self.recorder.is_taking_over();
+        self.recorder.record_annotation(us, node, &annotation);
+        if was_taking_over || matches!(annotation, Annotation::Fault(_) | Annotation::StepDown(_)) {
+            self.folding.mark_notable(self.recorder.last_step());
+        }
+        let when = self.when(us);
+        self.overview.record_annotation(when, node, annotation);
+    }
+
+    fn record_line(&mut self, us: u64, node: NodeId, line: &Line, details: Option<&Details>) {
         if let Line::Started(_) = line {
+            self.has_estimates |= !details.is_some_and(|details| details.has_receipts);
             let exits = &mut self.journal.exits;
             let exit = exits.iter().position(|it| it.node == node && it.noticed_us >= us);
             let cause = exit.map(|at| exits.remove(at).cause);
             self.processes.insert(node, Process { cause, ..Process::default() });
         }
-        if let Line::Lost(sent) = &line
+        if let Line::Lost(sent) = line
             && let Some(process) = self.processes.get_mut(&node)
             && let Some(Cause::Bomb { .. }) = process.cause
         {
             return process.unsent.push(sent.clone());
         }
-        self.recorder.record_detailed(us, node, &line, details.as_ref());
+        self.recorder.record_detailed(us, node, line, details);
+        // Only a leader that skips slots leaves a gap before its proposal.
+        if let Line::Recorded(_, Written::Accepted { after, first, .. }) = line
+            && after < first
+        {
+            self.folding.mark_notable(self.recorder.last_step());
+        }
         let when = self.when(us);
-        self.run.overview.record_line(when, node, &line, details.as_ref());
+        self.overview.record_line(when, node, line, details);
     }
 
     /// Records the steps of the journal and the exits up to this time.
@@ -178,7 +204,6 @@ impl Merge {
             format!("line {}: {}", command.number, command.text),
             sentence,
         );
-        self.run.commands.push(self.recorder.last_step());
     }
 
     fn record_exits(&mut self, until_us: u64) {
@@ -218,11 +243,11 @@ impl Merge {
     fn end(&mut self, us: u64, node: NodeId, sentence: String) {
         self.recorder.end(us, &[node], sentence.clone());
         let when = self.when(us);
-        self.run.overview.record_exit(when, node, sentence);
+        self.overview.record_exit(when, node, sentence);
     }
 
     fn when(&self, us: u64) -> When {
-        let us = us.saturating_sub(self.run.begin_us);
+        let us = us.saturating_sub(self.begin_us);
         When { step: self.recorder.last_step(), us, script_line: self.script_line }
     }
 }

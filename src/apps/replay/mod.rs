@@ -15,10 +15,12 @@
 //! | both | `timeline` | groups the events into steps |
 //! | traces | [`traces`], `trace_file` | read the trace files, and make the scene |
 //! | | `merge` | orders their events and those of the run's journal |
-//! | | `overview`, `texts` | explain leaders and slots, and name commands, for `--replay` |
+//! | | `overview`, `texts` | explain the outcome, leaders and slots, and name commands |
 //! | | [`recorder`], `steps` | group the events into steps, by their times |
-//! | | `in_flight`, `traced_disk` | infer the arrival of messages, and the content of disks |
-//! | | [`recording`] | keeps the newest steps of a long run |
+//! | | `links` | matches the receipts of `--replay` with their messages |
+//! | | `in_flight` | estimates the arrivals for other traces, which have no receipts |
+//! | | `traced_disk` | follows the content of a disk |
+//! | | `folding`, [`recording`] | fold the routine of a long run, and keep the newest steps |
 //! | all | `actions` | describes a message with the values that the source has |
 //! | | `narration` | makes the sentences |
 //! | | `moment` | defines the format that the page reads |
@@ -27,9 +29,11 @@ mod actions;
 pub mod book;
 mod broken_rules;
 mod cluster;
+mod folding;
 pub mod from_script;
 pub mod from_sim;
 mod in_flight;
+mod links;
 mod merge;
 mod moment;
 mod narration;

@@ -7,7 +7,7 @@ use super::moment::Cell;
 use super::show;
 use super::timeline::Packet;
 use crate::node::trace::Written;
-use crate::node::trace::annotation::NOOP;
+use crate::node::trace::annotation::{Fault, NOOP};
 use crate::paxos::{
     Ballot, Command, Envelope, Input, Message, NodeId, Notice, Record, Rejection, Slot, Takeover,
 };
@@ -83,7 +83,7 @@ pub(super) fn slots(slots: &[Slot]) -> String {
 }
 
 /// Returns `slot 5`, `slots 5 and 6` or `slots 5 to 9`. `end` is the slot after the last one.
-fn range(first: Slot, end: Slot) -> String {
+pub(super) fn range(first: Slot, end: Slot) -> String {
     let last = end.0.saturating_sub(1);
     match end.since(first) {
         0 | 1 => format!("slot {first}"),
@@ -246,19 +246,60 @@ pub(super) fn promises(of: &[NodeId]) -> String {
     format!("the promise{} of {}", if of.len() == 1 { "" } else { "s" }, nodes(of))
 }
 
-/// Returns a phrase for a leader that steps down, with the reason inferred from its promise.
-pub(super) fn steps_down(node: NodeId, promised: Option<Ballot>) -> Phrase {
-    let why = match promised.filter(|ballot| ballot.node != node) {
-        Some(other) => format!("node {} has the higher ballot {other}", other.node.0),
-        None => "it has lost touch with a majority".to_owned(),
-    };
-    Phrase("step", format!("down, because {why}"))
+/// Returns a phrase for a leader that steps down for a recorded reason.
+pub(super) fn step_down(reason: &str) -> Phrase {
+    Phrase("step", format!("down, because {reason}"))
+}
+
+/// Returns a phrase for a leader that steps down in a trace without reasons. It names only what the
+/// trace has: the promise of another node's ballot.
+pub(super) fn unexplained_step_down(node: NodeId, promised: Option<Ballot>) -> Phrase {
+    match promised.filter(|ballot| ballot.node != node) {
+        Some(other) => step_down(&format!("node {} has the higher ballot {other}", other.node.0)),
+        None => Phrase("step", "down".to_owned()),
+    }
+}
+
+/// Returns a phrase for a fault that is injected at a node.
+pub(super) fn fault(fault: &Fault) -> Phrase {
+    match fault {
+        Fault::Bomb(_) => Phrase("arm", "the time bomb".to_owned()),
+        Fault::Skip(1) => Phrase("get", "the order to leave the next slot empty".to_owned()),
+        Fault::Skip(count) => {
+            Phrase("get", format!("the order to leave the next {count} slots empty"))
+        }
+        Fault::EmptySlots(empty) => {
+            Phrase("run", format!("with the order to skip {}", slots(empty)))
+        }
+        Fault::LinkLoss { to, percent } => {
+            let share = match percent {
+                0 => "none".to_owned(),
+                100.. => "all".to_owned(),
+                _ => format!("{percent} %"),
+            };
+            Phrase("drop", format!("{share} of the messages to {} from now on", nodes(&[*to])))
+        }
+        Fault::Loss(share) => {
+            Phrase("drop", format!("{} % of all messages", (share * 1e4).round() / 1e2))
+        }
+    }
 }
 
 /// Returns the phrases for an action.
 pub(super) fn action(action: &Action) -> Vec<Phrase> {
     match action {
         Action::Sends { message, to } => sends(message, &nodes(to)),
+        Action::Gets { kind, from } => {
+            let what = match &**kind {
+                "Canvass" => "the question",
+                "CanvassAnswer" => "the answer",
+                "Promise" => "the promise",
+                "Accepted" => "the vote",
+                "Forward" => "the request",
+                kind => kind,
+            };
+            vec![Phrase("get", format!("{what} from {}", nodes(from)))]
+        }
         Action::Writes(records) => vec![written(records)],
         Action::Decides { first, end, leads } => {
             vec![decision(&range(*first, *end), end.since(*first) > 1, *leads)]
@@ -350,6 +391,8 @@ fn sends(message: &MessageSummary, to: &str) -> Vec<Phrase> {
         ("Rejoin", _) => ("ask", format!("{to} to admit the new disk")),
         ("Testimony", _) => ("report", format!("to {to} every promise and vote")),
         ("Transfer", _) => ("send", format!("{to} a message about a snapshot")),
+        ("Forward", _) => ("forward", format!("a request of a client to {to}")),
+        ("Repair", _) => ("send", format!("{to} a message about damaged history")),
         ("Handover", _) => ("ask", format!("{to} to take over")),
         ("Removed", _) => ("inform", format!("{to} that it is no member any more")),
         (kind, _) => ("send", format!("{to} the message {kind}")),

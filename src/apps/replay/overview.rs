@@ -1,20 +1,25 @@
 //! The overview of a real run: which node led when, and why each slot holds its value.
 //!
-//! This file collects the facts from annotated traces, and `explain` puts them into words. Other
-//! traces name no takeovers, and get no overview.
+//! This file collects the facts from annotated traces. `explain` puts them into words, `rows` folds
+//! like slots, and `outcome` sums up the end. Other traces name no takeovers, and get no overview.
 
 mod explain;
+mod outcome;
+mod rows;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::node::trace::Line;
-use crate::node::trace::annotation::{Details, Value};
+use crate::node::trace::annotation::{Annotation, Details, Value};
 use crate::paxos::{Ballot, NodeId, Slot, Takeover};
+pub(super) use outcome::Finding;
+use outcome::SentMessages;
+use rows::SlotTable;
 
 /// The number of terms that the overview keeps of a long run.
-const TERMS_MAX: usize = 200;
+const TERMS_MAX: usize = 1000;
 
-/// The number of slots that it keeps, counted from the last. One `skipSlots` fits.
+/// The number of slots whose history may still change, counted from the last. One `skipSlots` fits.
 const SLOTS_MAX: u64 = 5000;
 
 /// A moment of the run.
@@ -29,11 +34,16 @@ pub(super) struct When {
 
 #[derive(Debug, Default)]
 pub(super) struct Overview {
-    quorum: usize,
+    members: usize,
     terms: VecDeque<Term>,
+    /// Whether the first terms are dropped.
+    lacks_terms: bool,
     /// The votes in each promise, for the ballots that nobody has won yet.
     reports: BTreeMap<Ballot, Reports>,
+    /// The proposals for the slots that have no row yet.
     slots: BTreeMap<Slot, BTreeMap<Ballot, Proposal>>,
+    table: SlotTable,
+    messages: SentMessages,
     /// The votes that each node has written but not synced.
     unsynced: BTreeMap<NodeId, Vec<Value>>,
     /// The end of the slots that some node knows to be decided.
@@ -50,6 +60,8 @@ struct Term {
     reports: Reports,
     begin: When,
     end: Option<End>,
+    /// Whether the leader has stepped down or died. It may miss the end of its term for a while.
+    is_known_over: bool,
     /// The slot after the leader's last proposal.
     proposed_end: Slot,
 }
@@ -70,38 +82,59 @@ struct Proposal {
 
 impl Overview {
     pub(super) fn new(members: usize) -> Overview {
-        Overview { quorum: members / 2 + 1, ..Overview::default() }
+        Overview { members, ..Overview::default() }
     }
 
-    pub(super) fn record_takeover(&mut self, when: When, takeover: Takeover) {
+    fn quorum(&self) -> usize {
+        self.members / 2 + 1
+    }
+
+    /// Records that this line of the script sends a message, which a slot should hold in the end.
+    pub(super) fn expect_message(&mut self, line: usize, text: String) {
+        self.messages.add(line, text);
+    }
+
+    pub(super) fn record_annotation(&mut self, when: When, node: NodeId, annotation: Annotation) {
+        match annotation {
+            Annotation::Takeover(takeover) => self.record_takeover(when, takeover),
+            Annotation::StepDown(reason) => {
+                self.record_end(when, node, &format!("It steps down, because {reason}."));
+            }
+            Annotation::DecidedBelow(end) => self.decided = self.decided.max(end),
+            _ => {}
+        }
+    }
+
+    fn record_takeover(&mut self, when: When, takeover: Takeover) {
         let ballot = takeover.ballot;
         for term in self.terms.iter_mut().filter(|term| term.takeover.ballot < ballot) {
-            term.finish(when, || format!("Node {} wins a higher ballot.", ballot.node.0));
+            let sentence = format!("Node {} wins a higher ballot.", ballot.node.0);
+            term.end.get_or_insert(End { when, sentence });
         }
         let mut reports = self.reports.remove(&ballot).unwrap_or_default();
         // A promise that came after the majority has had no effect.
         reports.retain(|node, _| takeover.promised_by.contains(node));
         self.reports = self.reports.split_off(&ballot);
         let proposed_end = takeover.end;
-        self.terms.push_back(Term { takeover, reports, begin: when, end: None, proposed_end });
+        let term =
+            Term { takeover, reports, begin: when, end: None, is_known_over: false, proposed_end };
+        self.terms.push_back(term);
         if self.terms.len() > TERMS_MAX {
             self.terms.pop_front();
+            self.lacks_terms = true;
         }
     }
 
     pub(super) fn record_exit(&mut self, when: When, node: NodeId, sentence: String) {
         self.unsynced.remove(&node);
         // A time bomb may also go off in the campaign that has ended the term.
-        if let Some(Term { takeover, end: Some(end), .. }) = self.terms.back_mut()
+        if let Some(Term { takeover, end: Some(end), is_known_over: true, .. }) =
+            self.terms.back_mut()
             && takeover.ballot.node == node
         {
             end.sentence += &format!(" {sentence}");
         }
-        self.end_term(when, node, &sentence);
-    }
-
-    fn last_ballot_of(&self, node: NodeId) -> Option<Ballot> {
-        self.terms.iter().map(|term| term.takeover.ballot).rfind(|ballot| ballot.node == node)
+        self.record_end(when, node, &sentence);
     }
 
     pub(super) fn record_line(
@@ -134,18 +167,6 @@ impl Overview {
                     }
                     _ => {}
                 }
-                let is_to_peer = sent.to != node;
-                match &*sent.kind {
-                    // A repeated Prepare may wait for the disk until its ballot is won.
-                    "Prepare" if promised > self.last_ballot_of(node) => {
-                        let why = "It needs a new ballot, to fill empty slots or change members.";
-                        self.end_term(when, node, why);
-                    }
-                    "Canvass" | "Echo" | "Promise" | "Accepted" if is_to_peer => {
-                        self.end_term(when, node, "It has no majority any more, and steps down.");
-                    }
-                    _ => {}
-                }
             }
             Line::Decided(slot) => self.decided = self.decided.max(slot.next()),
             Line::Executed(_, end) => self.decided = self.decided.max(*end),
@@ -153,15 +174,28 @@ impl Overview {
         }
     }
 
-    fn end_term(&mut self, when: When, node: NodeId, sentence: &str) {
-        if let Some(term) = self.terms.iter_mut().rfind(|term| term.takeover.ballot.node == node) {
-            term.finish(when, || sentence.to_owned());
+    /// Records why a node stops leading, unless it does not lead.
+    fn record_end(&mut self, when: When, node: NodeId, sentence: &str) {
+        let last = self.terms.iter_mut().rfind(|term| term.takeover.ballot.node == node);
+        let Some(term) = last.filter(|term| !term.is_known_over) else { return };
+        term.is_known_over = true;
+        match &mut term.end {
+            Some(end) => {
+                end.sentence = format!(
+                    "{} Node {} leads on, unaware of that. {sentence}",
+                    end.sentence, node.0
+                )
+            }
+            None => term.end = Some(End { when, sentence: sentence.to_owned() }),
         }
     }
 
     fn add_proposals(&mut self, when: When, values: &[Value]) {
         for Value { slot, ballot, text } in values {
             let Some(ballot) = *ballot else { continue };
+            if self.table.rows.back().is_some_and(|row| *slot <= row.last) {
+                continue;
+            }
             let proposal =
                 || Proposal { text: text.clone(), step: when.step, voters: BTreeSet::new() };
             self.slots.entry(*slot).or_default().entry(ballot).or_insert_with(proposal);
@@ -170,7 +204,7 @@ impl Overview {
             }
         }
         if let Some(last) = values.last() {
-            self.slots = self.slots.split_off(&Slot(last.slot.0.saturating_sub(SLOTS_MAX)));
+            self.explain_below(Slot(last.slot.0.saturating_sub(SLOTS_MAX)));
         }
     }
 
@@ -183,12 +217,5 @@ impl Overview {
                 proposal.voters.insert(node);
             }
         }
-    }
-}
-
-impl Term {
-    /// Records the end of the term, unless it has ended before.
-    fn finish(&mut self, when: When, sentence: impl FnOnce() -> String) {
-        self.end.get_or_insert_with(|| End { when, sentence: sentence() });
     }
 }

@@ -3,23 +3,30 @@
 //! The recorder takes the events of all nodes in time order. Nearly simultaneous actions of several
 //! nodes form one step, unless one action causes another. A wait for the disk ends a node's step.
 //!
-//! A leader sends `Decide` before its own sync ends, and traces the decided slots only after the
-//! sync. The page shows the decision in the step of the `Decide`.
+//! The trace of `--replay` has each receipt, role and decision at its time (`annotations`). For an
+//! ordinary trace, the recorder estimates them from the node's actions. There, a leader sends
+//! `Decide` before its own sync ends, and traces the decided slots only after the sync. The page
+//! shows the decision in the step of the `Decide`.
 
+mod annotations;
 #[cfg(test)]
 mod tests;
 
+use std::mem;
+use std::ops::Range;
+
 use super::actions::{Action, MessageSummary, is_routine};
 use super::in_flight::{InFlight, Seen, TracedPacket};
+use super::links::{Links, SentMessage};
 use super::moment::{Moment, Sent, State, What};
 use super::narration::{self, Phrase};
 use super::steps::{STEP_US, Steps};
 use super::traced_disk::{TracedDisk, is_narrated};
 use crate::node::trace::annotation::{Details, Value};
 use crate::node::trace::{self, Line, Started, Written};
-use crate::paxos::{Ballot, NodeId, Slot, Takeover};
+use crate::paxos::{Ballot, NodeId, Slot};
 
-/// The longest pause within one turn of a node. A network round trip takes longer.
+/// The longest pause within one turn of a node without receipts. A network round trip takes longer.
 const TURN_GAP_MAX_US: u64 = 200;
 
 /// The maximum wait for a leader to trace the slots of its `Decide`. A commit is faster.
@@ -32,7 +39,11 @@ pub const DOWN: &str = "down";
 #[derive(Debug)]
 pub struct Recorder {
     nodes: Vec<TracedNode>,
+    /// The messages whose arrival is estimated, and those whose receipts will be recorded.
     in_flight: InFlight,
+    links: Links,
+    /// The arrows of messages that a later receipt has shown to be lost, until the next step.
+    overtaken: Vec<(NodeId, u64)>,
     steps: Steps,
 }
 
@@ -41,6 +52,12 @@ struct TracedNode {
     role: &'static str,
     /// The last ballot that the node has won, if its trace is annotated.
     won: Option<Ballot>,
+    /// The slots that it has taken over or filled in that ballot.
+    adopted: Range<Slot>,
+    /// Whether the trace has receipts and roles, so that nothing is estimated.
+    has_receipts: bool,
+    /// The last step in which a message was sent that the node has received.
+    last_cause: u64,
     is_paused: bool,
     decided: Slot,
     disk: TracedDisk,
@@ -57,6 +74,8 @@ struct TracedTurn {
     t: u64,
     last_us: u64,
     is_synced: bool,
+    /// Whether the node has only received messages in this turn.
+    is_receiving: bool,
 }
 
 /// A `Decide` that a leader has sent.
@@ -76,6 +95,9 @@ impl Recorder {
         let node = |role: &&'static str| TracedNode {
             role,
             won: None,
+            adopted: Slot(0)..Slot(0),
+            has_receipts: false,
+            last_cause: 0,
             is_paused: false,
             decided: Slot(0),
             disk: TracedDisk::default(),
@@ -85,7 +107,13 @@ impl Recorder {
             seen: Seen::Never,
         };
         let nodes = roles.iter().map(node).collect();
-        Recorder { nodes, in_flight: InFlight::default(), steps: Steps::default() }
+        Recorder {
+            nodes,
+            in_flight: InFlight::default(),
+            links: Links::default(),
+            overtaken: Vec::new(),
+            steps: Steps::default(),
+        }
     }
 
     /// Records a line of a node's trace, with its time in microseconds.
@@ -107,7 +135,10 @@ impl Recorder {
         }
         self.node(node).seen = Seen::At(us);
         match line {
-            Line::Started(started) => self.start(us, node, started, values),
+            Line::Started(started) => {
+                self.node(node).has_receipts = details.is_some_and(|it| it.has_receipts);
+                self.start(us, node, started, values);
+            }
             Line::Recorded(_, written) => {
                 self.node(node).disk.add_texts(values);
                 self.record(us, node, written);
@@ -129,17 +160,6 @@ impl Recorder {
             }
             Line::Sent(_) | Line::Applied(_) | Line::At(_) => {}
         }
-    }
-
-    /// Records that a node has won an election.
-    pub(super) fn record_takeover(&mut self, us: u64, node: NodeId, takeover: &Takeover) {
-        let t = self.begin_turn(us, node);
-        for phrase in narration::takeover(takeover) {
-            self.steps.act(t, node, Action::Does(phrase));
-        }
-        self.node(node).role = "leads";
-        self.node(node).won = Some(takeover.ballot);
-        self.push(t, node, What::Role("leads"));
     }
 
     /// Adds a step that shows a command of a script, and says what the command does.
@@ -169,7 +189,7 @@ impl Recorder {
                 self.push(t, node, What::Synced {});
             }
             self.push(t, node, What::Killed {});
-            for packet in self.in_flight.lose(node) {
+            for packet in self.in_flight.lose(node).into_iter().chain(self.links.lose(node)) {
                 self.push(t, node, What::Lost(packet));
             }
             let known = self.node(node);
@@ -215,6 +235,12 @@ impl Recorder {
         let contents = known.disk.contents();
         self.push(t, node, What::Started(contents));
         self.know(t, node, started.applied);
+        // A link that was cut by an order to the node is whole again in its new process.
+        let known = self.node(node);
+        if known.has_receipts && !known.cut.is_empty() {
+            known.cut.clear();
+            self.push(t, node, What::Cut(Vec::new()));
+        }
     }
 
     fn record(&mut self, us: u64, node: NodeId, written: &Written) {
@@ -245,7 +271,8 @@ impl Recorder {
             return;
         }
         let t = self.join_step(us, node, false);
-        self.node(node).turn = Some(TracedTurn { t, last_us: us, is_synced: true });
+        self.node(node).turn =
+            Some(TracedTurn { t, last_us: us, is_synced: true, is_receiving: false });
         self.node(node).disk.sync();
         self.push(t, node, What::Synced {});
         self.steps.act(t, node, Action::Does(Phrase("have", "it on disk".to_owned())));
@@ -263,47 +290,73 @@ impl Recorder {
         if let Some(voted) = voted {
             self.in_flight.prove(node, voted.from, voted.end);
         }
-        self.change_role(us, node, sent);
-        if is_routine(&sent.kind) {
-            return;
+        if !self.node(node).has_receipts {
+            self.infer_role(us, node, sent);
         }
         let mut message = MessageSummary::from_trace(sent, self.node(node).disk.promised());
-        let (id, to) = (self.in_flight.number(), sent.to);
         if let Some(details) = details {
             message.add_details(details);
         }
-        // Texts are too long for the label of an arrow.
-        let arrow = Sent::of(id, to, &MessageSummary { commands: None, ..message.clone() });
-        let proposed = sent.slots.filter(|_| sent.kind == "Accept");
-        let t = self.act(us, node, Action::Sends { message, to: vec![to] });
-        self.push(t, node, What::Sent(arrow));
+        let kind = message.kind.clone();
+        let to = sent.to;
+        let (t, id) = if is_routine(&kind) {
+            (self.steps.last(), None)
+        } else {
+            let id = self.in_flight.number();
+            // Texts are too long for the label of an arrow.
+            let arrow = Sent::of(id, to, &MessageSummary { commands: None, ..message.clone() });
+            let t = self.act(us, node, Action::Sends { message, to: vec![to] });
+            self.push(t, node, What::Sent(arrow));
+            (t, Some(id))
+        };
+
+        let Some(receiver) = self.nodes.get(usize::from(to.0)) else { return };
+        let checksum = details.and_then(|it| it.checksum).filter(|_| receiver.has_receipts);
+        let is_lost = is_lost
+            || receiver.role == DOWN
+            || details.is_some_and(|it| it.is_dropped)
+            || self.node(node).cut.contains(&to);
+        if let Some(checksum) = checksum {
+            if !is_lost {
+                self.links.send(node, to, SentMessage { checksum, kind, t, id });
+            }
+        } else if let Some(id) = id {
+            let packet = TracedPacket { id, from: node, to, t, us, proposed: None };
+            self.estimate_flight(packet, sent, is_lost);
+        }
+        if is_lost && let Some(id) = id {
+            self.push(t, to, What::Lost(id));
+        }
+    }
+
+    /// Follows a message whose receipt is not recorded, and infers from it what else has happened.
+    fn estimate_flight(&mut self, mut packet: TracedPacket, sent: &trace::Sent, is_lost: bool) {
+        let TracedPacket { from, to, t, us, .. } = packet;
         match &*sent.kind {
-            "Accept" => self.node(node).report = None,
-            "Decide" => {
-                let report = &mut self.node(node).report;
+            "Accept" => self.node(from).report = None,
+            "Decide" if !self.node(from).has_receipts => {
+                let report = &mut self.node(from).report;
                 // The same `Decide` goes to all peers, perhaps in several steps.
                 *report =
                     report.filter(|it| !it.is_named).or(Some(SentDecide { t, is_named: false }));
             }
-            "Resend" => self.in_flight.prove_newest(node, to, us),
+            "Resend" => self.in_flight.prove_newest(from, to, us),
             _ => {}
         }
-        let Some(receiver) = self.nodes.get(usize::from(to.0)) else { return };
-        let (seen, is_down) = (receiver.seen, receiver.role == DOWN);
-        let proposed = proposed.filter(|_| matches!(seen, Seen::At(_)));
-        let packet = TracedPacket { id, from: node, to, t, us, proposed };
+        let seen = self.node(to).seen;
+        if sent.kind == "Accept" && matches!(seen, Seen::At(_)) {
+            packet.proposed = sent.slots;
+        }
         for lost in self.in_flight.repeat(&packet, seen) {
             self.push(t, to, What::Lost(lost));
         }
-        if is_lost || is_down || self.node(node).cut.contains(&to) {
-            self.push(t, to, What::Lost(id));
-        } else {
+        if !is_lost {
             self.in_flight.send(packet);
         }
     }
 
     /// Infers a node's role from the kind of message that it sends.
-    fn change_role(&mut self, us: u64, node: NodeId, sent: &trace::Sent) {
+    fn infer_role(&mut self, us: u64, node: NodeId, sent: &trace::Sent) {
         let before = self.node(node).role;
         let won = self.node(node).won;
         let role = match &*sent.kind {
@@ -321,12 +374,18 @@ impl Recorder {
         let t = self.begin_turn(us, node);
         let promised = self.node(node).disk.promised();
         let phrases = match (before, role) {
-            ("leads", "follows" | "canvasses") => vec![narration::steps_down(node, promised)],
+            ("leads", "follows" | "canvasses") => {
+                vec![narration::unexplained_step_down(node, promised)]
+            }
             _ => narration::role(before, role, promised),
         };
         for phrase in phrases {
             self.act(us, node, Action::Does(phrase));
         }
+        self.set_role(t, node, role);
+    }
+
+    fn set_role(&mut self, t: u64, node: NodeId, role: &'static str) {
         self.node(node).role = role;
         self.push(t, node, What::Role(role));
     }
@@ -415,6 +474,15 @@ impl Recorder {
             .max_by_key(|node| self.nodes[usize::from(node.0)].disk.promised())
     }
 
+    /// Returns the nodes whose processes run.
+    pub(super) fn running(&self) -> Vec<NodeId> {
+        let runs = |node: &NodeId| {
+            let known = &self.nodes[usize::from(node.0)];
+            known.role != DOWN && matches!(known.seen, Seen::At(_))
+        };
+        self.ids().into_iter().filter(runs).collect()
+    }
+
     fn ids(&self) -> Vec<NodeId> {
         (0..self.nodes.len() as u16).map(NodeId).collect()
     }
@@ -432,24 +500,37 @@ impl Recorder {
 
     /// Continues a node's turn, or begins a new turn and delivers its messages. Returns the step.
     fn begin_turn(&mut self, us: u64, node: NodeId) -> u64 {
-        if let Some(turn) = &mut self.nodes[usize::from(node.0)].turn
-            && us <= turn.last_us + TURN_GAP_MAX_US
+        let known = &mut self.nodes[usize::from(node.0)];
+        // Receipts end a turn by themselves, so a pause need not stand for them.
+        let gap_max_us = if known.has_receipts { STEP_US } else { TURN_GAP_MAX_US };
+        if let Some(turn) = &mut known.turn
+            && turn.t > known.last_cause
+            && us <= turn.last_us + gap_max_us
             && self.steps.go_on(turn.t, us)
         {
             turn.last_us = us;
+            turn.is_receiving = false;
             return turn.t;
         }
+        self.end_turn(node);
         let is_caused = self.in_flight.has_cause(node, self.steps.last(), us);
         let t = self.join_step(us, node, is_caused);
-        self.node(node).turn = Some(TracedTurn { t, last_us: us, is_synced: false });
+        self.node(node).turn =
+            Some(TracedTurn { t, last_us: us, is_synced: false, is_receiving: false });
         for packet in self.in_flight.reach(node, t, us) {
             self.push(t, node, What::Got(packet));
         }
         t
     }
 
+    fn end_turn(&mut self, node: NodeId) {
+        self.write(node);
+        self.node(node).turn = None;
+    }
+
     /// Returns the last step, or a new one if this node cannot act in it.
     fn join_step(&mut self, us: u64, node: NodeId, is_caused: bool) -> u64 {
+        let is_caused = is_caused || self.node(node).last_cause >= self.steps.last();
         let last = if is_caused { None } else { self.steps.join(us, node) };
         last.unwrap_or_else(|| self.begin_step(us))
     }
@@ -466,6 +547,9 @@ impl Recorder {
         }
         let frame = is_frame_due.then(|| self.nodes.iter().map(TracedNode::state).collect());
         let t = self.steps.begin(us, frame);
+        for (node, id) in mem::take(&mut self.overtaken) {
+            self.push(t, node, What::Lost(id));
+        }
         let nodes = &self.nodes;
         for (node, what) in self.in_flight.settle(us, |node| nodes[usize::from(node.0)].seen) {
             self.steps.push(t, Some(node), what);

@@ -7,13 +7,15 @@ use super::moment::{Moment, What};
 /// A part begins with a frame and has at least this number of steps.
 const PART_STEPS: u64 = 200;
 
-/// The maximum number of parts. A new part evicts the oldest.
-const PARTS_MAX: usize = 5;
+/// The number of steps that a recording keeps at least, by default.
+const DEFAULT_STEPS: u64 = 800;
 
 /// Keeps the newest moments of a run.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Recording {
     parts: VecDeque<Part>,
+    /// The maximum number of parts. A new part evicts the oldest.
+    parts_max: usize,
 }
 
 #[derive(Debug)]
@@ -25,7 +27,19 @@ struct Part {
     lines: String,
 }
 
+impl Default for Recording {
+    fn default() -> Recording {
+        Recording::keeping(DEFAULT_STEPS)
+    }
+}
+
 impl Recording {
+    /// Creates a recording that keeps at least this number of steps.
+    pub(super) fn keeping(steps: u64) -> Recording {
+        // The newest part may have only just begun.
+        Recording { parts: VecDeque::new(), parts_max: (steps / PART_STEPS) as usize + 1 }
+    }
+
     /// Adds moments, and returns them as JSON, one object a line.
     pub fn add(&mut self, moments: &[Moment]) -> String {
         let mut added = String::new();
@@ -41,7 +55,7 @@ impl Recording {
                     lines: String::new(),
                 });
             }
-            if self.parts.len() > PARTS_MAX {
+            if self.parts.len() > self.parts_max {
                 self.parts.pop_front();
             }
             if let Some(part) = self.parts.back_mut() {

@@ -73,8 +73,12 @@ impl Steps {
         Some(step.t)
     }
 
-    /// Extends step `t` to the time `us`. Returns `false` if the step is no longer open.
+    /// Extends step `t` to the time `us`. Returns `false` if the step is no longer open, or if a
+    /// command or a death has followed it, which may be the cause of what happens now.
     pub(super) fn go_on(&mut self, t: u64, us: u64) -> bool {
+        if self.open.iter().any(|step| step.t > t && !step.events.is_empty()) {
+            return false;
+        }
         let step = self.find(t);
         step.map(|step| step.end_us = step.end_us.max(us)).is_some()
     }

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::traces::Error;
-use crate::node::trace::annotation::{Annotation, Details};
+use crate::node::trace::annotation::{Annotation, Details, Fault};
 use crate::node::trace::{LINE_BYTES_MAX, Line};
-use crate::paxos::{NodeId, Takeover};
+use crate::paxos::NodeId;
 use crate::text::{self, ReadError, Reader};
 
 /// The maximum number of members. The page shows a row for each.
@@ -22,7 +22,7 @@ const TAKEOVER_SLOTS_MAX: u64 = 1 << 20;
 
 pub(super) enum Event {
     Line(Line, Option<Details>),
-    Takeover(Takeover),
+    Annotation(Annotation),
 }
 
 /// A line of the file.
@@ -98,7 +98,7 @@ impl TraceFile {
                 }
                 _ if self.members == 0 => continue,
                 Entry::Line(line) => Event::Line(line, details),
-                Entry::Annotation(Annotation::Takeover(takeover)) => Event::Takeover(takeover),
+                Entry::Annotation(annotation) => Event::Annotation(annotation),
             };
             self.next = Some(event);
             break;
@@ -125,6 +125,11 @@ impl TraceFile {
                 if it.end.since(it.first) > TAKEOVER_SLOTS_MAX || !it.noops.is_sorted() =>
             {
                 return Some("no leader takes over these slots".to_owned());
+            }
+            Entry::Annotation(Annotation::Fault(Fault::EmptySlots(slots)))
+                if !slots.is_sorted() =>
+            {
+                return Some("the empty slots are not in order".to_owned());
             }
             Entry::Line(Line::At(us)) if *us > self.us => self.simultaneous = 0,
             Entry::Line(Line::Recorded(..)) => self.unsynced += 1,

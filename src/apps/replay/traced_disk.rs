@@ -11,7 +11,7 @@ use crate::node::trace::{Started, Written};
 use crate::paxos::{Ballot, Incarnation, Slot};
 
 /// The maximum number of slots that the page shows, counted from the end of the log.
-const SLOTS_SHOWN: u64 = 40;
+pub(super) const SLOTS_SHOWN: u64 = 40;
 
 /// Returns the last `SLOTS_SHOWN` slots of a range. A damaged trace may name billions.
 fn shown(first: Slot, end: Slot) -> impl Iterator<Item = Slot> {
@@ -34,6 +34,8 @@ pub(super) struct TracedDisk {
     /// Whether the page has received the unsynced records; and the marks last sent to the page.
     is_shown: bool,
     shown: Marks,
+    /// Whether a narrated record has come since the page last received the unsynced ones.
+    has_unshown: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,6 +61,7 @@ impl TracedDisk {
     pub(super) fn record(&mut self, written: &Written) {
         self.changed.extend(self.next.apply(&self.cells, written));
         self.waiting.push(written.clone());
+        self.has_unshown |= is_narrated(written);
     }
 
     /// Adds the texts of a record.
@@ -74,14 +77,15 @@ impl TracedDisk {
 
     /// Whether some unsynced record must still be sent to the page.
     pub(super) fn has_unshown(&self) -> bool {
-        !self.is_shown && self.waiting.iter().any(is_narrated)
+        self.has_unshown
     }
 
-    /// Returns the unsynced changes and records for the page, at most once per commit.
+    /// Returns the unsynced changes and records for the page, unless it has all of them.
     pub(super) fn show(&mut self) -> Option<(Contents, &[Written])> {
         if !self.has_unshown() {
             return None;
         }
+        self.has_unshown = false;
         (self.is_shown, self.shown) = (true, self.next);
         Some((self.describe(self.next, self.changed.iter().copied()), &self.waiting))
     }
@@ -99,6 +103,7 @@ impl TracedDisk {
         }
         self.waiting.clear();
         self.is_shown = false;
+        self.has_unshown = false;
     }
 
     /// Returns the synced marks if they have changed since they were last sent to the page.
@@ -137,6 +142,7 @@ impl TracedDisk {
         self.cells = self.cells.split_off(&self.marks.trimmed);
         (self.next, self.shown) = (self.marks, self.marks);
         (self.changed, self.is_shown) = (Vec::new(), false);
+        self.has_unshown = false;
     }
 
     /// Returns the disk's marks and its last slots.

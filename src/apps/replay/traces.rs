@@ -9,9 +9,15 @@ use serde_json::json;
 
 use super::merge::{self, Run};
 use super::narration;
+use super::overview::Finding;
 use super::trace_file::TraceFile;
 use crate::text;
 use crate::tools::local::journal::{Journal, Trace};
+
+/// The statement of what an ordinary trace lacks, or one that release 0.5.0 wrote for `--replay`.
+const ESTIMATES: &str = " These traces have no arrivals, no roles and no reasons for a step-down. \
+                         The ends of the arrows and the roles are estimates, so a decision may \
+                         seem to come before its votes.";
 
 /// The reason why traces cannot be played.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +40,7 @@ pub enum Error {
     },
 }
 
-/// Merges the traces of a cluster, and returns the end of the run as JSON, one object a line.
+/// Merges the traces of a cluster, and returns the run as JSON, one object a line.
 ///
 /// # Errors
 ///
@@ -51,15 +57,17 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     let names = narration::nodes(&traces.iter().map(|trace| trace.node).collect::<Vec<_>>());
     let run = merge::run(traces, Journal::default())?;
     let begin = text::date(Duration::from_micros(run.begin_us));
-    let first = run.recording.first();
+    let first = run.steps.recording.first();
     let part = if first > 1 { " It shows the end of the run." } else { "" };
+    let lacks = if run.has_estimates { ESTIMATES } else { "" };
     let comment = format!(
-        "This page plays the traces of {names}.{part} The times count from {begin}. A trace does \
-         not show when a message arrives, so the ends of the arrows are estimates. The page leaves \
-         out heartbeats and idle time."
+        "This page plays the traces of {names}.{part} The times count from {begin}. The page \
+         leaves out heartbeats and idle time. A trace does not show a kill.{lacks}"
     );
     let comment = json!({ "t": first, "note": comment });
-    Ok(format!("{}{comment}\n{}", head(&format!("What {names} did"), &run), run.recording.lines()))
+    // Without a journal, nothing says who runs at the end.
+    let head = head(&format!("What {names} did"), &run, &[]);
+    Ok(format!("{head}{comment}\n{}", run.steps.recording.lines()))
 }
 
 /// Like [`lines`], for a run with `--replay`.
@@ -70,15 +78,17 @@ pub(crate) fn lines_of_run(title: &str, mut journal: Journal) -> Result<String, 
         traces.extend(TraceFile::new(&path, file)?);
     }
     let run = merge::run(traces, journal)?;
-    Ok(head(title, &run) + &run.recording.lines())
+    Ok(head(title, &run, &run.outcome) + &run.steps.recording.lines())
 }
 
 /// Returns the lines that precede the moments.
-fn head(title: &str, run: &Run) -> String {
+fn head(title: &str, run: &Run, outcome: &[Finding]) -> String {
     let scene = json!({
         "scene": "traces",
         "title": title,
-        "commands": run.commands,
+        "commands": run.steps.commands,
+        "outcome": outcome,
+        "has_estimates": run.has_estimates,
         "overview": run.overview.to_json(),
     });
     format!("{}\n{scene}\n", json!({ "chapter": "Traces" }))

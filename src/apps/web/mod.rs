@@ -27,6 +27,9 @@ const SCRIPT: &str = concat!(
     include_str!("page/player.js")
 );
 
+/// The start of the element of `PAGE` that holds the run.
+const RUN_TAG: &str = r#"<script type="application/json" id="run">"#;
+
 /// Returns the replay page for a run, which is given as JSON Lines.
 #[must_use]
 pub fn page(title: &str, run: &str) -> String {
@@ -37,13 +40,23 @@ pub fn page(title: &str, run: &str) -> String {
         hash(&script),
         hash(&style)
     );
-    // Escape `<`, so that no string in the JSON can close the enclosing script element.
-    let run = run.replace('<', "\\u003c");
     PAGE.replace("{policy}", &policy)
         .replace("{title}", title)
         .replace("{style}", &style)
         .replace("{script}", &script)
-        .replace("{run}", &run)
+        .replace("{run}", &escaped(run))
+}
+
+/// Returns a page with one more line at the end of its run, or `None` if it is no page of a run.
+pub(crate) fn with_line(page: &str, line: &str) -> Option<String> {
+    let run = page.find(RUN_TAG)?;
+    let (before, after) = page.split_at(run + page[run..].find("</script>")?);
+    Some(format!("{before}{}\n{after}", escaped(line)))
+}
+
+/// Escapes `<`, so that no string in the JSON can close the enclosing script element.
+fn escaped(json: &str) -> String {
+    json.replace('<', "\\u003c")
 }
 
 fn hash(text: &str) -> String {

@@ -4,12 +4,14 @@ use std::fs::{self, File};
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 
+use serde_json::json;
+
 use crate::apps::replay::{from_script, traces};
 use crate::apps::{replay, web};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::volume;
 use crate::text;
-use crate::tools::local::journal::Journal;
+use crate::tools::local::journal::{Journal, shortened};
 
 /// Maximum size of a `--scene` script, in MiB.
 const SCENE_MIB_MAX: u64 = 1;
@@ -22,6 +24,9 @@ const MARK: &str = r#"<meta name="generator" content="Indelible replay">"#;
 /// The size of the beginning of a page, which holds the [`MARK`].
 const HEAD_BYTES: u64 = 256;
 
+/// The number of bytes that the page of a failed case shows of a line of output.
+const OUTPUT_BYTES_MAX: usize = 200;
+
 /// Generate a web page that explains the protocol, step by step.
 ///
 /// The page is a book of short scenes: what a majority is for, what happens when a leader crashes,
@@ -33,8 +38,8 @@ const HEAD_BYTES: u64 = 256;
 /// steps, and then the invariant. Heartbeats and idle time are left out.
 ///
 /// With --trace, the page plays what real members did. `indelible node --trace FILE` writes such
-/// files. Give one for each member. The page shows the end of the run. For a cluster on this
-/// machine, the flag --replay of `master`, `grade` and `local` is simpler and shows more.
+/// files. Give one for each member. For a cluster on this machine, the
+/// flag --replay of `master`, `grade` and `local` is simpler and shows more.
 ///
 /// With --scene, the page plays a script of your own, in the language of the scenes.
 ///
@@ -100,6 +105,40 @@ impl RunPage {
         let lines = traces::lines_of_run(title, journal).map_err(of_traces)?;
         fs::write(&self.0, web::page(TITLE, &lines)).map_err(|error| file_failure(&self.0, &error))
     }
+}
+
+/// Adds to the page of a failed case its name, and the first line in which its output differs.
+pub(crate) fn add_failure(page: &Path, case: &str, expected: &[u8], got: &[u8]) -> io::Result<()> {
+    let why = first_difference(expected, got).unwrap_or_else(|| {
+        "Its output is right, but it took too long or wrote to standard error.".to_owned()
+    });
+    let case = shortened(case.as_bytes(), OUTPUT_BYTES_MAX);
+    let line = json!({ "failure": format!("The case \u{201c}{case}\u{201d} fails. {why}") });
+    // The file COMMAND may name a master that writes some other page.
+    match web::with_line(&String::from_utf8_lossy(&fs::read(page)?), &line.to_string()) {
+        Some(text) => fs::write(page, text),
+        None => Ok(()),
+    }
+}
+
+fn first_difference(expected: &[u8], got: &[u8]) -> Option<String> {
+    let lines = |text: &[u8]| -> Vec<Vec<u8>> {
+        let lines = text.split_inclusive(|byte| *byte == b'\n');
+        lines.map(|line| line.trim_ascii_end().to_vec()).collect()
+    };
+    let expected = lines(expected);
+    let got = lines(got);
+    let at = (0..expected.len().max(got.len())).find(|at| expected.get(*at) != got.get(*at))?;
+    let quoted = |line: Option<&Vec<u8>>| match line {
+        Some(line) => format!("\u{201c}{}\u{201d}", shortened(line, OUTPUT_BYTES_MAX)),
+        None => "no such line".to_owned(),
+    };
+    Some(format!(
+        "The first difference is in line {}: the solution has {}, and the output has {}.",
+        at + 1,
+        quoted(expected.get(at)),
+        quoted(got.get(at))
+    ))
 }
 
 /// Whether a path is a regular file that is empty or holds one of our pages.

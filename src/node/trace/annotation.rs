@@ -2,9 +2,15 @@
 //!
 //! They hold what users wrote, so an ordinary trace has none. Only the replay reads them.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::paxos::{Ballot, Command, Message, Observed, Record, Slot, Takeover};
+use crate::node::node_message::NodeMessage;
+use crate::paxos::{
+    Ballot, Command, Envelope, Message, NodeId, Observed, Record, Replica, Slot, Takeover,
+};
+use crate::stand_in;
+use crate::wire::codec;
 
 /// A function that returns a short text for the body of a request, if the body is known to it.
 pub(crate) type TextOf = fn(&[u8]) -> Option<String>;
@@ -15,13 +21,78 @@ pub(crate) const NOOP: &str = "no-op";
 /// The maximum number of values in one annotation, which keeps its line readable for the replay.
 const VALUES_MAX: usize = 1000;
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Annotation {
     /// The details of the next event. Like its time, the details of a start come after it.
     Details(Details),
     /// The node begins to lead.
     Takeover(Takeover),
+    /// The node stops leading, for this reason. Its new role follows.
+    StepDown(String),
+    /// The node has another role than that of a leader, and has promised this ballot.
+    Role(Role, Option<Ballot>),
+    /// The node is about to handle a peer's message.
+    Receipt(Receipt),
+    /// The core has just learned that all slots below this one are decided.
+    DecidedBelow(Slot),
+    /// A fault is injected at the node.
+    Fault(Fault),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Role {
+    Follower,
+    PreCandidate,
+    Candidate,
+    Leader,
+}
+
+/// A received message. Its checksum equals that in the [`Details`] of its sender's line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Receipt {
+    pub(crate) from: NodeId,
+    pub(crate) checksum: u32,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Fault {
+    /// The node dies after this number of Prepares and Accepts.
+    Bomb(u64),
+    /// The leader leaves this number of slots empty.
+    Skip(u64),
+    /// The node leaves these slots empty if it leads.
+    EmptySlots(Vec<Slot>),
+    /// The node drops this percentage of its messages to a peer.
+    LinkLoss { to: NodeId, percent: u8 },
+    /// The node drops this fraction of all its messages.
+    Loss(f64),
+}
+
+impl Role {
+    pub(crate) fn of(replica: &Replica) -> Role {
+        if replica.is_leading() {
+            Role::Leader
+        } else if replica.is_campaigning() {
+            Role::Candidate
+        } else if replica.is_in_pre_vote() {
+            Role::PreCandidate
+        } else {
+            Role::Follower
+        }
+    }
+}
+
+impl Receipt {
+    pub(crate) fn of(envelope: &Envelope) -> Receipt {
+        Receipt { from: envelope.from, checksum: checksum(envelope) }
+    }
+}
+
+fn checksum(envelope: &Envelope) -> u32 {
+    crc32fast::hash(&codec::encode(&envelope.message))
 }
 
 /// The parts of an event that its line leaves out.
@@ -34,6 +105,14 @@ pub(crate) struct Details {
     pub(crate) yes: Option<bool>,
     /// The watermark of a `Decide`.
     pub(crate) watermark: Option<Slot>,
+    /// The kind of a message between nodes that a `Transfer` carries.
+    pub(crate) kind: Option<String>,
+    /// The checksum of a message, by which its [`Receipt`] names it.
+    pub(crate) checksum: Option<u32>,
+    /// Whether a message is dropped at once, by `--drop-messages` or for lack of a connection.
+    pub(crate) is_dropped: bool,
+    /// Whether a starting node will record its receipts, roles and faults. Release 0.5.0 does not.
+    pub(crate) has_receipts: bool,
 }
 
 /// A command in a slot.
@@ -57,6 +136,7 @@ impl Details {
         let mut details = Details::default();
         match observed {
             Observed::Started(_, state, _) => {
+                details.has_receipts = true;
                 let votes = state.votes(Slot(0)).collect();
                 details.values = last(votes, |(slot, it)| value(slot, it.ballot, &it.command));
             }
@@ -78,12 +158,27 @@ impl Details {
                 }
                 Message::CanvassAnswer(it) => details.yes = Some(it.yes),
                 Message::Decide(it) => details.watermark = Some(it.watermark),
-                _ => return None,
+                Message::Transfer(it) => details.kind = inner_kind(&it.body).map(str::to_owned),
+                _ => {}
             },
             _ => return None,
         }
+        if let Observed::Sent(envelope) = observed {
+            details.checksum = Some(checksum(envelope));
+        }
         Some(details)
     }
+}
+
+/// Returns the name under which a replay knows the content of a `Transfer`.
+fn inner_kind(body: &Bytes) -> Option<&'static str> {
+    Some(match NodeMessage::decode(body)? {
+        NodeMessage::TransferMessage(_) | NodeMessage::WantSnapshot => "Transfer",
+        NodeMessage::Repair(_) => "Repair",
+        NodeMessage::Post(_) | NodeMessage::First(_) | NodeMessage::End(_) => "Forward",
+        NodeMessage::ForwardedQuery(..) | NodeMessage::Response(..) => "Read",
+        NodeMessage::Clients(_) | NodeMessage::Report(_) => "Report",
+    })
 }
 
 /// Converts the last [`VALUES_MAX`] items.
@@ -93,16 +188,23 @@ fn last<T>(items: Vec<T>, convert: impl Fn(T) -> Value) -> Vec<Value> {
 }
 
 fn text(command: &Command, text_of: TextOf) -> String {
-    if let Some(request) = command.request() {
-        let numbered = || format!("request {} of client {}", request.number, request.client);
-        return text_of(&request.body).unwrap_or_else(numbered);
-    }
     match command {
+        Command::Request(request) | Command::RequestAfter(_, request) => {
+            if stand_in::matches(&request.body) {
+                return "a request, refused for lack of room".to_owned();
+            }
+            text_of(&request.body).unwrap_or_else(|| "a request to the service".to_owned())
+        }
         Command::Noop => NOOP.to_owned(),
         Command::End(_) => "a client leaves".to_owned(),
         Command::Wake(_) => "a timer expires".to_owned(),
-        Command::TimeCheck(_) => "a check of the time".to_owned(),
-        other => other.to_string(),
+        Command::TimeCheck(check) => {
+            check.order.as_ref().map_or("a check of the time".to_owned(), ToString::to_string)
+        }
+        Command::SetTime(_) => "the time is set back".to_owned(),
+        Command::Members(members) => format!("the members are now {members}"),
+        Command::Activate(version) => format!("version {version} of the service begins"),
+        Command::Retain(order) => order.to_string(),
     }
 }
 

@@ -4,6 +4,7 @@ use tokio::sync::oneshot;
 
 use super::EventLoop;
 use crate::node::Event;
+use crate::node::trace::annotation::Fault;
 use crate::wire::client::{Order, Role};
 
 impl EventLoop {
@@ -11,7 +12,10 @@ impl EventLoop {
     /// joins the client batch, which orders it with the requests.
     pub(super) fn queue_fault(&mut self, order: Order, done: oneshot::Sender<Result<(), String>>) {
         match order {
-            Order::Skip(count) if self.is_leader() => self.batcher.add(Event::Skip(count), 0),
+            Order::Skip(count) if self.is_leader() => {
+                self.record_fault(Fault::Skip(count));
+                self.batcher.add(Event::Skip(count), 0);
+            }
             Order::Heal if self.is_leader() => self.batcher.add(Event::Heal, 0),
             Order::Skip(_) | Order::Heal | Order::Bomb(_) | Order::Lose { .. } => (),
         }
@@ -30,13 +34,21 @@ impl EventLoop {
             }
             Order::Skip(_) => Ok(()),
             Order::Lose { to, percent } => {
+                self.record_fault(Fault::LinkLoss { to: *to, percent: *percent });
                 self.network.set_loss(*to, *percent);
                 Ok(())
             }
             Order::Bomb(fuse) => {
+                self.record_fault(Fault::Bomb(*fuse));
                 self.network.arm_crash(*fuse);
                 Ok(())
             }
+        }
+    }
+
+    fn record_fault(&self, fault: Fault) {
+        if let Some(annotator) = &self.annotator {
+            annotator.record_fault(fault);
         }
     }
 

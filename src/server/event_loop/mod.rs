@@ -46,6 +46,7 @@ use super::output::recovery_log::RecoveryLog;
 use super::output::repair_log::RepairLog;
 use super::output::retention_log::RetentionLog;
 use super::output::status_log::{self, StatusLog};
+use super::output::trace_file::Annotator;
 use super::stats::recorder::StatsRecorder;
 use crate::node::{self, Event, Host, NodeInput, Output, Ready, Step};
 use crate::paxos::{ClientId, Commit, Incarnation, Members, NodeId, Request, RequestNumber, Slot};
@@ -143,6 +144,7 @@ pub(super) struct EventLoop {
     refusals: Refusals,
     connections: Connections,
     id_orders: mpsc::UnboundedSender<IdOrder>,
+    annotator: Option<Annotator>,
 }
 
 /// The node of a new event loop, and its handles of the other threads and tasks.
@@ -162,6 +164,8 @@ pub(super) struct LoopParts {
     pub(super) alert_watch: AlertWatch,
     /// The queue of the task that stores the id of the cluster, and asks the peers for theirs.
     pub(super) id_orders: mpsc::UnboundedSender<IdOrder>,
+    /// The trace of `--replay`.
+    pub(super) annotator: Option<Annotator>,
 }
 
 impl EventLoop {
@@ -188,7 +192,7 @@ impl EventLoop {
             finished_commits,
             commit_sender,
             snapshot_writer,
-            network: PeerNetwork::new(Arc::clone(&peers)),
+            network: PeerNetwork::new(Arc::clone(&peers), parts.annotator.clone()),
             peers,
             publisher: parts.publisher,
             book: parts.book,
@@ -213,6 +217,7 @@ impl EventLoop {
             refusals: Refusals::default(),
             connections: parts.connections,
             id_orders: parts.id_orders,
+            annotator: parts.annotator,
         };
         event_loop.recorder.publish(&event_loop.node, &event_loop.network);
         event_loop
@@ -325,6 +330,11 @@ impl EventLoop {
             Job::Input(input) => {
                 if let NodeInput::Event(event) = &input {
                     self.recovery_log.record_response(event, self.node.replica().config());
+                }
+                if let Some(annotator) = &self.annotator
+                    && let NodeInput::Event(Event::Message(envelope)) = &input
+                {
+                    annotator.record_receipt(envelope);
                 }
                 inputs.push(input);
             }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::peers::Peers;
 use crate::paxos::{Envelope, Message, Network, NodeId, Released};
+use crate::server::output::trace_file::Annotator;
 use crate::server::transport::outgoing::{Outgoing, Traffic};
 use crate::wire::drop::{Dropper, Loss};
 
@@ -24,6 +25,7 @@ pub(crate) struct PeerNetwork {
     /// The time at which the oldest held-back Decide was produced.
     waiting_since: Option<Instant>,
     fuse: Option<u64>,
+    annotator: Option<Annotator>,
 }
 
 struct PeerSender {
@@ -33,6 +35,7 @@ struct PeerSender {
     decide: Option<Envelope>,
     /// Chooses the messages to drop, if message loss is injected.
     dropper: Option<Dropper>,
+    annotator: Option<Annotator>,
 }
 
 /// The maximum delay of a Decide.
@@ -42,9 +45,9 @@ pub(crate) const DECIDE_DELAY: Duration = Duration::from_millis(1);
 const CRASH_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl PeerNetwork {
-    pub(crate) fn new(source: Arc<Peers>) -> PeerNetwork {
+    pub(crate) fn new(source: Arc<Peers>, annotator: Option<Annotator>) -> PeerNetwork {
         let (seen, peers, waiting_since, fuse) = (0, Vec::new(), None, None);
-        let mut network = PeerNetwork { source, seen, peers, waiting_since, fuse };
+        let mut network = PeerNetwork { source, seen, peers, waiting_since, fuse, annotator };
         network.refresh_peers();
         network
     }
@@ -58,12 +61,15 @@ impl PeerNetwork {
                 before.iter().position(|peer| peer.id == id && peer.outgoing.is_same(&outgoing));
             self.peers.push(match known {
                 Some(at) => before.swap_remove(at),
-                None => PeerSender { id, outgoing, decide: None, dropper: None },
+                None => {
+                    let annotator = self.annotator.clone();
+                    PeerSender { id, outgoing, decide: None, dropper: None, annotator }
+                }
             });
         }
-        for PeerSender { outgoing, decide, .. } in before {
-            decide.iter().for_each(|decide| outgoing.queue(decide));
-            outgoing.flush();
+        for mut peer in before {
+            peer.queue_decide();
+            peer.outgoing.flush();
         }
     }
 
@@ -80,9 +86,9 @@ impl PeerNetwork {
     /// Sends all held-back Decides if the oldest has waited for at least `delay`.
     pub(crate) fn send_delayed_decides(&mut self, delay: Duration) {
         if self.waiting_since.take_if(|since| since.elapsed() >= delay).is_some() {
-            for PeerSender { outgoing, decide, .. } in &mut self.peers {
-                decide.take().iter().for_each(|decide| outgoing.queue(decide));
-                outgoing.flush();
+            for peer in &mut self.peers {
+                peer.queue_decide();
+                peer.outgoing.flush();
             }
         }
     }
@@ -181,12 +187,26 @@ impl PeerSender {
             // These messages report the decided slots themselves.
             Message::Accept(_) | Message::Heartbeat(_) => {
                 self.decide = None;
-                self.outgoing.queue(&envelope);
+                self.queue(&envelope);
             }
             _ => {
-                self.decide.take().iter().for_each(|decide| self.outgoing.queue(decide));
-                self.outgoing.queue(&envelope);
+                self.queue_decide();
+                self.queue(&envelope);
             }
+        }
+    }
+
+    /// Queues the Decide that is held back, if there is one.
+    fn queue_decide(&mut self) {
+        if let Some(decide) = self.decide.take() {
+            self.queue(&decide);
+        }
+    }
+
+    fn queue(&self, envelope: &Envelope) {
+        match &self.annotator {
+            Some(annotator) => annotator.record_send(envelope, || self.outgoing.queue(envelope)),
+            None => _ = self.outgoing.queue(envelope),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Log lines about changes of a node's state: views, leadership and transfers, each logged once.
 
-mod step_down;
+pub(super) mod step_down;
 mod takeover;
 
 use crate::client::View;

@@ -11,8 +11,9 @@
 //! ends if its disk is too slow, because a trace with a gap would prove nothing.
 //!
 //! `demo live` and `--replay` show the last actions of killed nodes, so their nodes write each line
-//! unbuffered ([`write_at_once`]). Written lines survive a kill without a sync.
+//! unbuffered ([`write_at_once`], [`Annotator`]). Written lines survive a kill without a sync.
 
+mod annotator;
 mod formatter;
 
 use std::fs::File;
@@ -26,9 +27,9 @@ use std::time::Duration;
 use super::log_file::{self, Error, Extent};
 use crate::node::trace::Line;
 use crate::node::trace::annotation::TextOf;
-use crate::paxos::{Envelope, Observed, Observer, Replica};
-use crate::storage::disk::mode;
+use crate::paxos::{Envelope, Observed, Observer};
 use crate::text::holes;
+pub(crate) use annotator::Annotator;
 use formatter::Formatter;
 
 const LOG_TARGET: &str = "indelible::server::trace_file";
@@ -111,22 +112,12 @@ impl TraceFile {
 }
 
 /// Opens the file like [`TraceFile::open`], and returns an observer that writes each line at once.
-/// With `text_of`, the trace has annotations.
 ///
 /// # Errors
 ///
 /// In the same cases as [`TraceFile::open`].
-pub(crate) fn write_at_once(
-    path: &Path,
-    text_of: Option<TextOf>,
-) -> Result<Box<dyn Observer + Send>, Error> {
-    let file = Some(open_own(path)?);
-    // Annotations hold the texts of commands, which only the owner of the store may read.
-    if text_of.is_some() {
-        mode::set(path).map_err(|error| Error::Io { path: path.to_owned(), error })?;
-    }
-    let formatter = Formatter::new(text_of);
-    Ok(Box::new(UnbufferedObserver { file, path: path.to_owned(), formatter }))
+pub(crate) fn write_at_once(path: &Path) -> Result<Box<dyn Observer + Send>, Error> {
+    Ok(Box::new(UnbufferedObserver::open(path, None)?))
 }
 
 /// The beginning of every trace. The rest of that line holds the state from which the node starts.
@@ -213,11 +204,16 @@ impl Observer for BufferedObserver {
 }
 
 impl UnbufferedObserver {
+    fn open(path: &Path, text_of: Option<TextOf>) -> Result<UnbufferedObserver, Error> {
+        let file = Some(open_own(path)?);
+        Ok(UnbufferedObserver { file, path: path.to_owned(), formatter: Formatter::new(text_of) })
+    }
+
     fn write(&mut self, write: impl FnOnce(&mut Formatter, &mut Vec<u8>)) {
-        let Some(file) = &mut self.file else { return };
         let mut lines = Vec::new();
         write(&mut self.formatter, &mut lines);
         self.formatter.finish(&mut lines);
+        let Some(file) = &mut self.file else { return };
         if let Err(error) = file.write_all(&lines) {
             warn_of_end(&self.path, &error);
             self.file = None;
@@ -232,10 +228,6 @@ impl Observer for UnbufferedObserver {
 
     fn lose(&mut self, lost: &Envelope) {
         self.write(|formatter, lines| formatter.write_lost(lost, lines));
-    }
-
-    fn inspect(&mut self, replica: &Replica) {
-        self.write(|formatter, lines| formatter.write_takeover(replica, lines));
     }
 }
 
@@ -311,7 +303,7 @@ mod tests {
     fn a_trace_that_is_written_at_once_has_each_line() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("0.trace");
-        let mut observer = write_at_once(&path, None).expect("a trace");
+        let mut observer = write_at_once(&path).expect("a trace");
         let config = Config::new(NodeId(0), Incarnation(1), 3, Timing::from_election(80));
         observer.hear(Observed::Started(&config, &AcceptorState::default(), Slot(0)));
         let text = fs::read(&path).expect("reads");
@@ -327,7 +319,7 @@ mod tests {
         let path = folder.path().join("0.replay");
         fs::write(&path, "").expect("writes");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("changed");
-        write_at_once(&path, Some(|_| None)).expect("a trace");
+        Annotator::open(&path, |_| None).expect("a trace");
         assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
     }
 

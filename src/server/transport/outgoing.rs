@@ -121,13 +121,16 @@ impl Outgoing {
         self.flush();
     }
 
-    /// Queues a message, or drops it.
-    pub(crate) fn queue(&self, envelope: &Envelope) {
+    /// Queues a message, or drops it. Returns whether it is queued.
+    pub(crate) fn queue(&self, envelope: &Envelope) -> bool {
         let mut outbox = self.shared.outbox();
+        let bytes_before = outbox.traffic.sent_bytes;
         if !outbox.put(envelope) {
             outbox.connection = None;
             self.shared.wake_writer.notify_one();
+            return false;
         }
+        outbox.traffic.sent_bytes > bytes_before
     }
 
     /// Writes the queued messages to the socket. The task writes the rest later.

@@ -16,12 +16,16 @@ use crate::text::terminal::harmless;
 /// The flag with which a node writes its trace to [`trace_path`].
 pub(crate) const NODE_FLAG: &str = "--record-for-replay";
 
+/// The number of bytes of a message that the journal keeps.
+const TEXT_BYTES_MAX: usize = 120;
+
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     /// The traces of the nodes. They are open, so they outlast the folder of the run.
     pub(crate) traces: Vec<Trace>,
     pub(crate) steps: Vec<Step>,
     pub(crate) exits: Vec<Exit>,
+    pub(crate) messages: Vec<ScriptMessage>,
     /// The time after which nodes only shut down.
     pub(crate) end_us: Option<u64>,
 }
@@ -45,6 +49,15 @@ pub(crate) struct Step {
 pub(crate) struct ScriptLine {
     pub(crate) number: usize,
     pub(crate) text: String,
+}
+
+/// A chat message that a line of the script has sent.
+#[derive(Debug)]
+pub(crate) struct ScriptMessage {
+    pub(crate) line: usize,
+    pub(crate) client: usize,
+    /// The start of the text, with more bytes than the page shows.
+    pub(crate) text: Vec<u8>,
 }
 
 /// The end of a node's process.
@@ -77,6 +90,14 @@ impl Journal {
 
     pub(crate) fn record_step(&mut self, command: Option<ScriptLine>, sentence: String) {
         self.steps.push(Step { us: now_us(), command, sentence });
+    }
+
+    /// Records that the line of the last step has sent a message.
+    pub(crate) fn record_message(&mut self, client: usize, text: &[u8]) {
+        if let Some(Step { command: Some(command), .. }) = self.steps.last() {
+            let text = text[..text.len().min(TEXT_BYTES_MAX)].to_vec();
+            self.messages.push(ScriptMessage { line: command.number, client, text });
+        }
     }
 
     pub(crate) fn record_exit(&mut self, node: NodeId, cause: Cause) {

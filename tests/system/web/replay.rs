@@ -31,6 +31,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         need::test("web::replay::the_book_is_accessible_and_hides_coming_steps", NEEDS, predicts),
         need::test("web::replay::a_broken_rule_stands_beside_the_correct_run", NEEDS, broken_rules),
         need::test("web::replay::a_master_script_explains_its_time_bomb", NEEDS, time_bomb),
+        need::test("web::replay::nine_nodes_fit_a_laptop", &[Need::Browser], nine_nodes),
         Trial::test("web::replay::a_run_of_the_simulator_is_a_small_page", plays_a_run),
         Trial::test("web::replay::a_terminal_gets_no_page", || {
             let command = format!("{PROGRAM} replay");
@@ -186,6 +187,41 @@ fn time_bomb() -> Result<(), Failed> {
     let phone = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
     browser.command("Emulation.setDeviceMetricsOverride", &phone)?;
     browser.wait_for("document.querySelector('main').scrollWidth <= 320")
+}
+
+/// Fails if the page does not open with the outcome, if a step leaves its sentence, its disks or
+/// its arrows out of sight, or if PageDown or a reload loses the step.
+fn nine_nodes() -> Result<(), Failed> {
+    const PAGE_DOWN: &str = "\u{e00f}";
+    let folder = data()?;
+    let path = folder.path().join("run.html");
+    let master = Master::start_with(folder.path(), &["--replay", &path.to_string_lossy()])?;
+    master.finish(b"start 9 1\nsendMessage 0 hello\nallClear\n", TIMEOUT)?.cleanly()?;
+    let browser = Browser::start()?;
+    let laptop = json!({ "width": 1366, "height": 768, "deviceScaleFactor": 1, "mobile": false });
+    browser.command("Emulation.setDeviceMetricsOverride", &laptop)?;
+    browser.go(&format!("file://{}", path.display()))?;
+    let is_in_sight = |selector: &str| {
+        browser.wait_for(&format!(
+            "(() => {{
+                const [it, frame] = [{selector:?}, 'main']
+                    .map(one => document.querySelector(one).getBoundingClientRect());
+                return it.height > 0 && it.top >= frame.top - 1 && it.bottom <= frame.bottom + 1;
+            }})()"
+        ))
+    };
+    is_in_sight("#outcome")?;
+    assert!(texts(&browser, "#outcome")?[0].contains("9 of 9, a majority"));
+
+    browser.press(&PAGE_DOWN.repeat(2))?;
+    browser.wait_for("location.hash === '#traces/3'")?;
+    for selector in ["#grid", "#diagram", "#steps [aria-current]"] {
+        is_in_sight(selector)?;
+    }
+    browser.go("about:blank")?;
+    browser.go(&format!("file://{}#traces/3", path.display()))?;
+    browser.wait_for("count.textContent.startsWith('3 of ')")?;
+    is_in_sight("#diagram")
 }
 
 /// Fails if the page of a run is empty or huge, does not name its seed, or has other nodes than the

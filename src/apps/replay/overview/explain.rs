@@ -8,13 +8,11 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::json;
 
+use super::rows::SlotRow;
 use super::{Overview, Proposal, SLOTS_MAX, Term, When};
 use crate::apps::replay::narration::{self, capital, promises, quoted};
 use crate::node::trace::annotation::{NOOP, Value};
 use crate::paxos::{Ballot, NodeId, Slot};
-
-/// The maximum number of rows for slots. The page shows the last ones.
-const ROWS_MAX: usize = 500;
 
 #[derive(Debug, Serialize)]
 struct TermRow {
@@ -27,19 +25,6 @@ struct TermRow {
     why: String,
 }
 
-/// The row of consecutive slots that have the same history.
-#[derive(Debug, Serialize)]
-struct SlotRow {
-    /// The step of the first proposal.
-    t: Option<u64>,
-    first: Slot,
-    last: Slot,
-    /// The decided value, and the ballot that decided it.
-    value: Option<String>,
-    ballot: Option<String>,
-    why: String,
-}
-
 impl Overview {
     /// Returns the rows for the page, or `null` if no trace has named a leader.
     pub(in crate::apps::replay) fn to_json(&self) -> serde_json::Value {
@@ -47,29 +32,39 @@ impl Overview {
             return serde_json::Value::Null;
         }
         let terms: Vec<TermRow> = self.terms.iter().map(Term::row).collect();
-        json!({ "terms": terms, "slots": self.slot_rows() })
+        let is_cut = self.lacks_terms || self.table.is_cut;
+        json!({ "terms": terms, "slots": self.table.rows, "is_cut": is_cut })
     }
 
-    fn slot_rows(&self) -> Vec<SlotRow> {
-        let Some((last, _)) = self.slots.last_key_value() else { return Vec::new() };
-        let first = self.terms.front().map_or(0, |term| term.takeover.first.0);
-        let mut rows: Vec<SlotRow> = Vec::new();
-        for slot in (first.max(last.0.saturating_sub(SLOTS_MAX))..=last.0).map(Slot) {
-            let row = self.slot_row(slot);
-            match rows.last_mut() {
-                Some(known) if known.value == row.value && known.why == row.why => {
-                    known.last = slot
-                }
-                _ => rows.push(row),
+    /// Makes the rows of all remaining slots, at the end of the run.
+    pub(in crate::apps::replay) fn explain_all(&mut self) {
+        self.explain_below(Slot(u64::MAX));
+    }
+
+    /// Replaces the proposals below `end` by rows, with those of the empty slots before them.
+    pub(super) fn explain_below(&mut self, end: Slot) {
+        while let Some(&proposed) = self.slots.keys().next()
+            && proposed < end
+        {
+            let next = match self.table.rows.back() {
+                Some(row) => row.last.next(),
+                None => self.terms.front().map_or(proposed, |term| term.takeover.first),
+            };
+            // A damaged trace may leave a gap of billions.
+            let first = next.0.max(proposed.0.saturating_sub(SLOTS_MAX));
+            for slot in (first..=proposed.0).map(Slot) {
+                let row = self.slot_row(slot);
+                self.messages.on_row(&row);
+                self.table.push(row);
             }
+            self.slots.remove(&proposed);
         }
-        rows.split_off(rows.len().saturating_sub(ROWS_MAX))
     }
 
     fn slot_row(&self, slot: Slot) -> SlotRow {
         let none = BTreeMap::new();
         let proposals = self.slots.get(&slot).unwrap_or(&none);
-        let mut decision = proposals.iter().find(|(_, it)| it.voters.len() >= self.quorum);
+        let mut decision = proposals.iter().find(|(_, it)| it.voters.len() >= self.quorum());
         if slot < self.decided {
             // The traces lack the votes of a node that was started without recording.
             decision = decision.or(proposals.last_key_value());
@@ -91,6 +86,12 @@ impl Overview {
         } else if first.is_none() {
             lines.push("The recording has no proposal for it.".to_owned());
         }
+        let is_new = |(ballot, proposal): &(&Ballot, &Proposal)| {
+            let is_adopted = self.term(**ballot).is_some_and(|term| slot < term.takeover.end);
+            !is_adopted && proposal.voters.len() >= self.quorum()
+        };
+        let has_history = !lines.is_empty() || proposals.len() > 1;
+        let routine = if has_history { None } else { decision.filter(is_new) };
         for (at, (ballot, proposal)) in proposals.iter().enumerate() {
             let origin = self.origin(slot, *ballot, proposal, at > 0);
             lines.push(format!("{origin} {}", self.votes(*ballot, proposal, decided_in)));
@@ -101,7 +102,9 @@ impl Overview {
             last: slot,
             value: decision.map(|(_, proposal)| proposal.text.clone()),
             ballot: decided_in.map(|ballot| ballot.to_string()),
+            last_value: None,
             why: lines.join("\n"),
+            routine_in: routine.map(|(ballot, _)| *ballot),
         }
     }
 
@@ -121,7 +124,7 @@ impl Overview {
     }
 
     fn term(&self, ballot: Ballot) -> Option<&Term> {
-        self.terms.iter().find(|term| term.takeover.ballot == ballot)
+        self.terms.iter().rfind(|term| term.takeover.ballot == ballot)
     }
 
     /// Says why the leader of this ballot proposed this value.
@@ -160,7 +163,7 @@ impl Overview {
     fn votes(&self, ballot: Ballot, proposal: &Proposal, decided_in: Option<Ballot>) -> String {
         let voters: Vec<NodeId> = proposal.voters.iter().copied().collect();
         let names = narration::nodes(&voters);
-        let is_majority = voters.len() >= self.quorum;
+        let is_majority = voters.len() >= self.quorum();
         match decided_in {
             Some(it) if it == ballot && is_majority => {
                 format!("{} voted for it: a majority, so it was decided.", capital(&names))

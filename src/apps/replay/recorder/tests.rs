@@ -174,7 +174,7 @@ fn nothing_reaches_a_dead_node() {
     assert!(step(&moments, 1, |it| matches!(it, What::Lost(_))).is_some(), "{moments:?}");
 }
 
-/// Fails if a leader steps down without a reason.
+/// Fails if a step-down lacks the reason that its trace shows, or gets one that it does not show.
 #[test]
 fn a_leader_that_steps_down_says_why() {
     let mut nodes = TestRecorder::new();
@@ -184,10 +184,8 @@ fn a_leader_that_steps_down_says_why() {
     nodes.sends(30_000, 1, 0, r#""Heartbeat""#);
     nodes.sends(40_000, 1, 0, r#""Canvass""#);
     let moments = nodes.0.take(u64::MAX);
-    let texts = [
-        "Node 0 steps down, because node 2 has the higher ballot 3.2.",
-        "Node 1 steps down, because it has lost touch with a majority.",
-    ];
+    let texts =
+        ["Node 0 steps down, because node 2 has the higher ballot 3.2.", "Node 1 steps down. "];
     for text in texts {
         assert!(step_with(&moments, text).is_some(), "{text}: {moments:?}");
     }

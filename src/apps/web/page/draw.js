@@ -86,9 +86,9 @@ function drawOverview(termsBody, slotsBody, { terms, slots }, colour, link) {
   const chip = (text, ballot) => make("bdi", { className: `chip ${colour(ballot)}`, textContent: text });
   termsBody.replaceChildren(...terms.map(({ t, node, ballot, from, until, why }) =>
     make("tr", {}, head(link(`node ${node}`, t)), cell(chip(ballot, ballot)), cell(from), cell(until), cell(why))));
-  slotsBody.replaceChildren(...slots.map(({ t, first, last, value, ballot, why }) => make("tr", {},
+  slotsBody.replaceChildren(...slots.map(({ t, first, last, value, last_value, ballot, why }) => make("tr", {},
     head(link(first === last ? `${first}` : `${first} to ${last}`, t)),
-    cell(value === null ? "not decided" : chip(value, ballot)),
+    cell(value === null ? "not decided" : chip(value, ballot), ...last_value === null ? [] : [" to ", chip(last_value, ballot)]),
     cell(why))));
 }
 
@@ -110,7 +110,7 @@ function drawDiagram(svg, steps, lines, now, count, colour) {
   const place = step => lines.places[step];
   const first = Math.max(0, Math.min(place(now) - Math.ceil(room * .7) + 1, place(steps.length - 1) + 1 - room));
   const x = step => LEFT + (place(step) - first + .4) * column, y = node => TOP + node * row;
-  const height = TOP + count * row - 14;
+  const height = TOP + (count - 1) * row + Math.max(16, row - 14);
   const draw = (tag, attributes, text) => {
     const element = document.createElementNS("http://www.w3.org/2000/svg", tag);
     for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
@@ -161,8 +161,10 @@ function drawDiagram(svg, steps, lines, now, count, colour) {
   }
   for (const { sender, from, isDown, ballot, texts } of labels.values()) {
     if (texts.size > 1) texts.delete("Heartbeat"), texts.delete("Echo");
-    draw("text", { class: `label ${colour(ballot)}`, x: x(from) + column * .34, y: y(sender) + (isDown ? 18 : -9) }, [...texts].join(", "));
+    draw("text", { class: `label ${colour(ballot)}`, x: x(from) + column * .34, y: y(sender) + (isDown ? Math.min(18, row * .55) : -9) }, [...texts].join(", "));
   }
+  // Between low rows, a label would hide the cross of a lost message.
+  svg.append(...svg.querySelectorAll(".cross"));
   // The names stand above everything that comes from the left.
   draw("rect", { x: 0, y: 0, width: LEFT - 6, height, fill: "var(--card)", rx: 11 });
   for (let node = 0; node < count; node++) draw("text", { x: 12, y: y(node) + 4 }, `node ${node}`);

@@ -5,7 +5,8 @@
 /**
  * Reads JSON lines. Returns the scenes, each with its steps. A scene that breaks a rule also has the
  * steps of the `correct` run, and the step of its `disagreement`. A real run may have an `overview`,
- * and `commands`: the numbers of the steps that show a line of its script.
+ * an `outcome`, the `failure` of its case, and `commands`: the numbers of the steps that show a line
+ * of its script.
  */
 function readScenes(lines) {
   const scenes = [];
@@ -13,8 +14,9 @@ function readScenes(lines) {
   for (const line of lines.trim().split("\n")) {
     const moment = JSON.parse(line);
     if ("chapter" in moment) chapter = moment.chapter;
-    else if ("scene" in moment) scenes.push({ commands: [], ...moment, name: moment.scene, chapter, steps: [] });
+    else if ("scene" in moment) scenes.push({ commands: [], outcome: [], ...moment, name: moment.scene, chapter, steps: [] });
     else if ("correct" in moment) scenes.at(-1).correct = [];
+    else if ("failure" in moment) scenes.at(-1).failure = moment.failure;
     else addMoment(scenes.at(-1).correct ?? scenes.at(-1).steps, moment);
   }
   return scenes;
@@ -167,14 +169,15 @@ function ballotsOf(steps) {
 function linesOf(steps) {
   const messages = new Map(), waits = [], downs = [], places = [];
   const open = (lines, node) => lines.findLast(line => line.node === node && line.to === null);
-  steps.forEach(({ moments }, index) => {
+  steps.forEach(({ moments, brief }, index) => {
     places.push(index ? places[index - 1] + (moments.length ? 1 : 0) : 0);
     for (const moment of moments) {
       const node = moment.n;
       if ("cluster" in moment) {
         downs.forEach(down => down.to ??= index);
       } else if ("frame" in moment) {
-        messages.forEach(message => message.to ??= index);
+        // A summary may leave out the ends of earlier messages.
+        if (brief) messages.forEach(message => message.to ??= index);
         moment.frame.forEach(({ role, writing }, id) => {
           const isDown = role === "down", isWriting = writing && !isDown;
           if (isDown !== Boolean(open(downs, id))) {
@@ -192,7 +195,7 @@ function linesOf(steps) {
         const message = messages.get(moment.got ?? moment.lost) ?? {};
         Object.assign(message, { to: index, isLost: "lost" in moment });
       } else if ("wrote" in moment) {
-        waits.push({ node, from: index, to: null, ballot: moment.wrote.promised, isDone: false });
+        if (!open(waits, node)) waits.push({ node, from: index, to: null, ballot: moment.wrote.promised, isDone: false });
       } else if ("synced" in moment) {
         Object.assign(open(waits, node) ?? {}, { to: index, isDone: true });
       } else if ("killed" in moment) {

@@ -3,16 +3,22 @@
 const $ = id => document.getElementById(id);
 const scenes = readScenes($("run").textContent);
 const COLOURS = 4, SLOTS_MIN = 4, SLOTS_MAX = 14;
+/** With more nodes, the rows are low, so that a laptop shows the disks and the arrows together. */
+const ROOMY_NODES_MAX = 5;
+/** Browsers refuse to change the address more often. */
+const ADDRESS_INTERVAL_MS = 350;
 
-let scene, index, slots, lines, timer, ballots = [];
+let scene, index, slots, lines, timer, addressTimer, ballots = [];
 // The live view puts buttons beside the nodes, and follows what they do.
-let buttonsOf, onVisit = () => {};
+let buttonsOf, onVisit = keepAddress;
 
 /** A ballot has one colour in a whole scene. */
 const colour = ballot => ballot ? `b${Math.max(0, ballots.indexOf(ballot)) % COLOURS}` : "";
 
+/** Opens the scene and the step that the address names: `#SCENE` or `#SCENE/STEP`. */
 function openScene() {
-  const at = Math.max(0, scenes.findIndex(({ name }) => `#${name}` === location.hash));
+  const [wanted, number] = location.hash.slice(1).split("/");
+  const at = Math.max(0, scenes.findIndex(({ name }) => name === wanted));
   scene = scenes[at];
   ballots = [];
   $("title").textContent = scene.title;
@@ -27,23 +33,41 @@ function openScene() {
   turnTo($("next"), scenes[at + 1], title => `Next: ${title} →`);
   toggleContents(false);
   stop();
-  show(0);
+  const first = Number.parseInt(number) - 1 || 0;
+  show(first);
+  if (first > 0) revealStep();
+}
+
+/** Writes the step into the address, so that a link or a reload leads to it. */
+function keepAddress() {
+  const address = `#${scene.name}${index ? `/${index + 1}` : ""}`;
+  if (addressTimer || location.hash === address) return;
+  history.replaceState(null, "", address);
+  addressTimer = setTimeout(() => {
+    addressTimer = undefined;
+    keepAddress();
+  }, ADDRESS_INTERVAL_MS);
 }
 
 /** Shows the parts that only some scenes have: the overview of a real run, or the correct run. */
 function openExtras() {
-  const { overview, correct, steps } = scene;
+  const { overview, outcome, failure, correct, steps } = scene;
   document.body.classList.toggle("paired", Boolean(correct));
   document.body.classList.toggle("explained", Boolean(overview));
   $("correct").hidden = $("broken-title").hidden = $("which-run").hidden = !correct;
+  const findings = [...failure ? [{ text: failure, is_bad: true }] : [], ...outcome];
+  $("outcome").replaceChildren(...findings.map(({ text, is_bad }) => make("li", { className: is_bad ? "bad" : "", textContent: text })));
+  $("outcome").hidden = !findings.length;
   $("overview").hidden = !overview;
   if (!overview) return;
-  const indexes = new Map(steps.map(({ t }, at) => [t, at]));
-  const link = (textContent, t) => indexes.has(t)
-    ? make("button", { type: "button", className: "link", textContent, title: "Go to this step", onclick: () => visit(indexes.get(t)) })
+  // A folded step has the number of the first step that it stands for.
+  const indexOf = t => steps.findLastIndex(step => step.t <= t);
+  const link = (textContent, t) => t >= steps[0].t
+    ? make("button", { type: "button", className: "link", textContent, title: "Go to this step", onclick: () => visit(indexOf(t)) })
     : textContent;
   drawOverview($("terms"), $("slots"), overview, colour, link);
-  $("cut").hidden = steps[0].t <= 1;
+  $("estimates").hidden = !scene.has_estimates;
+  $("cut").hidden = steps[0].t <= 1 && !overview.is_cut;
 }
 
 /** Takes all steps of the scene into account. The live view adds some while it is open. */
@@ -57,7 +81,8 @@ function countSteps() {
   $("track").max = steps.length - 1;
   $("steps").append(...steps.slice($("steps").children.length).map(step => {
     const isDeath = scene.overview && step.moments.some(moment => "killed" in moment);
-    const item = make("li", { className: isDeath ? "death" : "" }, ...textOf(step));
+    const isFold = scene.overview && step.brief;
+    const item = make("li", { className: isDeath ? "death" : isFold ? "fold" : "" }, ...textOf(step));
     item.addEventListener("click", () => visit([...$("steps").children].indexOf(item)));
     return item;
   }));
@@ -81,6 +106,7 @@ function textOf({ t, at, note, text }) {
 function show(number) {
   index = Math.max(0, Math.min(number, scene.steps.length - 1));
   const cluster = clusterAt(scene.steps, index), step = scene.steps[index];
+  document.body.classList.toggle("crowded", cluster.nodes.length > ROOMY_NODES_MAX);
   const shown = slotsToShow(cluster), isLost = step.t >= scene.disagreement?.t;
   drawGrid($("grid"), cluster, shown, colour, { buttons: buttonsOf, disputed: isLost ? scene.disagreement.slot : undefined });
   $("verdict").hidden = !isLost;
@@ -107,9 +133,10 @@ function show(number) {
 function slotsToShow(cluster) {
   if (scene.correct) return Array.from({ length: Math.min(slots, SLOTS_MAX) }, (_, at) => at);
   // A real run has many slots, and as many as fit are enough. Cells with texts are wide.
-  const width = scene.overview ? 120 : 56, spare = scene.overview ? 0 : 2;
+  const textWidth = document.body.matches(".crowded") ? 168 : 120;
+  const width = scene.overview ? textWidth : 56, spare = scene.overview ? 0 : 2;
   const isTimed = document.body.classList.contains("timed"), who = $("grid").querySelector("thead td");
-  const fitting = Math.floor(($("grid").parentElement.clientWidth - (who?.offsetWidth ?? 0) - 12) / width);
+  const fitting = Math.floor(($("grid").parentElement.clientWidth - (who?.offsetWidth ?? 170) - 12) / width);
   const most = isTimed ? Math.max(SLOTS_MIN, Math.min(SLOTS_MAX, fitting)) : SLOTS_MAX;
   const count = Math.min(Math.max(slots, SLOTS_MIN), most);
   const last = Math.max(0, ...cluster.nodes.flatMap(node => [...node.disk.cells.keys()]));
@@ -126,6 +153,7 @@ function play() {
   const next = () => {
     timer = setTimeout(() => {
       show(index + 1);
+      keepAddress();
       if (index < scene.steps.length - 1) next();
       else stop();
     }, readingTime(scene.steps[index]));
@@ -140,9 +168,15 @@ function stop() {
   $("play").textContent = "Play";
 }
 
-/** Scrolls past the overview, which fills the window at first. */
+/** Scrolls past the outcome and the overview, unless the reader has done that. */
 function revealStep() {
-  if (scene.overview) $("disks").scrollIntoView();
+  const top = element => element.getBoundingClientRect().top;
+  const hasOverview = !$("overview").hidden || !$("outcome").hidden;
+  const isPast = top($("grid")) < top(document.querySelector("main"));
+  if (isPast || !(hasOverview || document.body.matches(".crowded"))) return;
+  $("disks").scrollIntoView();
+  // If the window is too low for both, the arrows matter more than the first disks.
+  if (!narrow.matches) $("diagram").scrollIntoView({ block: "nearest" });
 }
 
 function visit(number) {
@@ -169,6 +203,8 @@ function togglePredicting() {
 const KEYS = {
   ArrowLeft: () => go(-1),
   ArrowRight: () => go(1),
+  PageUp: () => go(-1),
+  PageDown: () => go(1),
   Home: () => go(-Infinity),
   End: () => go(Infinity),
   h: togglePredicting,
@@ -176,8 +212,9 @@ const KEYS = {
 };
 
 document.addEventListener("keydown", event => {
-  // Buttons and the slider have keys of their own.
-  const isOwn = event.key === " " ? event.target.matches("button") : event.target === $("track");
+  // Buttons and the slider have keys of their own. A presenter's remote sends PageUp and PageDown.
+  const isOfSlider = event.target === $("track") && !event.key.startsWith("Page");
+  const isOwn = event.key === " " ? event.target.matches("button") : isOfSlider;
   if (isOwn || event.altKey || event.ctrlKey || event.metaKey || !(event.key in KEYS)) return;
   event.preventDefault();
   KEYS[event.key]();

@@ -1,4 +1,4 @@
-//! Finds the reason why a leader has stepped down, for the log.
+//! Finds the reason why a leader has stepped down, for the log and the replay.
 //!
 //! The core drops its heartbeat state when it steps down, and cannot see a stalled thread. So the
 //! event loop collects this evidence while the node leads.
@@ -12,7 +12,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The observations during one leadership.
 #[derive(Debug, Default)]
-pub(super) struct Evidence {
+pub(crate) struct Evidence {
     /// The time of the last sample.
     sampled: Option<Instant>,
     /// The end and the length of the last stall of the event loop.
@@ -24,7 +24,7 @@ pub(super) struct Evidence {
 
 impl Evidence {
     /// Observes a leader after each step, including the one in which it steps down.
-    pub(super) fn observe(&mut self, replica: &Replica) {
+    pub(crate) fn observe(&mut self, replica: &Replica) {
         let now = Instant::now();
         let gap = self.sampled.map(|sampled| now - sampled);
         if let Some(gap) = gap.filter(|gap| *gap >= timeout(replica) / 2) {
@@ -43,7 +43,7 @@ impl Evidence {
     }
 
     /// Returns the reason why the leadership in this ballot has ended.
-    pub(super) fn reason(&self, ballot: Ballot, replica: &Replica) -> String {
+    pub(crate) fn reason(&self, ballot: Ballot, replica: &Replica) -> String {
         let config = replica.config();
         let successor = replica.view().filter(|view| *view > ballot).map(|view| view.node.0);
         let stall = self.stall.filter(|(end, _)| end.elapsed() < timeout(replica));

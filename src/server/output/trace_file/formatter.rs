@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use crate::node::trace::annotation::{Annotation, Details, TextOf};
 use crate::node::trace::{Line, LineEncoder, Sent};
-use crate::paxos::{Ballot, Envelope, Observed, Replica, Slot};
+use crate::paxos::{Envelope, Observed, Slot};
 
 /// The minimum interval between two timestamp lines. A message between nodes takes longer, so
 /// timestamps still order a send before its receipt.
@@ -26,8 +26,6 @@ pub(super) struct Formatter {
     executed: Option<Executed>,
     /// The source of the texts of commands. Without it, the trace has no annotations.
     text_of: Option<TextOf>,
-    /// The ballot of the last annotated takeover.
-    led: Option<Ballot>,
 }
 
 /// A run of consecutive slots that were decided and applied, with the time at which it began.
@@ -47,10 +45,9 @@ impl Default for Formatter {
 
 impl Formatter {
     pub(super) fn new(text_of: Option<TextOf>) -> Formatter {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let start = (Instant::now(), since.as_micros() as u64);
+        let start = read_clocks();
         let encoder = LineEncoder::default();
-        Formatter { encoder, start, stamped: Duration::ZERO, executed: None, text_of, led: None }
+        Formatter { encoder, start, stamped: Duration::ZERO, executed: None, text_of }
     }
 
     /// Appends the line for an event, after a timestamp line if time has passed. A start event
@@ -88,22 +85,37 @@ impl Formatter {
         Line::Lost(Sent::of(lost)).write(lines);
     }
 
-    /// Appends the annotation of a takeover, if the replica has just begun to lead.
-    pub(super) fn write_takeover(&mut self, replica: &Replica, lines: &mut Vec<u8>) {
-        let ballot = replica.tenure().map(|tenure| tenure.ballot);
-        if self.text_of.is_none() || ballot == self.led {
-            return;
+    /// Calls `queue` for a message to a peer, and appends its line, with the time before the call.
+    /// `queue` returns false if it drops the message.
+    pub(super) fn write_sent(
+        &mut self,
+        envelope: &Envelope,
+        queue: impl FnOnce() -> bool,
+        lines: &mut Vec<u8>,
+    ) {
+        self.finish(lines);
+        self.pass_time(self.start.0.elapsed(), lines);
+        let is_dropped = !queue();
+        if let Some(details) = self.details(Observed::Sent(envelope)) {
+            Annotation::Details(Details { is_dropped, ..details }).write(lines);
         }
-        self.led = ballot;
-        if let Some(takeover) = replica.takeover() {
-            self.finish(lines);
-            self.pass_time(self.start.0.elapsed(), lines);
-            Annotation::Takeover(takeover).write(lines);
-        }
+        Line::Sent(Sent::of(envelope)).write(lines);
+    }
+
+    /// Appends an annotation with its exact time. With an older time, a receipt could seem to
+    /// precede the sending of its message.
+    pub(super) fn write_annotation(&mut self, annotation: &Annotation, lines: &mut Vec<u8>) {
+        self.finish(lines);
+        self.write_time(self.start.0.elapsed(), lines);
+        annotation.write(lines);
+    }
+
+    fn details(&self, observed: Observed<'_>) -> Option<Details> {
+        Details::of(observed, self.text_of?)
     }
 
     fn write_details(&self, observed: Observed<'_>, lines: &mut Vec<u8>) {
-        if let Some(details) = self.text_of.and_then(|text_of| Details::of(observed, text_of)) {
+        if let Some(details) = self.details(observed) {
             Annotation::Details(details).write(lines);
         }
     }
@@ -130,6 +142,19 @@ impl Formatter {
         Line::At(self.start.1 + now.as_micros() as u64).write(lines);
         self.stamped = now;
     }
+}
+
+/// Returns one moment as a monotonic instant and in microseconds since 1970.
+fn read_clocks() -> (Instant, u64) {
+    let read = || {
+        let instant = Instant::now();
+        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        (instant.elapsed(), instant, since.as_micros() as u64)
+    };
+    // If the thread is preempted between the two clocks, the whole trace is shifted against those
+    // of its peers. So the quickest of several readings counts.
+    let (_, instant, us) = read().min(read()).min(read());
+    (instant, us)
 }
 
 impl Executed {

@@ -4,16 +4,19 @@
 //! die while messages are under way. But in any case all clients must print the same log. The log
 //! must have no gaps, must hold each message once, and must keep the messages of each client in
 //! order. `generate` creates a script together with its permitted results, and `check` compares the
-//! output with them.
+//! output with them. `causality` checks the page that `--replay` writes of such a script.
 
+mod causality;
 mod check;
 mod generate;
 
+use std::fs;
 use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{master, scale};
+use crate::support::master::{self, Master};
+use crate::support::{data, scale};
 use generate::Script;
 
 /// The time after which a script counts as hanging. The duration of a script is not graded.
@@ -26,7 +29,21 @@ pub(crate) fn tests() -> Vec<Trial> {
     let runs = seeds.enumerate().map(|(i, seed)| {
         Trial::test(format!("master::random_scripts::random_{i:03}"), move || play(seed))
     });
-    generate::tests().into_iter().chain(check::tests()).chain(runs).collect()
+    let replays = (0..scale::count(4, 16)).map(|i| {
+        let name = format!("master::random_scripts::replayed_{i:03}");
+        Trial::test(name, move || replay(first.wrapping_add(i)))
+    });
+    generate::tests().into_iter().chain(check::tests()).chain(runs).chain(replays).collect()
+}
+
+/// Fails if the page estimates arrivals, or lets a node act in the step in which the cause is sent.
+fn replay(seed: u64) -> Result<(), Failed> {
+    let folder = data()?;
+    let page = folder.path().join("run.html");
+    let master = Master::start_with(folder.path(), &["--replay", &page.to_string_lossy()])?;
+    master.finish(&Script::draw(seed).text(), TIMEOUT)?.cleanly()?;
+    causality::check(&fs::read_to_string(page)?)
+        .map_err(|why| format!("INDELIBLE_SEED={seed} shows this as replayed_000: {why}").into())
 }
 
 fn play(seed: u64) -> Result<(), Failed> {

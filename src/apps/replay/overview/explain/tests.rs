@@ -1,10 +1,10 @@
 //! Tests of the explanations, with the events of three nodes.
 
 use super::*;
-use crate::node::trace::annotation::Details;
-use crate::node::trace::{Line, Sent, Written};
+use crate::node::trace::annotation::{Annotation, Details};
+use crate::node::trace::{Line, Written};
+use crate::paxos::Takeover;
 use crate::paxos::testing::ballot;
-use crate::paxos::{Claim, Takeover};
 
 const WHEN: When = When { step: 1, us: 0, script_line: None };
 
@@ -50,7 +50,7 @@ fn each_slot_has_its_history() {
     let new = ballot(0, 1);
     elect(&mut overview, old, 0, &[]);
     vote(&mut overview, &[2], &details(old, &[(2, "a")]));
-    let rows = overview.slot_rows();
+    let rows = [0, 2].map(|slot| overview.slot_row(Slot(slot)));
     assert!(rows[0].why.ends_with("until it is filled.") && rows[1].value.is_none(), "{rows:?}");
 
     write(&mut overview, 0, &details(old, &[(3, "b")]));
@@ -60,7 +60,8 @@ fn each_slot_has_its_history() {
     elect(&mut overview, new, 3, &[0, 1]);
     vote(&mut overview, &[1, 2], &details(new, &[(0, NOOP), (1, NOOP), (2, "a"), (3, "c")]));
 
-    let rows = overview.slot_rows();
+    overview.explain_all();
+    let rows = &overview.table.rows;
     let slots: Vec<_> =
         rows.iter().map(|it| (it.first.0, it.last.0, it.value.as_deref())).collect();
     assert_eq!(slots, [(0, 1, Some(NOOP)), (2, 2, Some("a")), (3, 3, Some("c"))]);
@@ -82,24 +83,60 @@ fn each_slot_has_its_history() {
     assert!(overview.terms[0].row().why.ends_with("Node 0 ends."));
 }
 
-/// Fails if a late Prepare of the won ballot ends its term, if a death in the next campaign is left
-/// out, or if the no-op with which a leader of polls begins counts as a skipped slot.
+/// Fails if a term ends for another reason than the recorded one, if a death in the next campaign
+/// is left out, or if the no-op with which a leader of polls begins counts as a skipped slot.
 #[test]
-fn a_term_ends_with_a_higher_ballot() {
-    let prepare = |overview: &mut Overview, ballot| {
-        let claim = Some(Claim { promised: Some(ballot), ..Claim::default() });
-        let sent = Sent { to: NodeId(2), kind: "Prepare".into(), claim, slots: None };
-        overview.record_line(WHEN, NodeId(0), &Line::Sent(sent), None);
+fn a_term_ends_for_its_recorded_reason() {
+    let step_down = |overview: &mut Overview, node| {
+        overview.record_annotation(WHEN, NodeId(node), Annotation::StepDown("why".to_owned()));
     };
     let mut overview = Overview::new(3);
     elect(&mut overview, ballot(0, 0), 0, &[]);
-    prepare(&mut overview, ballot(0, 0));
     assert_eq!(overview.terms[0].row().until, "the end");
-    prepare(&mut overview, ballot(1, 0));
+    step_down(&mut overview, 0);
     overview.record_exit(WHEN, NodeId(0), "Node 0 ends.".to_owned());
-    assert!(overview.terms[0].row().why.ends_with("change members. Node 0 ends."));
+    assert!(overview.terms[0].row().why.ends_with("\nIt steps down, because why. Node 0 ends."));
 
     elect(&mut overview, ballot(1, 1), 0, &[]);
     vote(&mut overview, &[1, 2], &details(ballot(1, 1), &[(0, NOOP)]));
-    assert!(overview.slot_rows()[0].why.starts_with("In ballot 1.1, node 1 proposed a no-op."));
+    assert!(overview.slot_row(Slot(0)).why.starts_with("In ballot 1.1, node 1 proposed a no-op."));
+
+    elect(&mut overview, ballot(1, 2), 1, &[]);
+    step_down(&mut overview, 1);
+    assert!(overview.terms[1].row().why.ends_with("unaware of that. It steps down, because why."));
+}
+
+/// Fails if routine slots keep their rows, or if a slot that was taken over is folded or dropped.
+#[test]
+fn a_long_run_keeps_the_slots_of_a_takeover() {
+    let mut overview = Overview::new(3);
+    elect(&mut overview, ballot(0, 1), 1, &[]);
+    for slot in 0..2 * SLOTS_MAX {
+        vote(&mut overview, &[1, 2], &details(ballot(0, 1), &[(slot, &format!("m{slot}"))]));
+    }
+    overview.explain_all();
+    let rows = &overview.table.rows;
+    let slots: Vec<_> = rows.iter().map(|it| (it.last.0, it.last_value.as_deref())).collect();
+    assert_eq!(slots, [(0, None), (9999, Some("m9999"))]);
+    assert!(rows[0].why.contains("had to propose"), "{rows:?}");
+}
+
+/// Fails if a minority counts as a majority, or if the outcome misses an undecided slot, or the
+/// second of two equal messages.
+#[test]
+fn the_outcome_names_what_is_undecided() {
+    let mut overview = Overview::new(3);
+    overview.expect_message(2, "a".to_owned());
+    overview.expect_message(4, "a".to_owned());
+    elect(&mut overview, ballot(0, 0), 0, &[]);
+    vote(&mut overview, &[0, 1], &details(ballot(0, 0), &[(0, "a")]));
+    vote(&mut overview, &[0], &details(ballot(0, 0), &[(1, "a")]));
+    overview.explain_all();
+    let texts = [
+        "At the end, node 0 runs: 1 of 3, no majority, so nothing can be decided.",
+        "Slot 1 is not decided, so nothing from slot 1 on is executed.",
+        "Sent, but not decided: \u{201c}a\u{201d} of line 4.",
+    ];
+    let expected = texts.map(|text| json!({ "text": text, "is_bad": true }));
+    assert_eq!(json!(overview.outcome(&[NodeId(0)], Some(NodeId(0)))), json!(expected));
 }

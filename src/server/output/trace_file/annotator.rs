@@ -1,0 +1,117 @@
+//! Writes the annotated trace of `--replay`, which has the causes of what a node does.
+//!
+//! The node reports its records and roles as to any observer. The event loop adds what only it
+//! knows: the messages that arrive, those that really leave, and the injected faults.
+
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use super::UnbufferedObserver;
+use crate::node::trace::annotation::{Annotation, Fault, Receipt, Role, TextOf};
+use crate::paxos::{Ballot, Envelope, Observed, Observer, Replica, Slot};
+use crate::server::output::log_file::Error;
+use crate::server::output::status_log::step_down::Evidence;
+use crate::storage::disk::mode;
+
+/// A handle of an annotated trace. Only the event loop uses it, so its lock is never contended.
+#[derive(Clone)]
+pub(crate) struct Annotator(Arc<Mutex<AnnotatedTrace>>);
+
+struct AnnotatedTrace {
+    output: UnbufferedObserver,
+    /// The role and the end of the decided slots that were written last.
+    role: Role,
+    decided: Slot,
+    /// The ballot in which the node leads, and what may explain its step-down.
+    leadership: Option<(Ballot, Evidence)>,
+}
+
+impl Annotator {
+    /// Opens the file like [`TraceFile::open`](super::TraceFile::open).
+    pub(crate) fn open(path: &Path, text_of: TextOf) -> Result<Annotator, Error> {
+        let output = UnbufferedObserver::open(path, Some(text_of))?;
+        // Annotations hold the texts of commands, which only the owner of the store may read.
+        mode::set(path).map_err(|error| Error::Io { path: path.to_owned(), error })?;
+        let trace =
+            AnnotatedTrace { output, role: Role::Follower, decided: Slot(0), leadership: None };
+        Ok(Annotator(Arc::new(Mutex::new(trace))))
+    }
+
+    /// Records a message to a peer, and calls `queue`, which returns false if it drops the message.
+    pub(crate) fn record_send(&self, envelope: &Envelope, queue: impl FnOnce() -> bool) {
+        let output = &mut self.trace().output;
+        output.write(|formatter, lines| formatter.write_sent(envelope, queue, lines));
+    }
+
+    /// Records that the node is about to handle a peer's message.
+    pub(crate) fn record_receipt(&self, envelope: &Envelope) {
+        self.trace().annotate(&Annotation::Receipt(Receipt::of(envelope)));
+    }
+
+    pub(crate) fn record_fault(&self, fault: Fault) {
+        self.trace().annotate(&Annotation::Fault(fault));
+    }
+
+    fn trace(&self) -> MutexGuard<'_, AnnotatedTrace> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Observer for Annotator {
+    fn hear(&mut self, observed: Observed<'_>) {
+        match observed {
+            // The network records these, because it delays or drops some of them.
+            Observed::Sent(envelope) if envelope.to != envelope.from => {}
+            // The core has decided these slots earlier, and `inspect` has recorded that.
+            Observed::Decided(_) | Observed::Applied(_) => {}
+            _ => self.trace().output.hear(observed),
+        }
+    }
+
+    fn lose(&mut self, lost: &Envelope) {
+        self.trace().output.lose(lost);
+    }
+
+    fn inspect(&mut self, replica: &Replica) {
+        let mut trace = self.trace();
+        trace.record_role(replica);
+        if replica.decided() != trace.decided {
+            trace.decided = replica.decided();
+            trace.annotate(&Annotation::DecidedBelow(replica.decided()));
+        }
+    }
+}
+
+impl AnnotatedTrace {
+    fn record_role(&mut self, replica: &Replica) {
+        if let Some((_, evidence)) = &mut self.leadership {
+            evidence.observe(replica);
+        }
+        // No batch both ends and wins a leadership, since a campaign waits for the disk.
+        let role = Role::of(replica);
+        if role == self.role {
+            return;
+        }
+        self.role = role;
+        if let Some((ballot, evidence)) = self.leadership.take() {
+            let has_same_members = replica.config().configuration() == ballot.configuration();
+            let reason = if role == Role::Candidate && has_same_members {
+                "it needs a new ballot to fill the empty slots".to_owned()
+            } else {
+                evidence.reason(ballot, replica)
+            };
+            self.annotate(&Annotation::StepDown(reason));
+        }
+        match replica.takeover() {
+            Some(takeover) => {
+                self.leadership = Some((takeover.ballot, Evidence::default()));
+                self.annotate(&Annotation::Takeover(takeover));
+            }
+            None => self.annotate(&Annotation::Role(role, replica.state().promised())),
+        }
+    }
+
+    fn annotate(&mut self, annotation: &Annotation) {
+        self.output.write(|formatter, lines| formatter.write_annotation(annotation, lines));
+    }
+}
