@@ -61,6 +61,9 @@ impl<'j> Recorder<'j> {
             self.causes.extend(room.cluster.process_id(node).map(|process| (process, cause)));
         };
         match (command, outcome) {
+            (Command::Send { client, text }, Outcome::Done) => {
+                self.journal.record_message(*client, text);
+            }
             (Command::Crash(node), Outcome::Done) => {
                 expect_kill(NodeId(*node), Cause::Crash { step });
             }

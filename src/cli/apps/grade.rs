@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
-use super::replay::RunPage;
+use super::replay::{self, RunPage};
 use crate::apps::master::expected_output::{OutputMatch, compare, diff};
 use crate::apps::master::ignored::Checker;
 use crate::cli::common::exit::{Failure, Status};
@@ -249,6 +249,9 @@ fn run_all(
             failed += usize::from(!passed);
             writeln!(io::stdout(), "{report}")?;
             if !passed && let Some(page) = page.take() {
+                if page.exists() {
+                    replay::add_failure(&page, &case.name, &case.expected, &outcome.answer)?;
+                }
                 let line = match page.exists() {
                     true => format!("the page of this run is {}", page.display()),
                     false => "there is no page: no `indelible master` has written one".to_owned(),

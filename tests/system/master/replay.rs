@@ -18,6 +18,8 @@ pub(crate) fn tests() -> Vec<Trial> {
         Trial::test("master::replay::an_interrupted_master_writes_its_page", interrupted),
         Trial::test("master::replay::a_script_is_not_overwritten", script_stays),
         Trial::test("master::replay::grade_keeps_the_page_of_the_first_failure", graded),
+        Trial::test("master::replay::a_long_run_keeps_its_failover", long_run),
+        Trial::test("master::replay::a_step_down_and_a_fault_have_their_recorded_cause", causes),
         Trial::test("master::replay::local_writes_its_page_at_ctrl_c", local),
     ]
 }
@@ -68,7 +70,8 @@ fn script_stays() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if a later case replaces the page of the failure, or if the page of a passed case stays.
+/// Fails if a later case replaces the page of the failure, if the page does not say what differs,
+/// or if the page of a passed case stays.
 fn graded() -> Result<(), Failed> {
     let folder = data()?;
     let folder = folder.path();
@@ -84,10 +87,63 @@ fn graded() -> Result<(), Failed> {
     };
     let out = grade("")?.prints(1, "1 passed, 2 failed")?.out;
     assert_eq!(out.matches("the page of this run is").count(), 1, "{out}");
-    check_page(&folder.join("run.html"), &[r#""value":"0: b""#])?;
+    let failure = "The case “b” fails. The first difference is in line 1: the solution has \
+                   “0 0: other”, and the output has “0 0: b”.";
+    check_page(&folder.join("run.html"), &[r#""value":"0: b""#, failure])?;
     grade("--only a")?.prints(0, "1 passed, 0 failed")?;
     assert!(!folder.join("run.html").exists());
     Ok(())
+}
+
+/// Fails if the bomb or its slot is folded, if the routine after it is not, or if the outcome
+/// misses the lost majority or the message that no node has proposed.
+fn long_run() -> Result<(), Failed> {
+    let mut script = "start 3 1\nallClear\ntimeBombLeader 1\nsendMessage 0 needle\n".to_owned();
+    for number in 0..100 {
+        script += &format!("allClear\nsendMessage 0 m{number}\n");
+    }
+    script += "allClear\ncrashServer 0\ncrashServer 1\ncrashServer 2\nsendMessage 0 late\n";
+    let folder = data()?;
+    let page = folder.path().join("run.html");
+    let master = Master::start_with(folder.path(), &["--replay", &page.to_string_lossy()])?;
+    master.finish(script.as_bytes(), TIMEOUT)?.cleanly()?;
+    let texts = [
+        "line 3: timeBombLeader 1",
+        "proposed “0: needle”",
+        "This step stands for",
+        "proposed each of these values",
+        "no node runs: 0 of 3, no majority",
+        "Sent, but not decided: “0: late” of line 209.",
+    ];
+    check_page(&page, &texts)
+}
+
+/// Fails if a handover is explained by another reason, if an injected fault is missing, or if the
+/// outcome counts the members that Ctrl-C stops as dead.
+fn causes() -> Result<(), Failed> {
+    let folder = data()?;
+    let folder = folder.path();
+    let mut blocks = (0..10).filter_map(|_| Ports::reserve(3).ok());
+    let ports = blocks.find(|it| it.port(2) == it.port(0) + 2).ok_or("three ports in a row")?;
+    let flags = "--election 5s --allow-faults --drop-messages 0.001 --replay run.html";
+    let line = format!("local room --port {} {flags}", ports.port(0));
+    let mut local = indelible(&line).current_dir(folder).stdout(Stdio::piped()).start()?;
+    let mut lines = BufReader::new(local.stdout.take().ok_or("a pipe")?).lines();
+    while !lines.next().ok_or("it ended")??.starts_with("Ctrl-C") {}
+    let client = |line: &str| indelible(&format!("{line} -f room/cluster.toml"));
+    client("chat").current_dir(folder).run_with("one\n")?.success()?;
+    for line in ["handover", "link cut 0 2"] {
+        client(line).current_dir(folder).run()?.success()?;
+    }
+    local.signal(Signal::INT)?;
+    assert!(local.wait()?.success());
+    let texts = [
+        "It steps down, because it has handed over to node",
+        "0.1 % of all messages",
+        "all of the messages to node 2 from now on",
+        "3 of 3, a majority",
+    ];
+    check_page(&folder.join("run.html"), &texts)
 }
 
 /// Fails if Ctrl-C skips the page, if others can read the trace, if the texts stay in the folder or
