@@ -20,7 +20,7 @@ use super::holdback::Holdback;
 use super::identity::ClusterIdentity;
 use super::link::{Link, LinkError};
 use super::questions::PendingQuery;
-use super::relay::Relay;
+use super::relay::{Relay, RoutingKey};
 use super::route::Route;
 use super::router::{CONNECT_TIMEOUT, Dial, Hint, Inquiry, Router};
 use super::session::multiplexing::Call;
@@ -57,6 +57,7 @@ pub(super) enum DriverRequest {
         feed: mpsc::Sender<Page>,
     },
     CopyTo(BTreeSet<NodeId>),
+    HashBy(RoutingKey),
     #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "it serves `lock --verbose`"))]
     ReportTo(mpsc::UnboundedSender<(NodeId, Request)>),
     Leave {

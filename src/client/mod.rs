@@ -496,6 +496,12 @@ impl Client {
         self.requests.send(DriverRequest::CopyTo(nodes)).await.map_err(|_| Error::Closed)
     }
 
+    /// Makes [`Way::Hash`] hash only a part of each request. Call this before the first request.
+    pub(crate) fn hash_by(&self, key: relay::RoutingKey) {
+        // The queue has room before the first request, and a closed client sends nothing.
+        let _ = self.requests.try_send(DriverRequest::HashBy(key));
+    }
+
     /// Returns a stream of all new requests, each with the node that it is first sent to. Call this
     /// before the first request.
     #[cfg(feature = "cli")]

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::identity::ClusterIdentity;
@@ -32,6 +33,9 @@ pub enum Way {
     Node(NodeId),
 }
 
+/// Returns the part of a request's body that [`Way::Hash`] hashes.
+pub(crate) type RoutingKey = fn(&Bytes) -> Bytes;
+
 /// The maximum number of requests that wait for a connection. Further requests are dropped.
 const WAITING_MAX: usize = 256;
 
@@ -45,6 +49,7 @@ const INBOX_MAX: usize = 1024;
 #[derive(Debug)]
 pub(super) struct Relay {
     way: Way,
+    routing_key: RoutingKey,
     /// The nodes that get an additional copy of each new request.
     copies: BTreeSet<NodeId>,
     /// The channel that reports each new request and the node that it is first sent to.
@@ -60,13 +65,13 @@ pub(super) struct Relay {
 
 impl Way {
     /// Returns the node through which a request travels, or `None` for the leader.
-    fn pick(self, request: &Request, cluster: &Cluster) -> Option<NodeId> {
+    fn pick(self, request: &Request, key: RoutingKey, cluster: &Cluster) -> Option<NodeId> {
         let members = cluster.nodes.len();
         let index = match self {
             Way::Leader => return None,
             Way::Node(node) => return Some(node),
             Way::Random => fastrand::usize(..members),
-            Way::Hash => crc32fast::hash(&request.body) as usize % members,
+            Way::Hash => crc32fast::hash(&key(&request.body)) as usize % members,
         };
         Some(cluster.nodes[index].id)
     }
@@ -77,6 +82,7 @@ impl Relay {
         let (inbox_sender, inbox) = mpsc::channel(INBOX_MAX);
         Relay {
             way,
+            routing_key: Bytes::clone,
             copies: BTreeSet::new(),
             observer: None,
             has_routed_first: false,
@@ -103,6 +109,11 @@ impl Relay {
         self.copies = nodes;
     }
 
+    /// Hashes only this part of each request from now on.
+    pub(super) fn hash_by(&mut self, key: RoutingKey) {
+        self.routing_key = key;
+    }
+
     /// Reports each new request to this observer from now on.
     pub(super) fn report_to(&mut self, observer: mpsc::UnboundedSender<(NodeId, Request)>) {
         self.observer = Some(observer);
@@ -127,7 +138,7 @@ impl Relay {
         // pages.
         let Some(request) = message.request() else { return Some(message) };
         self.has_routed_first |= request.number == RequestNumber(1);
-        let picked = self.way.pick(request, cluster).filter(|node| *node != here);
+        let picked = self.way.pick(request, self.routing_key, cluster).filter(|node| *node != here);
         let copies = self.copies.iter().copied().filter(|node| *node != here);
         let nodes: BTreeSet<NodeId> = copies.chain(picked).collect();
         let mut is_sent = false;

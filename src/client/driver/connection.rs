@@ -306,6 +306,8 @@ impl<'d> Connection<'d> {
         for request in requests.drain(..) {
             if let DriverRequest::CopyTo(nodes) = request {
                 relay.copy_to(nodes);
+            } else if let DriverRequest::HashBy(key) = request {
+                relay.hash_by(key);
             } else if let DriverRequest::ReportTo(observer) = request {
                 relay.report_to(observer);
             } else if let DriverRequest::Leave { on_left } = request {
@@ -422,6 +424,9 @@ fn to_message(session: &mut Session, request: DriverRequest, now: Instant) -> Op
         DriverRequest::End { on_ended } => session.end(on_ended, now),
         DriverRequest::KeepAlive { after, on_alive } => session.keep_alive(after, on_alive, now),
         DriverRequest::Subscribe { from, feed } => Some(session.subscribe(from, feed, now)),
-        DriverRequest::CopyTo(_) | DriverRequest::ReportTo(_) | DriverRequest::Leave { .. } => None,
+        DriverRequest::CopyTo(_)
+        | DriverRequest::HashBy(_)
+        | DriverRequest::ReportTo(_)
+        | DriverRequest::Leave { .. } => None,
     }
 }
