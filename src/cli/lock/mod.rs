@@ -164,8 +164,8 @@ pub(super) struct SessionArgs {
     #[arg(long, env = "INDELIBLE_CONNECT_TIMEOUT", default_value = "5s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
     connect_timeout: humantime::Duration,
-    /// Replica that gets a request first: `leader`, `random`, `hash` (the same request always goes
-    /// to the same one), or the id of a replica
+    /// Replica that gets a request first: `leader`, `random`, `hash` (requests for the same locks
+    /// always go to the same one), or the id of a replica
     #[arg(long, env = "INDELIBLE_ROUTE", default_value = "leader", value_parser = way)]
     #[arg(help_heading = SESSION)]
     route: Way,

@@ -16,8 +16,9 @@ use crate::client::leased::{Notices, Session};
 use crate::client::{self, ClientStatus, Lease, Options, Way};
 use crate::cluster::{Cluster, Service};
 use crate::paxos::{ClientId, Slot};
-use crate::services::lock::{Answer, Ask, Question, Said, Told};
+use crate::services::lock::{Answer, Ask, Question, Said, ServiceMessage, Told};
 use crate::wire::drop::Loss;
+use crate::wire::service_tag;
 
 pub use crate::client::leased::Error;
 pub use acquire::{Outcome, Want};
@@ -77,6 +78,9 @@ impl LockClient {
     pub fn open(cluster: &Cluster, terms: Terms) -> LockClient {
         let options = Options { ttl: terms.ttl, way: terms.way, loss: terms.loss };
         let session = Session::open(&cluster.for_client_of(Service::Lock), options, terms.patience);
+        if terms.way == Way::Hash {
+            session.client().hash_by(routing_key);
+        }
         let notices = LockNotices::of(&session);
         LockClient { session, terms, notices }
     }
@@ -187,6 +191,17 @@ impl LockClient {
     /// Fails if no answer arrives in time. The session then ends by itself after its time to live.
     pub async fn end(&self) -> Result<(), Error> {
         self.session.end().await
+    }
+}
+
+/// Returns the names of the locks in a request. The rest differs between equal commands: the
+/// default label holds a process id, and each grant has a new token.
+fn routing_key(body: &Bytes) -> Bytes {
+    let untagged = service_tag::untagged(service_tag::LOCK, body);
+    match Ask::decode(untagged.as_ref().unwrap_or(body)) {
+        Some(Ask::Lock { names, .. }) => names.join(&b","[..]).into(),
+        Some(Ask::Unlock { name, .. } | Ask::Break { name, .. }) => name,
+        Some(Ask::Cancel) | None => body.clone(),
     }
 }
 
