@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use super::output::{self, Output, by_line, by_object, cycle_line, edge_object, refusal_line};
 use super::{SessionArgs, commands, interrupted};
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::logging;
 use crate::client::Ticket;
 use crate::cluster::Cluster;
 use crate::paxos::Slot;
@@ -87,6 +88,11 @@ async fn execute(
             let _ = write!(io::stderr(), "lock> ");
         }
         let line = lines.recv().await;
+        if let Some(Ok(Some(order))) = &line
+            && let Some(warning) = name_warning(&order.name)
+        {
+            logging::print_warning(&warning);
+        }
         if let Some(Ok(Some(order))) = &line
             && let Some(ask) = ask(order, client)
         {
@@ -167,6 +173,20 @@ fn parse_line(number: usize, line: &[u8]) -> Parsed {
         }
     };
     Ok(Some(ScriptLine { verb, name }))
+}
+
+/// Returns a warning if a name was probably meant as something else. A name is the whole rest of
+/// its line, so such a line would take a lock that no other client asks for.
+fn name_warning(name: &[u8]) -> Option<String> {
+    let mut words = name.split(u8::is_ascii_whitespace);
+    let advice = if words.clone().skip(1).any(|word| word.starts_with(b"#")) {
+        "A comment needs a line of its own"
+    } else if name.contains(&b',') || words.nth(1).is_some() {
+        "For several locks, write a line for each"
+    } else {
+        return None;
+    };
+    Some(format!("all of \"{}\" is one name. {advice}", harmless(name)))
 }
 
 /// Returns the request for a `lock` or `unlock` line, and `None` for other lines.
@@ -250,6 +270,24 @@ mod tests {
         for (script, expected) in [("lock x\nlok y\n", "line 2: \"lok y\""), ("lock ", "line 1")] {
             let failure = parse(script.as_bytes()).expect_err(script).to_string();
             assert!(failure.contains(expected), "{failure}");
+        }
+    }
+
+    /// Fails if a list or a comment passes in silence, or if an ordinary name gets a warning.
+    #[test]
+    fn lists_and_comments_get_a_warning() {
+        for (name, expected) in [
+            ("a,b", "several locks"),
+            ("a b", "several locks"),
+            ("a # one, two", "A comment"),
+            ("a\t#b", "A comment"),
+            ("room#7", ""),
+            ("#7", ""),
+            ("", ""),
+        ] {
+            let warning = name_warning(name.as_bytes()).unwrap_or_default();
+            assert_eq!(warning.is_empty(), expected.is_empty(), "{name}: {warning}");
+            assert!(warning.contains(expected), "{name}: {warning}");
         }
     }
 }

@@ -12,6 +12,7 @@ use std::process::{self, Command, ExitCode, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use indelible::tools::local::LocalCluster;
 use libtest_mimic::{Failed, Trial};
@@ -20,7 +21,9 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::locks;
 use crate::Role;
 use crate::support::final_checks::kill_and_audit;
-use crate::support::{Child, PROGRAM, Run, TIMEOUT, exit, indelible, scale, test, until};
+use crate::support::{
+    Child, PROGRAM, Run, TIMEOUT, TestCluster, exit, indelible, options, scale, test, until,
+};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -32,6 +35,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("services::lock_command::a_deadlock_is_spelled_out", deadlock),
         test("services::lock_command::a_lock_is_broken_on_the_record", broken),
         test("services::lock_command::a_script_goes_over_one_session", script),
+        test("services::lock_command::equal_commands_go_to_one_replica", routes),
     ]
 }
 
@@ -502,5 +506,25 @@ async fn script() -> Result<(), Failed> {
     let piped = command(&file, &["lock", "--script", "-"]).run_with("lock x\nlist\nlok y\n")?;
     piped.prints(exit::USAGE, "x  held by")?.fails(exit::USAGE, "line 3")?;
     expect(&file, &["show", "x"], 1, "is free", "")?;
+    let piped = command(&file, &["lock", "--script", "-"]).run_with("lock a,b\n")?;
+    piped.prints(0, "granted")?.fails(0, "all of \"a,b\" is one name")?;
     kill_and_audit(&mut cluster)
+}
+
+/// Fails if the hash covers a label, a token or the tag of the service, or if it ignores the name.
+async fn routes() -> Result<(), Failed> {
+    let mut all = TestCluster::new(options(3), Cluster::with_all_services)?;
+    all.up().await?;
+    let script: String = (0..8).map(|name| format!("lock {name}\nunlock {name}\n")).collect();
+    let mut runs = Vec::new();
+    for (cluster, label) in [(locks::running(3, &[]).await?, "ann"), (all, "bob")] {
+        let words = ["lock", "--route=hash", "-v", "--label", label, "--script", "-"];
+        let routes = command(&cluster.cluster_file(), &words).run_with(&script)?.fails(0, "")?.err;
+        let replica = |line: &str| Some(line.split_once("goes to replica ")?.1.to_owned());
+        runs.push(routes.lines().filter_map(replica).collect::<Vec<_>>());
+    }
+    assert_eq!((runs[0].len(), &runs[0]), (16, &runs[1]));
+    assert!(runs[0].chunks(2).all(|pair| pair[0] == pair[1]), "{runs:?}");
+    assert!(runs[0].iter().any(|replica| *replica != runs[0][0]), "{runs:?}");
+    Ok(())
 }
