@@ -35,6 +35,9 @@ export class Projector {
     this.id = null;
     /** The chosen poll; null while the gateway does not report it. */
     this.poll = null;
+    /** The sentence about an outage of the room's nodes, or of the connection; empty if none. */
+    this.outage = "";
+    this.arePollsSilent = false;
     this.close = closeButton("quiet", () => on.act({ close: this.id }));
     $("projector-buttons").prepend(this.close);
     $("projecting").addEventListener("close", () => {
@@ -76,6 +79,28 @@ export class Projector {
 
   onHidden(ids) {
     if (ids.includes(this.id)) $("projecting").close();
+  }
+
+  onOutage(outage) {
+    this.outage = outage;
+    this.drawOutage();
+  }
+
+  onSilent({ polls }) {
+    this.arePollsSilent = polls;
+    this.drawOutage();
+  }
+
+  /** Repeats the warning of the room, which the dialog covers. A countdown would suggest that votes
+   * are still counted, so it is hidden meanwhile. */
+  drawOutage() {
+    const outage = this.outage || (this.arePollsSilent ? "The polls do not answer." : "");
+    const text = outage && `${outage} Votes wait.`;
+    if (text === $("projected-outage").textContent) return;
+    $("projected-outage").textContent = text;
+    $("projected-outage").hidden = !outage;
+    $("projected-time").hidden = Boolean(outage);
+    fit();
   }
 
   draw(poll) {

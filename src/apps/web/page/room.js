@@ -42,7 +42,10 @@ let resting = null, reader = null, stored = null;
 
 const send = message => isAdmitted && link.send(message);
 
-const status = new Status(drawWaiting);
+const status = new Status(() => {
+  drawWaiting();
+  projector.onOutage(status.outage());
+});
 const entry = new Entry({
   send,
   reconnect,
@@ -198,7 +201,10 @@ const on = {
     showPeople(people, entry.you.name);
   },
   locks: showLocks,
-  silent: showSilence,
+  silent(services) {
+    showSilence(services);
+    projector.onSilent(services);
+  },
   elsewhere() {
     isElsewhere = true;
     const { name } = entry.you;

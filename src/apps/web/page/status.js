@@ -35,6 +35,12 @@ export class Status {
     return this.isLost || this.state.waiting_since !== null;
   }
 
+  /** Returns the sentence that says since when nothing is decided; empty while all is well. */
+  outage() {
+    if (this.isLost) return `No connection since ${time(this.lostAt)}.`;
+    return this.state.waiting_since === null ? "" : ofSilence(this.state);
+  }
+
   onState(state) {
     this.state = state;
     this.draw();
@@ -75,8 +81,7 @@ export class Status {
     $("dots").hidden = !isShown;
     write("show-nodes", browser.get("nodes") ? "Hide the nodes" : "Show the nodes");
     $("silence").hidden = !this.isStuck() && !cause;
-    const waiting = state.waiting_since === null ? "" : ofSilence(state);
-    write("since", isLost ? `No connection since ${time(this.lostAt)}.` : waiting);
+    write("since", this.outage());
     write("cause", cause ?? WAITS);
     this.onChange();
   }

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use indelible::paxos::NodeId;
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 use serde_json::json;
@@ -14,9 +15,10 @@ use crate::support::checkers::QR_READER;
 const PARTS: &str = "#projected-question, #projected-choices li, #projected-votes, #projecting .qr";
 
 /// Fails if the projector cuts a part off, shows the teacher's vote, misses a vote or the result,
-/// or keeps a hidden poll. Fails if a phone shows two cards, or a part of a result.
+/// hides an outage, or keeps a hidden poll. Fails if a phone shows two cards, or a part of a
+/// result.
 pub(super) async fn poll() -> Result<(), Failed> {
-    let cluster = running_all(1).await?;
+    let mut cluster = running_all(1).await?;
     let ports = Ports::reserve(1)?;
     let flags = "--join-code=blueotter --moderator-secret=chalkboard --host=a.example,b.example";
     let _gateway = Gateway::with_flags(&cluster, ports.port(0), flags)?;
@@ -39,6 +41,12 @@ pub(super) async fn poll() -> Result<(), Failed> {
     assert_eq!(browser.run(&scan)?, link("a"));
     browser.sees_whole(PARTS)?;
     browser.sees_no("#projecting [aria-pressed], #projected-choices b")?;
+    cluster.kill(NodeId(0));
+    browser.sees("#projected-outage", "No majority of the nodes runs since")?;
+    browser.sees_whole(&format!("#projected-outage, {PARTS}"))?;
+    browser.sees_no("#projected-time")?;
+    cluster.start(NodeId(0))?;
+    browser.sees_no("#projected-outage")?;
 
     let student = Person::open(&browser, "about:blank")?;
     let size = json!({ "width": 360, "height": 640, "deviceScaleFactor": 1, "mobile": true });
