@@ -1,6 +1,6 @@
 //! Compares the master's output with the expected output of a test case.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 /// The result of a comparison.
@@ -8,7 +8,8 @@ use std::fmt::Write;
 pub(crate) enum OutputMatch {
     /// The same bytes, except for the newline of the last line.
     Equal,
-    /// The same set of lines, ignoring order and surrounding whitespace. The grader accepts this.
+    /// The same set of lines, ignoring order, repeats and surrounding whitespace. The grader
+    /// accepts this.
     SameLines,
     /// The sets of lines differ.
     Wrong,
@@ -29,6 +30,33 @@ pub(crate) fn compare(answer: &[u8], expected: &[u8]) -> OutputMatch {
     } else {
         OutputMatch::Wrong
     }
+}
+
+/// Says how many lines the output lacks, and how many it has too many, each after a newline. A
+/// comparison of sets notices neither if the lines are repeats, as in the logs of two clients.
+pub(crate) fn count_differences(expected: &[u8], answer: &[u8]) -> String {
+    let (expected, answer) = (lines(expected), lines(answer));
+    let mut awaited: BTreeMap<&[u8], usize> = BTreeMap::new();
+    for line in &expected {
+        *awaited.entry(line.trim_ascii()).or_default() += 1;
+    }
+    let mut extra = 0;
+    for line in &answer {
+        match awaited.get_mut(line.trim_ascii()) {
+            Some(count) if *count > 0 => *count -= 1,
+            _ => extra += 1,
+        }
+    }
+    let missing: usize = awaited.values().sum();
+    let mut text = String::new();
+    // Writing to a string cannot fail.
+    if missing > 0 {
+        let _ = write!(text, "\n      missing lines: {missing} of {} expected", expected.len());
+    }
+    if extra > 0 {
+        let _ = write!(text, "\n      extra lines: {extra} of {} printed", answer.len());
+    }
+    text
 }
 
 /// Returns the first lines that differ, each after a newline: `-` for the expected line, `+` for
@@ -99,6 +127,15 @@ mod tests {
             let names = (answer.escape_ascii(), expected.escape_ascii());
             assert_eq!(compare(answer, expected), matched, "{} / {}", names.0, names.1);
         }
+    }
+
+    /// Fails if repeats are counted once, or if another order counts as a difference.
+    #[test]
+    fn missing_and_extra_repeats_are_counted() {
+        let counted = |answer: &[u8]| count_differences(b"a\nb\na\nb\n", answer).trim().to_owned();
+        assert_eq!(counted(b"a\nb\n"), "missing lines: 2 of 4 expected");
+        assert_eq!(counted(b"a\nb\na\nb\nb\n"), "extra lines: 1 of 5 printed");
+        assert_eq!(counted(b"b \nb\na\na"), "");
     }
 
     #[test]

@@ -4,24 +4,24 @@
 //! the expected output. Like the grader, `grade` strips trailing whitespace, sends no final
 //! newline, and waits until no process has the output pipe open. A timeout kills only the shell.
 
+mod capture;
+
 use std::fmt::Write as _;
-use std::fs::{self, File};
-use std::io::{self, Read, Seek, Write};
+use std::fs;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::Errno;
-
+use self::capture::{Capture, End};
 use super::replay::{self, RunPage};
-use crate::apps::master::expected_output::{OutputMatch, compare, diff};
+use crate::apps::master::expected_output::{OutputMatch, compare, count_differences, diff};
 use crate::apps::master::ignored::Checker;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::logging;
-use crate::text;
+use crate::text::{self, terminal::harmless};
 
 /// The variable that gives the master its `--replay`, whatever the file COMMAND says.
 const REPLAY_VARIABLE: &str = "INDELIBLE_REPLAY";
@@ -29,8 +29,8 @@ const REPLAY_VARIABLE: &str = "INDELIBLE_REPLAY";
 /// The time that a master gets to write its page when the time of its case is over.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Interval between checks whether that master has ended.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The number of bytes by which an output may exceed twice the expected one.
+const OUTPUT_MARGIN_BYTES: usize = 1 << 20;
 
 /// Run test cases for `indelible master`, as a grader does.
 ///
@@ -40,17 +40,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// It warns of lines that the master ignores.
 ///
 /// Prints a line for each case: `pass`, `lines` or `FAIL`, and the time it took. `lines` means that
-/// the output has the right lines in another order, which the grader accepts. Exit status 1 if a
-/// case failed.
+/// the output has the right set of lines, which the grader accepts. Their order may differ, and
+/// repeated lines may be missing or extra: `grade` says how many. A case fails at once if its
+/// output exceeds twice the expected size by 1 MiB. Exit status 1 if a case failed.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
   indelible grade tests/cases
+  indelible grade one.test
   indelible grade tests/cases --replay failed.html
   indelible grade tests/cases --only bomb --times 10 --busy 1 --keep /tmp/answers")]
 pub(crate) struct GradeArgs {
-    /// Folder with the cases, or the one that holds tests/ and solutions/
-    dir: PathBuf,
+    /// Files NAME.test, folders with cases, or the folder that holds tests/ and solutions/
+    #[arg(value_name = "PATH", required = true)]
+    paths: Vec<PathBuf>,
     /// Folder that has the file COMMAND. The command line runs there [default: .]
     #[arg(long, env = "INDELIBLE_ROOT", value_name = "DIR")]
     root: Option<PathBuf>,
@@ -86,16 +89,16 @@ struct Outcome {
     answer: Vec<u8>,
     stderr: Vec<u8>,
     took: Duration,
-    in_time: bool,
+    end: End,
 }
 
 pub(crate) fn run(args: &GradeArgs) -> Result<(), Failure> {
     let system = |error: io::Error| Failure::system(&error);
-    let cases = cases(&args.dir, &args.only)?;
+    let cases = cases(&args.paths, &args.only)?;
     let command = command(args)?;
     let page = args.replay.as_deref().map(RunPage::check).transpose()?;
     if let Some(folder) = &args.keep {
-        fs::create_dir_all(folder).map_err(system)?;
+        fs::create_dir_all(folder).map_err(|error| Failure::file(folder, &error))?;
     }
     let is_over = AtomicBool::new(false);
     let failed = thread::scope(|scope| {
@@ -128,54 +131,99 @@ impl GradeArgs {
 /// Returns the command line of the master, for a shell.
 fn command(args: &GradeArgs) -> Result<String, Failure> {
     let file = args.root().join("COMMAND");
-    if args.root.is_some() || file.symlink_metadata().is_ok() {
+    if file.symlink_metadata().is_ok() {
         return text::decode(&read(&file)?).map_err(|error| unreadable(&file, &error));
+    }
+    if args.root.is_some() {
+        let advice = "It must hold the command line that starts the master";
+        let line = format!("{}: no such file. {advice}", file.display());
+        return Err(Failure::new(Status::Missing, line));
     }
     logging::print("indelible: this folder has no file COMMAND: the cases run `indelible master`");
     let program = super::program()?.to_string_lossy().replace('\'', r"'\''");
     Ok(format!("exec '{program}' master"))
 }
 
-/// Returns all cases of a folder whose names contain `only`, sorted by name.
-fn cases(dir: &Path, only: &str) -> Result<Vec<Case>, Failure> {
-    let mut paths = entries(dir)?;
-    let mut tests = dir.to_owned();
-    if !paths.iter().any(|path| has_extension(path, "test"))
-        && let Some(folder) = subfolder(dir, "tests")
-    {
-        (paths, tests) = (entries(&folder)?, folder);
+/// Returns the cases at these paths whose names contain `only`, sorted by name.
+fn cases(paths: &[PathBuf], only: &str) -> Result<Vec<Case>, Failure> {
+    let mut scripts = Vec::new();
+    for path in paths {
+        scripts.extend(scripts_at(path)?);
     }
-    // The parent as written and the real parent differ if `tests` is a symbolic link.
-    let written = std::path::absolute(&tests).ok().and_then(|it| Some(it.parent()?.to_owned()));
-    let parents = [Some(tests.clone()), written, Some(tests.join(".."))].into_iter().flatten();
-    let folders = parents.filter_map(|parent| subfolder(&parent, "solutions"));
-    let apart: Vec<PathBuf> = folders.flat_map(|it| entries(&it).unwrap_or_default()).collect();
-    let mut cases = Vec::new();
-    for path in paths.iter().filter(|path| has_extension(path, "test")) {
-        let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        if !name.contains(only) {
-            continue;
-        }
-        let is_solution =
-            |it: &&PathBuf| has_extension(it, "sol") && it.file_stem() == path.file_stem();
-        let Some(solution) = paths.iter().chain(&apart).find(is_solution) else {
-            let (beside, apart) = (path.with_extension("sol"), tests.join("../solutions"));
-            let (beside, apart) = (beside.display(), apart.display());
-            let line = format!("{beside}: no such file, and no {apart}/{name}.sol either");
-            return Err(Failure::new(Status::Missing, line));
-        };
-        let input = as_sent(&read_text(path)?);
-        for warning in warnings(&input) {
-            logging::print_warning(&format!("{}: {warning}", path.display()));
-        }
-        cases.push(Case { name, input, expected: read_text(solution)? });
-    }
-    cases.sort_by(|a, b| a.name.cmp(&b.name));
-    if cases.is_empty() {
-        let line = format!("{}: no case NAME.test whose name contains \"{only}\"", dir.display());
+    // `one.*` names a case twice.
+    scripts.sort();
+    scripts.dedup();
+    scripts.retain(|script| name_of(script).contains(only));
+    if scripts.is_empty() {
+        let line = format!("--only {only}: no case has this text in its name");
         return Err(Failure::new(Status::Missing, line));
     }
+    let mut cases = scripts.iter().map(|it| read_case(it)).collect::<Result<Vec<_>, _>>()?;
+    cases.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(cases)
+}
+
+/// Returns the scripts that a path stands for: those of a folder, or the one of a case. A case is
+/// named by its script, by the solution beside it, or without an extension.
+fn scripts_at(path: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let scripts_in = |folder: &Path| -> Result<Vec<PathBuf>, Failure> {
+        Ok(entries(folder)?.into_iter().filter(|it| has_extension(it, "test")).collect())
+    };
+    let mut scripts;
+    if path.is_dir() {
+        scripts = scripts_in(path)?;
+        if scripts.is_empty()
+            && let Some(folder) = subfolder(path, "tests")
+        {
+            scripts = scripts_in(&folder)?;
+        }
+    } else {
+        let is_file_of_case = has_extension(path, "test") || has_extension(path, "sol");
+        let name = if is_file_of_case { path.file_stem() } else { path.file_name() };
+        scripts = scripts_in(folder_of(path))?;
+        scripts.retain(|script| script.file_stem() == name);
+    }
+    if scripts.is_empty() {
+        let advice = "Give a file NAME.test, or a folder with such files";
+        let line = format!("{}: there is no case here. {advice}", path.display());
+        return Err(Failure::new(Status::Missing, line));
+    }
+    Ok(scripts)
+}
+
+fn read_case(script: &Path) -> Result<Case, Failure> {
+    let solution = solution_of(script)?;
+    let input = as_sent(&read_text(script)?);
+    for warning in warnings(&input) {
+        logging::print_warning(&format!("{}: {warning}", script.display()));
+    }
+    Ok(Case { name: name_of(script), input, expected: read_text(&solution)? })
+}
+
+/// Finds the solution beside a script, or else in a folder `solutions`.
+fn solution_of(script: &Path) -> Result<PathBuf, Failure> {
+    let tests = folder_of(script);
+    // The parent as written and the real parent differ if `tests` is a symbolic link.
+    let written = std::path::absolute(tests).ok().and_then(|it| Some(it.parent()?.to_owned()));
+    let parents = [Some(tests.to_owned()), written, Some(tests.join(".."))].into_iter().flatten();
+    let apart = parents.filter_map(|parent| subfolder(&parent, "solutions"));
+    let folders = std::iter::once(tests.to_owned()).chain(apart);
+    let mut files = folders.flat_map(|folder| entries(&folder).unwrap_or_default());
+    let found = files.find(|it| has_extension(it, "sol") && it.file_stem() == script.file_stem());
+    found.ok_or_else(|| {
+        let (beside, apart) = (script.with_extension("sol"), tests.join("../solutions"));
+        let (beside, apart, name) = (beside.display(), apart.display(), name_of(script));
+        let line = format!("{beside}: no such file, and no {apart}/{name}.sol either");
+        Failure::new(Status::Missing, line)
+    })
+}
+
+fn name_of(script: &Path) -> String {
+    script.file_stem().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+fn folder_of(file: &Path) -> &Path {
+    file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
 }
 
 /// Returns the paths in a folder, sorted.
@@ -275,22 +323,29 @@ fn remove_page(page: Option<&Path>) -> io::Result<()> {
 fn report(case: &Case, outcome: &Outcome) -> (bool, String) {
     let matched = compare(&outcome.answer, &case.expected);
     let is_quiet = outcome.stderr.is_empty();
-    let passed = outcome.in_time && is_quiet && matched != OutputMatch::Wrong;
+    let passed = outcome.end == End::Closed && is_quiet && matched != OutputMatch::Wrong;
     let word = match (passed, matched) {
         (true, OutputMatch::Equal) => "pass",
         (true, _) => "lines",
         (false, _) => "FAIL",
     };
     let mut report = format!("{word:5} {:7.3} s  {}", outcome.took.as_secs_f64(), case.name);
-    if !outcome.in_time {
-        report
-            .push_str("\n      the time is over, and a process still has its standard output open");
+    match outcome.end {
+        End::Closed => (),
+        End::TimedOut => {
+            report += "\n      the time is over, and a process still has its standard output open";
+        }
+        End::TooLong => {
+            // Writing to a string cannot fail.
+            let _ = write!(report, "\n      the output is cut at {} bytes", outcome.answer.len());
+        }
     }
     if !is_quiet {
-        let stderr = String::from_utf8_lossy(&outcome.stderr);
-        // Writing to a string cannot fail.
-        let _ = write!(report, "\n      standard error: {}", stderr.trim_end());
+        let lines = outcome.stderr.trim_ascii_end().split(|byte| *byte == b'\n');
+        let lines: Vec<String> = lines.map(harmless).collect();
+        let _ = write!(report, "\n      standard error: {}", lines.join("\n        "));
     }
+    report.push_str(&count_differences(&case.expected, &outcome.answer));
     if matched == OutputMatch::Wrong {
         report.push_str(&diff(&case.expected, &outcome.answer));
     }
@@ -304,7 +359,6 @@ fn run_case(
     limit: Duration,
     page: Option<&Path>,
 ) -> io::Result<Outcome> {
-    let mut stderr = tempfile::tempfile()?;
     let began = Instant::now();
     let mut shell = Command::new("sh")
         .env_remove(REPLAY_VARIABLE)
@@ -313,64 +367,30 @@ fn run_case(
         .current_dir(root)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(stderr.try_clone()?)
+        .stderr(Stdio::piped())
         .spawn()?;
     let stdin = shell.stdin.take();
-    let stdout = shell.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let input = case.input.clone();
-    let writer = thread::spawn(move || {
+    // The thread is not joined, because a process that outlives the shell may keep the pipe full.
+    thread::spawn(move || {
         // A write error is ignored: the program may exit before it has read all input.
         stdin.map(|mut stdin| stdin.write_all(&input))
     });
-    let (answer, in_time) = read_until(stdout, began + limit)?;
+    let mut output = Capture::new(&mut shell, 2 * case.expected.len() + OUTPUT_MARGIN_BYTES);
+    let end = output.read_stdout(began + limit)?;
     let took = began.elapsed();
-    if !in_time {
-        if page.is_some() {
-            wait_for_page(&mut shell)?;
-        }
-        // The shell may have ended just now.
-        let _ = shell.kill();
+    let until = match (end, page) {
+        // A master notices that its output is closed, and then writes its page.
+        (_, Some(_)) => (began + limit).max(Instant::now() + PAGE_TIMEOUT),
+        (End::Closed, None) => began + limit,
+        (End::TimedOut | End::TooLong, None) => Instant::now(),
+    };
+    output.wait(&mut shell, until)?;
+    let mut stderr = output.stderr.bytes;
+    if output.stderr.is_cut {
+        stderr.extend_from_slice(b"...");
     }
-    shell.wait()?;
-    // The writer thread ends once the pipe's reader has exited.
-    drop(writer.join());
-    let stderr = read_back(&mut stderr)?;
-    Ok(Outcome { answer, stderr, took, in_time })
-}
-
-/// Waits until a master has noticed that its output is closed, and has written its page.
-fn wait_for_page(shell: &mut Child) -> io::Result<()> {
-    let until = Instant::now() + PAGE_TIMEOUT;
-    while shell.try_wait()?.is_none() && Instant::now() < until {
-        thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
-}
-
-/// Reads a pipe until its last writer closes it, or the deadline passes, and closes it. Returns the
-/// bytes, and whether the writers were in time.
-fn read_until(mut pipe: ChildStdout, until: Instant) -> io::Result<(Vec<u8>, bool)> {
-    let mut answer = Vec::new();
-    let mut piece = vec![0; 64 << 10];
-    while let Some(left) = until.checked_duration_since(Instant::now()) {
-        let left = Timespec::try_from(left).map_err(io::Error::other)?;
-        match poll(&mut [PollFd::new(&pipe, PollFlags::IN)], Some(&left)) {
-            Ok(0) | Err(Errno::INTR) => continue,
-            polled => polled?,
-        };
-        match pipe.read(&mut piece)? {
-            0 => return Ok((answer, true)),
-            count => answer.extend_from_slice(&piece[..count]),
-        }
-    }
-    Ok((answer, false))
-}
-
-fn read_back(file: &mut File) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    file.rewind()?;
-    file.read_to_end(&mut bytes)?;
-    Ok(bytes)
+    Ok(Outcome { answer: output.stdout.bytes, stderr, took, end })
 }
 
 #[cfg(test)]
@@ -402,13 +422,14 @@ mod tests {
         save("B.TEST", b"\xff\xfes\0 \x001\0").expect("writes");
         save("B.SOL", b"x\rz\r").expect("writes");
         save("notes.txt", b"").expect("writes");
-        let found = cases(folder.path(), "").expect("cases");
+        let found = cases(&[folder.path().into()], "").expect("cases");
         let found: Vec<_> = found.iter().map(|it| (&*it.name, &*it.input, &*it.expected)).collect();
         let b = ("B", &b"s 1"[..], &b"x\nz\n"[..]);
         assert_eq!(found, [b, ("a", b"start 1 1\nallClear", b"0 0: caf\xe9\n")]);
         save("c.test", b"\xff\xfea\0\n\0b").expect("writes");
         save("c.sol", b"").expect("writes");
-        let failure = cases(folder.path(), "c").map(|_| ()).expect_err("half a character");
+        let failure =
+            cases(&[folder.path().into()], "c").map(|_| ()).expect_err("half a character");
         assert!(failure.to_string().contains("c.test: line 2: half a character"), "{failure}");
     }
 
@@ -428,25 +449,31 @@ mod tests {
         save("Solutions/a.sol", "apart");
         save("Solutions/b.sol", "apart");
         for dir in ["", "tests", "tests/."] {
-            let found = cases(&root.path().join(dir), "").expect(dir);
+            let found = cases(&[root.path().join(dir)], "").expect(dir);
             let expected: Vec<_> = found.iter().map(|it| &*it.expected).collect();
             assert_eq!(expected, [&b"apart"[..], b"beside"], "{dir}");
         }
+        for files in [&["a.test"][..], &["a"], &["a.test", "a.sol"]] {
+            let paths: Vec<_> = files.iter().map(|it| root.path().join("tests").join(it)).collect();
+            let found = cases(&paths, "").expect("one case");
+            assert!(matches!(&found[..], [case] if case.expected == b"apart"), "{files:?}");
+        }
         save("tests/c.test", "");
-        let failure = cases(root.path(), "").map(|_| ()).expect_err("no solution").to_string();
+        let failure =
+            cases(&[root.path().into()], "").map(|_| ()).expect_err("no solution").to_string();
         assert!(failure.contains("solutions/c.sol"), "{failure}");
     }
 
     #[test]
     fn a_program_that_reads_nothing_is_graded_by_its_output() {
         let outcome = outcome("echo hello", &vec![b'x'; 1 << 20], AMPLE);
-        assert_eq!((outcome.answer.as_slice(), outcome.in_time), (&b"hello\n"[..], true));
+        assert_eq!((outcome.answer.as_slice(), outcome.end), (&b"hello\n"[..], End::Closed));
     }
 
     #[test]
     fn whoever_holds_the_output_is_waited_for() {
         let outcome = outcome("(sleep 1; echo late) &", b"", AMPLE);
-        assert_eq!((outcome.answer.as_slice(), outcome.in_time), (&b"late\n"[..], true));
+        assert_eq!((outcome.answer.as_slice(), outcome.end), (&b"late\n"[..], End::Closed));
         assert!(outcome.took >= Duration::from_secs(1));
     }
 
@@ -459,7 +486,27 @@ mod tests {
         let case = Case { name: "case".to_owned(), input: Vec::new(), expected: Vec::new() };
         let command = r#"(while echo; do sleep 0.1; done); echo page > "$INDELIBLE_REPLAY""#;
         let outcome = run_case(Path::new("."), command, &case, Duration::ZERO, Some(&page));
-        assert!(!outcome.expect("a shell").in_time && page.exists());
+        assert!(outcome.expect("a shell").end == End::TimedOut && page.exists());
+    }
+
+    /// Fails if either output is read without a limit, or if the report passes escapes on.
+    #[test]
+    fn endless_output_is_cut() {
+        let endless = outcome("yes", b"", Duration::from_secs(600));
+        assert_eq!((endless.end, endless.answer.len()), (End::TooLong, OUTPUT_MARGIN_BYTES));
+        let loud = outcome(r"(printf '\033'; yes | head -c 1000000) >&2; echo a", b"", AMPLE);
+        assert_eq!((loud.end, loud.answer.as_slice()), (End::Closed, &b"a\n"[..]));
+        let case = Case { name: "case".to_owned(), input: Vec::new(), expected: Vec::new() };
+        let (passed, text) = report(&case, &loud);
+        assert!(!passed && text.len() < 20_000 && !text.contains('\x1b'), "{text}");
+    }
+
+    /// Fails if `grade` waits without a limit for a program that has closed its output.
+    #[test]
+    fn a_program_that_stays_is_killed() {
+        let began = Instant::now();
+        outcome("exec sleep 600 >&-", b"", Duration::from_secs(1));
+        assert!(began.elapsed() < Duration::from_secs(600));
     }
 
     #[test]
@@ -478,5 +525,7 @@ mod tests {
         assert!(slow.took < Duration::from_secs(30), "the shell was killed");
         let fine = outcome("echo a", b"", AMPLE);
         assert!(report(&case(b"a\n"), &fine).0);
+        let (passed, text) = report(&case(b"a\na\n"), &fine);
+        assert!(passed && text.contains("missing lines: 1 of 2"), "{text}");
     }
 }
