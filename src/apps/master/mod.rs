@@ -1,4 +1,4 @@
-//! The master program: runs a cluster and its clients on this machine, driven by standard input.
+//! The master program: runs a cluster and its clients on this machine, driven by a script.
 //!
 //! The master is the harness of the chat assignment. It starts servers and clients as processes,
 //! crashes and restarts servers, sends messages, and prints the clients' chat logs. The master
@@ -21,6 +21,7 @@ use std::path::PathBuf;
 use tokio::sync::mpsc;
 
 pub use room::Error;
+pub(crate) use streams::Script;
 
 use crate::text::{Cause, Unreadable};
 use crate::tools::local::driven::TEXT_BYTES_MAX;
@@ -54,20 +55,22 @@ pub struct Options {
 /// If the cluster cannot be started, a client ends unexpectedly, or the commands are not text (a
 /// system error of the kind `InvalidData`).
 pub async fn run(options: &Options) -> Result<(), Error> {
-    run_with(options, false, None).await
+    run_with(options, Script::stdin(), false, None).await
 }
 
-/// Like [`run`]. If `is_verbose` is set, each ignored line is reported on standard error. The
-/// journal is complete on return, also after an error or a signal.
+/// Like [`run`], for any script. If `is_verbose` is set, each ignored line is reported on standard
+/// error. The journal is complete on return, also after an error or a signal.
 pub(crate) async fn run_with(
     options: &Options,
+    script: Script,
     is_verbose: bool,
     journal: Option<&mut Journal>,
 ) -> Result<(), Error> {
-    let mut lines = streams::lines().map_err(Error::System)?;
+    let mut lines = streams::lines(script.input).map_err(Error::System)?;
     let asked = streams::termination_signal().map_err(Error::System)?;
     let mut master = Master {
         options,
+        script_name: script.name,
         is_verbose,
         room: None,
         checker: ignored::Checker::default(),
@@ -100,6 +103,7 @@ const UNREAD: &str = "The master's output is closed, as by a grader whose time i
 /// The state of a run.
 struct Master<'a> {
     options: &'a Options,
+    script_name: String,
     is_verbose: bool,
     /// The cluster, after the first valid `start`.
     room: Option<Room>,
@@ -116,9 +120,13 @@ impl Master<'_> {
             match line {
                 Ok(line) => self.execute(number, &line).await?,
                 Err(Unreadable { line, cause: cause @ Cause::TooLong(_) }) => {
-                    streams::report(line, &format!("{cause}: it is passed over"));
+                    streams::report(
+                        &self.script_name,
+                        line,
+                        &format!("{cause}: it is passed over"),
+                    );
                 }
-                Err(unreadable) => return Err(no_text(unreadable)),
+                Err(unreadable) => return Err(no_text(&self.script_name, unreadable)),
             }
         }
         Ok(())
@@ -139,7 +147,10 @@ impl Master<'_> {
             (Some(room), Some(command)) => room.prepare(command).await?,
             // A zero byte here means a binary file. Only messages may hold zero bytes.
             (None, None) if line.contains(&0) => {
-                return Err(no_text(Unreadable { line: number, cause: Cause::Zero }));
+                return Err(no_text(
+                    &self.script_name,
+                    Unreadable { line: number, cause: Cause::Zero },
+                ));
             }
             // No cluster runs yet, or the line is not a command.
             (None, Some(_)) | (_, None) => (),
@@ -162,7 +173,7 @@ impl Master<'_> {
             recorder.describe(format!("This line has no effect: {report}"));
         }
         if is_reported {
-            streams::report(number, &report);
+            streams::report(&self.script_name, number, &report);
         }
         Ok(())
     }
@@ -196,7 +207,7 @@ async fn apply(
     Ok(Outcome::Done)
 }
 
-fn no_text(unreadable: Unreadable) -> Error {
-    let line = format!("standard input: {unreadable}");
+fn no_text(script: &str, unreadable: Unreadable) -> Error {
+    let line = format!("{script}: {unreadable}");
     Error::System(io::Error::new(io::ErrorKind::InvalidData, line))
 }

@@ -1,7 +1,9 @@
 //! The master's standard streams and signals: reads commands, prints, and detects closed output.
 
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
@@ -9,6 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
+use crate::text::terminal::harmless;
 use crate::text::{ReadError, Reader, Unreadable};
 use crate::tools::local::driven::TEXT_BYTES_MAX;
 
@@ -23,7 +26,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) type InputLine = (usize, Result<Vec<u8>, Unreadable>);
 
-/// Returns the lines of standard input until the input ends.
+/// The source of the master's commands.
+pub(crate) struct Script {
+    /// The name for messages.
+    pub(super) name: String,
+    pub(super) input: Box<dyn Read + Send>,
+}
+
+impl Script {
+    pub(crate) fn stdin() -> Script {
+        Script { name: "standard input".to_owned(), input: Box::new(io::stdin()) }
+    }
+
+    /// Opens a file or a pipe.
+    pub(crate) fn open(path: &Path) -> io::Result<Script> {
+        let name = harmless(path.as_os_str().as_encoded_bytes());
+        Ok(Script { name, input: Box::new(File::open(path)?) })
+    }
+}
+
+/// Returns the lines of a script until the input ends.
 ///
 /// A separate thread reads the lines, because only a blocking read works for a terminal, a pipe and
 /// a file alike. The thread is never joined.
@@ -31,10 +53,10 @@ pub(super) type InputLine = (usize, Result<Vec<u8>, Unreadable>);
 /// # Errors
 ///
 /// If the thread cannot be started.
-pub(super) fn lines() -> io::Result<mpsc::Receiver<InputLine>> {
+pub(super) fn lines(input: Box<dyn Read + Send>) -> io::Result<mpsc::Receiver<InputLine>> {
     let (sender, received) = mpsc::channel(LINES_MAX);
     let read = move || {
-        let mut lines = Reader::new(io::stdin(), LINE_BYTES_MAX);
+        let mut lines = Reader::new(input, LINE_BYTES_MAX);
         while let Some(line) = lines.next() {
             let line = match line {
                 Ok(line) => (lines.last_line(), Ok(line)),
@@ -52,9 +74,9 @@ pub(super) fn lines() -> io::Result<mpsc::Receiver<InputLine>> {
 }
 
 /// Reports on standard error which command was not executed, with its line number.
-pub(super) fn report(line: usize, why: &str) {
+pub(super) fn report(script: &str, line: usize, why: &str) {
     // Errors are ignored: if standard error is closed, nobody reads it.
-    let _ = writeln!(io::stderr(), "indelible: standard input: line {line}: {why}");
+    let _ = writeln!(io::stderr(), "indelible: {script}: line {line}: {why}");
 }
 
 /// Prints lines, which must include their line ends, and waits until they are written.

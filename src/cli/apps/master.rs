@@ -1,20 +1,20 @@
-//! `indelible master`: drives a test cluster by commands on standard input.
+//! `indelible master`: drives a test cluster by the commands of a script.
 
 use std::io::{self, IsTerminal};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 use super::program;
 use super::replay::RunPage;
-use crate::apps::master;
+use crate::apps::master::{self, Script};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::{logging, volume};
 use crate::tools::blocking::Blocking;
 use crate::tools::local::journal::Journal;
 
-/// Drive a test cluster on this machine by commands on standard input.
+/// Drive a test cluster on this machine by the commands in a file or on standard input.
 ///
 /// The servers and clients are processes of their own, and end with this one. Standard output has
 /// the lines of printChatLog and nothing else, `SLOT SENDER: text`. Lines that are no command or
@@ -36,8 +36,10 @@ Commands:
 
 Example:
   printf 'start 3 1\\nsendMessage 0 hello\\nallClear\\nprintChatLog 0\\n' | indelible master
-  indelible master --replay run.html < one.test")]
+  indelible master one.test --replay run.html")]
 pub(crate) struct MasterCommand {
+    /// File with the commands [default: standard input]
+    script: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) args: MasterArgs,
     /// Write a web page that explains this run, also after Ctrl-C: who led when, why each slot
@@ -57,9 +59,22 @@ pub struct MasterArgs {
     pub keep: bool,
 }
 
+fn open_script(path: Option<&Path>) -> Result<Script, Failure> {
+    let Some(path) = path.filter(|path| *path != Path::new("-")) else {
+        return Ok(Script::stdin());
+    };
+    if path.is_dir() {
+        let advice = "give a file with commands. `indelible grade DIR` runs the cases of a folder";
+        let line = format!("{} is a folder: {advice}", path.display());
+        return Err(Failure::new(Status::Usage, line));
+    }
+    Script::open(path).map_err(|error| Failure::file(path, &error))
+}
+
 /// Runs the master, which needs the main thread. `log` is the log filter of its child processes.
 pub(crate) fn run(command: MasterCommand, log: String) -> Result<(), Failure> {
-    let MasterCommand { args, replay } = command;
+    let MasterCommand { script, args, replay } = command;
+    let script = open_script(script.as_deref())?;
     let page = replay.as_deref().map(RunPage::check).transpose()?;
     let level = EnvFilter::try_new(&log).ok().and_then(|filter| filter.max_level_hint());
     let least = if io::stderr().is_terminal() { LevelFilter::WARN } else { LevelFilter::INFO };
@@ -71,7 +86,8 @@ pub(crate) fn run(command: MasterCommand, log: String) -> Result<(), Failure> {
     }
     let options = master::Options { data: args.data, keep: args.keep, program: program()?, log };
     let mut journal = Journal::default();
-    let running = master::run_with(&options, is_verbose, page.is_some().then_some(&mut journal));
+    let running =
+        master::run_with(&options, script, is_verbose, page.is_some().then_some(&mut journal));
     let done = crate::cli::runtime()?.wait_for(running);
     let written = page.map_or(Ok(()), |page| page.write("A run of the master", journal));
     done.map_err(|error| match error {
