@@ -9,7 +9,8 @@
 //! | `chat`, `lock`, `poll` | the clients of the services, with their terminals and signals |
 //! | `apps` | `web`, `demo`, `master`, `grade`, `replay`, `sim`, `bench` |
 //! | `manual` | `completions` and `man`, generated from the help |
-//! | `overview` | the groups of commands in `--help`, and hints for wrong guesses |
+//! | `overview` | the groups of commands in `--help` |
+//! | `hints` | hints for wrong guesses |
 //!
 //! The doc comment of an argument struct is the `--help` of its command. The tests in `advice`
 //! parse every command line that a help text or a message recommends.
@@ -21,6 +22,7 @@ pub(crate) mod apps;
 mod chat;
 mod check;
 mod common;
+mod hints;
 mod lock;
 mod manual;
 mod node;
@@ -121,7 +123,7 @@ enum Command {
     Bench(apps::bench::BenchArgs),
     #[command(about = "Watch servers fail and recover on this machine")]
     Demo(apps::demo::DemoArgs),
-    #[command(about = "Drive a test cluster by commands on standard input")]
+    #[command(about = "Drive a test cluster by the commands of a script")]
     Master(apps::master::MasterCommand),
     #[command(about = "Run test cases for `master`, as a grader does")]
     Grade(apps::grade::GradeArgs),
@@ -165,7 +167,7 @@ pub(crate) fn run_with(master: RunMaster<'_>, demo: RunDemo<'_>) -> ExitCode {
     let matches = match parse(&line) {
         Ok(matches) => matches,
         Err((mut error, variables)) => {
-            overview::add_hint(&mut error);
+            hints::add(&mut error, &Cli::command(), &line);
             return exit::usage(&error, &variables);
         }
     };

@@ -1,8 +1,6 @@
-//! Groups the commands in `--help`, and adds hints for commonly guessed commands and flags.
+//! Groups the commands in `--help`.
 
-use clap::builder::StyledStr;
-use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Command, Error};
+use clap::Command;
 
 /// The headings in `--help`, each with its commands.
 const GROUPS: [(&str, &[&str]); 4] = [
@@ -45,27 +43,6 @@ pub(super) fn grouped(program: Command) -> Command {
     program.help_template(template)
 }
 
-/// Replaces clap's spelling suggestion with a specific hint, for commonly guessed words.
-pub(super) fn add_hint(error: &mut Error) {
-    let word = match error.kind() {
-        ErrorKind::InvalidSubcommand => error.get(ContextKind::InvalidSubcommand),
-        ErrorKind::UnknownArgument => error.get(ContextKind::InvalidArg),
-        _ => None,
-    };
-    let Some(ContextValue::String(word)) = word else { return };
-    let hint = match word.as_str() {
-        "server" | "replica" => {
-            "`indelible node -f FILE --id ID --store DIR` runs one server (replica), and \
-             `indelible local DIR` runs a whole cluster"
-        }
-        "client" => "the clients are chat, lock and poll, as in `indelible chat -f FILE`",
-        "-f" => "this command reads no cluster file (-f FILE). A number of failures is --f N",
-        _ => return,
-    };
-    error.remove(ContextKind::SuggestedSubcommand);
-    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(hint)]));
-}
-
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
@@ -86,23 +63,5 @@ mod tests {
         let help = grouped(program.clone()).render_help().to_string();
         assert!(help.contains("\nUse:\n  local        Run a whole cluster"), "{help}");
         assert!(help.find("\nLearn:\n") < help.find("\nOperate:\n"), "{help}");
-    }
-
-    /// Fails if a wrong guess gets only the parser's message.
-    #[test]
-    fn wrong_guesses_get_a_hint() {
-        let cases = [
-            ("server --id 0", "indelible node"),
-            ("replica", "indelible node"),
-            ("client", "indelible chat"),
-            ("local room -f 2", "--f N"),
-            ("status --f room.toml", "give -f FILE"),
-        ];
-        for (line, hint) in cases {
-            let words = ["indelible"].into_iter().chain(line.split(' '));
-            let mut error = Cli::command().try_get_matches_from(words).expect_err(line);
-            add_hint(&mut error);
-            assert!(error.to_string().contains(hint), "{line}: {error}");
-        }
     }
 }
