@@ -80,8 +80,7 @@ impl Identity {
                  file"
             );
             if own == Service::Chat.name() && other == ALL {
-                expected += ". To move the room to all services, back it up with that file, and \
-                             restore the backup into new stores: see docs/chat.md";
+                expected += ". To move the room to all services, see docs/chat.md";
             }
         }
         Err(Error::Foreign { path: path.to_owned(), found: self.describe(), expected })
