@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::paths;
 use crate::cluster::{Cluster, describe_identity};
 use crate::node::{self, Pace, Storage};
 use crate::paxos::{NodeId, Record};
@@ -41,11 +42,12 @@ use report::Row;
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
+  indelible audit team
   indelible audit -f room.toml store-0 store-1 store-2
   indelible audit -f room.toml --acks told.log store-0 store-1 store-2
   indelible audit --trace 0.trace 1.trace 2.trace")]
 pub(crate) struct AuditArgs {
-    /// Folders of the stores
+    /// Folders of the stores, or the folder of a cluster that `indelible local` has run
     #[arg(value_name = "STORE", required_unless_present = "trace")]
     stores: Vec<PathBuf>,
     /// Check traces in place of stores: whether each member synced its records before it sent
@@ -79,8 +81,9 @@ pub(crate) fn run(args: &AuditArgs) -> Result<(), Failure> {
         return traces::run(&args.trace, args.json);
     }
     let acknowledged = args.acks.as_deref().map(acknowledgements::read).transpose()?;
+    let stores = paths::expand_stores(&args.stores);
     let opened: Vec<Opened> =
-        args.stores.iter().map(|path| Opened::open(path)).collect::<Result<_, _>>()?;
+        stores.iter().map(|path| Opened::open(path)).collect::<Result<_, _>>()?;
     let mut rows = Vec::new();
     let outcome = match audit(args, &opened, acknowledged.unwrap_or_default(), &mut rows) {
         Ok(proof) => Ok(proof),
@@ -192,10 +195,23 @@ fn unreadable(error: node::Error<wal::Error>, named: Option<&Cluster>, store: &s
     error.into()
 }
 
-/// Returns the cluster named by the flags, if any. Checks that the stores belong to distinct
-/// members of one cluster.
+/// Returns the cluster that the flags name, or whose folder is given in place of its stores.
+fn given_cluster(args: &AuditArgs) -> Result<Option<Cluster>, Failure> {
+    if args.cluster.is_given() {
+        return args.cluster.cluster().map(Some);
+    }
+    let [folder] = &args.stores[..] else { return Ok(None) };
+    let file = folder.join(paths::CLUSTER_FILE);
+    if paths::is_store(folder) || !file.exists() {
+        return Ok(None);
+    }
+    Ok(Some(Cluster::read(&file)?))
+}
+
+/// Returns the given cluster, if any. Checks that the stores belong to distinct members of one
+/// cluster.
 fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure> {
-    let cluster = args.cluster.is_given().then(|| args.cluster.cluster()).transpose()?;
+    let cluster = given_cluster(args)?;
     let config = |line: String| Err(Failure::new(Status::Config, line));
     let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
     for Opened { name, storage } in opened {
@@ -225,6 +241,6 @@ fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure
 impl Opened {
     fn open(path: &Path) -> Result<Opened, Failure> {
         let name = path.display().to_string();
-        Ok(Opened { name, storage: Storage::read(path)? })
+        Ok(Opened { name, storage: paths::read_store(path)? })
     }
 }

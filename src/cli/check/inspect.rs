@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use serde_json::json;
 
 use crate::cli::common::exit::{Failure, Status};
-use crate::node::{self, Pace, Storage};
+use crate::cli::common::paths;
+use crate::node::{self, Pace};
 use crate::paxos::{AcceptorState, Command, Slot};
 use crate::rsm::Executor;
 use crate::services::hosted::BoxedMachine;
@@ -42,7 +43,7 @@ pub(crate) struct InspectArgs {
 const PAGE_BYTES: usize = 1 << 20;
 
 pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
-    let storage = Storage::read(&args.store)?;
+    let storage = paths::read_store(&args.store)?;
     let service = table::of_store(&storage.wal.identity().cluster, storage.wal.service());
     let service = service.map_err(|unknown| {
         let store = args.store.display();

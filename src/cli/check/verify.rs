@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
-use crate::cli::common::unanswered;
+use crate::cli::common::{paths, unanswered};
 use crate::cli::write_line;
 use crate::tools::verify::{Error, Found, StateVerdict, Verdict, verify};
 
@@ -51,6 +51,15 @@ pub(crate) struct VerifyArgs {
 }
 
 pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
+    let has_stores = |path: &&PathBuf| paths::is_store(path) || !paths::stores_in(path).is_empty();
+    if let Some(folder) = args.logs.iter().find(has_stores) {
+        let line = format!(
+            "{} is no log file. `indelible verify -f DIR` compares the members of a running \
+             cluster, and `indelible audit DIR` checks the stores of a stopped one",
+            folder.display()
+        );
+        return Err(Failure::new(Status::Usage, line));
+    }
     let cluster = args.cluster.is_given().then(|| args.cluster.cluster()).transpose()?;
     if cluster.is_none() && args.logs.len() < 2 {
         let line = "give two logs or more, or a cluster (-f FILE)";

@@ -28,7 +28,8 @@ const HEADING: &str = "Cluster";
 /// The cluster that a command works with: a file, or the same by flags.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct ClusterArgs {
-    /// Read the name, the members and their addresses from this cluster file (TOML)
+    /// Read the name, the members and their addresses from this cluster file (TOML). A folder
+    /// stands for its cluster.toml
     #[arg(long, short = 'f', env = "INDELIBLE_CLUSTER_FILE", value_name = "FILE")]
     #[arg(help_heading = HEADING)]
     cluster_file: Option<PathBuf>,
@@ -211,6 +212,10 @@ impl ClusterArgs {
             );
             return Err(Failure::new(Status::Missing, line));
         }
+        if let Some(path) = self.replicas.iter().find(|address| address.contains('/')) {
+            let advice = "give HOST:PORT of each member, or a cluster file with -f";
+            return Err(usage(&format!("--replicas {path}: {advice}")));
+        }
         match (self.replicas.is_empty(), self.peer.is_empty(), file) {
             (true, true, Some(file)) => self.read_file(file, name),
             (true, true, None) => {
@@ -338,6 +343,7 @@ mod tests {
             ("--peer 0=a:1 --replicas a:1".to_owned(), "exclude"),
             ("--replicas a:1,a:1".to_owned(), "given twice"),
             ("--replicas nowhere".to_owned(), "not HOST:PORT"),
+            ("--replicas http://a:1".to_owned(), "give HOST:PORT of each member"),
             ("--cluster none.toml".to_owned(), "none.toml: No such file"),
             ("-f 2 --replicas a:1".to_owned(), "give --f 2"),
             (String::new(), "which cluster?"),

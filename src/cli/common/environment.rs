@@ -15,7 +15,7 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::args::ClusterArgs;
-use super::home;
+use super::{home, paths};
 
 /// A parser error or help request, and the environment variables that caused the error.
 pub(crate) type Unparsed = (clap::Error, Vec<String>);
@@ -80,10 +80,12 @@ pub(crate) fn is_given(arg: &Arg, given: &ArgMatches) -> bool {
     given.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
 }
 
-/// Makes a switch accept `yes` and `1`, and makes a path argument expand `~`.
+/// Makes a switch accept `yes` and `1`, a path expand `~`, and a folder stand for its cluster file.
 fn with_lenient_parser(arg: Arg) -> Arg {
     if matches!(arg.get_action(), ArgAction::SetTrue) {
         arg.value_parser(BoolishValueParser::new())
+    } else if matches!(arg.get_id().as_str(), "cluster_file" | "files") {
+        arg.value_parser(PathBufValueParser::new().try_map(home::expand).map(paths::cluster_file))
     } else if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
         arg.value_parser(PathBufValueParser::new().try_map(home::expand))
     } else {

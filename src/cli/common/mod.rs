@@ -1,5 +1,6 @@
 //! Flags, logging and exit statuses that all commands share.
 
+pub(super) mod address;
 pub(super) mod args;
 pub(super) mod confirm;
 pub(super) mod environment;
@@ -8,8 +9,10 @@ pub(super) mod home;
 pub(super) mod levels;
 pub(super) mod logging;
 pub(super) mod message_loss;
+pub(super) mod paths;
 pub(super) mod remote;
 pub(super) mod row;
+pub(super) mod shell;
 pub(super) mod table;
 pub(super) mod unanswered;
 pub(super) mod volume;

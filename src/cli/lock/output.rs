@@ -11,8 +11,7 @@ use serde_json::{Value, json};
 
 use super::descendants::Running;
 use crate::cli::common::exit::{Failure, Status};
-use crate::cli::common::logging;
-use crate::cli::common::unanswered;
+use crate::cli::common::{logging, shell, unanswered};
 use crate::cli::write_line;
 use crate::net::tls;
 use crate::paxos::{ClientId, NodeId, Slot};
@@ -240,14 +239,14 @@ pub(super) fn explain_lease(
     ttl: Duration,
     cluster_flags: &[OsString],
 ) {
-    let flags: Vec<String> = cluster_flags.iter().map(|it| shell_word(it.as_bytes())).collect();
+    let flags: Vec<String> = cluster_flags.iter().map(|it| shell::quote(it.as_bytes())).collect();
     let flags = format!("--session {} {}", full_id(session), flags.join(" "));
     let mut lines = format!(
         "indelible: held for {} (--ttl), because no command renews the lease. To release earlier:",
         humantime::format_duration(ttl)
     );
     for (name, token) in tokens {
-        let lock = format!("{} {token}", shell_word(name));
+        let lock = format!("{} {token}", shell::quote(name));
         let words = if name.starts_with(b"-") {
             format!("{flags} -- {lock}")
         } else {
@@ -256,17 +255,6 @@ pub(super) fn explain_lease(
         lines.push_str(&format!("\n  indelible unlock {words}"));
     }
     print_stderr(&lines);
-}
-
-/// Quotes a word for a shell, if necessary.
-fn shell_word(word: &[u8]) -> String {
-    if word.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-_./:=,@+".contains(byte)) {
-        return harmless(word);
-    }
-    if harmless(word).as_bytes() == word {
-        return format!("'{}'", harmless(word).replace('\'', r"'\''"));
-    }
-    format!("$'{}'", word.escape_ascii())
 }
 
 /// Prints a JSON object on stderr, because stdout belongs to the command.

@@ -14,7 +14,7 @@ pub(super) struct InitArgs {
     /// Create the store if the folder has none. Safe at every start: the new store votes only after
     /// ALL other members have answered that they know no earlier store of this member
     #[arg(long, env = "INDELIBLE_INIT")]
-    init: bool,
+    pub(super) init: bool,
     /// If the folder has no store although this member has had one, replace the lost store as
     /// `indelible replace` does. A volume that is merely not mounted counts as lost, too. A damaged
     /// or replaced store is first moved into DIR/set-aside, and never deleted
@@ -25,10 +25,10 @@ pub(super) struct InitArgs {
 }
 
 impl InitArgs {
-    /// Creates a founding store, if --init is given and the folder has no finished store.
+    /// Creates a founding store, if the folder has no finished store.
     pub(super) fn create_store(&self, own: &Own<'_>) -> Result<(), Failure> {
         let Own { cluster, named, node, store } = *own;
-        if !self.init || !Store::is_vacant(store) {
+        if !Store::is_vacant(store) {
             return Ok(());
         }
         if named.given_id().is_some() {

@@ -14,12 +14,14 @@ use tokio_util::sync::CancellationToken;
 
 use self::gateway::{Gateway, GatewayArgs};
 use super::faults::FaultArgs;
+use super::no_failover;
 use super::revive::flag;
-use super::{address, no_failover};
 use crate::cli::apps::replay::RunPage;
 use crate::cli::common::args::{failures, service};
 use crate::cli::common::exit::{Failure, Status};
-use crate::cli::common::{logging, volume};
+use crate::cli::common::paths::{self, CLUSTER_FILE, store};
+use crate::cli::common::shell::quote_os;
+use crate::cli::common::{address, logging, volume};
 use crate::cli::write_line;
 use crate::client::{self, admin};
 use crate::cluster::{Cluster, ELECTION_RANGE, MEMBERS_MAX, Member};
@@ -37,7 +39,7 @@ use crate::tools::local::process::{Output, Process};
 /// member. Later starts reuse these. Ctrl-C stops all members, and the folder stays.
 ///
 /// Each member is a process of its own and logs to a file in the folder. Kill one to see how the
-/// others go on: `local` prints the command that starts it again.
+/// others go on: `local` prints the command that starts it again, and stays while any member runs.
 ///
 /// With --web, `local` also serves the room's page, as `indelible web` does. Give the flags of the
 /// page and of the API at each start: the folder does not keep them. The same holds for the fault
@@ -85,7 +87,8 @@ pub(crate) struct LocalArgs {
     service: Option<&'static ServiceSpec>,
     /// Serve metrics and health checks, as `node --http` does: member 0 at this address, and the
     /// others on the next ports
-    #[arg(long, env = "INDELIBLE_HTTP", value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, env = "INDELIBLE_HTTP", value_name = "[HOST:]PORT")]
+    #[arg(value_parser = address::monitoring)]
     http: Option<String>,
     /// Write a web page that explains this run when it ends: who led when, why each slot holds its
     /// value, and the last steps. The page holds the texts of the commands. Recording slows the
@@ -108,12 +111,19 @@ const PORT_DEFAULT: u16 = 7100;
 /// Interval between checks whether the member processes are alive.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Maximum wait for a member to stop. Also paces the status checks of restarted members.
+/// Maximum wait for a member to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum wait for the status of a member whose store is in another folder.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Interval between checks whether any member runs that another process has started.
+const RESTARTED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
     crate::cli::runtime()?.wait_for(async {
-        let file = args.dir.join("cluster.toml");
+        check_folder(&args.dir)?;
+        let file = args.dir.join(CLUSTER_FILE);
         let is_new = !file.exists();
         let cluster = if is_new { describe(args)? } else { reopen(args, &file)? };
         if args.restart_delay.is_some() && !revival::is_on(&cluster) {
@@ -141,14 +151,13 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         let terminal_closed = gateway.terminal_closed()?;
         introduce(args, &cluster, &file, &gateway)?;
         let ending = CancellationToken::new();
-        let outlives_nodes = gateway.is_on() || revival::is_on(&cluster);
         let watching = async {
             let _ends_the_gateway = ending.drop_guard_ref();
             tokio::select! {
                 biased;
                 _ = interrupted => Ok(()),
                 Some(()) = terminal_closed => Ok(()),
-                failed = watch(args, &cluster, &mut nodes, &mut journal, outlives_nodes) => failed,
+                failed = watch(args, &cluster, &mut nodes, &mut journal) => failed,
             }
         };
         let (outcome, ()) = tokio::join!(watching, gateway.serve(&cluster, &ending));
@@ -159,9 +168,25 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         journal.record_end("The cluster stops, so the run ends here.");
         stop(nodes).await;
         let _ = timeout(STOP_TIMEOUT, revival::stop(&args.dir, &cluster)).await;
+        for NodeId(id) in members_with_open_store(&args.dir, &cluster) {
+            logging::print_warning(&format!("node {id} still runs: stop it where it was started"));
+        }
         let written = page.map_or(Ok(()), |page| recording::finish(&page, journal));
         written.and(outcome)
     })
+}
+
+/// Refuses a part of a cluster's folder in place of that folder.
+fn check_folder(dir: &Path) -> Result<(), Failure> {
+    let what = if dir.is_file() {
+        "a file"
+    } else if paths::is_store(dir) && !dir.join(CLUSTER_FILE).exists() {
+        "the store of one member"
+    } else {
+        return Ok(());
+    };
+    let line = format!("{} is {what}: give the folder of a cluster, or a new one", dir.display());
+    Err(Failure::new(Status::Usage, line))
 }
 
 fn start_all(args: &LocalArgs, cluster: &Cluster, file: &Path) -> Result<Nodes, Failure> {
@@ -184,14 +209,14 @@ fn introduce(
     if let Some(line) = no_failover(cluster) {
         tracing::warn!("{line}. For a new cluster, give --witness in place of --members 2");
     }
-    let client = table::of(cluster).example.replace("FILE", &file.to_string_lossy());
+    let client = table::of(cluster).example.replace("FILE", &quote_os(file));
     write_line(&format!("In another terminal, type: {client}"))?;
     gateway.lines().try_for_each(|line| write_line(&line))?;
     // Gateway flags (such as the join code) and fault flags are not saved: users must repeat them.
     let has_flags = args.restart_delay.is_some() || args.faults.to_flags().next().is_some();
     let again = match gateway.is_on() || has_flags || args.replay.is_some() {
         true => "The same command".to_owned(),
-        false => format!("`indelible local {}`", args.dir.display()),
+        false => format!("`indelible local {}`", quote_os(&args.dir)),
     };
     write_line(&format!("Ctrl-C stops the cluster. {again} starts it again."))
 }
@@ -329,12 +354,8 @@ fn create(args: &LocalArgs, cluster: &Cluster, file: &Path) -> Result<(), Failur
     Ok(cluster.write(file)?)
 }
 
-fn store(dir: &Path, id: u16) -> PathBuf {
-    dir.join(format!("node-{id}"))
-}
-
 fn log(dir: &Path, id: u16) -> PathBuf {
-    dir.join(format!("node-{id}.log"))
+    store(dir, id).with_extension("log")
 }
 
 fn start(
@@ -357,14 +378,12 @@ fn start(
         .map_err(|error| Failure::system(&error))
 }
 
-/// Reports members that exit, and fails when none is left. With `outlives_nodes`, members restarted
-/// by another process count as running, too.
+/// Reports members that exit, and fails when none is left, whoever has started them.
 async fn watch(
     args: &LocalArgs,
     cluster: &Cluster,
     nodes: &mut Nodes,
     journal: &mut Journal,
-    outlives_nodes: bool,
 ) -> Result<(), Failure> {
     while !nodes.is_empty() {
         sleep(POLL_INTERVAL).await;
@@ -373,14 +392,28 @@ async fn watch(
             report(args, cluster, id, process)?;
         }
     }
-    if outlives_nodes {
-        let ask =
-            async || admin::ask_all(cluster, &cluster.nodes, STOP_TIMEOUT, admin::status).await;
-        while ask().await.iter().any(Result::is_ok) {
-            sleep(STOP_TIMEOUT).await;
-        }
+    while is_any_running(&args.dir, cluster).await {
+        sleep(RESTARTED_POLL_INTERVAL).await;
     }
     Err(Failure::new(Status::Unavailable, "all members have ended"))
+}
+
+/// Whether any member runs. An open store shows even a member that is starting or paused. Only a
+/// member that has moved to another folder must answer.
+async fn is_any_running(dir: &Path, cluster: &Cluster) -> bool {
+    if !members_with_open_store(dir, cluster).is_empty() {
+        return true;
+    }
+    let answers = admin::ask_all(cluster, &cluster.nodes, STATUS_TIMEOUT, admin::status).await;
+    answers.iter().any(Result::is_ok)
+}
+
+/// Returns the members whose stores in this folder are in use.
+fn members_with_open_store(dir: &Path, cluster: &Cluster) -> Vec<NodeId> {
+    let identity = cluster.identity();
+    let is_open =
+        |node: &NodeId| matches!(Store::is_free(&store(dir, node.0), &identity, *node), Ok(false));
+    cluster.nodes.iter().map(|member| member.id).filter(is_open).collect()
 }
 
 /// Records the exit of a member, if its process has ended.
@@ -397,19 +430,18 @@ fn report(
     mut process: Process,
 ) -> Result<(), Failure> {
     let flags = args.flags_of(cluster, id)?;
-    let flags = flags.iter().fold(String::new(), |all, flag| all + " " + &flag.to_string_lossy());
+    let flags = flags.iter().fold(String::new(), |all, flag| all + " " + &quote_os(flag));
     let start = match revival::replicas(cluster).any(|node| node.0 == id) {
         true => "If it has failed, the primary restarts it. To start it yourself",
         false => "To start it again",
     };
     let dir = &args.dir;
     let ended = process.ended().map_or_else(String::new, |status| format!(" ({status})"));
-    let (log, store) = (log(dir, id), store(dir, id));
-    let (log, store, file) = (log.display(), store.display(), dir.join("cluster.toml"));
+    let (store, file) = (quote_os(store(dir, id)), quote_os(dir.join(CLUSTER_FILE)));
     write_line(&format!(
-        "node {id} has ended{ended}, and its log is {log}. {start}, type in another \
-         terminal: indelible node -f {} --id {id} --store {store}{flags}",
-        file.display()
+        "node {id} has ended{ended}, and its log is {}. {start}, type in another terminal: \
+         indelible node -f {file} --id {id} --store {store}{flags}",
+        log(dir, id).display()
     ))
 }
 

@@ -14,17 +14,18 @@ pub(super) mod signals;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use super::common::address::{host_and_port, monitoring};
 use super::common::args::ClusterArgs;
 use super::common::exit::{Failure, Status};
 use super::common::remote::RemoteArgs;
-use super::common::volume;
-use crate::cluster::{Cluster, Service, is_address};
+use super::common::{paths, volume};
+use crate::cluster::{Cluster, Service};
 use crate::node::{LOG_BYTES, Pace};
 use crate::paxos::NodeId;
 use crate::server;
 use crate::services::poll::supervisor;
 use crate::services::table;
-use crate::storage::wal::{Identity, Options, Store};
+use crate::storage::wal::{self, Identity, Options, Store};
 use crate::tools::local::{journal, tied};
 use crate::wire::reason::Reason;
 use faults::FaultArgs;
@@ -100,16 +101,16 @@ pub(super) struct NodeArgs {
 pub(super) struct RunArgs {
     /// Address of this member, if it has moved from the one in the cluster file. The others learn
     /// it from the member, so give it at every start until the cluster files have it
-    #[arg(long, env = "INDELIBLE_ADDRESS", value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, env = "INDELIBLE_ADDRESS", value_name = "HOST:PORT", value_parser = host_and_port)]
     pub(super) address: Option<String>,
     /// Local address to listen on, if the others reach this member by another one: behind a router,
     /// or in a container. 0.0.0.0:PORT means all addresses of this machine
-    #[arg(long, env = "INDELIBLE_LISTEN", value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, env = "INDELIBLE_LISTEN", value_name = "HOST:PORT", value_parser = host_and_port)]
     pub(super) listen: Option<String>,
     /// Serve HTTP for monitoring on this port: /metrics for Prometheus, /livez and /readyz for
     /// probes. The port has no authentication, so open it on 127.0.0.1 or on a network that you
     /// trust
-    #[arg(long, env = "INDELIBLE_HTTP", value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, env = "INDELIBLE_HTTP", value_name = "[HOST:]PORT", value_parser = monitoring)]
     http: Option<String>,
     /// Append each executed line to this file, as `SLOT SENDER: text`. A restarted member continues
     /// the file, repairs it after a power cut, and refuses one that is not its own. To rotate it,
@@ -205,6 +206,10 @@ pub(super) fn format(args: &FormatArgs) -> Result<(), Failure> {
     check_is_new(&args.cluster)?;
     let node = member(&cluster, args.id)?;
     let options = args.ballast.options()?;
+    let existing = paths::store(&args.store, args.id);
+    if paths::is_store(&existing) {
+        return Err(wal::Error::Exists(existing).into());
+    }
     let identity = Identity::of_first_store(&cluster.identity(), node);
     Store::format(&args.store, &identity, options)?;
     volume::warn_if_outside(&args.store);
@@ -246,8 +251,17 @@ pub(super) fn member(cluster: &Cluster, id: u16) -> Result<NodeId, Failure> {
     Err(Failure::new(Status::Usage, format!("the cluster has no member {id}: {known}")))
 }
 
-pub(super) fn address(text: &str) -> Result<String, String> {
-    if is_address(text) { Ok(text.to_owned()) } else { Err("expected HOST:PORT".to_owned()) }
+/// Reports a wrong id or path, which would otherwise look like a lost store.
+fn check_store_path(own: &Own<'_>) -> Result<(), Failure> {
+    let Own { cluster, named, node, store } = *own;
+    // A member that has joined may be missing from the cluster file, but it has a store.
+    if !store.exists()
+        && let Err(unknown) = member(cluster, node.0)
+    {
+        let line = format!("{}: there is no store here, and {unknown}", store.display());
+        return Err(Failure::new(Status::Missing, line));
+    }
+    paths::check_own_store(store, node.0, named.file())
 }
 
 pub(super) fn run(args: &NodeArgs) -> Result<(), Failure> {
@@ -259,7 +273,10 @@ pub(super) fn run(args: &NodeArgs) -> Result<(), Failure> {
     if args.init.replace_lost {
         return replace_lost::run(&own, &args.init, &args.run);
     }
-    args.init.create_store(&own)?;
+    match args.init.init {
+        true => args.init.create_store(&own)?,
+        false => check_store_path(&own)?,
+    }
     serve(&own, None, &args.run)
 }
 

@@ -15,13 +15,14 @@ use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::processes::Process;
-use crate::support::{Child, Run, TIMEOUT, data, http, indelible, test, until};
+use crate::support::{Child, PROGRAM, Run, TIMEOUT, command, data, http, indelible, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("cli::local_command::a_cluster_in_a_folder", cluster),
         test("cli::local_command::one_command_serves_the_page_and_the_api", one_command),
         test("cli::local_command::mistakes_get_a_remedy", mistakes),
+        test("cli::local_command::it_stays_while_a_restarted_member_runs", restarted),
         test("cli::local_command::sighup_reloads_the_secrets", hangup),
     ]
 }
@@ -33,7 +34,10 @@ fn start(folder: &Path, port: u16, http: u16) -> Result<(Child, Vec<String>, Pri
     start_with(folder, &format!("indelible local room --port {port} --http 127.0.0.1:{http}"))
 }
 
-fn start_with(folder: &Path, line: &str) -> Result<(Child, Vec<String>, Printed), Failed> {
+pub(super) fn start_with(
+    folder: &Path,
+    line: &str,
+) -> Result<(Child, Vec<String>, Printed), Failed> {
     let mut local = typed(folder, line)?.stdout(Stdio::piped()).start()?;
     let mut lines = BufReader::new(local.stdout.take().ok_or("a pipe")?).lines();
     let mut printed: Vec<String> = Vec::new();
@@ -96,6 +100,34 @@ async fn cluster() -> Result<(), Failed> {
     local.stop(Signal::INT).await
 }
 
+/// Fails if `local` ends with its last child, if it outlives the last member, or if it prints a
+/// path with a blank so that a shell splits it.
+async fn restarted() -> Result<(), Failed> {
+    let (folder, ports) = (data()?, Ports::reserve(2)?);
+    let mut local = indelible(&format!("local --members 2 --port {}", ports.port(0)));
+    let mut local = local.arg("my room").current_dir(&folder).stdout(Stdio::piped()).start()?;
+    let mut lines = BufReader::new(local.stdout.take().ok_or("a pipe")?).lines();
+    let printed = lines.by_ref().take(4).collect::<Result<Vec<_>, _>>()?;
+    let paste = |line: &str| -> Result<Command, Failed> {
+        let words = line.rsplit_once("indelible ").ok_or("a command")?.1;
+        let mut shell = command("sh", "-c");
+        shell.args([&format!("exec \"$0\" {words}"), PROGRAM]).current_dir(&folder);
+        Ok(shell)
+    };
+    let mut members = Vec::new();
+    for line in &printed[..2] {
+        let process: i32 = line.rsplit(' ').next().unwrap_or_default().parse()?;
+        kill_process(Pid::from_raw(process).ok_or("a process")?, Signal::KILL)?;
+        members.push(paste(&lines.next().ok_or("it ended")??)?.start()?);
+        // The line needs both members, so the restarted one runs afterwards.
+        paste(&printed[2])?.run_with("hello\n")?.prints(0, "ann: hello")?;
+    }
+    assert!(local.is_alive());
+    drop(members);
+    assert_eq!(local.ended().await?.code(), Some(69));
+    Ok(())
+}
+
 /// Fails if flags that contradict each other are accepted, if two replicas of a poll service get no
 /// warning, if any node can be cut off, or if a message has the internal name of a cluster.
 async fn mistakes() -> Result<(), Failed> {
@@ -122,7 +154,8 @@ async fn mistakes() -> Result<(), Failed> {
 
     let node = format!("--replicas 127.0.0.1:{port} --id 0 --store store");
     run(&format!("format {node} --ballast 0"))?.success()?;
-    let report = run(&format!("node {node} --service all"))?.fails(78, "restore the backup")?.err;
+    let report =
+        run(&format!("node {node} --service all"))?.fails(78, "set service = \"chat\"")?.err;
     assert!(
         report.contains("\"room\" with the all service") && !report.contains("/lock"),
         "{report}"

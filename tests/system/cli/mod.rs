@@ -10,6 +10,7 @@ mod extremes;
 mod local_cluster;
 mod local_command;
 mod readme;
+mod slips;
 mod twins;
 
 use libtest_mimic::Trial;
@@ -25,6 +26,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         local_cluster::tests(),
         local_command::tests(),
         readme::tests(),
+        slips::tests(),
         twins::tests(),
     ];
     parts.into_iter().flatten().collect()

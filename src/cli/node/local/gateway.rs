@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::apps::web::room::Clusters;
 use crate::cli::apps::api::{Api, ApiArgs};
 use crate::cli::apps::web::{self, DEFAULT_LISTEN, PageArgs, WebPage};
+use crate::cli::common::address;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::lock::signals::{ENDING, ended_by};
 use crate::cli::node::signals::Hangups;
@@ -19,7 +20,7 @@ use crate::services::table;
 pub(super) struct GatewayArgs {
     /// Serve the room's page at this address, by default 127.0.0.1:7080. 0.0.0.0:7080 opens it to
     /// other machines
-    #[arg(long, env = "INDELIBLE_WEB", value_name = "HOST:PORT")]
+    #[arg(long, env = "INDELIBLE_WEB", value_name = "[HOST:]PORT", value_parser = address::http)]
     #[arg(num_args = 0..=1, default_missing_value = DEFAULT_LISTEN)]
     web: Option<String>,
     #[command(flatten)]

@@ -9,7 +9,7 @@ use std::path::Path;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-use super::{LocalArgs, POLL_INTERVAL, store};
+use super::{LocalArgs, POLL_INTERVAL, members_with_open_store, store};
 use crate::cli::node::revive::flag;
 use crate::cluster::{Cluster, Member};
 use crate::paxos::NodeId;
@@ -42,10 +42,9 @@ pub(super) fn flags(args: &LocalArgs, cluster: &Cluster, own: NodeId) -> Vec<OsS
 
 /// Sends SIGTERM to the restarted replicas, and waits until they release their stores.
 pub(super) async fn stop(dir: &Path, cluster: &Cluster) {
-    let identity = cluster.identity();
     for node in replicas(cluster) {
         let store = store(dir, node.0);
-        let is_used = || matches!(Store::is_free(&store, &identity, node), Ok(false));
+        let is_used = || members_with_open_store(dir, cluster).contains(&node);
         if is_used()
             && let Err(wal::Error::Locked { pid: Some(pid), .. }) = Store::open(&store)
             && let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw)
