@@ -9,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
-use crate::cli::common::{logging, unanswered, volume};
+use crate::cli::common::{logging, paths, unanswered, volume};
 use crate::cli::node::{BallastArgs, check_is_new, member};
 use crate::cluster::Cluster;
 use crate::node;
@@ -190,7 +190,8 @@ async fn fetch(
 
 /// Writes a backup from stopped stores, and prints what it holds.
 fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
-    let (mut stores, flags) = (Stores::read(&args.from_store)?, args.cluster.offline());
+    let (mut stores, flags) =
+        (Stores::read(&paths::expand_stores(&args.from_store))?, args.cluster.offline());
     let (name, service) = (harmless(stores.name().as_bytes()), stores.spec()?);
     if flags.is_given() {
         let cluster = flags.given(stores.service())?;

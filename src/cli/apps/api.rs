@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::apps::api::{self, TokenFile, TokenFileError};
 use crate::apps::web::monitor::GatewayMonitor;
+use crate::cli::common::address;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cluster::Cluster;
 use crate::net::http;
@@ -17,7 +18,7 @@ use crate::server::transport::listener;
 pub(crate) struct ApiArgs {
     /// Serve the HTTP API for lines, locks and polls at this address. Without --tokens, it must be
     /// a loopback address, such as 127.0.0.1:7081
-    #[arg(long, env = "INDELIBLE_API", value_name = "HOST:PORT")]
+    #[arg(long, env = "INDELIBLE_API", value_name = "[HOST:]PORT", value_parser = address::http)]
     #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1:7081")]
     api: Option<String>,
     /// File with the callers of the API, one in each line: NAME SECRET. Further words narrow a

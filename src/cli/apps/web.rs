@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::api::{Api, ApiArgs};
 use crate::apps::web::monitor::GatewayMonitor;
 use crate::apps::web::room::Clusters;
+use crate::cli::common::address;
 use crate::cli::common::args::{ClusterArgs, service};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::lock::signals::ended_by;
@@ -76,7 +77,8 @@ pub(crate) struct WebArgs {
     cluster_id: Vec<ClusterId>,
     /// Address for browsers. 0.0.0.0:7080 opens the page to other machines
     /// [default: 127.0.0.1:7080; with --api, no page]
-    #[arg(long, env = "INDELIBLE_WEB_LISTEN", value_name = "HOST:PORT")]
+    #[arg(long, env = "INDELIBLE_WEB_LISTEN", value_name = "[HOST:]PORT")]
+    #[arg(value_parser = address::http)]
     listen: Option<String>,
     /// Folder with the certificate that `indelible certs client` makes: one for all clusters, or
     /// one for each file, in the same order. The page and the API write under the names of all
