@@ -15,6 +15,7 @@ x-cluster: &cluster
   INDELIBLE_REPLICAS: node0:7000,node1:7000,node2:7000
   INDELIBLE_SERVICE: all
   # A variable without a value comes from your shell, or from the file .env in this folder.
+  INDELIBLE_CLUSTER_ID:
   INDELIBLE_LOG:
   INDELIBLE_LOG_FORMAT:
 
