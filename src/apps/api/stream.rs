@@ -460,7 +460,7 @@ async fn watch_log_name(service: &ServiceClient, log: &Mutex<LogName>) -> Option
 }
 
 impl Chunk {
-    /// Encodes items. An id below `known_loss` is left out, since released gateways would refuse it.
+    /// Encodes items, without the ids below `known_loss`, which released gateways would refuse.
     fn new(
         slots: Range<Slot>,
         items: Vec<Item>,

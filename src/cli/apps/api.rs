@@ -34,7 +34,8 @@ pub(crate) struct ApiArgs {
     /// The most streams that the API keeps open. Each takes a connection, and the API uses at most
     /// half of `ulimit -Hn`
     #[arg(long, env = "INDELIBLE_API_STREAMS", value_name = "COUNT", requires = "api")]
-    #[arg(default_value_t = api::STREAMS_DEFAULT, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(default_value_t = api::STREAMS_DEFAULT)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     api_streams: u16,
 }
 

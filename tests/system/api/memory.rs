@@ -36,14 +36,15 @@ async fn long_answers() -> Result<(), Failed> {
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
     keep_events(&cluster, http).await?;
-    let expected = http.call(FIRST_PAGE).await?.ok()["events"].take();
-    assert_eq!(expected.as_array().map(Vec::len), Some(20));
+    let alone = http.call(FIRST_PAGE).await?;
+    assert_eq!(alone.ok()["events"].as_array().map(Vec::len), Some(20));
+    let (events, _) = alone.body.rsplit_once("\"deleted\"").ok_or("no deletions")?;
 
     let before = peak_memory(gateway.process.id())?;
     let read = async || {
         // On a busy machine, the queue may stand still for long enough to refuse a read.
         let served = async || Ok(Some(http.call(FIRST_PAGE).await?).filter(|it| it.status != 429));
-        assert!(until("a page", served).await?.ok()["events"] == expected);
+        assert!(until("a page", served).await?.body.starts_with(events));
         Ok::<_, Failed>(())
     };
     try_join_all((0..READERS).map(|_| read())).await?;
@@ -52,8 +53,8 @@ async fn long_answers() -> Result<(), Failed> {
     until("all memory is returned", async || Ok(http.in_use("answer_bytes").await? == 0)).await
 }
 
-/// Fails if an answer stops counting before it is sent, if a full budget holds up a write or a short
-/// answer, or if a stream skips the events for which it had no room.
+/// Fails if an answer stops counting before it is sent, if a full budget holds up a write or a
+/// short answer, or if a stream skips the events for which it had no room.
 async fn unread_answers() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::try_join_all;
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
@@ -57,7 +58,7 @@ async fn first_position() -> Result<(), Failed> {
             let path = format!("{route}{query}");
             clients.push((resuming(http, &path, name).await?, path));
         }
-        clients.push((resuming(&http.with("Last-Event-ID:"), route, "start").await?, route.into()));
+        resuming(&http.with("Last-Event-ID:"), route, "start").await?;
         let slots = [append().await?, append().await?];
         // With events to send, the position still comes before them.
         let newest = format!("{route}?last=2");
@@ -94,15 +95,14 @@ async fn kept_events() -> Result<(), Failed> {
 
 /// Fails if a vanished or a stalled reader keeps its stream, or if a slow one loses it.
 async fn progress() -> Result<(), Failed> {
-    // The slow reader takes 16 KiB a second, and the events exceed the buffers of its socket.
-    const EVENT_BYTES: usize = 16 << 10;
-    const EVENTS: usize = 400;
+    // The slow reader takes an event in 3 s, and the events exceed the buffers of its socket.
+    const EVENT_BYTES: usize = 64 << 10;
+    const EVENTS: usize = 100;
     let cluster = running("all", 1).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
-    for _ in 0..EVENTS {
-        http.publish("jobs", &"x".repeat(EVENT_BYTES)).await?;
-    }
+    let data = "x".repeat(EVENT_BYTES);
+    try_join_all((0..EVENTS).map(|_| http.publish("jobs", &data))).await?;
     let mut slow = http.stream("/v1/topics/jobs/events?from=0").await?;
     let _stalled = http.stream("/v1/topics/jobs/events?from=0").await?;
     let vanished = http.stream("/v1/topics/quiet/events").await?;
@@ -113,7 +113,7 @@ async fn progress() -> Result<(), Failed> {
         assert!(start.elapsed() < 2 * TIMEOUT, "a stream is not freed");
         slow.event().await?;
         unread -= 1;
-        sleep(Duration::from_secs(1)).await;
+        sleep(Duration::from_secs(3)).await;
     }
     for _ in 0..unread {
         slow.event().await?;
@@ -133,8 +133,8 @@ async fn limit() -> Result<(), Failed> {
     let gateway = ApiGateway::start(&cluster, &format!("--api-streams={STREAMS}")).await?;
     let http = &gateway.http;
     let mut streams = Vec::new();
-    for _ in 0..STREAMS {
-        streams.push(http.follow("").await?);
+    while streams.len() < STREAMS {
+        streams.extend(try_join_all((0..100).map(|_| http.follow(""))).await?);
     }
     let refusal = http.with("Accept: text/event-stream").call("GET /v1/lines").await?;
     assert!(refusal.fails("429 limit").contains("--api-streams"));

@@ -225,7 +225,7 @@ fn pages_of_last_events_visit_each_topic_once() {
     for name in &names {
         node.add(name);
     }
-    let mut read_all = |patterns| {
+    let read_all = |patterns| {
         let mut found: Vec<String> = Vec::new();
         loop {
             let after = found.last().cloned().unwrap_or_default();
