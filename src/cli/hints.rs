@@ -53,11 +53,11 @@ fn for_flag(command: Option<&Command>, flag: &str) -> Option<&'static str> {
         }
         (Some("local"), "-f") => "give the folder of the cluster. A number of failures is --f N",
         (_, "-f") => "this command reads no cluster file (-f FILE)",
-        (Some("local"), "--nodes" | "--servers" | "--replicas" | "-n") => {
+        (Some("local"), "--nodes" | "--replicas" | "-n") => {
             "--members N sets the size of a new cluster"
         }
         (Some("web"), "--port" | "--web") => "--listen PORT sets the port of the page",
-        (Some("backup"), "--store" | "--stores") => "--from-store DIR reads stopped members",
+        (Some("backup"), "--store") => "--from-store DIR reads stopped members",
         _ => return None,
     })
 }
