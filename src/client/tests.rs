@@ -44,8 +44,10 @@ async fn mocks(count: u16) -> (Cluster, Vec<MockNode>) {
     let (name, service) = ("room".to_owned(), Service::Chat);
     // Most scripted nodes send no pings, and a shorter timeout would cause inquiries.
     let cluster = Cluster { name, service, election: 100 * TEST_TIMEOUT, nodes };
-    let identity = ClusterIdentity::of_store(&cluster, &Affiliation::default());
-    let mock = |(id, listener)| MockNode { id, listener, identity: Some(identity.clone()) };
+    // A single address needs no census.
+    let identity =
+        (count > 1).then(|| ClusterIdentity::of_store(&cluster, &Affiliation::default()));
+    let mock = |(id, listener)| MockNode { id, listener, identity: identity.clone() };
     (cluster, listeners.into_iter().map(mock).collect())
 }
 

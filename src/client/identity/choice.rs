@@ -23,12 +23,12 @@ use crate::wire::cluster_id::{Affiliation, ClusterId};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Choice {
     known: KnownCluster,
-    standing: Standing,
+    state: State,
     has_warned: bool,
 }
 
 #[derive(Clone, Debug, Default)]
-enum Standing {
+enum State {
     #[default]
     Open,
     /// Still open, but the last tally has shown several clusters.
@@ -72,7 +72,7 @@ impl Choice {
     }
 
     fn decided(known: KnownCluster) -> Choice {
-        Choice { known, standing: Standing::Final, has_warned: false }
+        Choice { known, state: State::Final, has_warned: false }
     }
 
     /// Returns the id of the cluster, if it was given, or a node has shown it as settled.
@@ -82,26 +82,26 @@ impl Choice {
 
     /// Whether the next connection needs a tally first.
     pub(crate) fn is_open(&self) -> bool {
-        matches!(self.standing, Standing::Open | Standing::Contested)
+        matches!(self.state, State::Open | State::Contested)
     }
 
     pub(crate) fn is_provisional(&self) -> bool {
-        matches!(self.standing, Standing::Provisional { .. })
+        matches!(self.state, State::Provisional { .. })
     }
 
     pub(crate) fn is_final(&self) -> bool {
-        matches!(self.standing, Standing::Final)
+        matches!(self.state, State::Final)
     }
 
     /// Returns the answer on which a provisional choice rests, if most members are silent.
     pub(crate) fn doubt(&self) -> Option<&Answer> {
-        let Standing::Provisional { doubt } = &self.standing else { return None };
+        let State::Provisional { doubt } = &self.state else { return None };
         doubt.as_ref()
     }
 
     /// Returns the objection to all nodes, if this choice has yielded.
     pub(crate) fn overruled(&self) -> Option<Objection> {
-        let Standing::Overruled(majority) = &self.standing else { return None };
+        let State::Overruled(majority) = &self.state else { return None };
         Some(Objection::OtherCluster(format!(
             "{} at a majority of the addresses, not the one {} that this client has met first. \
              Correct the other addresses, and restart the client",
@@ -132,22 +132,22 @@ impl Choice {
         match tally.verdict() {
             Verdict::Majority(answer) => {
                 if self.known.admit(&answer.evidence, members).is_err() {
-                    self.standing = Standing::Overruled(answer.evidence.clone());
+                    self.state = State::Overruled(answer.evidence.clone());
                     let mut successor = Choice::default();
                     successor.count(tally);
                     return Some(Effect::Yield(successor));
                 }
-                self.standing = Standing::Final;
+                self.state = State::Final;
             }
             // One minority does not yield to another, or a process could alternate between them.
             Verdict::Minority(answer) => {
                 if self.known.admit(&answer.evidence, members).is_ok() {
                     let doubt = tally.is_mostly_silent(answer).then(|| answer.clone());
-                    self.standing = Standing::Provisional { doubt };
+                    self.state = State::Provisional { doubt };
                 }
             }
-            Verdict::Contested if self.is_open() => self.standing = Standing::Contested,
-            Verdict::Silent if self.is_open() => self.standing = Standing::Open,
+            Verdict::Contested if self.is_open() => self.state = State::Contested,
+            Verdict::Silent if self.is_open() => self.state = State::Open,
             Verdict::Contested | Verdict::Silent => (),
         }
         None
@@ -161,7 +161,7 @@ impl Choice {
         listed: &BTreeSet<NodeId>,
         members: u16,
     ) -> Result<(), Objection> {
-        if matches!(self.standing, Standing::Open) {
+        if matches!(self.state, State::Open) {
             // All other addresses were silent at the last tally, if there are any.
             self.count(&Tally { listed: listed.clone(), answers: vec![answer.clone()] });
         }
@@ -225,18 +225,18 @@ mod tests {
         choice.admit(&answer(letter), &tally("").listed, 3)
     }
 
-    /// Returns the standing, and the clusters whose nodes would be admitted next.
+    /// Returns the state, and the clusters whose nodes would be admitted next.
     fn describe(choice: &Choice) -> String {
-        let standing = match &choice.standing {
-            Standing::Open => "open",
-            Standing::Contested => "contested",
-            Standing::Provisional { doubt: Some(_) } => "doubtful",
-            Standing::Provisional { doubt: None } => "provisional",
-            Standing::Final => "final",
-            Standing::Overruled(_) => "overruled",
+        let state = match &choice.state {
+            State::Open => "open",
+            State::Contested => "contested",
+            State::Provisional { doubt: Some(_) } => "doubtful",
+            State::Provisional { doubt: None } => "provisional",
+            State::Final => "final",
+            State::Overruled(_) => "overruled",
         };
         let admitted = "abrs".chars().filter(|letter| admit(&mut choice.clone(), *letter).is_ok());
-        format!("{standing} [{}]", admitted.collect::<String>())
+        format!("{state} [{}]", admitted.collect::<String>())
     }
 
     /// Passes the tallies, which commas separate. Returns all effects and the last state.
