@@ -72,6 +72,7 @@ struct Cli {
 // Summaries are `about` attributes, because a doc comment on a variant would replace the longer
 // help on its argument struct.
 #[derive(Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process has one value")]
 enum Command {
     #[command(about = "Run a whole cluster on this machine")]
     Local(node::local::LocalArgs),

@@ -70,7 +70,8 @@ pub enum Error<E> {
     #[error(
         "a newer store of node {} has replaced this one, and votes in its place. Start the node on \
          that store. If it is gone, move this folder away, and run `indelible replace {} -f FILE \
-         --store DIR`. Keep this folder until `indelible audit STORE..` has proved the other stores",
+         --store DIR`. Keep this folder until `indelible audit STORE..` has proved the other \
+         stores",
         .0.0, .0.0
     )]
     Replaced(NodeId),
