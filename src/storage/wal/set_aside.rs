@@ -55,6 +55,10 @@ impl Store {
             // A power cut must not leave a part of the store without this marker.
             sync::folder(path)?;
             for name in all_files().filter(|name| path.join(name).symlink_metadata().is_ok()) {
+                // A start without `--replace-lost` may have made a new store after an interruption.
+                if unfinished.join(name).symlink_metadata().is_ok() {
+                    return Err(io::Error::other(format!("{UNFINISHED} holds another store")));
+                }
                 fs::rename(path.join(name), unfinished.join(name))?;
             }
             sync::folder(&unfinished)?;
@@ -114,6 +118,19 @@ mod tests {
             let refused = Store::check_set_aside(path, NO_BALLAST).expect_err("one is there");
             assert!(refused.ends_with("holds an earlier store"), "{refused}");
         }
+    }
+
+    /// Fails if a store that was made after an interruption overwrites the one that has moved.
+    #[test]
+    fn a_newer_store_overwrites_nothing() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (path, moved) = (folder.path(), folder.path().join(UNFINISHED));
+        fs::create_dir(&moved).expect("created");
+        fs::write(moved.join("identity"), "old").expect("written");
+        fs::write(path.join("identity"), "new").expect("written");
+        let refused = Store::set_aside(path).expect_err("two stores").to_string();
+        assert!(refused.contains("holds another store"), "{refused}");
+        assert_eq!(fs::read(moved.join("identity")).expect("it stays"), b"old");
     }
 
     /// Fails if a replacement begins although it cannot fit.
