@@ -45,6 +45,8 @@ impl Program {
             .arg("--message-format=json-render-diagnostics")
             .arg("--config=profile.dev.package.indelible.opt-level=1")
             .arg("--config=profile.dev.package.indelible.debug=false")
+            // With the profile of the unit tests, cargo would take this program for theirs.
+            .arg("--config=profile.dev.package.indelible.codegen-units=64")
             .arg("--target-dir")
             .arg(target)
             .current_dir(&copy)
