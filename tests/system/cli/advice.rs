@@ -91,7 +91,9 @@ async fn compared() -> Result<(), Failed> {
     (0..3).for_each(|node| cluster.kill(NodeId(node)));
     for error in errors {
         let message = error.to_string();
-        let advice = advised(&message);
+        let mut advice = advised(&message);
+        // `replace` needs a running cluster, and prints no store.
+        advice.retain(|command| !command.starts_with("indelible replace"));
         assert!(!advice.is_empty(), "{message}");
         for command in advice {
             follow(&cluster, &command)?;

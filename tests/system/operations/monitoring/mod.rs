@@ -196,7 +196,7 @@ async fn systemd(is_abstract: bool) -> Result<(), Failed> {
         .spawn(node, cluster.node(node, &flags).arg("--log=info").env("NOTIFY_SOCKET", &socket))?;
     let ready = next()?;
     assert!(ready.contains("READY=1\nSTATUS=hears no leader in view "), "{ready}");
-    let refused = cluster.command(&format!("node --id=1 --store=none {flags}")).run()?;
+    let refused = cluster.command(&format!("node --id=1 --store=node-1 {flags}")).run()?;
     let reason: Value = serde_json::from_str(&refused.fails(exit::UNAVAILABLE, "")?.err)?;
     let reason = reason["message"].as_str().unwrap_or_default();
     assert!(reason.starts_with("--http: address 127.0.0.1:"), "{reason}");
