@@ -42,7 +42,7 @@ enum State {
     Overruled(Affiliation),
 }
 
-/// What the caller must do after a tally.
+/// The action that the caller must take after a tally.
 #[derive(Debug)]
 pub(crate) enum Effect {
     /// Warn that the process goes on with the cluster of this answer.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::paxos::NodeId;
 use crate::wire::cluster_id::{Affiliation, IdState, Relation};
 
-/// What the handshake at one address has shown.
+/// The result of the handshake at one address.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Answer {
     pub(crate) address: String,
