@@ -1,7 +1,8 @@
 //! Measures the rate of writers while all three nodes scrub; the goal is 0.97 of that without.
 //!
-//! A scrubber reads at one rate, whatever the size of the history. So each round has a short
-//! history, and compares the rate during the first pass with those before and after it.
+//! The rate of a disk drifts by far more than that within seconds. But a scrubber reads one file
+//! and then pauses for 250 ms, however long the history is. So each round compares the rate during
+//! a pass with the rate in its quiet parts, in which no scrubber has run for a while.
 //!
 //! `cargo bench --bench scrub -- ROUNDS` selects the number of rounds. Other load on the machine
 //! affects the results.
@@ -11,6 +12,7 @@
 mod support;
 
 use std::fs;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use indelible::paxos::NodeId;
@@ -21,16 +23,36 @@ use tokio::time::sleep;
 
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
-/// The time in which each rate is measured. It ends before the first pass begins.
-const WINDOW: Duration = Duration::from_secs(6);
+/// The time that each round measures. The pass lasts longer.
+const WINDOW: Duration = Duration::from_secs(12);
 
-/// A scrubber that has read nothing for this long has ended its pass.
-const IDLE: Duration = Duration::from_secs(1);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The time for which the work of a scrubber is taken to affect the writers.
+const AFTEREFFECT: Duration = Duration::from_millis(50);
+
+/// The writes that were acknowledged in some samples, and the length of those.
+#[derive(Default)]
+struct Sum {
+    writes: f64,
+    seconds: f64,
+}
+
+impl Sum {
+    fn add(&mut self, writes: f64, time: Duration) {
+        self.writes += writes;
+        self.seconds += time.as_secs_f64();
+    }
+
+    fn rate(&self) -> f64 {
+        self.writes / self.seconds
+    }
+}
 
 fn main() -> Outcome<()> {
     let rounds = support::numbers()?.first().copied().unwrap_or(9);
     println!("{}", support::conditions()?);
-    println!("| writes/s before | during | after | MB/s that a node scrubs | ratio |");
+    println!("| writes/s | in the quiet parts | their share | MB/s that a node scrubs | ratio |");
     println!("|---:|---:|---:|---:|---:|");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut ratios = Vec::new();
@@ -45,49 +67,65 @@ fn main() -> Outcome<()> {
 /// Prints one row, and returns its ratio.
 async fn round() -> Outcome<f64> {
     let mut cluster = support::start(3, &[]).await?;
-    support::send(&cluster, 16, 20_000, 1000).await?;
+    support::send(&cluster, 16, 60_000, 1000).await?;
     cluster.kill_all(&NODES);
     cluster.start_all()?;
     cluster.ready(TIMEOUT).await?;
+    let scrubbers = NODES.iter().map(|node| scrubber(&cluster, *node));
+    let scrubbers = scrubbers.collect::<Outcome<Vec<_>>>()?;
+    let read_bytes = || number_after(&format!("{}/io", scrubbers[0].display()), "read_bytes:");
     let writers = Writers::start(&cluster, 16, 256);
-    let before = writers.rate(WINDOW).await;
-    if scrubbed_bytes(&cluster)? > 0.0 {
-        return Err("the pass has begun too early".into());
+
+    let started = Instant::now();
+    while read_bytes()? == 0.0 {
+        if started.elapsed() > TIMEOUT {
+            return Err("the pass has not begun".into());
+        }
+        sleep(SAMPLE_INTERVAL).await;
     }
-
-    wait_for_scrubber(&cluster, true).await?;
-    let (first, began) = (scrubbed_bytes(&cluster)?, Instant::now());
-    let during = writers.rate(WINDOW).await;
-    let megabytes = (scrubbed_bytes(&cluster)? - first) / 1e6;
-    let scrub_rate = megabytes / began.elapsed().as_secs_f64();
-
-    wait_for_scrubber(&cluster, false).await?;
-    let after = writers.rate(WINDOW).await;
-    let ratio = during / before.midpoint(after);
-    println!("| {before:.0} | {during:.0} | {after:.0} | {scrub_rate:.1} | {ratio:.3} |");
+    let first = read_bytes()?;
+    let (all, quiet) = sample(&writers, &scrubbers).await?;
+    let scrub_rate = (read_bytes()? - first) / 1e6 / all.seconds;
+    let share = quiet.seconds / all.seconds;
+    let ratio = all.rate() / quiet.rate();
+    let (all, quiet) = (all.rate(), quiet.rate());
+    println!("| {all:.0} | {quiet:.0} | {share:.2} | {scrub_rate:.1} | {ratio:.3} |");
     Ok(ratio)
 }
 
-/// Waits until the scrubber of the first node reads, or until it has stopped reading.
-async fn wait_for_scrubber(cluster: &LocalCluster, is_reading: bool) -> Outcome<()> {
-    let began = Instant::now();
-    while began.elapsed() < TIMEOUT {
-        let earlier = scrubbed_bytes(cluster)?;
-        sleep(IDLE).await;
-        if (scrubbed_bytes(cluster)? > earlier) == is_reading {
-            return Ok(());
+/// Returns the sums of all samples of one window, and of its quiet ones.
+async fn sample(writers: &Writers, scrubbers: &[PathBuf]) -> Outcome<(Sum, Sum)> {
+    let (mut all, mut quiet) = (Sum::default(), Sum::default());
+    let mut last = (Instant::now(), writers.count(), activity(scrubbers)?);
+    let mut active_at = Instant::now();
+    while all.seconds < WINDOW.as_secs_f64() {
+        sleep(SAMPLE_INTERVAL).await;
+        let (began, count, earlier) = last;
+        last = (Instant::now(), writers.count(), activity(scrubbers)?);
+        let (now, new_count, later) = &last;
+        if *later != earlier {
+            active_at = *now;
+        }
+        all.add(new_count - count, *now - began);
+        if began >= active_at + AFTEREFFECT {
+            quiet.add(new_count - count, *now - began);
         }
     }
-    Err("the pass has not begun, or not ended".into())
+    Ok((all, quiet))
 }
 
-/// Returns the bytes that the scrubber of the first node has read from the disk.
-fn scrubbed_bytes(cluster: &LocalCluster) -> Outcome<f64> {
-    let process = cluster.process_id(NODES[0]).ok_or("the node does not run")?;
+/// Returns the scheduler's counters of these threads, which change whenever a thread runs.
+fn activity(threads: &[PathBuf]) -> Outcome<Vec<String>> {
+    threads.iter().map(|thread| Ok(fs::read_to_string(thread.join("schedstat"))?)).collect()
+}
+
+/// Returns the folder of a node's scrubber in `/proc`.
+fn scrubber(cluster: &LocalCluster, node: NodeId) -> Outcome<PathBuf> {
+    let process = cluster.process_id(node).ok_or("the node does not run")?;
     for thread in fs::read_dir(format!("/proc/{process}/task"))? {
         let thread = thread?.path();
         if fs::read_to_string(thread.join("comm")).is_ok_and(|name| name == "scrub\n") {
-            return number_after(&format!("{}/io", thread.display()), "read_bytes:");
+            return Ok(thread);
         }
     }
     Err("the node has no scrubber".into())
