@@ -106,8 +106,18 @@ struct Supervisor {
     /// The node must apply all slots below this one before it becomes a backup.
     goal: Option<Slot>,
     logged: Logged,
-    /// The time of the last check that found the poll service unused; `None` once it is in use.
-    unused_at: Option<Instant>,
+    /// The last check that found the poll service unused; `None` once it is in use.
+    unused: Option<Unused>,
+    /// The roles, and the slot that the node had applied before they were read.
+    roles: Option<(Slot, Office)>,
+}
+
+/// A check that found neither a client nor a poll.
+#[derive(Clone, Copy)]
+struct Unused {
+    at: Instant,
+    /// The slot that the node had applied before the check.
+    applied: Slot,
 }
 
 /// The problems that were already logged, so that each is logged only once.
@@ -119,20 +129,17 @@ struct Logged {
 
 impl Supervisor {
     fn new(cluster: &Cluster, options: Options) -> Supervisor {
-        let polls = PollClient::open(cluster, terms(cluster));
-        let (own, leads_since, goal, logged) = (None, None, None, Logged::default());
-        let (cluster, configuration) = (cluster.clone(), 0);
-        let unused_at = cluster.runs_all().then(Instant::now);
         Supervisor {
-            cluster,
-            configuration,
+            cluster: cluster.clone(),
+            configuration: 0,
             options,
-            polls,
-            own,
-            leads_since,
-            goal,
-            logged,
-            unused_at,
+            polls: PollClient::open(cluster, terms(cluster)),
+            own: None,
+            leads_since: None,
+            goal: None,
+            logged: Logged::default(),
+            unused: cluster.runs_all().then(|| Unused { at: Instant::now(), applied: Slot(0) }),
+            roles: None,
         }
     }
 
@@ -148,7 +155,7 @@ impl Supervisor {
         }
         let Some(status) = self.own_status().await else { return Ok(()) };
         self.learn_members(&status).await;
-        if self.unused_at.is_none() {
+        if self.unused.is_none() {
             self.log_quorum(&status);
         }
         let leads = status.role == Role::Leader;
@@ -162,17 +169,30 @@ impl Supervisor {
         } else {
             return Ok(());
         }
-        self.check_use().await
+        self.check_use(status.applied).await
     }
 
     /// Periodically checks whether the poll service has any client or poll yet.
-    async fn check_use(&mut self) -> Result<(), Error> {
-        if self.unused_at.is_some_and(|at| at.elapsed() >= self.limit()) {
+    async fn check_use(&mut self, applied: Slot) -> Result<(), Error> {
+        let is_due = |last: Unused| last.applied != applied && last.at.elapsed() >= self.limit();
+        if self.unused.is_some_and(is_due) {
             let is_unused = self.polls.joined().await?.is_empty()
                 && self.polls.list(PollId(0)).await?.0.is_empty();
-            self.unused_at = is_unused.then(Instant::now);
+            self.unused = is_unused.then(|| Unused { at: Instant::now(), applied });
         }
         Ok(())
+    }
+
+    /// Returns the roles. Only a command changes them, so an idle cluster gets no query.
+    async fn roles(&mut self, applied: Slot) -> Result<Office, Error> {
+        if let Some((read_at, roles)) = &self.roles
+            && *read_at == applied
+        {
+            return Ok(roles.clone());
+        }
+        let roles = self.polls.office().await?;
+        self.roles = Some((applied, roles.clone()));
+        Ok(roles)
     }
 
     async fn own_status(&mut self) -> Option<NodeStatus> {
@@ -204,7 +224,7 @@ impl Supervisor {
     async fn act_as_primary(&mut self, status: &NodeStatus, since: Instant) -> Result<(), Error> {
         let (id, address) = (self.options.node.0, self.options.address.clone());
         let server = Server { id, address: Bytes::from(address) };
-        let mut roles = self.polls.office().await?;
+        let mut roles = self.roles(status.applied).await?;
         if roles.primary.as_ref() != Some(&server) {
             roles = self.submit(Ask::Preside { server, view: roles.view }).await?;
         }
@@ -216,7 +236,7 @@ impl Supervisor {
                 roles = self.submit(Ask::Dismiss { id: node.0, view: roles.view }).await?;
             }
         }
-        if self.unused_at.is_none() {
+        if self.unused.is_none() {
             self.log_failures(status, &suspected);
         }
         self.options.revival.restart_failed(&self.cluster, self.options.node, &suspected).await;
@@ -240,7 +260,7 @@ impl Supervisor {
     /// the primary had decided at the first attempt, and the primary receives the node's messages.
     /// Otherwise a node that only receives would leave and rejoin for ever.
     async fn act_as_backup(&mut self, status: &NodeStatus) -> Result<(), Error> {
-        let roles = self.polls.office().await?;
+        let roles = self.roles(status.applied).await?;
         let (id, address) = (self.options.node.0, Bytes::from(self.options.address.clone()));
         let has_joined = roles.backups.get(&id).is_some_and(|it| it.address == address);
         let Some(primary) = roles.primary.as_ref().filter(|it| it.id != id && !has_joined) else {
@@ -267,7 +287,7 @@ impl Supervisor {
     async fn submit(&self, ask: Ask) -> Result<Office, Error> {
         match self.polls.ask(&ask).await? {
             Said::Office(roles) => {
-                if self.unused_at.is_none() {
+                if self.unused.is_none() {
                     tracing::info!(target: LOG_TARGET, "{roles:#}");
                 }
                 Ok(roles)
