@@ -1,8 +1,10 @@
-//! The program `indelible`. Everything but its allocator is in the library.
+//! The program `indelible`. All its code is in the library.
+
+use indelible::cli::{self, Allocator};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: Allocator = cli::ALLOCATOR;
 
 fn main() -> std::process::ExitCode {
-    indelible::cli::run()
+    cli::run()
 }

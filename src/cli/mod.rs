@@ -11,6 +11,7 @@
 //! | `manual` | `completions` and `man`, generated from the help |
 //! | `overview` | the groups of commands in `--help` |
 //! | `hints` | hints for wrong guesses |
+//! | `allocator` | the program's allocator |
 //!
 //! The doc comment of an argument struct is the `--help` of its command. The tests in `advice`
 //! parse every command line that a help text or a message recommends.
@@ -18,6 +19,7 @@
 mod admin;
 #[cfg(test)]
 mod advice;
+mod allocator;
 pub(crate) mod apps;
 mod chat;
 mod check;
@@ -37,6 +39,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, Subcommand};
 
 use common::{environment, exit, levels, logging};
 
+pub use allocator::{ALLOCATOR, Allocator};
 pub use common::exit::{Failure, Status};
 
 #[doc(hidden)]

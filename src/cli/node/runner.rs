@@ -70,6 +70,8 @@ pub(super) struct Opened {
 
 impl Process {
     pub(super) fn new() -> Result<Process, Failure> {
+        // With huge pages, one written byte of a large table takes 2 MB.
+        let _refused = rustix::thread::disable_transparent_huge_pages(true);
         let runtime = crate::cli::runtime()?;
         let hangups = {
             let _inside = runtime.enter();

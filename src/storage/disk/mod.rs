@@ -1,8 +1,8 @@
 //! File operations that make data durable.
 //!
-//! Only this module syncs, locks or replaces files, or contains `unsafe` code (in two files). Syncs
-//! use `fdatasync` or `fsync` on the crate's own descriptors. A failed sync is never retried: the
-//! kernel reports the error once and may have dropped the data (Rebello et al., ATC '20).
+//! Only this module syncs, locks or replaces files, and only it and the allocator have `unsafe`
+//! code. Syncs use `fdatasync` or `fsync` on the crate's own descriptors. A failed sync is never
+//! retried: the kernel reports it once and may have dropped the data (Rebello et al., ATC '20).
 
 pub(crate) mod access;
 pub mod ballast;

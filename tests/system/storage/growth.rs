@@ -33,6 +33,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("storage::growth::a_trimmed_log_stays_flat", flat),
         test("storage::growth::memory_does_not_grow_with_long_messages", memory),
+        test("storage::growth::an_empty_node_takes_little_memory", empty_node),
     ]
 }
 
@@ -47,6 +48,17 @@ async fn memory() -> Result<(), Failed> {
     let peak = peak_memory(node)? >> 20;
     eprintln!("growth: a node took {peak} MiB at most while 304 MB were said in long messages");
     assert!(peak < MEMORY_MEBIBYTES, "it took {peak} MiB");
+    Ok(())
+}
+
+/// Fails if the 26 MB of zeros that sled asks for are written.
+async fn empty_node() -> Result<(), Failed> {
+    let cluster = TestCluster::running(1, &[]).await?;
+    let node = cluster.process_id(NodeId(0)).ok_or("it was started")?;
+    let status = fs::read_to_string(format!("/proc/{node}/status"))?;
+    let private = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).ok_or("no size")?;
+    let kibibytes: u64 = private.trim().trim_end_matches(" kB").parse()?;
+    assert!(kibibytes < 24 << 10, "it has {kibibytes} KiB of private memory");
     Ok(())
 }
 
