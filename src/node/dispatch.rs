@@ -174,7 +174,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         let is_emptied = suspicion == Suspicion::Confirmed && self.replica.is_empty_first_store();
         let has_grown = matches!(meeting, Meeting::Call { is_reconfigured: true, .. })
-            && self.replica.is_unused_cluster_of_one();
+            && self.replica.is_unused_cluster_of_one(self.is_from_member);
         if is_emptied || has_grown {
             return Err(Error::Unadmitted { node, by: stranger, members });
         }

@@ -177,6 +177,8 @@ pub struct Node<W, M> {
     disk_watch: DiskWatch,
     id_agreement: IdAgreement,
     strangers: Strangers,
+    /// See [`Settings::is_from_member`].
+    is_from_member: fn(&[u8]) -> bool,
     peers: Peers,
 }
 
@@ -215,6 +217,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             small_snapshot_bytes,
             session_bounds,
             snapshot_timer,
+            is_from_member,
         } = settings;
         let state = wal.load().map_err(Error::Log)?;
         wal.admit_members(&config, &state).map_err(Error::Log)?;
@@ -313,6 +316,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             disk_watch: DiskWatch::new(timing.election_ticks),
             id_agreement: IdAgreement::new(cluster_id),
             strangers: Strangers::default(),
+            is_from_member,
             peers,
         })
     }

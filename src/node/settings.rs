@@ -22,6 +22,8 @@ pub(crate) struct Settings {
     pub(crate) session_bounds: SessionBounds,
     /// Times all snapshots after the start, including those of checkpoints and backups.
     pub(crate) snapshot_timer: Option<Arc<dyn SnapshotTimer>>,
+    /// Whether a command is one that members submit by themselves, without any client.
+    pub(crate) is_from_member: fn(&[u8]) -> bool,
 }
 
 impl Settings {
@@ -34,6 +36,7 @@ impl Settings {
             small_snapshot_bytes: SMALL_SNAPSHOT_BYTES,
             session_bounds: SessionBounds::default(),
             snapshot_timer: None,
+            is_from_member: |_| false,
         }
     }
 }

@@ -93,6 +93,7 @@ pub struct Server<'c> {
     pub(super) trace_at_once: bool,
     pub(super) trace_texts: Option<TextOf>,
     pub(super) configuration: u32,
+    pub(super) is_from_member: fn(&[u8]) -> bool,
     dns_timeout: Duration,
 }
 
@@ -122,6 +123,7 @@ impl<'c> Server<'c> {
             trace_at_once: false,
             trace_texts: None,
             configuration: 0,
+            is_from_member: |_| false,
             dns_timeout: Duration::ZERO,
         }
     }
@@ -167,6 +169,12 @@ impl<'c> Server<'c> {
     #[must_use]
     pub fn tls(self, tls: Option<Tls>) -> Server<'c> {
         Server { tls, is_tls_set: true, ..self }
+    }
+
+    /// Names the commands that a member submits by itself. They are no use of a new cluster.
+    #[cfg(feature = "cli")]
+    pub(crate) fn member_commands(self, is_from_member: fn(&[u8]) -> bool) -> Server<'c> {
+        Server { is_from_member, ..self }
     }
 
     /// Checks the log file each time that `reopen_log_file` is notified. If the file was moved

@@ -107,6 +107,7 @@ impl Running {
         let (id_file, stored_id) = id_file.unzip();
         let settings = Settings {
             log_bytes: server.log_bytes,
+            is_from_member: server.is_from_member,
             snapshot_timer: Some(Arc::new(SlowSnapshots::new(election))),
             ..Settings::new(event_loop::now_ms(), stored_id.as_ref().map(|stored| stored.id))
         };

@@ -42,6 +42,8 @@ pub(crate) struct ServiceSpec {
     pub(crate) has_fencing_tokens: bool,
     /// Whether the supervisor of polls runs beside each replica.
     pub(crate) has_supervisor: bool,
+    /// Whether a command is one of that supervisor.
+    pub(crate) is_from_supervisor: fn(&[u8]) -> bool,
     /// An example of a client's command line, with `FILE` for the cluster file.
     pub(crate) example: &'static str,
 }
@@ -58,6 +60,7 @@ static SERVICES: [ServiceSpec; 4] = [
         archives_commands: true,
         has_fencing_tokens: false,
         has_supervisor: false,
+        is_from_supervisor: |_| false,
         example: "indelible chat -f FILE --name ann",
     },
     ServiceSpec {
@@ -70,6 +73,7 @@ static SERVICES: [ServiceSpec; 4] = [
         archives_commands: false,
         has_fencing_tokens: true,
         has_supervisor: false,
+        is_from_supervisor: |_| false,
         example: "indelible lock -f FILE backup -- sleep 10",
     },
     ServiceSpec {
@@ -82,6 +86,7 @@ static SERVICES: [ServiceSpec; 4] = [
         archives_commands: false,
         has_fencing_tokens: false,
         has_supervisor: true,
+        is_from_supervisor: poll::is_from_supervisor,
         example: "indelible poll client -f FILE --name ann --results ann.results",
     },
     ServiceSpec {
@@ -94,6 +99,7 @@ static SERVICES: [ServiceSpec; 4] = [
         archives_commands: false,
         has_fencing_tokens: true,
         has_supervisor: true,
+        is_from_supervisor: all::is_from_supervisor,
         example: "indelible chat -f FILE --name ann",
     },
 ];

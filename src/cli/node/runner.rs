@@ -246,6 +246,7 @@ impl<'a> Runner<'a> {
             .configuration(self.configuration)
             .clients_per_address(args.clients_per_address)
             .log_bytes(args.log_bytes)
+            .member_commands(service.is_from_supervisor)
             .min_free(args.min_free)
             .reopen_log_file(Arc::clone(&self.reopen_log_file))
             .trace_at_once(args.trace_at_once || args.record_for_replay)

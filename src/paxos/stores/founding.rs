@@ -70,13 +70,13 @@ impl Replica {
         state.is_fit() && state.promised().is_none() && self.decided() == Slot(0)
     }
 
-    /// Whether this node has founded a cluster of one, in which no client has written yet.
-    pub(crate) fn is_unused_cluster_of_one(&self) -> bool {
+    /// Whether this node has founded a cluster of one, in which no client has written yet. The
+    /// commands for which `is_from_member` holds are the node's own, and do not count.
+    pub(crate) fn is_unused_cluster_of_one(&self, is_from_member: fn(&[u8]) -> bool) -> bool {
         let (config, state) = (self.config(), &self.acceptor.state);
         let is_alone = config.members == 1 && config.configuration() == 0;
-        is_alone
-            && state.trimmed() == Slot(0)
-            && state.votes(Slot(0)).all(|(_, vote)| vote.command.request().is_none())
+        let mut requests = state.votes(Slot(0)).filter_map(|(_, vote)| vote.command.request());
+        is_alone && state.trimmed() == Slot(0) && requests.all(|it| is_from_member(&it.body))
     }
 
     /// The members for which a founding store waits; `None` for any other store. Once the set is

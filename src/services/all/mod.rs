@@ -95,6 +95,12 @@ pub(crate) fn logged(entry: &Entry) -> Option<String> {
     }
 }
 
+/// Whether a command is one of the supervisor of polls.
+pub(crate) fn is_from_supervisor(command: &[u8]) -> bool {
+    let (_deadline, command) = service_tag::split_deadline(command);
+    command.strip_prefix(&[service_tag::POLL]).is_some_and(poll::is_from_supervisor)
+}
+
 /// Returns the chat message in a `Say` command. The room may have refused or deduplicated the
 /// command, so the message need not be in the archive.
 pub(crate) fn message_of_command(command: &[u8]) -> Option<Message> {

@@ -94,6 +94,14 @@ pub enum Ask {
     },
 }
 
+/// Whether a command changes the roles, which only a supervisor does.
+pub(crate) fn is_from_supervisor(command: &[u8]) -> bool {
+    matches!(
+        Ask::decode(command),
+        Some(Ask::Preside { .. } | Ask::Attend { .. } | Ask::Dismiss { .. })
+    )
+}
+
 /// The rule that a refused command breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {

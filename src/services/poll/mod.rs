@@ -100,6 +100,7 @@ pub mod supervisor;
 
 #[doc(hidden)]
 pub use machine::Polls;
+pub(crate) use messages::is_from_supervisor;
 #[doc(hidden)]
 pub use messages::{Answer, Question, ServiceMessage};
 pub use messages::{Ask, Refusal, Said, Told};

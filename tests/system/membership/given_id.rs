@@ -23,8 +23,9 @@ const EXISTS: &str = "says that the cluster exists";
 const OTHER_ID: &str = "0123456789abcdef0123456789abcdef";
 
 /// Founds a cluster with `--init`, and returns its id.
-async fn found(mut cluster: TestCluster, size: u16) -> Result<(TestCluster, String), Failed> {
+async fn found(size: u16) -> Result<(TestCluster, String), Failed> {
     const LOGGED: &str = "the id of this cluster is ";
+    let mut cluster = TestCluster::formatted(size)?;
     for node in (0..size).map(NodeId) {
         cluster.wipe(node)?;
         cluster.set_flags_of(node, &["--init", "--ballast=0"]);
@@ -44,7 +45,7 @@ async fn found(mut cluster: TestCluster, size: u16) -> Result<(TestCluster, Stri
 /// Fails if empty or formatted stores found a cluster in spite of an id, if the id keeps the real
 /// stores from running, or if it keeps a lost one from being replaced.
 async fn empty_stores() -> Result<(), Failed> {
-    let (mut cluster, id) = found(TestCluster::formatted(3)?, 3).await?;
+    let (mut cluster, id) = found(3).await?;
     let given = format!("--cluster-id={id}");
     let away = |cluster: &TestCluster, node: NodeId| cluster.path(&format!("away-{}", node.0));
     cluster.kill_all(&ALL);
@@ -75,7 +76,7 @@ async fn empty_stores() -> Result<(), Failed> {
 
 /// Fails if the id is written without the request, or if a command ignores the id in its file.
 async fn in_file() -> Result<(), Failed> {
-    let (cluster, id) = found(TestCluster::formatted(1)?, 1).await?;
+    let (cluster, id) = found(1).await?;
     cluster.when_available("members --write=pinned.toml").await?.success()?;
     assert!(!fs::read_to_string(cluster.path("pinned.toml"))?.contains("cluster_id"));
     cluster.when_available("members --write=pinned.toml --with-id").await?.success()?;
@@ -99,9 +100,9 @@ async fn in_file() -> Result<(), Failed> {
 }
 
 /// Fails if the first member of a grown cluster, on an empty volume and its first cluster file,
-/// runs on as a cluster of one. The service is `chat`: `all` may write to its own log at once.
+/// runs on as a cluster of one. Its supervisor of polls has written to the log by then.
 async fn grown() -> Result<(), Failed> {
-    let (mut cluster, _) = found(TestCluster::by_addresses(1)?, 1).await?;
+    let (mut cluster, _) = found(1).await?;
     let ports = Ports::reserve(2)?;
     let mut joined = Vec::new();
     for id in [1, 2] {
