@@ -27,7 +27,7 @@ use crate::server::membership::joining::preflight::open_port;
 use crate::server::membership::replacement;
 use crate::storage::wal::{Options, Store};
 use loss::Loss;
-use next_step::{Reach, Step, next_step};
+use next_step::{Step, next_step};
 
 const LOG_TARGET: &str = "indelible::server::replacement";
 
@@ -136,13 +136,12 @@ async fn wait_for_members(
     let mut logged = String::new();
     let is_ready = loop {
         let reason = match next_step(cluster, node, loss.founding()).await? {
-            Step::Replace(Reach { address, callers, stores }) => {
+            Step::Replace { address, calls } => {
                 let port = match &mut port {
                     Some(port) => port,
                     None => port.insert(listen(&address).await?),
                 };
-                // Otherwise a stray process could void the store of a member that only restarts.
-                if port.wait_for(callers, &stores, CALL_TIMEOUT).await {
+                if port.wait_for(&calls, CALL_TIMEOUT).await {
                     break true;
                 }
                 format!(

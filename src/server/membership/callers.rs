@@ -3,7 +3,6 @@
 //! The members keep dialling the address that they have on record for a peer that is down. This
 //! process listens, and notes who calls. It answers nobody, so it changes no member's records.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +12,9 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::lost_store::{Calls, Stores};
 use crate::net::tls;
-use crate::paxos::{Incarnation, NodeId};
+use crate::paxos::NodeId;
 use crate::server::connection::authentication;
 use crate::server::transport::incoming::read_hello;
 use crate::wire::hello::Caller;
@@ -24,9 +24,6 @@ const PENDING_MAX: usize = 256;
 
 /// The pause after a connection could not be accepted.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-
-/// Members, each with one of its stores.
-pub(crate) type Stores = BTreeSet<(NodeId, Incarnation)>;
 
 /// A port on which the calls for one member are recorded.
 pub(crate) struct Callers {
@@ -53,14 +50,10 @@ impl Callers {
         self.record.callers.send_replace(Stores::new());
     }
 
-    /// Returns whether `count` members have called within the time limit. Only `known` stores
-    /// count: the members of another cluster with a stale address call, too.
-    pub(crate) async fn wait_for(&self, count: usize, known: &Stores, limit: Duration) -> bool {
-        let are_enough = |callers: &Stores| {
-            let members = callers.intersection(known).map(|(member, _)| member);
-            members.collect::<BTreeSet<_>>().len() >= count
-        };
-        timeout(limit, self.record.callers.subscribe().wait_for(are_enough)).await.is_ok()
+    /// Returns whether these calls have come within the time limit.
+    pub(crate) async fn wait_for(&self, calls: &Calls, limit: Duration) -> bool {
+        let mut callers = self.record.callers.subscribe();
+        timeout(limit, callers.wait_for(|callers| calls.are_among(callers))).await.is_ok()
     }
 
     /// Frees the port.

@@ -1,9 +1,6 @@
-//! Asks the other members, and decides whether a lost store is replaced now.
+//! Asks the other members whether a lost store is replaced now, and words the reasons to wait.
 //!
-//! An empty store does not know its cluster, and no operator watches. The addresses of the cluster
-//! file are its only evidence, so most of them must lead to voters of one cluster, and none to a
-//! voter of another. Only then does the node believe what they say of members and addresses: one
-//! stale address would otherwise lead it to all members of a twin.
+//! [`lost_store`] has the rule.
 
 use futures_util::future::join_all;
 
@@ -12,37 +9,21 @@ use crate::cli::node::replace::{ASK_TIMEOUT, check_replaceable};
 use crate::client::{LinkError, Present, Probe, admin, obstacle};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
 use crate::paxos::{Incarnation, NodeId};
-use crate::server::membership::callers::Stores;
-use crate::wire::client::NodeStatus;
-use crate::wire::cluster_id::{Affiliation, Relation};
+use crate::server::membership::lost_store::{self, Answer, Calls, Evidence};
 
 /// The next step of a member without a usable store.
 #[derive(Debug)]
 pub(super) enum Step {
     /// The members are ready. The store is replaced once they reach this process.
-    Replace(Reach),
+    Replace {
+        /// The member's address, as the others have it.
+        address: String,
+        calls: Calls,
+    },
     /// Nothing shows a loss any more, so the cluster may be new after all.
     RunFoundingStore,
     /// The node asks again later, for this reason.
     Wait(String),
-}
-
-/// The calls that show that this process is at the member's address.
-#[derive(Debug)]
-pub(super) struct Reach {
-    /// The member's address, as the others have it.
-    pub(super) address: String,
-    /// The number of members that must call.
-    pub(super) callers: usize,
-    /// The stores that the members have on record.
-    pub(super) stores: Stores,
-}
-
-/// The answer of a node at its address in the cluster file.
-struct Answer<'a> {
-    member: &'a Member,
-    affiliation: Affiliation,
-    status: NodeStatus,
 }
 
 /// Asks the members once. `founding` is the store that a node has refused, if any. Fails if
@@ -56,24 +37,19 @@ pub(super) async fn next_step(
     let answers = join_all(others.iter().map(|member| ask(listed, member))).await;
     let errors = answers.iter().filter_map(|answer| answer.as_ref().err());
     let refusal = obstacle(errors).map(ToString::to_string);
-    let answers: Vec<Answer<'_>> = answers.into_iter().flatten().flatten().collect();
-    // Only voters count: the empty store of another member knows no more than this one.
-    let voters: Vec<&Answer<'_>> = answers.iter().filter(|it| it.status.votes).collect();
-    if let Some(reason) = contradiction(&voters, listed.members()) {
-        return Ok(Step::Wait(reason));
-    }
-    // A cluster of one has nobody to wait for, and gets the refusal of `replace`.
-    let needed = if others.is_empty() { 0 } else { others.len() / 2 + 1 };
-    if voters.len() >= needed {
-        return step_in_confirmed_cluster(listed, node).await;
-    }
-    // The refusal may have come through a stale address, and a new cluster would wait for this
-    // member for ever. Going back is safe: a founding store votes only after all members agree.
-    if founding.is_some_and(|founding| !knows_other_store(&answers, node, founding)) {
-        return Ok(Step::RunFoundingStore);
-    }
-    let is_awaited = |other: &&Member| voters.iter().all(|it| it.member.id != other.id);
-    let reason = awaiting(needed - voters.len(), others.into_iter().filter(is_awaited));
+    let answers: Vec<Answer> = answers.into_iter().flatten().flatten().collect();
+    let missing = match lost_store::weigh(&answers, others.len(), node, founding) {
+        Evidence::Confirmed => return step_in_confirmed_cluster(listed, node).await,
+        Evidence::NoLoss => return Ok(Step::RunFoundingStore),
+        Evidence::Contradictory(one, other) => {
+            let (one, other) = (describe(listed, one), describe(listed, other));
+            let reason = format!("the addresses lead to several clusters: {one}, and {other}");
+            return Ok(Step::Wait(reason));
+        }
+        Evidence::Missing(missing) => missing,
+    };
+    let votes = |id| answers.iter().any(|it| it.status.node == id && it.status.votes);
+    let reason = awaiting(missing, others.into_iter().filter(|other| !votes(other.id)));
     if let Some(refusal) = refusal {
         return Ok(Step::Wait(format!("{reason}. {refusal}")));
     }
@@ -84,32 +60,18 @@ pub(super) async fn next_step(
 }
 
 /// Unlike [`Probe::find`], this follows no address that a node reports.
-async fn ask<'a>(cluster: &Cluster, member: &'a Member) -> Result<Option<Answer<'a>>, LinkError> {
+async fn ask(cluster: &Cluster, member: &Member) -> Result<Option<Answer>, LinkError> {
     let mut probe = Probe::dial(&member.address, &cluster.identity(), ASK_TIMEOUT).await?;
     let status = probe.status().await?;
     // Two addresses that lead to one node must not count twice.
     let is_member = status.node == member.id;
-    Ok(is_member.then(|| Answer { member, affiliation: probe.affiliation(), status }))
+    Ok(is_member.then(|| Answer { affiliation: probe.affiliation(), status }))
 }
 
-/// Names two voters that belong to different clusters.
-fn contradiction(voters: &[&Answer<'_>], members: u16) -> Option<String> {
-    let mut pairs = voters.iter().flat_map(|one| voters.iter().map(move |other| (one, other)));
-    let (one, other) = pairs.find(|(one, other)| {
-        one.affiliation.relation(&other.affiliation, members) == Relation::OtherCluster
-    })?;
-    Some(format!(
-        "the addresses lead to several clusters: {} to {}, and {} to {}",
-        one.member.address,
-        one.affiliation.describe(),
-        other.member.address,
-        other.affiliation.describe()
-    ))
-}
-
-fn knows_other_store(answers: &[Answer<'_>], node: NodeId, founding: Incarnation) -> bool {
-    let mut stores = answers.iter().flat_map(|answer| &answer.status.stores);
-    stores.any(|(of, store)| *of == node && *store != Incarnation::NONE && *store != founding)
+/// Names the address of an answer, and the cluster to which it leads.
+fn describe(listed: &Cluster, answer: &Answer) -> String {
+    let member = listed.member(answer.status.node).expect("only listed members are asked");
+    format!("{} to {}", member.address, answer.affiliation.describe())
 }
 
 /// Applies the rules of `replace` to the current members, which the cluster file may not list.
@@ -145,8 +107,7 @@ async fn step_in_confirmed_cluster(listed: &Cluster, node: NodeId) -> Result<Ste
     }
     if missing == 0 {
         let address = members.member(node).expect("it can be replaced").address.clone();
-        let stores = statuses.into_iter().flat_map(|status| status.stores).collect();
-        return Ok(Step::Replace(Reach { address, callers: members.quorum(), stores }));
+        return Ok(Step::Replace { address, calls: Calls::of(members.quorum(), &statuses) });
     }
     let reason = awaiting(missing, others.into_iter().filter(|it| it.id != node));
     if let Some(refusal) = refusal {
