@@ -94,7 +94,7 @@ pub use probe::Probe;
 #[doc(hidden)]
 pub use relay::Way;
 #[cfg(feature = "sim")]
-pub(crate) use session::stepped;
+pub(crate) use {identity::rule, session::stepped};
 
 use driver::{Driver, DriverChannels, DriverRequest};
 use gaps::Gaps;

@@ -37,6 +37,13 @@ pub(super) use census::Census;
 pub(super) use choice::Choice;
 pub(super) use watch::ChoiceWatch;
 
+/// The parts without IO, which the simulator runs.
+#[cfg(feature = "sim")]
+pub(crate) mod rule {
+    pub(crate) use super::choice::{Choice, Effect};
+    pub(crate) use super::tally::{Answer, Tally};
+}
+
 /// The interval between the censuses of a process while most members are silent.
 const DOUBTFUL_INTERVAL: Duration = Duration::from_secs(1);
 

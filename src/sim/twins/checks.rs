@@ -5,6 +5,7 @@
 //!   the timeout.
 //! - The members of a cluster never take each other for strangers.
 //! - An emptied store never votes, and no member records it.
+//! - A cluster has one state for each slot, whichever stores were replaced: no decision is lost.
 //! - All nodes of a cluster settle the same id, which is never that of the twin.
 //! - After the faults, all members vote, learn a new decision, and have settled the id.
 
@@ -13,7 +14,7 @@ use std::collections::BTreeSet;
 use super::network::is_address_in;
 use super::{Place, Side, TURN_INTERVAL_MS, Twins};
 use crate::node::strangers::{Meeting, STRANGER_TIMEOUT_MS};
-use crate::paxos::{Command, Incarnation, NodeId, Record};
+use crate::paxos::{Command, Digest, Incarnation, NodeId, Record};
 use crate::storage::wal::cluster_id::StoredId;
 use crate::wire::cluster_id::Affiliation;
 use crate::wire::introduction::Introduction;
@@ -89,6 +90,13 @@ impl Twins {
         let has_lasted = encounters.first_at.is_some_and(|at| self.now >= at + timeout_ms);
         let is_justified = site.is_emptied() || has_lasted || encounters.stale_addresses.len() > 1;
         assert!(is_justified, "one stale address stops {place} within the timeout");
+    }
+
+    /// Compares the state of a node with those that the cluster has had before.
+    pub(super) fn check_state(&mut self, place: Place) {
+        let Digest { slot, hash } = self.status_of(place).expect("it runs").digest;
+        let first = *self.clusters[place.side as usize].states.entry(slot).or_insert(hash);
+        assert!(hash == first, "{place} has lost a decision below slot {slot}");
     }
 
     /// Checks that an emptied store does not vote. Ends the excluded case in which it may.
@@ -193,10 +201,8 @@ impl Twins {
 
     /// Describes each running node, for a panic message.
     pub(super) fn status_report(&self) -> String {
-        let lines = self.sites.iter().filter_map(|(place, site)| {
-            Some(format!("{place} {:?}\n", site.machine.as_ref()?.node.as_ref()?.status()))
-        });
-        lines.collect()
+        let line = |place: &Place| Some(format!("{place} {:?}\n", self.status_of(*place)?));
+        self.sites.keys().filter_map(line).collect()
     }
 
     fn obstacle(&self, place: Place) -> Option<&'static str> {

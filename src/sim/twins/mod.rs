@@ -9,6 +9,8 @@
 //! | `site` | a machine, and the server's state around its node |
 //! | `network` | addresses, connections and their handshakes |
 //! | `operator` | the faults, and the founding, upgrades, replacements and changes of members |
+//! | `lost_stores` | the processes that replace their stores with no operator |
+//! | `clients` | a client of each cluster, which must not write to the twin |
 //! | `checks` | the invariants, and the recovery at the end |
 //!
 //! **Excluded**, because no evidence could decide these cases:
@@ -18,6 +20,8 @@
 //!   that the other waits for.
 //! - A node of an earlier release, or a store from its `replace`, that knows so few of the other
 //!   node's stores that it could be a replacement in that node's cluster.
+//! - The `replace` of an earlier release, after all stores of the last reconfiguration were
+//!   replaced. The members refuse its store, so the operator uses today's program.
 //! - What an earlier release believes: connections between two such nodes of different clusters,
 //!   and the greeting that a stranger sends to one.
 //! - A `join` or `replace` that the twin answers with a majority. A new machine knows no better.
@@ -27,6 +31,8 @@
 //! In the first two cases, the nodes still report their ids, and then their connection breaks.
 
 mod checks;
+mod clients;
+mod lost_stores;
 mod network;
 mod operator;
 mod site;
@@ -41,6 +47,7 @@ use super::queue::Queue;
 use super::report::trace::{Line, Sink};
 use super::run::catch_panic;
 use crate::paxos::NodeId;
+use clients::Client;
 use network::{Network, Packet};
 use operator::{Cluster, Faults};
 use site::{Site, Task};
@@ -90,6 +97,7 @@ struct Twins {
     /// `None` once the faults have ended.
     faults: Option<Faults>,
     clusters: [Cluster; 2],
+    clients: [Client; 2],
     sites: BTreeMap<Place, Site>,
     network: Network,
     /// The faults and their effects, for the reader of a failure.
@@ -148,6 +156,7 @@ impl Twins {
             last_serial: 0,
             founders,
             clusters: Default::default(),
+            clients: Default::default(),
             sites: BTreeMap::new(),
             network: Network::default(),
             log: Vec::new(),
@@ -183,6 +192,7 @@ impl Twins {
         self.plan(TURN_INTERVAL_MS, Step::Turn);
         self.inject_fault();
         Side::BOTH.into_iter().for_each(|side| self.operate(side));
+        Side::BOTH.into_iter().for_each(|side| self.run_client(side));
         let places: Vec<Place> = self.sites.keys().copied().collect();
         places.into_iter().for_each(|place| self.tick(place));
     }
@@ -243,6 +253,8 @@ mod tests {
             "is removed",
             "is emptied",
             "is disowned",
+            "has replaced its store by itself",
+            "yields to a majority",
         ];
         for what in expected {
             assert!(seen.contains(what), "no node {what}");

@@ -88,6 +88,17 @@ impl Connection {
 impl Twins {
     /// Returns the running node that answers a call to `peer` at this address.
     pub(super) fn reach(&self, caller: Place, peer: NodeId, address: &str) -> Option<Place> {
+        self.route(caller, peer, address).filter(|callee| self.runs(*callee))
+    }
+
+    /// Returns the nodes that answer at the addresses of the other members.
+    pub(super) fn reach_others(&self, caller: Place) -> Vec<Place> {
+        let others = self.members(caller.side).into_iter().filter(|it| *it != caller);
+        others.filter_map(|it| self.reach(caller, it.node, &self.sites[&it].address)).collect()
+    }
+
+    /// Returns the site at which a call to `peer` at this address arrives.
+    pub(super) fn route(&self, caller: Place, peer: NodeId, address: &str) -> Option<Place> {
         let intended = Place { side: caller.side, node: peer };
         let is_stale = self.network.stale_addresses.iter().any(|stale| {
             let is_misled = stale.caller.is_none_or(|node| node == caller.node);
@@ -96,9 +107,9 @@ impl Twins {
         let callee =
             Place { side: if is_stale { caller.side.twin() } else { caller.side }, node: peer };
         let is_there = is_stale || self.sites.get(&callee)?.address == address;
-        let is_isolated = |place| self.now < self.sites[&place].isolated_until;
-        (is_there && self.runs(callee) && !is_isolated(caller) && !is_isolated(callee))
-            .then_some(callee)
+        let is_isolated =
+            |place| self.sites.get(&place).is_some_and(|it| self.now < it.isolated_until);
+        (is_there && !is_isolated(caller) && !is_isolated(callee)).then_some(callee)
     }
 
     /// Calls the members, and the other nodes that have a connection to this one.

@@ -4,6 +4,8 @@
 //! Stores are lost and members change only while all members hold something, so that recovery is
 //! possible.
 
+use std::collections::BTreeMap;
+
 use fastrand::Rng;
 
 use super::checks::can_be_told_apart;
@@ -51,6 +53,7 @@ enum Fault {
     LostStore,
     EmptiedVolumes,
     ChangeOfMembers,
+    StrayProcess,
 }
 
 /// The state of a cluster that none of its sites holds.
@@ -62,6 +65,16 @@ pub(super) struct Cluster {
     pub(super) id: Option<ClusterId>,
     /// The highest decided slot at the end of the faults.
     pub(super) decided_in_storm: Slot,
+    /// Whether the nodes run with `--replace-lost`.
+    pub(super) replaces_lost: bool,
+    /// The hash of each state that any node has ever had, by its slot.
+    pub(super) states: BTreeMap<Slot, u64>,
+}
+
+impl Cluster {
+    pub(super) fn is_voter(&self, node: NodeId) -> bool {
+        self.members.as_ref().is_none_or(|all| all.member(node).is_some_and(|it| it.votes))
+    }
 }
 
 impl Faults {
@@ -76,6 +89,7 @@ impl Faults {
             Fault::LostStore,
             Fault::EmptiedVolumes,
             Fault::ChangeOfMembers,
+            Fault::StrayProcess,
         ] {
             kinds.extend(std::iter::repeat_n(kind, rng.usize(0..3)));
         }
@@ -98,6 +112,7 @@ impl Twins {
     pub(super) fn found(&mut self, side: Side) {
         let is_released = self.rng.u8(0..3) == 0;
         let uses_init = self.rng.bool();
+        self.clusters[side as usize].replaces_lost = self.rng.bool();
         let founded_at = if self.rng.u8(0..3) == 0 { self.rng.u64(0..STORM_MS / 2) } else { 0 };
         let spread = if self.rng.u8(0..4) == 0 { STORM_MS / 4 } else { ELECTION_MS / 4 };
         for node in (0..self.founders).map(NodeId) {
@@ -160,6 +175,7 @@ impl Twins {
             }
             Fault::BrokenConnections => self.close_connections(|it| it.callee == place),
             Fault::Upgrade => self.upgrade(place),
+            Fault::StrayProcess => self.start_stray_process(place),
             Fault::LostStore if self.is_intact(side) => self.lose_store(place),
             Fault::EmptiedVolumes if self.is_intact(side) => self.empty_volumes(side),
             Fault::ChangeOfMembers if self.is_intact(side) => self.change_members(place),
@@ -196,6 +212,10 @@ impl Twins {
         }
         for place in self.members(side) {
             let site = &self.sites[&place];
+            if (site.is_refused || site.machine.is_none()) && self.replaces_itself(place) {
+                self.replace_lost(place);
+            }
+            let site = &self.sites[&place];
             if self.now < site.repair_at {
                 continue;
             }
@@ -205,7 +225,7 @@ impl Twins {
                 } else {
                     self.restore_volume(place);
                 }
-            } else if site.machine.is_none() {
+            } else if site.machine.is_none() && !self.replaces_itself(place) {
                 self.replace(place);
             }
         }
@@ -252,8 +272,7 @@ impl Twins {
         self.crash(place);
         let repair_at = self.now + self.rng.u64(0..2 * ELECTION_MS);
         let site = self.site(place);
-        site.machine = None;
-        site.displaced = None;
+        site.install(None);
         site.repair_at = repair_at;
     }
 
@@ -290,16 +309,18 @@ impl Twins {
         self.log(place, "gets its volume back", "");
         self.crash(place);
         let site = self.site(place);
-        site.machine = site.displaced.take();
+        let proper = site.displaced.take();
+        site.install(proper);
     }
 
     /// Tries `indelible replace`, which asks the other members as `membership::replacement` does.
-    fn replace(&mut self, place: Place) {
+    /// Returns whether there is a new store.
+    pub(super) fn replace(&mut self, place: Place) -> bool {
+        if self.has_only_newer_stores(place.side) {
+            self.upgrade(place);
+        }
         let is_released = self.sites[&place].is_released;
-        let members = self.members(place.side);
-        let ask = |other: &Place| self.reach(place, other.node, &self.sites[other].address);
-        let mut answers: Vec<Place> =
-            members.iter().filter(|it| **it != place).filter_map(ask).collect();
+        let mut answers = self.reach_others(place);
         if is_released {
             answers.retain(|answer| answer.side == place.side);
         }
@@ -307,7 +328,7 @@ impl Twins {
         self.rng.shuffle(&mut answers);
         let replica = |place: &Place| self.sites[place].replica().expect("it has answered");
         let rank = |it: &Place| (replica(it).is_leading(), replica(it).config().configuration());
-        let Some(source) = answers.iter().copied().max_by_key(rank) else { return };
+        let Some(source) = answers.iter().copied().max_by_key(rank) else { return false };
         let config = replica(&source).config();
         let described = self.sites[&source].introduction();
         answers.retain(|answer| {
@@ -319,22 +340,35 @@ impl Twins {
         });
         let of_twin = answers.iter().filter(|answer| answer.side != place.side).count();
         if answers.len() < config.quorum() || of_twin >= config.quorum() {
-            return;
+            return false;
         }
         if config.present().member(place.node).is_none() {
-            return;
+            return false;
         }
         let known = answers.iter().filter_map(|it| replica(it).state().incarnation(place.node));
-        let newest = known.max().unwrap_or(Incarnation::NONE);
+        let founding = self.sites[&place].machine.as_ref().map(|it| it.disk.store().1);
+        let newest = known.chain(founding).max().unwrap_or(Incarnation::NONE);
         let present = (config.configuration() > 0).then(|| (config.since(), config.present()));
         let incarnation = Incarnation(place.side.mark(newest.0 / 2 + self.rng.u64(1..1 << 20)));
         self.log(place, "is replaced", format_args!("with the facts of {source}"));
         let machine = self.store_without_vote(place, incarnation, present, &answers, is_released);
-        self.site(place).machine = Some(machine);
+        self.site(place).install(Some(machine));
         // If more founders moved, they could not find each other with the old cluster file.
-        if place.node == NodeId(0) && self.rng.bool() {
+        if place.node == NodeId(0) && !self.replaces_itself(place) && self.rng.bool() {
             self.site(place).address = own_address(place);
         }
+        true
+    }
+
+    /// Whether all stores of the last reconfiguration are gone. The `replace` of an earlier release
+    /// knows no others, so its store would look like one of the twin.
+    fn has_only_newer_stores(&self, side: Side) -> bool {
+        let Some(members) = &self.clusters[side as usize].members else { return false };
+        let is_current = |&(node, store): &(NodeId, Incarnation)| {
+            let machine = self.sites.get(&Place { side, node }).and_then(|it| it.machine.as_ref());
+            members.member(node).is_some() && machine.is_some_and(|it| it.disk.store().1 == store)
+        };
+        !members.stores.iter().any(is_current)
     }
 
     /// Creates the store of a replacement or a learner, from the answers of these nodes.
@@ -392,9 +426,15 @@ impl Twins {
     }
 
     fn write(&mut self, side: Side) {
-        let Some(leader) = self.leader(side) else { return };
+        if let Some(leader) = self.leader(side) {
+            self.write_at(leader);
+        }
+    }
+
+    /// Submits a command that is marked as one of this leader's cluster.
+    pub(super) fn write_at(&mut self, leader: Place) {
         let request = Request {
-            client: ClientId(side.mark(self.serial()).into()),
+            client: ClientId(leader.side.mark(self.serial()).into()),
             number: RequestNumber(1),
             low_water: RequestNumber(1),
             ttl_ms: 0,

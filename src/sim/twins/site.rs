@@ -40,6 +40,8 @@ pub(super) struct Site {
     pub(super) isolated_until: u64,
     /// The time from which the operator deals with a lost or emptied store.
     pub(super) repair_at: u64,
+    /// Whether the process has given up its founding store, and waits to replace it.
+    pub(super) is_refused: bool,
 }
 
 /// The state that a server keeps in memory, beside its running node.
@@ -98,7 +100,15 @@ impl Site {
             starts_at,
             isolated_until: 0,
             repair_at: 0,
+            is_refused: false,
         }
+    }
+
+    /// Makes this the only store of the site.
+    pub(super) fn install(&mut self, machine: Option<Machine>) {
+        self.machine = machine;
+        self.displaced = None;
+        self.is_refused = false;
     }
 
     pub(super) fn replica(&self) -> Option<&Replica> {
@@ -142,7 +152,8 @@ impl Twins {
     }
 
     pub(super) fn tick(&mut self, place: Place) {
-        if !self.runs(place) && self.sites[&place].starts_at <= self.now {
+        let site = &self.sites[&place];
+        if !self.runs(place) && !site.is_refused && site.starts_at <= self.now {
             self.start(place);
         }
         if !self.runs(place) {
@@ -220,6 +231,7 @@ impl Twins {
                 self.check_stop_by_strangers(place);
                 self.log(place, "is disowned", error);
                 self.crash(place);
+                self.on_refusal(place);
             }
             Err(error) => self.stop(place, &error.to_string()),
         }
@@ -256,6 +268,7 @@ impl Twins {
                 server.book.record(peer, store);
             }
         }
+        self.check_state(place);
         self.check_vote(place);
     }
 
@@ -264,6 +277,7 @@ impl Twins {
         self.check_stop(place, why);
         self.log(place, "is disowned", why);
         self.crash(place);
+        self.on_refusal(place);
     }
 
     /// Tells a node that it has met a node of another cluster.
