@@ -8,8 +8,10 @@ permissions:
 
 jobs:
   test:
-    runs-on: ubuntu-latest
-    timeout-minutes: 90
+    # This image has chromium and its driver. Otherwise `.ci/deps` would get Ubuntu's snaps, which
+    # cannot use the temporary folders of the tests.
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
         with:
@@ -22,8 +24,13 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           cache-on-failure: true
-      # The tests make loop devices and network namespaces.
-      - run: sudo --preserve-env=PATH,HOME .ci/run
+      # `.ci/deps` installs Kubernetes with it.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      # The tests make loop devices and network namespaces. The PATH of sudo has neither cargo nor
+      # micromamba.
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
       # The cache is pruned and saved without root.
       - if: always()
         run: sudo chown -R "$(id -u):$(id -g)" . ~/.cargo
