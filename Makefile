@@ -12,12 +12,12 @@ BENCH := $(CARGO) bench --locked --features bench
 # Where cargo builds; COMMAND says target/release, wherever that is.
 BUILT := $(or $(CARGO_TARGET_DIR),$(CARGO_BUILD_TARGET_DIR),target)/release/indelible
 BINARY := target/release/indelible
-SKIPPED := $(CURDIR)/target/skipped-tests.txt
 VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 DIST := indelible-$(VERSION)
 RELEASES := tests/released/releases.txt
 
-.PHONY: build run demo test all-tests test-build test-subject seeds cases lint lint-scripts tools \
+.PHONY: build run demo test unit-tests integration-tests doc-tests test-again test-build \
+	test-subject seeds cases lint lint-scripts tools \
 	quick check licenses soak sim api-schema bench-api bench-room bench-retention bench-topics \
 	bench-holds bench-failover \
 	sabotage bench bench-growth bench-transfer bench-scrub bench-state bench-waits bench-peers \
@@ -45,8 +45,7 @@ demo:
 ## Runs every kind of test with small counts, or with those of CI: COUNTS=full.
 # The system tests run the release program. `make soak` runs a slower one that checks for overflows.
 test: build
-	@$(MAKE) --no-print-directory --jobs=2 --keep-going --assume-old=build all-tests seeds
-	@cat $(SKIPPED)
+	@tests/run target/test-logs $(COUNTS) $(MAKE) --no-print-directory --assume-old=build
 
 TEST_ENV = MAKEFLAGS= INDELIBLE_COUNTS=$(COUNTS) NEXTEST_TEST_THREADS=4 \
 	$(if $(filter quick,$(COUNTS)),PROPTEST_CASES=32 RUST_TEST_THREADS=4)
@@ -57,13 +56,21 @@ UNIT_TESTS = $(TEST_ENV) $(CARGO) $(if $(shell command -v cargo-nextest),nextest
 	--locked --lib $(if $(filter full,$(COUNTS)),--config profile.dev.package.indelible.opt-level=1)
 OTHER_TESTS = $(TEST) --test '*' --examples
 
-## Runs the tests of cargo: the first half of `make test`.
-all-tests: build
-	status=0; \
-	$(UNIT_TESTS) --no-fail-fast || status=1; \
-	INDELIBLE_SKIPPED=$(SKIPPED) $(OTHER_TESTS) --no-fail-fast || status=1; \
-	$(TEST) --doc || status=1; \
-	exit $$status
+## Runs the unit tests: a part of `make test`, with its whole output.
+unit-tests:
+	$(UNIT_TESTS) --no-fail-fast
+
+## Runs the tests in tests and examples: a part of `make test`.
+integration-tests: build
+	$(OTHER_TESTS) --no-fail-fast
+
+## Runs the examples in the documentation: a part of `make test`.
+doc-tests:
+	$(TEST) --doc
+
+## Repeats tests as `make test` runs them: ARGS='--test system -- backups::'.
+test-again: $(if $(filter system,$(ARGS)),build)
+	$(TEST) $(ARGS)
 
 SUBJECT_FOLDER = $(firstword $(subst ::, ,$(SUBJECT)))
 IN_SRC = $(wildcard src/$(SUBJECT_FOLDER) src/$(SUBJECT_FOLDER).rs)
@@ -82,7 +89,7 @@ test-build: | $(filter released released-all,$(MAKECMDGOALS))
 	$(UNIT_TESTS) --no-run
 	$(OTHER_TESTS) --no-run
 
-## Runs many seeds of the simulator: the second half of `make test`.
+## Runs many seeds of the simulator: a part of `make test`.
 # At the lowest priority, the simulator uses only the time in which the other tests wait.
 # `make soak` runs a million seeds, which begin with these.
 seeds: build
@@ -277,4 +284,4 @@ clean:
 ## Lists these targets.
 help:
 	@awk -F: '/^## / { text = substr($$0, 4) } \
-		/^[a-z][a-z-]*:/ && !seen[$$1]++ { printf "%-15s %s\n", $$1, text; text = "" }' Makefile
+		/^[a-z][a-z-]*:/ && !seen[$$1]++ { printf "%-17s %s\n", $$1, text; text = "" }' Makefile

@@ -98,10 +98,7 @@ fn main() -> ExitCode {
     if !arguments.bench {
         durations::print_slowest(scale::count(10, usize::MAX));
     }
-    if let Err(error) = report_skipped() {
-        eprintln!("cannot write the file in INDELIBLE_SKIPPED: {error}");
-        return ExitCode::FAILURE;
-    }
+    eprint!("{}", need::skipped());
     conclusion.exit_code()
 }
 
@@ -110,13 +107,6 @@ fn main() -> ExitCode {
 fn start_order(test: &Trial) -> u32 {
     let is_long = LONG.iter().any(|long| test.name().starts_with(long));
     crc32fast::hash(test.name().as_bytes()) / if is_long { 2 } else { 1 }
-}
-
-/// Prints the summary of skipped tests, and saves it in the file that `INDELIBLE_SKIPPED` names.
-fn report_skipped() -> io::Result<()> {
-    let summary = need::skipped();
-    eprint!("{summary}");
-    std::env::var_os("INDELIBLE_SKIPPED").map_or(Ok(()), |path| fs::write(path, summary))
 }
 
 /// Re-executes this program with default signal handlers if it ignores signals, as programs behind

@@ -3,6 +3,7 @@
 mod audits;
 mod clocks;
 mod executed_logs;
+mod make_test;
 mod monitoring;
 mod packaging;
 mod process_faults;
@@ -15,6 +16,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         audits::tests(),
         clocks::tests(),
         executed_logs::tests(),
+        make_test::tests(),
         monitoring::tests(),
         packaging::tests(),
         process_faults::tests(),
