@@ -27,6 +27,7 @@ use rustix::process::Signal;
 use tokio::time::timeout;
 
 use crate::support::need::Need;
+use crate::support::processes::Process;
 use crate::support::small_disk::SmallDisk;
 use crate::support::{
     Child, Run, TIMEOUT, TestCluster, command, exit, options, scale, strace, test, test_if, until,
@@ -102,7 +103,10 @@ async fn deleted() -> Result<(), Failed> {
         let (mut node, store) = (start(&mut cluster.node(NODE, ""))?, cluster.store(NODE));
         messages.send(&cluster, 10).await?;
         if is_busy {
+            // A running node could add a file to a folder that is emptied, but not yet removed.
+            Process::of(node.id()).ok_or("the node has ended")?.pause().await?;
             fs::remove_dir_all(&store)?;
+            node.signal(Signal::CONT)?;
             messages.send_until_it_ends(&cluster, &mut node, ONE_BY_ONE).await?;
         } else {
             fs::rename(&store, cluster.path("away"))?;

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::until;
+
 /// A process, identified by its id and its start time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Process {
@@ -52,6 +54,19 @@ impl Process {
     /// Returns whether a signal has stopped the process.
     pub(crate) fn is_stopped(self) -> bool {
         stat(self.pid).is_some_and(|stat| stat.started == self.started && stat.state == "T")
+    }
+
+    /// Stops the process, and waits until each of its threads has left its last system call.
+    pub(crate) async fn pause(self) -> Result<(), Failed> {
+        self.signal(Signal::STOP);
+        until("all threads have stopped", async || {
+            let mut threads = fs::read_dir(self.folder().join("task"))?.flatten();
+            Ok(threads.all(|thread| {
+                let id = thread.file_name().to_string_lossy().parse().ok();
+                id.and_then(Process::of).is_some_and(Process::is_stopped)
+            }))
+        })
+        .await
     }
 
     pub(crate) fn descendants(self) -> Vec<Process> {
