@@ -150,6 +150,7 @@ fn run_role(name: &str, rest: &[String]) -> ExitCode {
 
 fn tests() -> Vec<Trial> {
     let parts = [
+        support::cluster::tests(),
         health::tests(),
         isolation::tests(),
         need::tests(),

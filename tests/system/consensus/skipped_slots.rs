@@ -51,7 +51,7 @@ async fn start_cluster(skip: &[u64], share: f64) -> Result<TestCluster, Failed> 
     flags.extend([format!("--drop={share}"), format!("--drop-seed={}", scale::seed())]);
     cluster.set_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>());
     cluster.set_election(ELECTION_TIMEOUT)?;
-    cluster.up_led_by_first().await?;
+    cluster.up_in_first_view().await?;
     Ok(cluster)
 }
 

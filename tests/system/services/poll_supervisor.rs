@@ -83,7 +83,7 @@ impl Pair {
         }
         let sweeper = Sweeper::over(cluster.folder())?;
         let mut pair = Pair { voters: Vec::new(), cluster, _sweeper: sweeper, _ports: ports };
-        pair.cluster.up_led_by_first().await?;
+        pair.cluster.up_in_first_view().await?;
         let roles = wait_for_primary_and_backup(&poll_client(&pair.cluster)).await?;
         assert_eq!(roles, Roles::new(1, FIRST.0, &[SECOND.0]));
         for (name, answer) in [("ann", "yes"), ("bob", "random")] {

@@ -9,7 +9,7 @@ pub(crate) mod authority;
 pub(crate) mod browser;
 pub(crate) mod certificates;
 pub(crate) mod checkers;
-mod cluster;
+pub(crate) mod cluster;
 pub(crate) mod durations;
 pub(crate) mod faults;
 pub(crate) mod final_checks;

@@ -101,7 +101,7 @@ impl PollCluster {
         let mut cluster = TestCluster::at(options, members, shape)?;
         cluster.expect_faults();
         cluster.set_election(ELECTION_TIMEOUT)?;
-        cluster.up_led_by_first().await?;
+        cluster.up_in_first_view().await?;
         let roles = wait_for_primary_and_backup(&poll_client(&cluster)).await?;
         assert_eq!(roles, Roles::new(1, PRIMARY, &[BACKUP]));
         let log_starts = [PRIMARY, BACKUP, WITNESS].map(|node| cluster.log(NodeId(node)).len());

@@ -277,7 +277,7 @@ async fn state_machine() -> Result<(), Failed> {
     scene.cluster.set_election(Duration::from_secs(10))?;
     scene.cluster.set_flags(&["--leave-slot-empty=1100"]);
     scene.set_flags(LAST, &["--corrupt-at=5"]);
-    scene.cluster.up_led_by_first().await?;
+    scene.cluster.up_in_first_view().await?;
     let prometheus = scene.up().await?;
     let _storm = Storm::start(scene.cluster.cluster(), 32);
     prometheus.expect(&["StateDiffers n0"]).await?;

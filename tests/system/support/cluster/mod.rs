@@ -19,10 +19,10 @@ use indelible::cluster::{Cluster, Service};
 use indelible::paxos::NodeId;
 use indelible::tools::local::ports::Ports;
 use indelible::tools::local::{LocalCluster, Options, Place};
-use libtest_mimic::Failed;
+use libtest_mimic::{Failed, Trial};
 
 use super::certificates::{self, Certificates};
-use super::{Child, Output, PROGRAM, Run, TIMEOUT, exit, indelible, isolation, until};
+use super::{Child, Output, PROGRAM, Run, TIMEOUT, exit, indelible, isolation, test, until};
 
 /// The number of log lines that a failure quotes.
 const LOG_TAIL_LINES: usize = 20;
@@ -216,13 +216,33 @@ impl TestCluster {
         Ok(())
     }
 
-    /// Like [`TestCluster::up`], but makes node 0 the leader, even if that node starts slowly.
+    /// Like [`TestCluster::up`], but makes node 0 the leader, whichever node wins the first election.
     pub(crate) async fn up_led_by_first(&mut self) -> Result<(), Failed> {
-        self.start(NodeId(0))?;
-        self.answers(NodeId(0), TIMEOUT).await?;
-        self.up().await?;
+        self.up_after_first().await?;
+        until("node 0 leads", async || {
+            if self.wait_for_leader().await? == NodeId(0) {
+                return Ok(true);
+            }
+            self.when_available("handover --to=0").await?.success()?;
+            self.ready(TIMEOUT).await?;
+            Ok(false)
+        })
+        .await
+    }
+
+    /// Like [`TestCluster::up`], for a test that needs the first view, which only node 0 can lead.
+    /// The others wait for that node for one election timeout, so the test must set a long one.
+    pub(crate) async fn up_in_first_view(&mut self) -> Result<(), Failed> {
+        self.up_after_first().await?;
         assert_eq!(self.wait_for_leader().await?, NodeId(0), "the first leader");
         Ok(())
+    }
+
+    /// Like [`TestCluster::up`], but the others start only once node 0 answers.
+    async fn up_after_first(&mut self) -> Result<(), Failed> {
+        self.start(NodeId(0))?;
+        self.answers(NodeId(0), TIMEOUT).await?;
+        self.up().await
     }
 
     /// Returns the path of a file in the folder of the cluster.
@@ -374,6 +394,20 @@ impl TestCluster {
         let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
         format!("{}\nthe log of node {}:\n{tail}", failed.message().unwrap_or(""), node.0).into()
     }
+}
+
+/// Returns the tests of this module.
+pub(crate) fn tests() -> Vec<Trial> {
+    vec![test("support::cluster::node_0_leads_even_if_it_starts_late", late_first)]
+}
+
+/// Fails if `up_led_by_first` relies on the first election.
+async fn late_first() -> Result<(), Failed> {
+    let mut cluster = TestCluster::formatted(3)?;
+    [NodeId(1), NodeId(2)].into_iter().try_for_each(|node| cluster.start(node))?;
+    cluster.wait_for_leader().await?;
+    cluster.up_led_by_first().await?;
+    cluster.wait_for_log(NodeId(0), "this node leads in view").await
 }
 
 /// Returns the cluster id in the output of `status --json`, if all members have it.
