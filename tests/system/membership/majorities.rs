@@ -8,7 +8,7 @@ use libtest_mimic::{Failed, Trial};
 use super::commands::output;
 use crate::support::exit::DISK;
 use crate::support::history::{ChatWriter, PACE};
-use crate::support::{Child, TestCluster, isolation, test};
+use crate::support::{Child, TIMEOUT, TestCluster, isolation, test};
 
 pub(super) fn tests() -> Vec<Trial> {
     vec![
@@ -79,6 +79,8 @@ async fn fork() -> Result<(), Failed> {
     cluster.kill_all(&[zero, one]);
     cluster.keep_copy(one)?;
     cluster.start(one)?;
+    // `join` gives up after a few seconds without a leader.
+    cluster.ready(TIMEOUT).await?;
     let ports = Ports::reserve(1)?;
     let running = join(&cluster, &ports).await?;
     let advice = remove(&cluster, 0).await?;
