@@ -49,11 +49,15 @@ test: build
 
 TEST_ENV = MAKEFLAGS= INDELIBLE_COUNTS=$(COUNTS) NEXTEST_TEST_THREADS=4 \
 	$(if $(filter quick,$(COUNTS)),PROPTEST_CASES=32 RUST_TEST_THREADS=4)
-TEST = $(TEST_ENV) INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) $(CARGO) test --locked
+# Incremental state and debug information cost time and disk space in a first build. `test-subject`
+# and `quick`, which follow each edit, keep them.
+LEAN_BUILD = CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
+TEST = $(TEST_ENV) $(LEAN_BUILD) INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) $(CARGO) test --locked
 # cargo-nextest prints the duration of each test. With the full counts, optimisation saves the unit
 # tests more time than it costs; assertions and overflow checks stay on.
-UNIT_TESTS = $(TEST_ENV) $(CARGO) $(if $(shell command -v cargo-nextest),nextest run,test) \
-	--locked --lib $(if $(filter full,$(COUNTS)),--config profile.dev.package.indelible.opt-level=1)
+UNIT_TESTS = $(TEST_ENV) $(LEAN_BUILD) $(CARGO) \
+	$(if $(shell command -v cargo-nextest),nextest run,test) --locked --lib \
+	$(if $(filter full,$(COUNTS)),--config profile.dev.package.indelible.opt-level=1)
 OTHER_TESTS = $(TEST) --test '*' --examples
 
 ## Runs the unit tests: a part of `make test`, with its whole output.
@@ -262,7 +266,7 @@ released:
 released-all: released
 	+@$(BUILD_RELEASES)
 target/released/indelible-%: Cargo.toml Cargo.lock
-	CARGO=$(CARGO) tests/build-released $* $@
+	$(LEAN_BUILD) CARGO=$(CARGO) tests/build-released $* $@
 
 ## Packs the committed sources with all their crates, for a build without network.
 # With --quiet, cargo would not print the configuration that selects the vendored crates.
