@@ -29,6 +29,8 @@ pub(super) async fn flood() -> Result<(), Failed> {
     browser.join("Ms Rivera")?;
     browser.moderate("chalk-and-talk")?;
     browser.say("The exam is on Monday.")?;
+    // The poll must stay open to the end. On a busy machine, the default of five minutes runs out.
+    browser.run("document.getElementById('seconds').value = 86400")?;
     browser.ask("Is it clear?", "")?;
     let ann = open("ann")?;
     browser.join("ann")?;
