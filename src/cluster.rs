@@ -288,17 +288,26 @@ impl Cluster {
     /// # Errors
     ///
     /// If the file cannot be read, or does not describe a cluster. The error is one line that names
-    /// the place and the cause.
+    /// the place and the cause. A file with a `cluster_id` is refused, because a `Cluster` cannot
+    /// hold it: use [`read_with_id`](Cluster::read_with_id).
     pub fn read(path: &Path) -> Result<Cluster, Error> {
-        read_as(path, Cluster::parse)
+        let (cluster, None) = Cluster::read_with_id(path)? else {
+            let reason = "cluster_id: this program would ignore the id. Remove the line, or read \
+                          the file with `Cluster::read_with_id`";
+            return Err(Error::Bad { path: path.to_owned(), reason: reason.to_owned() });
+        };
+        Ok(cluster)
     }
 
-    /// Like [`read`](Cluster::read), and also returns the file's `cluster_id`. Pass that to
-    /// [`expect_id`](crate::client::expect_id): a `Cluster` does not hold it.
+    /// Reads a cluster file and its `cluster_id`.
+    ///
+    /// Pass an id to [`expect_id`](crate::client::expect_id). It also says that the cluster exists,
+    /// so a node must not create a store then: call [`Storage::open`](crate::Storage::open)
+    /// in place of `open_or_format`.
     ///
     /// # Errors
     ///
-    /// Fails like [`Cluster::read`].
+    /// If the file cannot be read, or does not describe a cluster.
     pub fn read_with_id(path: &Path) -> Result<(Cluster, Option<String>), Error> {
         read_as(path, |text| Ok((Cluster::parse(text)?, File::parse(text)?.cluster_id)))
     }
@@ -307,7 +316,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// Fails like [`Cluster::read`].
+    /// Fails like [`Cluster::read_with_id`].
     pub fn configuration_in(path: &Path) -> Result<Option<u32>, Error> {
         read_as(path, |text| File::parse(text).map(|file| file.configuration))
     }
@@ -599,6 +608,19 @@ mod tests {
         }
         let latin = read(b"# one\ncluster = \"caf\xe9\"\n").expect_err("in another encoding");
         assert!(latin.contains("c.toml: line 2: the byte 0xe9 is not UTF-8"), "{latin}");
+    }
+
+    /// Fails if a program loses the id of its file without noticing.
+    #[test]
+    fn an_id_is_returned_or_refused() {
+        const ID: &str = "0123456789abcdef0123456789abcdef";
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let text = format!("cluster = \"room\"\ncluster_id = \"{ID}\"\n{}", node(0, "a:1"));
+        std::fs::write(&file, text).expect("writes");
+        let (_, id) = Cluster::read_with_id(file.path()).expect("a cluster");
+        assert_eq!(id.as_deref(), Some(ID));
+        let refused = Cluster::read(file.path()).expect_err("it has an id").to_string();
+        assert!(refused.contains("would ignore the id"), "{refused}");
     }
 
     #[test]

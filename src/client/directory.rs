@@ -256,9 +256,12 @@ impl Directory {
         let Some(file) = lock(&self.0).file.clone() else { return };
         // If the file is replaced between the two reads, `configuration` is too low: harmless.
         let Ok(Some(configuration)) = Cluster::configuration_in(&file) else { return };
-        let identity = lock(&self.0).identity.clone();
+        let Ok((cluster, listed_id)) = Cluster::read_with_id(&file) else { return };
         // The file may describe another cluster by now.
-        if let Some(cluster) = Cluster::read(&file).ok().filter(|it| it.identity() == identity) {
+        let has_other_name = cluster.identity() != lock(&self.0).identity;
+        let ids = listed_id.zip(self.with_choice(|choice| choice.id()));
+        let has_other_id = ids.is_some_and(|(listed, own)| listed.parse() != Ok(own));
+        if !has_other_name && !has_other_id {
             self.report(configuration, &cluster.nodes);
         }
     }
@@ -294,6 +297,25 @@ mod tests {
         assert_eq!(current(&proxied), of(&[(2, "proxy:1"), (3, "d:1")]));
         drop(directory);
         assert_eq!(current(&first), first);
+    }
+
+    /// Fails if a running client takes the members from the file of a twin, or none from its own.
+    #[test]
+    fn a_file_with_another_id_gives_no_members() {
+        let cluster = cluster("reloaded", &[(0, "a:1")]);
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        expect_id(&cluster, ClusterId(1));
+        let directory = Directory::of(&cluster);
+        lock(&directory.0).file = Some(file.path().to_owned());
+        for (id, address) in [(ClusterId(2), "a:1"), (ClusterId(1), "b:1")] {
+            let text = format!(
+                "cluster = \"reloaded\"\nconfiguration = 2\ncluster_id = \"{id}\"\n\
+                 [[node]]\nid = 1\naddress = \"b:1\"\n"
+            );
+            std::fs::write(&file, text).expect("written");
+            directory.read_file();
+            assert_eq!(current(&cluster).nodes[0].address, address);
+        }
     }
 
     /// Fails if an expected id is forgotten without a client, or if it moves open sessions.

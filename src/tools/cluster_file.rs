@@ -36,7 +36,8 @@ pub(crate) fn update(
     let unrevisable = |reason| Error::Unrevisable { path: path.to_owned(), reason };
     let bytes = match if path.exists() { Some(path) } else { source } {
         Some(old) => {
-            let (found, wanted) = (Cluster::read(old)?.identity(), present.cluster.identity());
+            let (listed, _) = Cluster::read_with_id(old)?;
+            let (found, wanted) = (listed.identity(), present.cluster.identity());
             if found != wanted {
                 return Err(Error::OtherCluster { path: old.to_owned(), found, wanted });
             }

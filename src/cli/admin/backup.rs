@@ -190,12 +190,16 @@ async fn fetch(
 
 /// Writes a backup from stopped stores, and prints what it holds.
 fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
-    let (mut stores, flags) =
-        (Stores::read(&paths::expand_stores(&args.from_store))?, args.cluster.offline());
+    let folders = paths::expand_stores(&args.from_store);
+    let mut stores = Stores::read(&folders)?;
+    let flags = args.cluster.offline();
     let (name, service) = (harmless(stores.name().as_bytes()), stores.spec()?);
     if flags.is_given() {
         let cluster = flags.given(stores.service())?;
         stores = stores.of_cluster(&cluster)?;
+    }
+    for (folder, store) in folders.iter().zip(stores.incarnations()) {
+        args.cluster.check_store(folder, store)?;
     }
     check_service(&stores, service, flags.service())?;
     let (recovered, erased) = stores.back_up_erasing(service.machine, target, args.erase_hidden)?;

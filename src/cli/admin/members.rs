@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::table::table;
-use crate::cli::common::unanswered;
-use crate::client::{Present, admin};
+use crate::cli::common::{given_id, unanswered};
+use crate::client::{self, Present, admin};
 use crate::cluster::{Cluster, Member};
 use crate::paxos::Members;
 use crate::tools::blocking::Blocking;
@@ -54,6 +54,9 @@ pub(crate) struct MembersArgs {
 
 pub(crate) fn run(args: &MembersArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
+    if let Some(path) = args.write.as_ref().filter(|path| path.is_file()) {
+        expect_id_of(path, &args.cluster, &cluster)?;
+    }
     let runtime = crate::cli::runtime()?;
     let mut present = runtime.wait_for(admin::discover(&cluster)).map_err(unanswered::by_link)?;
     let silent = runtime.wait_for(admin::update_addresses(&mut present));
@@ -79,6 +82,18 @@ pub(crate) fn run(args: &MembersArgs) -> Result<(), Failure> {
             failure.map_or(Ok(()), Err)
         }
     }
+}
+
+/// Keeps a file with an id from getting the members of another cluster.
+fn expect_id_of(path: &Path, args: &RemoteArgs, cluster: &Cluster) -> Result<(), Failure> {
+    let (_, Some(listed)) = given_id::read_file(path)? else { return Ok(()) };
+    if let Some(given) = args.given_id().filter(|given| *given != listed) {
+        let line =
+            format!("{} has the id {listed}, not {given}: choose another file", path.display());
+        return Err(Failure::new(Status::Config, line));
+    }
+    client::expect_id(cluster, listed);
+    Ok(())
 }
 
 /// Asks the members for the id of their cluster.
@@ -131,7 +146,8 @@ fn to_json(present: &Present) -> Value {
 /// Returns a hint if the cluster file's members are out of date, or else an empty string.
 fn difference(file: Option<&Path>, present: &Present) -> String {
     let Some(path) = file else { return String::new() };
-    let is_old = Cluster::read(path).is_ok_and(|listed| listed.nodes != present.cluster.nodes);
+    let is_old =
+        Cluster::read_with_id(path).is_ok_and(|(listed, _)| listed.nodes != present.cluster.nodes);
     let path = path.display();
     if is_old {
         format!("\n{path} lists others: `--write {path}` brings it up to date")

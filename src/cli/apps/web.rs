@@ -12,9 +12,9 @@ use tokio_util::sync::CancellationToken;
 use super::api::{Api, ApiArgs};
 use crate::apps::web::monitor::GatewayMonitor;
 use crate::apps::web::room::Clusters;
-use crate::cli::common::address;
 use crate::cli::common::args::{ClusterArgs, service};
 use crate::cli::common::exit::{Failure, Status};
+use crate::cli::common::{address, given_id};
 use crate::cli::lock::signals::ended_by;
 use crate::cli::node::signals::on_hangup;
 use crate::client;
@@ -151,7 +151,7 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
     if !args.replicas.is_empty() {
         let (replicas, name) = (args.replicas.clone(), args.cluster_name.clone());
         let cluster = ClusterArgs::of_replicas(replicas, name, args.service).cluster()?;
-        expect_id(args, &cluster, 0, 1)?;
+        expect_id(&cluster, id_in_flag(args, 0, 1)?, None)?;
         client::pin_members(&cluster, None);
         return Ok(vec![cluster]);
     }
@@ -164,7 +164,7 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
     }
     let mut clusters: Vec<Cluster> = Vec::new();
     for (at, file) in files.iter().enumerate() {
-        let cluster = Cluster::read(file)?;
+        let (cluster, id_in_file) = given_id::read_file(file)?;
         let (service, path) = (table::of(&cluster).name, file.display());
         if cluster.runs_all() && files.len() > 1 {
             return Err(usage(format!("{path} has chat, polls and locks: give no other file")));
@@ -173,7 +173,7 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
             let first = files[first].display();
             return Err(usage(format!("{first} and {path} are both {service} clusters: give one")));
         }
-        expect_id(args, &cluster, at, files.len())?;
+        expect_id(&cluster, id_in_flag(args, at, files.len())?, id_in_file)?;
         client::pin_members(&cluster, Some(file));
         if let Some(folder) = args.certs.get(at).or(args.certs.first()) {
             install(folder, &cluster, file)?;
@@ -183,14 +183,23 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
     Ok(clusters)
 }
 
-/// Applies `--cluster-id` to the cluster with the index `at`, of `count` clusters.
-fn expect_id(args: &WebArgs, cluster: &Cluster, at: usize, count: usize) -> Result<(), Failure> {
+/// Returns the `--cluster-id` of the cluster with the index `at`, of `count` clusters.
+fn id_in_flag(args: &WebArgs, at: usize, count: usize) -> Result<Option<ClusterId>, Failure> {
     match args.cluster_id.len() {
-        0 => (),
-        given if given == count => client::expect_id(cluster, args.cluster_id[at]),
-        _ => {
-            return Err(usage("--cluster-id (or INDELIBLE_CLUSTER_ID): give one for each cluster"));
-        }
+        0 => Ok(None),
+        given if given == count => Ok(Some(args.cluster_id[at])),
+        _ => Err(usage(format!("{}: give one for each cluster", given_id::FLAG))),
+    }
+}
+
+/// Makes the gateway refuse other clusters, if it is given an id.
+fn expect_id(
+    cluster: &Cluster,
+    in_flag: Option<ClusterId>,
+    in_file: Option<ClusterId>,
+) -> Result<(), Failure> {
+    if let Some(id) = given_id::agreed(in_flag, in_file)? {
+        client::expect_id(cluster, id);
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
-use crate::cli::common::paths;
+use crate::cli::common::{given_id, paths};
 use crate::cluster::{Cluster, describe_identity};
 use crate::node::{self, Pace, Storage};
 use crate::paxos::{NodeId, Record};
@@ -22,6 +22,7 @@ use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
 use crate::storage::wal::{self, Contents};
 use crate::tools::audit::{self, Acknowledged, Book, Failed, Proof, Refuted, StoreLog};
+use crate::wire::cluster_id::ClusterId;
 use report::Row;
 
 /// Check the invariants of Paxos on the stores of a stopped cluster.
@@ -73,6 +74,7 @@ pub(crate) struct AuditArgs {
 /// A store opened read-only, with its path for messages.
 struct Opened {
     name: String,
+    path: PathBuf,
     storage: Storage<Contents, ReadOnlyArchive>,
 }
 
@@ -127,7 +129,7 @@ fn audit(
 ) -> Result<Proof, Ended> {
     let named = named(args, opened)?;
     let mut logs = Vec::new();
-    for Opened { name, storage } in opened {
+    for Opened { name, storage, .. } in opened {
         let identity = storage.wal.identity();
         let store = (identity.node, identity.incarnation);
         let log = StoreLog::read(name, store, storage.wal.records())?;
@@ -172,7 +174,7 @@ fn audit(
 /// witnesses and stores of earlier releases record none.
 fn service(opened: &[Opened]) -> Result<&'static ServiceSpec, Failure> {
     let recording = opened.iter().find(|it| it.storage.wal.service().is_some());
-    let Opened { name, storage } = recording.unwrap_or(&opened[0]);
+    let Opened { name, storage, .. } = recording.unwrap_or(&opened[0]);
     table::of_store(&storage.wal.identity().cluster, storage.wal.service()).map_err(|unknown| {
         let advice = "Add --no-replay to check the logs and snapshots without the service";
         Failure::new(Status::Config, format!("{name}: {unknown}. {advice}"))
@@ -195,26 +197,28 @@ fn unreadable(error: node::Error<wal::Error>, named: Option<&Cluster>, store: &s
     error.into()
 }
 
-/// Returns the cluster that the flags name, or whose folder is given in place of its stores.
-fn given_cluster(args: &AuditArgs) -> Result<Option<Cluster>, Failure> {
+/// Returns the cluster that the flags name, or whose folder is given in place of its stores, with
+/// the id in its file.
+fn given_cluster(args: &AuditArgs) -> Result<Option<(Cluster, Option<ClusterId>)>, Failure> {
     if args.cluster.is_given() {
-        return args.cluster.cluster().map(Some);
+        let cluster = args.cluster.cluster()?;
+        return Ok(Some((cluster, args.cluster.id_in_file())));
     }
     let [folder] = &args.stores[..] else { return Ok(None) };
     let file = folder.join(paths::CLUSTER_FILE);
     if paths::is_store(folder) || !file.exists() {
         return Ok(None);
     }
-    Ok(Some(Cluster::read(&file)?))
+    given_id::read_file(&file).map(Some)
 }
 
 /// Returns the given cluster, if any. Checks that the stores belong to distinct members of one
 /// cluster.
 fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure> {
-    let cluster = given_cluster(args)?;
+    let (cluster, id) = given_cluster(args)?.unzip();
     let config = |line: String| Err(Failure::new(Status::Config, line));
     let mut nodes: BTreeSet<NodeId> = BTreeSet::new();
-    for Opened { name, storage } in opened {
+    for Opened { name, path, storage } in opened {
         let identity = storage.wal.identity();
         let first = opened[0].storage.wal.identity();
         let named = cluster.as_ref().map(Cluster::identity);
@@ -223,6 +227,7 @@ fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure
             let [found, expected] = [&identity.cluster, expected].map(|it| describe_identity(it));
             return config(format!("{name}: the store belongs to cluster {found}, not {expected}"));
         }
+        given_id::check_store(path, identity.incarnation, id.flatten(), given_id::KEY)?;
         let node = identity.node;
         // The cluster file may be outdated if the log records a membership change.
         let is_change = |(_, record): &(u64, Record)| matches!(record, Record::Members { .. });
@@ -241,6 +246,6 @@ fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure
 impl Opened {
     fn open(path: &Path) -> Result<Opened, Failure> {
         let name = path.display().to_string();
-        Ok(Opened { name, storage: paths::read_store(path)? })
+        Ok(Opened { name, path: path.to_owned(), storage: paths::read_store(path)? })
     }
 }

@@ -13,7 +13,7 @@ use clap::{Arg, ArgMatches, Command};
 
 use super::environment::is_given;
 use super::exit::{Failure, Status};
-use super::home;
+use super::{given_id, home};
 use crate::cli::node::revive::{absolute, flag};
 use crate::cluster::{Cluster, Service};
 use crate::services::table::{self, ServiceSpec};
@@ -245,10 +245,9 @@ impl ClusterArgs {
 
     /// Reads a cluster file, and checks the name of the cluster if one is given.
     fn read_file(&self, file: &Path, name: Option<&str>) -> Result<Cluster, Failure> {
-        let (cluster, id) = Cluster::read_with_id(file)?;
+        let (cluster, id) = given_id::read_file(file)?;
         if let Some(id) = id {
-            self.id_in_file
-                .get_or_init(|| id.parse().expect("a file with an invalid id is refused"));
+            self.id_in_file.get_or_init(|| id);
         }
         match name {
             Some(name) if name != cluster.short_name() => {
@@ -270,7 +269,7 @@ fn file_or_name(text: &str) -> Result<String, String> {
 /// Whether the value of `--cluster` is a file, not a name.
 fn is_file(word: &str) -> bool {
     let is_written_as_one = word.contains('/') || word.ends_with(".toml");
-    is_written_as_one || Cluster::read(Path::new(word)).is_ok()
+    is_written_as_one || Cluster::read_with_id(Path::new(word)).is_ok()
 }
 
 /// Parses the value of `--f`, which is easily confused with `-f`.

@@ -5,6 +5,7 @@ pub(super) mod args;
 pub(super) mod confirm;
 pub(super) mod environment;
 pub(super) mod exit;
+pub(super) mod given_id;
 pub(super) mod home;
 pub(super) mod levels;
 pub(super) mod logging;

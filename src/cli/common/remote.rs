@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::args::ClusterArgs;
 use super::exit::{Failure, Status};
+use super::given_id;
 use crate::cli::node::revive::{absolute, flag};
 use crate::client::{ClusterIdentity, expect_id, forget_cluster, pin_members};
 use crate::cluster::{Cluster, Service};
@@ -81,14 +82,20 @@ impl RemoteArgs {
     /// Names the setting that gives the id, for a message.
     pub(crate) fn id_source(&self) -> &'static str {
         match self.cluster_id {
-            Some(_) => "--cluster-id (or INDELIBLE_CLUSTER_ID)",
-            None => "`cluster_id` in the cluster file",
+            Some(_) => given_id::FLAG,
+            None => given_id::KEY,
         }
     }
 
     /// Whether any flag names a cluster.
     pub(crate) fn is_given(&self) -> bool {
         self.cluster.is_given()
+    }
+
+    /// Refuses a store of another cluster than the flag or the cluster file expects.
+    pub(crate) fn check_store(&self, folder: &Path, store: Incarnation) -> Result<(), Failure> {
+        let expected = given_id::agreed(self.cluster_id, self.cluster.id_in_file())?;
+        given_id::check_store(folder, store, expected, self.id_source())
     }
 
     /// Makes the clients in a node's process keep to the cluster of its store. Fails if the flags
@@ -100,18 +107,9 @@ impl RemoteArgs {
         node: NodeId,
         store: Incarnation,
     ) -> Result<(), Failure> {
+        self.check_store(folder, store)?;
         // The server warns of a file that it cannot read.
         let StoredId { id, inherited } = StoredId::read(folder, store).unwrap_or_default();
-        if let Some((own, expected)) = id.settled().zip(self.given_id())
-            && own != expected
-        {
-            let line = format!(
-                "{} belongs to the cluster with id {own}, but {} is {expected}",
-                folder.display(),
-                self.id_source()
-            );
-            return Err(Failure::new(Status::Config, line));
-        }
         let stores = Stores([(node, store)].into());
         let store = Affiliation::new(id, stores, inherited, StoreOrigin::Member);
         // The store counts, and not any cluster that the process has asked before it had one.
@@ -135,13 +133,7 @@ impl RemoteArgs {
     }
 
     fn prepared(&self, cluster: Cluster) -> Result<Cluster, Failure> {
-        if let Some((given, listed)) = self.cluster_id.zip(self.cluster.id_in_file())
-            && given != listed
-        {
-            let source = self.id_source();
-            let line = format!("{source} is {given}, but the cluster file has the id {listed}");
-            return Err(Failure::new(Status::Config, line));
-        }
+        given_id::agreed(self.cluster_id, self.cluster.id_in_file())?;
         self.remember(&cluster);
         let mode = match self.tls {
             Some(Allowed::Off) => return Ok(cluster),

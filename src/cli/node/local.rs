@@ -21,7 +21,7 @@ use crate::cli::common::args::{failures, service};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::paths::{self, CLUSTER_FILE, store};
 use crate::cli::common::shell::quote_os;
-use crate::cli::common::{address, logging, volume};
+use crate::cli::common::{address, given_id, logging, volume};
 use crate::cli::write_line;
 use crate::client::{self, admin};
 use crate::cluster::{Cluster, ELECTION_RANGE, MEMBERS_MAX, Member};
@@ -223,7 +223,11 @@ fn introduce(
 
 /// Reads an existing cluster file, and checks that the creation flags do not contradict it.
 fn reopen(args: &LocalArgs, file: &Path) -> Result<Cluster, Failure> {
-    let cluster = Cluster::read(file)?;
+    let (cluster, id) = given_id::read_file(file)?;
+    if let Some(id) = id {
+        // The members read the file themselves. This is for the gateway.
+        client::expect_id(&cluster, id);
+    }
     let has_port = |port: &u16| {
         let first = cluster.nodes.first().and_then(|member| member.address.rsplit_once(':'));
         first.is_some_and(|(_, own)| own == port.to_string())

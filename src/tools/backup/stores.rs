@@ -185,6 +185,12 @@ impl Stores {
         Ok(Stores { logs, snapshots, read_error, first_voters, contents: Vec::new() })
     }
 
+    /// Returns the incarnation of each store, in the order of the folders.
+    #[cfg(feature = "cli")]
+    pub(crate) fn incarnations(&self) -> impl Iterator<Item = crate::paxos::Incarnation> {
+        self.contents.iter().map(|contents| contents.identity().incarnation)
+    }
+
     /// Checks that the stores belong to `cluster`. Stores of release 0.1.0 do not record their
     /// members, so they need this call to count as a majority.
     ///

@@ -1,5 +1,6 @@
 //! Positions, and the gateways that give them, when the stores or the whole cluster change.
 
+use std::fs;
 use std::path::Path;
 
 use indelible::paxos::NodeId;
@@ -62,15 +63,22 @@ pub(super) async fn another_log() -> Result<(), Failed> {
     .await
 }
 
-/// Fails if a gateway ignores `--cluster-id`.
+/// Fails if a gateway ignores `--cluster-id`, or the id in its cluster file.
 pub(super) async fn expected_id() -> Result<(), Failed> {
     let cluster = running("chat", 1).await?;
     cluster.expect_warnings(&["a client of the cluster with id"]);
     let right = format!("--cluster-id={}", cluster.wait_for_id().await?);
     let right = ApiGateway::start(&cluster, &right).await?;
     let wrong = ApiGateway::start(&cluster, &format!("--cluster-id={:032}", 1)).await?;
-    let refusal = wrong.http.try_send("POST /v1/lines", b"stray").await?.fails("503 unavailable");
-    assert!(refusal.contains("is expected"), "{refusal}");
+    let plain = fs::read_to_string(cluster.cluster_file())?;
+    fs::write(cluster.cluster_file(), format!("cluster_id = \"{:032}\"\n{plain}", 1))?;
+    let wrong_file = ApiGateway::start(&cluster, "").await?;
+    fs::write(cluster.cluster_file(), plain)?;
+    for gateway in [wrong, wrong_file] {
+        let answer = gateway.http.try_send("POST /v1/lines", b"stray").await?;
+        let refusal = answer.fails("503 unavailable");
+        assert!(refusal.contains("is expected"), "{refusal}");
+    }
     right.http.append("one").await?;
     assert_eq!(texts(&right.http.lines(10).await?), ["one"]);
     Ok(())

@@ -76,13 +76,14 @@ async fn empty_stores() -> Result<(), Failed> {
 
 /// Fails if the id is written without the request, or if a command ignores the id in its file.
 async fn in_file() -> Result<(), Failed> {
-    let (cluster, id) = found(1).await?;
+    let (mut cluster, id) = found(1).await?;
     cluster.when_available("members --write=pinned.toml").await?.success()?;
     assert!(!fs::read_to_string(cluster.path("pinned.toml"))?.contains("cluster_id"));
     cluster.when_available("members --write=pinned.toml --with-id").await?.success()?;
     let pinned = fs::read_to_string(cluster.path("pinned.toml"))?;
     assert!(pinned.contains(&format!("\ncluster_id = \"{id}\"\n")), "{pinned}");
     fs::write(cluster.path("other.toml"), pinned.replace(&id, OTHER_ID))?;
+    fs::copy(cluster.cluster_file(), cluster.path("plain.toml"))?;
     fs::write(cluster.path("typo.toml"), pinned.replace(&id, &id[1..]))?;
 
     cluster.expect_warnings(&["a client of the cluster with id"]);
@@ -93,10 +94,20 @@ async fn in_file() -> Result<(), Failed> {
         ("status -f typo.toml", "cluster_id: expected 32 hexadecimal digits"),
         (&conflict, "but the cluster file has the id"),
         ("members -f other.toml", OTHER_ID),
+        ("members -f plain.toml --write=other.toml", OTHER_ID),
+        ("members -f pinned.toml --write=other.toml", "choose another file"),
     ] {
         cluster.offline(line).run_async().await?.fails(CONFIG, cause)?;
     }
-    cluster.offline("members -f pinned.toml").run_async().await?.success().map(drop)
+    cluster.offline("members --cluster=pinned.toml").run_async().await?.success()?;
+
+    cluster.kill_all(&ALL[..1]);
+    for line in ["audit", "backup --to=room.backup --from-store"] {
+        let run = |file| cluster.offline(line).arg(cluster.store(ALL[0])).args(["-f", file]).run();
+        run("other.toml")?.fails(CONFIG, &format!("belongs to the cluster with id {id}"))?;
+        run("pinned.toml")?.success()?;
+    }
+    Ok(())
 }
 
 /// Fails if the first member of a grown cluster, on an empty volume and its first cluster file,
