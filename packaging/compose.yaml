@@ -93,6 +93,18 @@ services:
     # For the live view: docker compose run --rm --service-ports cli demo live
     ports: ["${INDELIBLE_PUBLISH:-127.0.0.1}:7090:7090"]
 
+  # Writes the cluster's id into .env: docker compose run --rm pin
+  pin:
+    <<: *container
+    profiles: ["pin"]
+    # Root writes to the user's folder, and gives a new .env to that user.
+    user: "0:0"
+    cap_add: ["CHOWN", "DAC_OVERRIDE"]
+    entrypoint: ["indelible-pin-id"]
+    working_dir: /files
+    environment: *cluster
+    volumes: [".:/files"]
+
   # A new cluster from a backup: docker compose run --rm restore room.backup
   restore:
     <<: *container

@@ -4,8 +4,8 @@ kind: ConfigMap
 metadata: {name: indelible}
 data:
   INDELIBLE_CLUSTER_FILE: /etc/indelible/cluster.toml
-  # Set this after the first start, as `indelible status` shows it: empty volumes then never found
-  # another cluster. Remove it before a restore.
+  # The script `pin` sets this: empty volumes then never found another cluster. Put the `#` back
+  # before a restore, or to begin an empty cluster.
   # INDELIBLE_CLUSTER_ID: "ID"
   # The names under which browsers may open the page, beside localhost, with commas between them.
   INDELIBLE_WEB_HOST: indelible

@@ -141,6 +141,12 @@ fn act(words: &[String]) -> Result<(), Failed> {
     block_on(play)
 }
 
+/// Returns the cluster id in the output of `status`.
+fn id_in(status: &str) -> Result<&str, Failed> {
+    let id = status.lines().find_map(|line| line.strip_prefix("cluster id: "));
+    id.ok_or_else(|| format!("no id in {status}").into())
+}
+
 /// Creates a node on each host, and starts none of them.
 fn format_cluster(hosts: &Hosts, data: &Path) -> Result<TestCluster, Failed> {
     let options = Options { data: data.to_owned(), ..options(NODES) };

@@ -19,6 +19,8 @@ use super::super::network::Hosts;
 use crate::support::need;
 use crate::support::{Child, PROGRAM, Run, command, released, until};
 
+const PAGE: &str = include_str!("../../../../../docs/containers.md");
+
 /// The user who owns the checkout.
 pub(super) const OWNER: u32 = 1234;
 
@@ -48,13 +50,17 @@ impl Engine {
         let hosts = Hosts::make(SERVICES.len() as u16 + 1)?;
         let (running, services) = (BTreeMap::new(), Value::Null);
         let mut engine = Engine { running, services, hosts, data, shift: 0 };
-        engine.set_env("")?;
+        engine.read_services()?;
         Ok(engine)
     }
 
     /// Writes the file `.env`, and reads the services of all profiles.
     pub(super) fn set_env(&mut self, text: &str) -> Result<(), Failed> {
         fs::write(self.file(".env"), text)?;
+        self.read_services()
+    }
+
+    fn read_services(&mut self) -> Result<(), Failed> {
         let mut config = need::compose("--profile * config --format json").ok_or("no Compose")?;
         let config = config.current_dir(self.file("")).run()?.success()?;
         self.services = serde_json::from_str::<Value>(&config)?["services"].take();
@@ -68,6 +74,37 @@ impl Engine {
 
     pub(super) fn volume(&self, name: &str) -> PathBuf {
         self.data.join(name)
+    }
+
+    /// Runs the first block of commands on the page that has this text, and returns their output.
+    pub(super) async fn follow(&mut self, text: &str) -> Result<String, Failed> {
+        let block = PAGE.split("```").skip(1).step_by(2).find(|block| block.contains(text));
+        let lines = block.ok_or("the page has no such commands")?.lines();
+        let mut output = String::new();
+        for line in lines.filter_map(|line| line.strip_prefix("$ docker compose ")) {
+            match (line, line.strip_prefix("run --rm ")) {
+                ("up -d --wait", _) => self.apply().await?,
+                ("down", _) => self.down().await?,
+                (_, Some(call)) => {
+                    let (service, arguments) = call.split_once(' ').unwrap_or((call, ""));
+                    output += &self.run(service, arguments)?.run()?.success()?;
+                }
+                (_, None) => return Err(format!("this engine cannot run {line:?}").into()),
+            }
+        }
+        Ok(output)
+    }
+
+    /// Like [`Engine::up`], but first reads `.env`, and stops the services that it has changed.
+    async fn apply(&mut self) -> Result<(), Failed> {
+        let before = self.services.take();
+        self.read_services()?;
+        for service in SERVICES {
+            if self.running.contains_key(service) && self.services[service] != before[service] {
+                self.stop(service).await?;
+            }
+        }
+        self.up().await
     }
 
     /// Starts the services that do not run, and waits until all are healthy.

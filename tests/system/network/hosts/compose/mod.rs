@@ -14,8 +14,8 @@ use std::path::Path;
 use libtest_mimic::Failed;
 use serde_json::json;
 
-use super::Scenario;
 use super::image::{DOCKERFILE, ROOT};
+use super::{Scenario, id_in};
 use crate::support::need::Need;
 use crate::support::{Run, TIMEOUT, command, data, entries, exit, until};
 use engine::{Engine, OWNER, give};
@@ -28,6 +28,8 @@ const RESTORE: &str = "compose::a_backup_on_the_host_is_restored";
 const LIVE: &str = "compose::only_the_key_gives_the_buttons_of_the_live_view";
 
 pub(super) const NAMES: [&str; 6] = [REPEAT, UPGRADE, TOOLS, SETTINGS, RESTORE, LIVE];
+
+const NODES: [&str; 3] = ["node0", "node1", "node2"];
 
 /// Returns what a scenario needs beside network namespaces.
 pub(super) fn needs(name: &str) -> &'static [Need] {
@@ -58,10 +60,47 @@ fn send(engine: &Engine, lines: &str) -> Result<String, Failed> {
     engine.run("cli", "chat --name=ann --wait=60s")?.run_with(lines)?.success()
 }
 
+/// A text of the commands for the first start.
+const FIRST_START: &str = "cd packaging";
+
+/// Fails unless the nodes run with the id of their cluster, and `.env` is the user's.
+fn check_pinned(engine: &Engine) -> Result<(), Failed> {
+    let status = engine.run("cli", "status")?.run()?.success()?;
+    for node in NODES {
+        assert_eq!(engine.services[node]["environment"]["INDELIBLE_CLUSTER_ID"], id_in(&status)?);
+    }
+    assert_eq!(engine.file(".env").metadata()?.uid(), OWNER);
+    Ok(())
+}
+
+/// Fails if a node creates a store after the loss of all volumes.
+async fn found_nothing(engine: &mut Engine) -> Result<(), Failed> {
+    engine.down().await?;
+    for node in NODES {
+        fs::remove_dir_all(engine.volume(node))?;
+        engine.start(node, "")?;
+    }
+    for node in NODES {
+        let refused = engine.running.get_mut(node).ok_or("it was started")?.ended().await?;
+        let log = engine.log(node);
+        assert!(
+            refused.code() == Some(exit::CONFIG) && log.contains("the cluster exists"),
+            "{log}"
+        );
+        assert!(!engine.volume(node).join("store/identity").exists());
+    }
+    Ok(())
+}
+
 /// Fails if a service needs another to start first, if an old address is kept, if an emptied volume
-/// votes, if `cli` needs node 0, or if the page is healthy without a majority.
+/// votes, if `cli` needs node 0, if the page is healthy without a majority, or if the first start
+/// pins no id.
 async fn repeat(mut engine: Engine) -> Result<(), Failed> {
-    engine.up().await?;
+    engine.follow(FIRST_START).await?;
+    check_pinned(&engine)?;
+    let pinned = fs::read(engine.file(".env"))?;
+    engine.follow(FIRST_START).await?;
+    assert_eq!(fs::read(engine.file(".env"))?, pinned);
     send(&engine, "first\n")?;
     engine.down().await?;
     engine.up().await?;
@@ -86,16 +125,16 @@ async fn repeat(mut engine: Engine) -> Result<(), Failed> {
     engine.run("cli", "lock a -- true")?.run()?.success()?;
     engine.stop("node1").await?;
     engine.wait_for_health("page", false).await?;
-    engine.up().await
+    engine.up().await?;
+    found_nothing(&mut engine).await
 }
 
 /// Starts the nodes as the compose file of release 0.3.0 does, with the oldest built release.
 /// Fails if the variables describe another cluster than the cluster file of that release.
 async fn upgrade(mut engine: Engine) -> Result<(), Failed> {
-    let nodes = ["node0", "node1", "node2"];
     let members = (0..3).map(|id| format!("[[node]]\nid = {id}\naddress = \"node{id}:7000\"\n"));
     let file = format!("cluster = \"room\"\nservice = \"all\"\n{}", members.collect::<String>());
-    for node in nodes {
+    for node in NODES {
         engine.exec(node, "tee /var/lib/indelible/cluster.toml")?.run_with(&file)?.success()?;
         engine.services[node]["entrypoint"] = json!(["indelible-old"]);
         engine.services[node]["environment"] = json!({
@@ -108,7 +147,7 @@ async fn upgrade(mut engine: Engine) -> Result<(), Failed> {
     engine.up().await?;
     send(&engine, "before\n")?;
     engine.set_env("")?;
-    for node in nodes {
+    for node in NODES {
         engine.stop(node).await?;
         engine.up().await?;
     }
@@ -175,9 +214,9 @@ async fn settings(mut engine: Engine) -> Result<(), Failed> {
 }
 
 /// Fails if a refused restore changes a store, if the nodes cannot use the restored stores, also on
-/// a new volume, or if a former store is removed.
+/// a new volume, if a former store is removed, or if the new id is not pinned.
 async fn restore(mut engine: Engine) -> Result<(), Failed> {
-    engine.up().await?;
+    engine.follow(FIRST_START).await?;
     send(&engine, "saved\n")?;
     let backup = engine.run("cli", "backup --to room.backup")?.run()?;
     assert_eq!((backup.status, &*backup.err), (0, ""));
@@ -194,12 +233,13 @@ async fn restore(mut engine: Engine) -> Result<(), Failed> {
     assert_eq!(entries(&engine.volume("node0"))?, [engine.volume("node0").join("store")]);
 
     fs::remove_dir_all(engine.volume("node2"))?;
-    engine.run("restore", "room.backup")?.run()?.prints(0, "node1 keeps its former store")?;
+    let output = engine.follow("restore room.backup").await?;
+    assert!(output.contains("node1 keeps its former store"), "{output}");
     assert_eq!(entries(&engine.volume("node0"))?.len(), 2);
-    engine.up().await?;
+    check_pinned(&engine)?;
     let chat = send(&engine, "again\n")?;
     assert!(chat.contains("saved") && !chat.contains("later"), "{chat}");
-    Ok(())
+    found_nothing(&mut engine).await
 }
 
 /// Fails if the image's build copies the docs or tests, if `.dockerignore` hides what it copies, or

@@ -89,6 +89,12 @@ impl Kubelet {
         Some(format!("{}:{target}", pod.ip()))
     }
 
+    /// Returns the text of a member's `/readyz`, if its pod answers.
+    pub(super) fn readiness(&self, name: &str) -> Option<String> {
+        let address = format!("{}:9700", self.running.get(name)?.ip());
+        Some(http(&address, "GET /readyz", &[], "").ok()?.text)
+    }
+
     /// Returns what all pods have written, including those that have ended.
     pub(super) fn logs(&self) -> String {
         fs::read_to_string(self.data.join("pods.log")).unwrap_or_default()

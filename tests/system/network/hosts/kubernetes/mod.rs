@@ -14,9 +14,9 @@ use std::path::Path;
 
 use libtest_mimic::Failed;
 
-use super::Scenario;
+use super::{Scenario, id_in};
 use crate::support::need::Need;
-use crate::support::{Run, exit};
+use crate::support::{Run, exit, until};
 use operator::{Operator, PAGE, commands};
 
 const ADMISSION: &str = "kubernetes::each_overlay_meets_the_level_restricted";
@@ -30,6 +30,12 @@ const APPLY: &str = "kubectl apply -k packaging/kubernetes";
 
 /// A text of the commands that restart all members at once, and wait for them.
 const RESTART: &str = "--wait=false\n$ packaging/kubernetes/rollout";
+
+/// A text of the last commands of a restore.
+const START_RESTORED: &str = "--wait=false
+$ packaging/kubernetes/rollout
+$ kubectl rollout status deployment/indelible-gateway
+$ packaging/kubernetes/pin";
 
 /// Returns what a scenario needs beside network namespaces.
 pub(super) fn needs(name: &str) -> &'static [Need] {
@@ -84,9 +90,11 @@ fn admission(operator: &Operator) -> Result<(), Failed> {
 /// Fails if a pod writes to its root or cannot read its Secret, if a member's name resolves only
 /// when it is ready, if the page or the API is open to all, if a drain may take both gateways, if a
 /// setting needs more than the printed commands, if a member without its volume needs an operator,
-/// if a pod that cannot start holds the recovery up, or if a gateway outlives a restore.
+/// if a pod that cannot start holds the recovery up, if a gateway outlives a restore, or if the
+/// first start or the restore pins no id.
 async fn daily(operator: &mut Operator) -> Result<(), Failed> {
     operator.follow("secret generic indelible-tokens").await?;
+    check_pinned(operator).await?;
     operator.send("first").await?;
     assert_eq!(operator.call(7081, "GET /v1/lines", "wrong", "").await?.status, 401);
     assert_eq!(operator.call(7080, "GET /", "", "").await?.status, 200);
@@ -116,11 +124,42 @@ async fn daily(operator: &mut Operator) -> Result<(), Failed> {
     operator.run("kubectl delete --wait=false pod/indelible-{1,2}").await?;
     operator.enable("maintenance")?;
     operator.follow("--from-store").await?;
-    operator.edit("cluster.toml", "\"room\"", "\"room2\"")?;
+    rename_and_unpin(operator)?;
     operator.run(&commands("kubernetes/restore")?.replace("room.backup", "last.backup")).await?;
     operator.disable("maintenance")?;
-    operator.follow(RESTART).await?;
+    operator.follow(START_RESTORED).await?;
+    check_pinned(operator).await?;
     assert!(operator.send("third").await?.contains("second"));
+    found_nothing(operator).await
+}
+
+/// Makes the edits that precede a restore.
+fn rename_and_unpin(operator: &Operator) -> Result<(), Failed> {
+    operator.edit("cluster.toml", "\"room\"", "\"room2\"")?;
+    operator.edit("settings.yaml", "  INDELIBLE_CLUSTER_ID:", "  # INDELIBLE_CLUSTER_ID:")
+}
+
+/// Fails unless the next containers get the id of the running cluster.
+async fn check_pinned(operator: &mut Operator) -> Result<(), Failed> {
+    let status = operator.run("kubectl exec indelible-0 -- indelible status").await?;
+    let settings = container::read("configmaps", "indelible")?.ok_or("no such ConfigMap")?;
+    assert_eq!(settings.get("INDELIBLE_CLUSTER_ID").ok_or("no id is pinned")?, id_in(&status)?);
+    Ok(())
+}
+
+/// Fails if a member creates a store after the loss of all volumes.
+async fn found_nothing(operator: &mut Operator) -> Result<(), Failed> {
+    // Together, because a member could otherwise replace its store from those that still run.
+    operator.run("kubectl delete --wait=false pvc,pod -l app=indelible").await?;
+    for pod in ["indelible-0", "indelible-1", "indelible-2"] {
+        until("the member waits for its cluster", async || {
+            operator.kubelet.sync().await?;
+            Ok(operator.kubelet.readiness(pod).is_some_and(|text| text.contains("its lost store")))
+        })
+        .await?;
+        let has_no_store = "test ! -e /var/lib/indelible/store/identity";
+        operator.run(&format!("kubectl exec {pod} -- {has_no_store}")).await?;
+    }
     Ok(())
 }
 
@@ -161,7 +200,7 @@ async fn restore(operator: &mut Operator) -> Result<(), Failed> {
     operator.enable("maintenance")?;
     let refused = operator.expect(exit::CONFIG, &format!("{APPLY}\n{script} room.backup")).await?;
     assert!(refused.contains("new cluster's name"), "{refused}");
-    operator.edit("cluster.toml", "\"room\"", "\"room2\"")?;
+    rename_and_unpin(operator)?;
     operator.enable("five")?;
     for line in ["[[node]]", "id", "address", "tls_name"] {
         operator.edit("cluster.toml", &format!("\n# {line}"), &format!("\n{line}"))?;
@@ -174,7 +213,8 @@ async fn restore(operator: &mut Operator) -> Result<(), Failed> {
     operator.follow("kubernetes/restore").await?;
     assert!(operator.run(list).await?.starts_with("former-"));
     operator.disable("maintenance")?;
-    operator.follow(RESTART).await?;
+    operator.follow(START_RESTORED).await?;
+    check_pinned(operator).await?;
     let lines = operator.send("again").await?;
     assert!(lines.contains("saved") && !lines.contains("later"), "{lines}");
     let status = operator.run("kubectl exec indelible-4 -- indelible status").await?;

@@ -8,11 +8,11 @@ use std::path::Path;
 
 use libtest_mimic::Failed;
 
-use super::Scenario;
 use super::image::{ROOT, set_mode};
 use super::network::Hosts;
+use super::{Scenario, id_in};
 use crate::support::need::Need;
-use crate::support::{PROGRAM, Run, exit};
+use crate::support::{PROGRAM, Run, exit, released};
 use machine::{Machine, block, commands};
 
 const RUNNING: &str = include_str!("../../../../../docs/running.md");
@@ -58,12 +58,16 @@ async fn recipes(work: &Path) -> Result<(), Failed> {
     for machine in &machines {
         install(machine)?;
     }
+    let first_id = pin(&machines[..3])?;
     say(&machines[0], "first").await?;
     folders(&machines[0]).await?;
     nightly_backup(&machines[0])?;
     one_job(&machines[0], &machines[1]).await?;
     membership(&machines).await?;
-    restore(&machines).await
+    restore(&machines).await?;
+    assert_ne!(pin(&machines[..3])?, first_id);
+    downgrade(&machines[2]).await?;
+    empty_stores(&machines[..3]).await
 }
 
 fn cluster_file(name: &str, more: fn(u16) -> String) -> String {
@@ -84,6 +88,21 @@ fn install(machine: &Machine) -> Result<(), Failed> {
         machine.run_as_member(creation)?;
     }
     Ok(())
+}
+
+/// Pins the id on each machine, and returns it. Fails if a unit's settings then have any other.
+fn pin(machines: &[Machine]) -> Result<String, Failed> {
+    let steps = format!("{}{}", variables(), commands(RUNNING, "INDELIBLE_CLUSTER_ID=$id"));
+    for machine in machines {
+        machine.run(&steps)?;
+    }
+    let status = machines[0].run(&format!("indelible status {CLIENT}"))?;
+    let id = id_in(&status)?;
+    for machine in machines {
+        let pinned = machine.run("grep CLUSTER_ID /etc/default/indelible")?;
+        assert_eq!(pinned, format!("INDELIBLE_CLUSTER_ID={id}\n"));
+    }
+    Ok(id.to_owned())
 }
 
 async fn say(machine: &Machine, line: &str) -> Result<(), Failed> {
@@ -164,12 +183,14 @@ fn variables() -> String {
     commands(RUNNING, "export").lines().take(2).collect()
 }
 
+/// Returns a script that succeeds if this member follows or leads.
+fn follows(id: u16) -> String {
+    format!("indelible status {CLIENT} | grep -E '10.0.0.{}:7000 +(follower|leader)'", id + 1)
+}
+
 /// Fails if a command lacks the cluster file or a certificate, or leaves files that the unit's user
 /// cannot open.
 async fn membership(machines: &[Machine]) -> Result<(), Failed> {
-    let follows = |id: u16| {
-        format!("indelible status {CLIENT} | grep -E '10.0.0.{}:7000 +(follower|leader)'", id + 1)
-    };
     let typed = |text| format!("{}{}", variables(), commands(RUNNING, text));
     machines[0].wait(&commands(RUNNING, "export")).await?;
 
@@ -206,4 +227,34 @@ async fn restore(machines: &[Machine]) -> Result<(), Failed> {
     }
     first.wait(&format!("indelible chat {CLIENT} --tail 1 < /dev/null | grep 'ann: last'")).await?;
     first.run("systemctl start indelible-backup; grep 'backup: room2,' /run/*.journal").map(drop)
+}
+
+/// Fails if release 0.5.0 refuses the way in which the id is pinned.
+async fn downgrade(machine: &Machine) -> Result<(), Failed> {
+    let release = released::release("0.5.0");
+    if !release.is_built() {
+        return Ok(());
+    }
+    let install = |program| format!("install -m 755 {program} /usr/bin/indelible");
+    machine
+        .run_as_member(&format!("{}; systemctl restart indelible@0", install(release.program)))?;
+    machine.wait(&format!("{} | grep -F 0.5.0", follows(machine.id))).await?;
+    machine.run(&install(PROGRAM)).map(drop)
+}
+
+/// Fails if pinned members that may create their stores found a cluster.
+async fn empty_stores(machines: &[Machine]) -> Result<(), Failed> {
+    for machine in machines {
+        machine.run_as_member("systemctl stop indelible@0; rm -r /var/lib/indelible/0")?;
+    }
+    for machine in machines {
+        machine.run("rm /run/*.journal; echo INDELIBLE_INIT=1 >> /etc/default/indelible")?;
+        machine.run_as_member("systemctl start indelible@0")?;
+    }
+    for machine in machines {
+        // Member 1 has `--replace-lost`, and waits.
+        machine.logs(r"says that the cluster exists\|the store is not replaced yet").await?;
+        machine.run_as_member("[ ! -e /var/lib/indelible/0/identity ]")?;
+    }
+    Ok(())
 }
