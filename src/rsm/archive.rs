@@ -197,6 +197,21 @@ impl Archive {
         self.stored_page(from.max(self.first), bytes_max)
     }
 
+    /// The entry of a slot that has one. Fails as a [page](Archive::page) does, but is faster.
+    pub(crate) fn entry(&self, slot: Slot) -> Option<Bytes> {
+        // The tail and the store may still have cut entries.
+        if slot >= self.first {
+            if let Ok(index) = self.tail.binary_search_by_key(&slot, |(slot, _)| *slot) {
+                return Some(self.tail[index].1.clone());
+            }
+            if let Some(entry) = self.store.indexed_entry(slot) {
+                return Some(entry);
+            }
+        }
+        // Only a page reports a cut or damage.
+        self.page(slot, 0).pop().map(|(_, entry)| entry)
+    }
+
     /// The first slot of the history. Retention has cut all entries below it.
     #[must_use]
     pub fn first(&self) -> Slot {

@@ -122,6 +122,13 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
     /// If the entries cannot be read, or differ from the appended ones.
     fn page(&self, from: Slot, bytes_max: usize) -> Result<Vec<(Slot, Bytes)>, ArchiveError>;
 
+    /// Returns the entry of a slot, if it is intact and an index finds it faster than a page would.
+    /// `None`, the default, says nothing about the entry: the caller then reads a page.
+    #[doc(hidden)]
+    fn indexed_entry(&self, _slot: Slot) -> Option<Bytes> {
+        None
+    }
+
     /// Truncates the archive to `to`. The removed entries stay recoverable until the next append.
     ///
     /// # Errors

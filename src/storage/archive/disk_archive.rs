@@ -332,6 +332,10 @@ impl ArchiveStore for DiskArchive {
         self.segments().page(from, bytes_max).inspect_err(|error| self.suspect_segment(error))
     }
 
+    fn indexed_entry(&self, slot: Slot) -> Option<Bytes> {
+        self.segments().indexed_entry(slot)
+    }
+
     fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
         self.segments().cut(to)?;
         self.snapshots().cut(to);

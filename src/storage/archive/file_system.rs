@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::fmt::Debug;
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::panic::RefUnwindSafe;
@@ -37,6 +38,11 @@ pub(super) trait FileSystem: Debug + Send + Sync + RefUnwindSafe {
         let mut bytes = self.read(path)?;
         bytes.truncate(usize::try_from(length).unwrap_or(usize::MAX));
         Ok(bytes)
+    }
+
+    /// Reads a part of a file. Fails if the file ends before it does.
+    fn read_range(&self, path: &Path, range: Range<usize>) -> io::Result<Bytes> {
+        self.open_to_read(path)?.read(range.start as u64, range.len())
     }
 
     /// Opens a file for writing. With `is_new`, creates the file, which must not exist yet.
@@ -123,6 +129,11 @@ impl FileSystem for Os {
         let mut bytes = Vec::with_capacity(file.metadata()?.len().min(length) as usize);
         file.take(length).read_to_end(&mut bytes)?;
         Ok(bytes)
+    }
+
+    fn read_range(&self, path: &Path, range: Range<usize>) -> io::Result<Bytes> {
+        // `open_to_read` would start a thread to close the file.
+        OpenFile::read(&File::open(path)?, range.start as u64, range.len())
     }
 
     fn open(&self, path: &Path, is_new: bool) -> io::Result<Arc<dyn OpenFile>> {

@@ -10,8 +10,9 @@
 //! | `snapshots/dropped` | nothing: the snapshots were dropped to make room for a transfer |
 //!
 //! Segments are small, so their file names are a sufficient index. Opening reads one segment, and a
-//! page reads only the segments that hold its entries, however long the history is. All data has a
-//! checksum and the node's fingerprint, so files of another node are rejected.
+//! page reads only the segments that hold its entries, however long the history is. Single
+//! entries are found by an index in memory. All data has a checksum and the node's fingerprint, so
+//! files of another node are rejected.
 //!
 //! Invariants:
 //! - An append is one write without a sync. Entries above the newest snapshot may be torn or

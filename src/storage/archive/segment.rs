@@ -1,4 +1,4 @@
-//! A segment: one file of the archive, which is read as a whole.
+//! A segment: one file of the archive.
 //!
 //! The checksummed header has the node's fingerprint and the extent of the archive before this
 //! segment. The entries follow, each with a CRC-32, its length, its slot and its body. The checksum
@@ -107,6 +107,11 @@ impl Segment {
         Entries { segment: self, offset: HEADER_BYTES, end: self.base.end }
     }
 
+    /// The unverified slot of each entry, and its place in the file.
+    pub(super) fn places(&self) -> impl Iterator<Item = (Slot, Range<usize>)> {
+        places(&self.bytes, HEADER_BYTES)
+    }
+
     /// Reads up to an extent and checks its hash. Returns the file offset at the end of the extent.
     pub(super) fn offset_of(&self, to: Extent) -> Result<u64, ArchiveError> {
         let mut entries = self.entries();
@@ -161,6 +166,29 @@ fn entry(bytes: &[u8], fingerprint: u32) -> Result<(Slot, &[u8]), &'static str> 
         return Err("its checksum does not match");
     }
     Ok((Slot(u64::from_le_bytes(slot.try_into().map_err(|_| SHORT)?)), body))
+}
+
+/// Iterates over the slot and the place of each entry from an offset on, without verifying them.
+fn places(bytes: &[u8], mut offset: usize) -> impl Iterator<Item = (Slot, Range<usize>)> {
+    std::iter::from_fn(move || {
+        let start = offset;
+        let mut fields = bytes.get(start + 4..start + ENTRY_HEADER_BYTES)?;
+        let length = fields.get_u32_le() as usize;
+        let slot = Slot(fields.get_u64_le());
+        // A damaged length must not make a reader allocate gigabytes.
+        if length > bytes.len() - start - ENTRY_HEADER_BYTES {
+            return None;
+        }
+        offset += ENTRY_HEADER_BYTES + length;
+        Some((slot, start..offset))
+    })
+}
+
+/// Returns the body of a slot's entry, if it is intact and among the entries in `bytes`.
+pub(super) fn find(bytes: &[u8], fingerprint: u32, slot: Slot) -> Option<&[u8]> {
+    let (_, place) = places(bytes, 0).find(|(found, _)| *found == slot)?;
+    let (_, body) = entry(&bytes[place], fingerprint).ok()?;
+    Some(body)
 }
 
 /// Finds the intact entries in the bytes of a segment that should cover these slots.

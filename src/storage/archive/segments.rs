@@ -6,6 +6,7 @@
 //! Nothing is appended to a segment after its sync, because a torn write would destroy the synced
 //! entries in its last block.
 
+mod blocks;
 mod damage;
 mod retention;
 
@@ -15,6 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::blocks::BlockIndex;
 use super::file::SEGMENT;
 use super::file_system::{FileSystem, OpenFile};
 use super::segment::{self, Segment};
@@ -40,6 +42,7 @@ pub(super) struct Segments {
     /// Whether the last segment accepts appends, which it does only until the next sync or cut.
     is_open: bool,
     unsynced: Vec<UnsyncedSegment>,
+    blocks: BlockIndex,
 }
 
 /// A segment with unsynced writes, and the file descriptor that wrote them. The kernel reports
@@ -78,6 +81,7 @@ impl Segments {
             writer: None,
             is_open: false,
             unsynced: Vec::new(),
+            blocks: BlockIndex::default(),
         }
     }
 
@@ -279,6 +283,8 @@ impl Segments {
         self.gaps.retain(|gap| *gap < to.end);
         let last = self.starts.last();
         self.unsynced.retain(|written| Some(&written.start) <= last);
+        // Other entries may take the place of the cut ones.
+        self.blocks.clear();
     }
 
     /// Recovers complete entries after the end of the archive, from the last segment or the segment

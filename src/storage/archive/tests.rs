@@ -15,6 +15,7 @@ use crate::paxos::Slot;
 use crate::rsm::archive_store::contract;
 use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 
+mod blocks;
 mod damage;
 mod dropping;
 mod large;

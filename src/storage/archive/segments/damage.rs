@@ -73,7 +73,7 @@ impl Segments {
     }
 
     /// The number of segments that begin at or below a slot.
-    fn count_up_to(&self, slot: Slot) -> usize {
+    pub(super) fn count_up_to(&self, slot: Slot) -> usize {
         self.starts.partition_point(|start| *start <= slot)
     }
 
@@ -208,6 +208,8 @@ impl Segments {
             segment::encode(self.fingerprint, *slot, body, bytes);
             extent = extent.then(*slot, body);
         }
+        // The blocks of a damaged file may be wrong.
+        self.blocks.clear();
         // The last one first: a new file takes its entries before the one in front gives them up.
         for (start, bytes) in segments.iter().rev() {
             self.files.replace(&SEGMENT.path(&self.folder, *start), bytes)?;

@@ -70,6 +70,8 @@ impl Pair {
                 let page =
                     |archive: &dyn ArchiveStore| archive.page(Slot(from), max).expect("read");
                 assert_eq!(page(&self.disk), page(&self.memory));
+                let entry = page(&self.memory).into_iter().find(|(slot, _)| slot.0 == from);
+                assert_eq!(self.disk.indexed_entry(Slot(from)), entry.map(|(_, body)| body));
             }
             Step::Store => self.store_snapshot(),
             Step::CutToOlder => {

@@ -13,7 +13,7 @@ use crate::wire::codec;
 use crate::wire::frame::ANSWER_BYTES_MAX;
 use crate::wire::service_tag::{self, CHAT, LOCK, tagged};
 
-/// A store that counts the bytes that are read from it.
+/// A store that counts the bytes that are read from it in pages.
 #[derive(Clone, Debug, Default)]
 struct Metered(MemoryArchive, Arc<AtomicUsize>);
 
@@ -30,6 +30,11 @@ impl ArchiveStore for Metered {
         let page = self.0.page(from, bytes_max)?;
         self.1.fetch_add(page.iter().map(|(_, body)| body.len()).sum(), Ordering::Relaxed);
         Ok(page)
+    }
+
+    fn indexed_entry(&self, slot: Slot) -> Option<Bytes> {
+        let (found, entry) = self.0.page(slot, 0).ok()?.pop()?;
+        (found == slot).then_some(entry)
     }
 
     fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
@@ -190,4 +195,18 @@ fn hidden_text_reaches_no_reader() {
         codec::decode(&node.all.query(&history, &node.archive)).expect("a history");
     let message = Message { sender: "ann".into(), text: "hi".into() };
     assert_eq!((entries.len(), Message::decode(&entries[0].body), next), (1, Some(message), None));
+}
+
+/// Fails if the last event of a topic is read as a page, which on disk costs a whole segment.
+#[test]
+fn last_events_are_read_by_the_index() {
+    let store = Metered::default();
+    let paged = Arc::clone(&store.1);
+    let mut node = AllHarness { archive: Archive::on(Box::new(store)), ..AllHarness::new() };
+    node.add("stored");
+    node.archive.flush().expect("memory takes all");
+    node.add("waiting");
+    paged.store(0, Ordering::Relaxed);
+    assert_eq!(node.last_topics("*"), ["stored", "waiting"]);
+    assert_eq!(paged.load(Ordering::Relaxed), 0);
 }

@@ -61,6 +61,23 @@ impl AllHarness {
         codec::decode(&self.all.query(&query.encode(), &self.archive)).expect("an answer")
     }
 
+    /// Reads all pages of last events, and returns the topic of each event.
+    pub(super) fn last_topics(&self, patterns: &str) -> Vec<String> {
+        let mut found: Vec<String> = Vec::new();
+        loop {
+            let after = found.last().cloned().unwrap_or_default();
+            let answer =
+                self.ask_topics(&topics::Query::Last { topics: selection(patterns), after });
+            let topics::Answer::Last { events, has_more, .. } = answer else {
+                panic!("{answer:?}")
+            };
+            found.extend(events.into_iter().map(|(_, event)| event.topic));
+            if !has_more {
+                return found;
+            }
+        }
+    }
+
     /// Reads all events. Returns their slots and the number of queries, or the first kept slot.
     fn events(&self, names: &str, mut from: Option<Slot>) -> Result<(Vec<Slot>, usize), Slot> {
         let mut slots = Vec::new();
@@ -225,27 +242,12 @@ fn pages_of_last_events_visit_each_topic_once() {
     for name in &names {
         node.add(name);
     }
-    let read_all = |patterns| {
-        let mut found: Vec<String> = Vec::new();
-        loop {
-            let after = found.last().cloned().unwrap_or_default();
-            let answer =
-                node.ask_topics(&topics::Query::Last { topics: selection(patterns), after });
-            let topics::Answer::Last { events, has_more, .. } = answer else {
-                panic!("{answer:?}")
-            };
-            found.extend(events.into_iter().map(|(_, event)| event.topic));
-            if !has_more {
-                return found;
-            }
-        }
-    };
     topics::COMPARISONS.set(0);
-    assert_eq!(read_all("*"), names);
+    assert_eq!(node.last_topics("*"), names);
     let comparisons = topics::COMPARISONS.get();
     assert!(comparisons < 2 * names.len(), "{comparisons} comparisons");
     let expected = [&names[7..8], &names[100..200], &names[990..]].concat();
-    assert_eq!(read_all("99*,12*,150,1*,007,20,x*"), expected);
+    assert_eq!(node.last_topics("99*,12*,150,1*,007,20,x*"), expected);
 }
 
 /// Fails if a read of a rare topic or of the room scans the other events or misses one of its own,

@@ -25,7 +25,8 @@ const READS_MAX: usize = 4;
 /// The size of the entries of one read.
 const READ_BYTES: usize = 128 << 10;
 
-/// The maximum number of archive reads per query, if each is for one entry.
+/// The maximum number of archive reads per query, if each is for one entry. Each may be the first
+/// of its segment, and then reads the whole file.
 const ENTRY_READS_MAX: usize = 32;
 
 /// One query for the events of some topics.
@@ -134,7 +135,7 @@ impl Topics {
                 Some(kept) => kept.entry.clone(),
                 None => {
                     reads += 1;
-                    archive.page(track.last(), 0).pop().map(|(_, entry)| entry).unwrap_or_default()
+                    archive.entry(track.last()).unwrap_or_default()
                 }
             };
             bytes += entry.len();
