@@ -252,8 +252,9 @@ pub(super) async fn list(
     caller.may(Access::Read, Area::Locks)?;
     body.check_text("prefix", prefix.as_deref())?;
     body.check_text("after", after.as_deref())?;
-    let (prefix, after) = (prefix.unwrap_or_default().into(), after.map(Bytes::from));
-    let (locks, query) = (gateway.locks()?, Question::List { after, prefix }.encode());
+    let locks = gateway.locks()?;
+    let prefix = prefix.unwrap_or_default().into();
+    let query = Question::List { after: after.map(Bytes::from), prefix }.encode();
     gateway.budget.read(|reservation| list_page(locks, query.clone(), reservation)).await
 }
 

@@ -353,8 +353,9 @@ impl Stream {
         let log = self.source.service(&self.gateway)?.log_name().await?;
         cursor.check(&log, None)?;
         let slots = cursor.slot..if more { next } else { target.max(next) };
-        let (ids, known_loss) = (self.source.log_in_ids(&log), self.source.known_loss());
-        Ok((Chunk::new(slots, items, ids, known_loss, reservation)?, log))
+        let log_in_ids = self.source.log_in_ids(&log);
+        let chunk = Chunk::new(slots, items, log_in_ids, self.source.known_loss(), reservation)?;
+        Ok((chunk, log))
     }
 
     /// Returns future chunks and their first slot. Starts the subscription at `end` if needed.
@@ -392,10 +393,12 @@ impl Feed {
         from: Slot,
     ) -> Option<()> {
         let service = source.service(gateway).ok()?;
-        let (client, log) = (service.open(Duration::ZERO), Mutex::new(log));
+        let client = service.open(Duration::ZERO);
+        let log = Mutex::new(log);
         let encode = |page: client::Page| {
             let items = page.entries.iter().flat_map(|entry| source.decode(gateway, entry));
-            let (slots, log) = (page.first..page.next, lock(&log));
+            let slots = page.first..page.next;
+            let log = lock(&log);
             let reservation = gateway.budget.reservation();
             // If the budget is full, the streams find these slots missing, and read them as pages.
             Chunk::new(slots, items.collect(), source.log_in_ids(&log), Slot(0), reservation)

@@ -194,7 +194,10 @@ impl Fold {
             match &moment.what {
                 What::At(us) => self.us = *us,
                 What::Note(command) => {
-                    let first = self.commands.take().map_or_else(|| command.clone(), |it| it.0);
+                    let first = match self.commands.take() {
+                        Some((first, _)) => first,
+                        None => command.clone(),
+                    };
                     self.commands = Some((first, command.clone()));
                 }
                 What::Sent(sent) => _ = self.arrow_ends.insert(sent.id, moment),

@@ -311,12 +311,14 @@ impl Recorder {
         };
 
         let Some(receiver) = self.nodes.get(usize::from(to.0)) else { return };
-        let checksum = details.and_then(|it| it.checksum).filter(|_| receiver.has_receipts);
         let is_lost = is_lost
             || receiver.role == DOWN
             || details.is_some_and(|it| it.is_dropped)
             || self.node(node).cut.contains(&to);
-        if let Some(checksum) = checksum {
+        // Only a receiver that records receipts shows when a message has arrived.
+        if self.node(to).has_receipts
+            && let Some(checksum) = details.and_then(|it| it.checksum)
+        {
             if !is_lost {
                 self.links.send(node, to, SentMessage { checksum, kind, t, id });
             }

@@ -211,9 +211,9 @@ fn solution_of(script: &Path) -> Result<PathBuf, Failure> {
     let mut files = folders.flat_map(|folder| entries(&folder).unwrap_or_default());
     let found = files.find(|it| has_extension(it, "sol") && it.file_stem() == script.file_stem());
     found.ok_or_else(|| {
-        let (beside, apart) = (script.with_extension("sol"), tests.join("../solutions"));
-        let (beside, apart, name) = (beside.display(), apart.display(), name_of(script));
-        let line = format!("{beside}: no such file, and no {apart}/{name}.sol either");
+        let beside = script.with_extension("sol");
+        let apart = tests.join("../solutions").join(format!("{}.sol", name_of(script)));
+        let line = format!("{}: no such file, and no {} either", beside.display(), apart.display());
         Failure::new(Status::Missing, line)
     })
 }

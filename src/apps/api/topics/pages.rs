@@ -88,7 +88,8 @@ pub(super) async fn fill(
             }
             Err(error) => return Err(error),
         }
-        let (page, bytes) = (&filled.page, filled.bytes());
+        let page = &filled.page;
+        let bytes = filled.bytes();
         reservation.cover(bytes + page.changes.len() * CHANGE_OVERHEAD_BYTES)?;
         let is_full = filled.event_count() >= limit || bytes >= FILLED_BYTES;
         if page.is_resumable() && (is_full || page.next >= page.end || queries == QUERIES_MAX) {

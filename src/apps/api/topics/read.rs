@@ -163,7 +163,9 @@ pub(in super::super) async fn events(
         return stream::open(gateway, caller, TopicSource { topics, known_loss }, begin).await;
     }
     let limit = page_limit(limit.or(last))?;
-    let (topics, from) = (&topics, begin.named());
+    let from = begin.named();
+    // The budget may repeat the read, which therefore only borrows the topics.
+    let topics = &topics;
     let reading = gateway.budget.read(|mut reservation| async move {
         let page =
             Events::from(pages::fill(service, topics, cursor, limit, &mut reservation).await?);
