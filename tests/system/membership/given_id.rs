@@ -5,9 +5,11 @@ use std::fs;
 use indelible::paxos::NodeId;
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
+use rustix::process::Signal;
 
 use crate::support::exit::CONFIG;
-use crate::support::{Run, TestCluster, isolation, test};
+use crate::support::processes::Process;
+use crate::support::{Run, TestCluster, isolation, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -123,9 +125,20 @@ async fn grown() -> Result<(), Failed> {
         joined.push(cluster.spawn(NodeId(id), &mut join)?);
         cluster.wait_for_log(NodeId(id), "this node votes from slot").await?;
     }
+    let others: Vec<Process> = joined.iter().filter_map(|it| Process::of(it.id())).collect();
+    for other in &others {
+        other.pause().await?;
+    }
     cluster.wipe(ALL[0])?;
-    for _ in 0..2 {
-        cluster.start(ALL[0])?;
+    cluster.start(ALL[0])?;
+    let has_primary =
+        async || Ok(cluster.command("poll status").run_async().await?.out.contains(": primary "));
+    until("the supervisor has written", has_primary).await?;
+    others.iter().for_each(|other| other.signal(Signal::CONT));
+    for is_restart in [false, true] {
+        if is_restart {
+            cluster.start(ALL[0])?;
+        }
         let (status, line) = cluster.wait_for_exit(ALL[0]).await?;
         assert!(status == CONFIG && line.contains("its cluster has grown"), "{line}");
     }
