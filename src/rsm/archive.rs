@@ -26,6 +26,8 @@ pub struct Archive {
     store: Box<dyn ArchiveStore>,
     /// The entries that are not in the store yet, in ascending order.
     tail: Vec<(Slot, Bytes)>,
+    /// The extents within the tail at which a batch ends (see [`BATCH_BYTES`]).
+    batch_ends: Vec<Extent>,
     /// The extent of the store and the tail together.
     extent: Extent,
     /// Whether the store may hold recoverable entries from before a restart, beyond its end.
@@ -54,6 +56,10 @@ struct Beside {
 
 /// The number of bytes that an entry needs in a message in addition to its body.
 const ENTRY_BYTES: usize = 24;
+
+/// The size of the batches in which a store gets the tail. A store that begins a file within a
+/// batch must hash the entries up to there again.
+const BATCH_BYTES: u64 = 64 << 10;
 
 /// Read access to archive entries: to a whole archive, or to one service's entries in it.
 pub(crate) trait Pages {
@@ -95,6 +101,7 @@ impl Archive {
             extent: store.extent(),
             store,
             tail: Vec::new(),
+            batch_ends: Vec::new(),
             regains: true,
             first: Slot(0),
             has_missed: Cell::new(false),
@@ -151,7 +158,11 @@ impl Archive {
         assert!(slot >= self.extent.end, "the archive grows in slot order");
         // Taking the command tells `hashing` that it is hashed already.
         let command = std::mem::take(&mut self.beside.command);
-        self.extent = self.extent.then_beside(slot, &body, &mut self.beside.hash, &command);
+        let before = self.extent;
+        self.extent = before.then_beside(slot, &body, &mut self.beside.hash, &command);
+        if self.extent.bytes / BATCH_BYTES > before.bytes / BATCH_BYTES {
+            self.batch_ends.push(self.extent);
+        }
         self.tail.push((slot, body));
     }
 
@@ -376,10 +387,16 @@ impl Archive {
         // would discard all after them, such as the progress of a long transfer. With an empty
         // tail, each round would recover a batch and cut it again, for ever.
         while self.regains && !self.tail.is_empty() && self.regain_matching()? {}
-        if !self.tail.is_empty() {
-            debug_assert_eq!(self.extent, self.store.extent().and_all(&self.tail));
-            self.store.append_up_to(&self.tail, self.extent)?;
-            self.tail.clear();
+        for to in std::mem::take(&mut self.batch_ends).into_iter().chain([self.extent]) {
+            // The batch may have been recovered above.
+            let later = (self.extent.entries - to.entries) as usize;
+            let batch = &self.tail[..self.tail.len().saturating_sub(later)];
+            if batch.is_empty() {
+                continue;
+            }
+            debug_assert_eq!(to, self.store.extent().and_all(batch));
+            self.store.append_up_to(batch, to)?;
+            self.tail.drain(..batch.len());
             // The append has replaced whatever lay beyond the end.
             self.regains = false;
         }
@@ -545,6 +562,25 @@ mod tests {
             assert_eq!(archive.extent(), filled(100), "after {own}");
             appended(&mut archive, 100..101);
             assert_eq!(archive.page(Slot(0), usize::MAX).len(), 101);
+        }
+    }
+
+    /// Fails if a flush writes a batch that it has recovered, wholly or in part, or skips one.
+    #[test]
+    fn a_flush_in_batches_continues_after_the_recovered_entries() {
+        let entries: Vec<_> = (0..9)
+            .map(|at| (Slot(at.into()), vec![at; BATCH_BYTES as usize / 3 + 1].into()))
+            .collect();
+        for held in 0..=entries.len() {
+            let mut store = MemoryArchive::default();
+            store.append(&entries[..held]).expect("memory takes all");
+            let mut archive = Archive::on(Box::new(store));
+            archive.cut(Extent::default()).expect("memory takes all");
+            entries.iter().for_each(|(slot, body)| archive.append(*slot, Bytes::clone(body)));
+            assert_eq!(archive.batch_ends.len(), 3);
+            archive.flush().expect("memory takes all");
+            assert_eq!(archive.store.extent(), Extent::default().and_all(&entries), "{held} held");
+            assert_eq!(archive.waiting_bytes(), 0);
         }
     }
 

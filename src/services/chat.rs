@@ -66,9 +66,9 @@ impl Message {
         codec::decode(bytes).ok()
     }
 
-    /// Whether [`decode`](Message::decode) would succeed. Copies nothing.
-    fn is_encoded(bytes: &[u8]) -> bool {
-        codec::decode_borrowed::<(&[u8], &[u8])>(bytes).is_ok()
+    /// Like [`decode`](Message::decode), but returns the sender and the text without a copy.
+    pub(crate) fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+        codec::decode_borrowed(bytes).ok()
     }
 
     /// The line `SLOT SENDER: text` with all bytes unescaped and no line end. Line breaks within
@@ -150,31 +150,29 @@ impl StateMachine for Chat {
     /// Replaces harmful characters in the sender's name with blanks. Such characters end the line,
     /// act on a terminal, or change the text direction.
     fn admit(&self, command: &Bytes) -> Bytes {
-        let Some(Message { sender, text }) = Message::decode(command) else {
-            return command.clone();
-        };
-        let name = clean_name(&sender);
+        let Some((sender, text)) = Message::split(command) else { return command.clone() };
+        let name = clean_name(sender);
         if name == sender {
             command.clone()
         } else {
-            Message { sender: name.into(), text }.encode()
+            Message { sender: name.into(), text: command.slice_ref(text) }.encode()
         }
     }
 
     /// Allows a client to send messages only under a name that its certificate permits.
     fn guard(&self) -> Guard {
-        |caller, command| match Message::decode(command) {
-            Some(message) => caller.may_speak_as(&message.sender),
+        |caller, command| match Message::split(command) {
+            Some((sender, _)) => caller.may_speak_as(sender),
             None => Ok(()),
         }
     }
 
     fn adds_history(&self, command: &[u8]) -> bool {
-        Message::is_encoded(command)
+        Message::split(command).is_some()
     }
 
     fn apply(&mut self, context: &mut Context<'_>, command: &[u8]) -> Vec<u8> {
-        if Message::is_encoded(command) {
+        if Message::split(command).is_some() {
             context.archive.append_command(context.at, command);
         }
         Vec::new()

@@ -14,6 +14,9 @@
 //! Replies and notices have no tag, because a session uses one service.
 
 use bytes::Bytes;
+use serde::Serialize;
+
+use super::codec;
 
 /// The tag of the chat service.
 pub(crate) const CHAT: u8 = b'c';
@@ -47,8 +50,8 @@ pub(crate) fn tagged(tag: u8, body: &[u8]) -> Bytes {
 }
 
 /// Encodes a chat archive entry. `claim` identifies the registration of the sender's name, or is 0.
-pub(crate) fn line(time_ms: u64, claim: u64, message: &[u8]) -> Bytes {
-    [&[CHAT][..], &time_ms.to_le_bytes(), &claim.to_le_bytes(), message].concat().into()
+pub(crate) fn line(time_ms: u64, claim: u64, message: &impl Serialize) -> Bytes {
+    codec::encode(&(CHAT, time_ms, claim, message)).into()
 }
 
 /// Splits a chat line's archive entry into log time, claim and message; `None` for other entries.

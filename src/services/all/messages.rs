@@ -438,7 +438,7 @@ impl Event {
         };
         let claim = claim.map_or(0, |ClaimId(slot)| slot.0 + 1);
         let message = Message { sender: sender.clone(), text: text.clone() };
-        service_tag::line(time_ms.unwrap_or(0), claim, &message.encode())
+        service_tag::line(time_ms.unwrap_or(0), claim, &message)
     }
 
     /// Decodes an archive entry. Returns `None` for entries of locks and of the poll service.

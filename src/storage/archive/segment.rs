@@ -59,14 +59,18 @@ pub(super) fn entry_bytes(body: &[u8]) -> usize {
 }
 
 pub(super) fn encode(fingerprint: u32, slot: Slot, body: &[u8], bytes: &mut Vec<u8>) {
+    bytes.extend_from_slice(&entry_header(fingerprint, slot, body));
+    bytes.extend_from_slice(body);
+}
+
+pub(super) fn entry_header(fingerprint: u32, slot: Slot, body: &[u8]) -> [u8; ENTRY_HEADER_BYTES] {
     let length = u32::try_from(body.len()).expect("a body is no longer than a frame");
     let mut header = [0; ENTRY_HEADER_BYTES];
     header[4..8].copy_from_slice(&length.to_le_bytes());
     header[8..].copy_from_slice(&slot.0.to_le_bytes());
     let checksum = checksum(fingerprint, &header[4..], body);
     header[..4].copy_from_slice(&checksum.to_le_bytes());
-    bytes.extend_from_slice(&header);
-    bytes.extend_from_slice(body);
+    header
 }
 
 fn checksum(fingerprint: u32, header: &[u8], body: &[u8]) -> u32 {

@@ -23,6 +23,9 @@ use super::segment::{self, Segment};
 use crate::paxos::Slot;
 use crate::rsm::{ArchiveError, Extent};
 
+/// The size from which a body gets a write of its own, because a copy would take longer.
+const LONG_BODY_BYTES: usize = 32 << 10;
+
 #[derive(Debug)]
 pub(super) struct Segments {
     files: Arc<dyn FileSystem>,
@@ -100,7 +103,8 @@ impl Segments {
         if !self.has_appended() && !entries.is_empty() {
             self.remove_cut_data()?;
         }
-        let bytes = entries.iter().map(|(_, body)| segment::entry_bytes(body)).sum::<usize>();
+        let copied = entries.iter().filter(|(_, body)| body.len() < LONG_BODY_BYTES);
+        let bytes = copied.map(|(_, body)| segment::entry_bytes(body)).sum::<usize>();
         let mut batch = Vec::with_capacity(bytes.min(self.segment_bytes as usize));
         let mut first = 0;
         for (at, (slot, body)) in entries.iter().enumerate() {
@@ -108,13 +112,19 @@ impl Segments {
                 // The name and the header of the next segment state the extent up to this entry.
                 self.extent = self.extent.and_all(&entries[first..at]);
                 first = at;
-                self.write(&mut batch)?;
+                self.write_batch(&mut batch)?;
                 self.begin()?;
             }
-            segment::encode(self.fingerprint, *slot, body, &mut batch);
+            batch.extend_from_slice(&segment::entry_header(self.fingerprint, *slot, body));
+            if body.len() < LONG_BODY_BYTES {
+                batch.extend_from_slice(body);
+            } else {
+                self.write_batch(&mut batch)?;
+                self.write(body)?;
+            }
         }
         self.extent = to;
-        self.write(&mut batch)
+        self.write_batch(&mut batch)
     }
 
     /// Whether an append has happened since the archive was opened or cut.
@@ -183,7 +193,7 @@ impl Segments {
         self.open_last(true)?;
         self.offset = 0;
         self.is_open = true;
-        self.write(&mut segment::header(self.fingerprint, self.extent))
+        self.write(&segment::header(self.fingerprint, self.extent))
     }
 
     fn open_last(&mut self, is_new: bool) -> Result<Arc<dyn OpenFile>, ArchiveError> {
@@ -193,12 +203,15 @@ impl Segments {
         Ok(file)
     }
 
-    fn write(&mut self, batch: &mut Vec<u8>) -> Result<(), ArchiveError> {
+    fn write_batch(&mut self, batch: &mut Vec<u8>) -> Result<(), ArchiveError> {
+        self.write(batch).map(|()| batch.clear())
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<(), ArchiveError> {
         if let Some(file) = &self.writer {
-            file.write(batch, self.offset).map_err(|error| self.error(error))?;
+            file.write(bytes, self.offset).map_err(|error| self.error(error))?;
         }
-        self.offset += batch.len() as u64;
-        batch.clear();
+        self.offset += bytes.len() as u64;
         Ok(())
     }
 

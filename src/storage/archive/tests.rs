@@ -127,6 +127,24 @@ fn assert_holds(archive: &DiskArchive, count: u64) {
     assert_eq!(archive.page(Slot(0), usize::MAX).expect("read"), entries(0..count));
 }
 
+/// Fails if a long body is written before the entries that precede it, or does not count towards
+/// the size of its segment.
+#[test]
+fn long_and_short_bodies_keep_their_order() {
+    let case = TestArchive::fresh();
+    let open = || DiskArchive::open_in(Arc::new(Os), case.folder.path(), FINGERPRINT, 100_000);
+    let lengths = [3, 40_000, 0, 40_000, 5, 40_000, 150_000, 7];
+    let entry = |(at, length): (u8, usize)| (Slot(at.into()), vec![at; length].into());
+    let entries: Vec<(Slot, Bytes)> = (0..).zip(lengths).map(entry).collect();
+    let mut archive = open().expect("opens");
+    archive.append(&entries).expect("appended");
+    let extent = archive.extent();
+    archive.keep(extent.end, extent, &state(extent)).expect("kept");
+    drop(archive);
+    assert!(open().expect("opens").page(Slot(0), usize::MAX).expect("read") == entries);
+    assert_eq!(case.segments().len(), 4);
+}
+
 /// Fails if the disk violates the common contract, if a page is wrong at a segment border, or if
 /// stored entries are missing after a restart.
 #[test]

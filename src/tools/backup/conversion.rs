@@ -34,8 +34,7 @@ impl Conversion {
     pub(super) fn page(&mut self, page: ArchivePage) -> Result<ArchivePage, Error> {
         let first = self.first;
         let convert = |(slot, body): (_, Bytes)| {
-            Message::decode(&body).ok_or_else(foreign)?;
-            let entry = service_tag::line(0, 0, &body);
+            let entry = service_tag::line(0, 0, &Message::decode(&body).ok_or_else(foreign)?);
             self.import.add(slot, &entry);
             self.archive = self.archive.then(slot, &entry);
             Ok((slot, entry))

@@ -44,12 +44,12 @@ fn guard_room(caller: &Caller<'_>, mut command: Command) -> Result<(), String> {
 }
 
 /// Converts a message of the chat service to the room's `Say` command.
-pub(super) fn admit_chat(names: &Names, message: &[u8]) -> Option<Bytes> {
-    let Message { sender, text } = Message::decode(message)?;
-    let mut name = Name { shown: sender, folded: Bytes::new() };
+pub(super) fn admit_chat(names: &Names, message: &Bytes) -> Option<Bytes> {
+    let (sender, text) = Message::split(message)?;
+    let mut name = Name { shown: message.slice_ref(sender), folded: Bytes::new() };
     clean(names, &mut name, Some(Role::Acting));
     let by = Actor { name, proof: Proof::None, is_moderator: false };
-    Some(Command::Say { by, key: None, text }.encode())
+    Some(Command::Say { by, key: None, text: message.slice_ref(text) }.encode())
 }
 
 /// Returns a command of the room with clean names, or `None` if it needs no change.

@@ -106,7 +106,7 @@ impl StateMachine for All {
         let mut admitted = match inner.split_first() {
             Some((&LOCK, _)) => admit_inner(self.locks.machine(), &inner),
             Some((&POLL, _)) => admit_inner(self.polls.machine(), &inner),
-            Some((&CHAT, message)) => admission::admit_chat(&self.room.names, message),
+            Some((&CHAT, _)) => admission::admit_chat(&self.room.names, &inner.slice(1..)),
             _ => admission::admit_room(&self.room.names, &inner),
         };
         if let Some(deadline_ms) = deadline_ms {

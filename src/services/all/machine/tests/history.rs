@@ -112,8 +112,7 @@ fn a_query_reads_a_bounded_part_of_a_long_room() {
     let total = count(30_000, 1_000_000);
     for at in 0..total {
         let text = if at == 5 { "needle" } else { "a line of the usual length, more or less" };
-        let entry =
-            service_tag::line(0, 0, &Message { sender: "a".into(), text: text.into() }.encode());
+        let entry = service_tag::line(0, 0, &Message { sender: "a".into(), text: text.into() });
         import.add(Slot(at * 1000), &entry);
         node.archive.append(Slot(at * 1000), entry);
     }
