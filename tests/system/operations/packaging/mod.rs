@@ -13,6 +13,7 @@ use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::authority::Authority;
+use crate::support::exit::USAGE;
 use crate::support::need::{self, Need};
 use crate::support::{PROGRAM, Run, TestCluster, command, data, entries, indelible, options, test};
 
@@ -24,6 +25,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         Trial::test("operations::packaging::bash_reads_its_completions", completions),
         Trial::test("operations::packaging::the_summary_fits_into_a_line", summary),
         Trial::test("operations::packaging::the_documents_are_complete", documents),
+        Trial::test("operations::packaging::scripts_for_kubectl_refuse_arguments", arguments),
         need::test(
             "operations::packaging::make_clean_keeps_the_stores",
             &[Need::Program("make")],
@@ -53,6 +55,17 @@ fn quiet(command: &mut Command) -> Result<String, Failed> {
     let output = command.stdin(Stdio::null()).run()?;
     assert!(output.err.is_empty(), "{output:?}");
     output.success()
+}
+
+/// Fails if `--help` runs a script that changes a cluster. The PATH leads to no kubectl.
+fn arguments() -> Result<(), Failed> {
+    let folder = data()?;
+    std::os::unix::fs::symlink("/usr/bin/dirname", folder.path().join("dirname"))?;
+    for script in ["pin", "rollout"] {
+        let path = format!("{}/packaging/kubernetes/{script}", env!("CARGO_MANIFEST_DIR"));
+        command(path, "--help").env("PATH", folder.path()).run()?.fails(USAGE, "no arguments")?;
+    }
+    Ok(())
 }
 
 /// Fails if a shell is missing, or if the script has no flag of a node.
