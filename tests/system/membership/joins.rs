@@ -79,7 +79,7 @@ async fn bad_flags() -> Result<(), Failed> {
         (format!("{own} --log-file=none/a.log"), MISSING, "none/a.log"),
         (format!("{own} --log-file=plain"), CONFIG, "not the log of a node"),
         (format!("{own} --trace=plain"), CONFIG, "no trace of a node"),
-        (format!("{own} --revive=0=node-0"), USAGE, "--revive"),
+        (format!("{own} --revive=7=node-0"), USAGE, "--revive"),
     ] {
         for command in ["join 3", "replace 2"] {
             expect(&cluster, &format!("{command} --store=new {flags}"), status, text).await?;
