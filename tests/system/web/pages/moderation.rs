@@ -43,9 +43,7 @@ pub(super) async fn flood() -> Result<(), Failed> {
 
     for first in (0..VISITORS).step_by(TOGETHER) {
         try_join_all((first..first + TOGETHER).map(|number| visit(&gateway, number))).await?;
-        let count = first + TOGETHER + 2;
-        browser
-            .wait_for(&format!("document.querySelectorAll('#lines li[id]').length == {count}"))?;
+        browser.wait_for(&has_lines(first + TOGETHER + 2))?;
     }
     browser.sees(".poll", "301 votes")?;
     browser.sees("#past", "rude poll")?;
@@ -75,6 +73,8 @@ pub(super) async fn flood() -> Result<(), Failed> {
     for person in [&teacher, &ann, &ben] {
         person.front()?.slot_of("Which room?")?;
         browser.forgets("rude")?;
+        // A page that has skipped lines loads them in parts.
+        browser.wait_for(&has_lines(class.len()))?;
         assert_eq!(browser.lines()?, json!(class));
     }
     let printed = cluster.command("chat").run()?.out;
@@ -86,6 +86,11 @@ pub(super) async fn flood() -> Result<(), Failed> {
 
     settings(&teacher, &ben)?;
     one_author(&teacher, &ben)
+}
+
+/// An expression that is true if the page shows this number of lines.
+fn has_lines(count: usize) -> String {
+    format!("document.querySelectorAll('#lines li[id]').length == {count}")
 }
 
 /// A visitor with a fresh secret takes a name, writes, votes in poll 1, and asks.
@@ -110,6 +115,8 @@ fn settings(teacher: &Person, ben: &Person) -> Result<(), Failed> {
     browser.click("#restrict-polls")?;
     browser.submit("#notice", "Room 12")?;
     browser.click("#managing .cancel")?;
+    // The notice moves other parts of the page, and a click at that moment would miss.
+    browser.sees("#pinned", "Room 12")?;
     browser.close_poll()?;
     ben.front()?.sees("#past", "Is it clear?Yes 1No 0")?;
     browser.sees("#past", "Moderator Ms Rivera")?;
