@@ -103,16 +103,12 @@ pub(crate) async fn slow_disks(options: &Options) -> Outcome<()> {
 }
 
 pub(crate) async fn depth(options: &Options) -> Outcome<()> {
-    let today = Alone::start(&ours::program(), [0; 3]).await?;
-    let other =
-        Alone::start(&options.against.clone().unwrap_or_else(ours::program), [0; 3]).await?;
-    let names = ["1 client, depth 256", "64 clients (of --against, if given)"];
-    let [deep, wide] = in_turn(options, names, async |case, seconds| match case {
-        0 => today.bench("--clients=1 --depth=256", seconds),
-        _ => other.bench("--clients=64", seconds),
-    })
-    .await?;
-    println!("ratio: {:.2} (goal: 4 times release 0.2.0)", deep.0 / wide.0);
+    let alone = Alone::start(&ours::program(), [0; 3]).await?;
+    let names = ["1 client, depth 256", "64 clients"];
+    let flags = ["--clients=1 --depth=256", "--clients=64"];
+    let [deep, wide] =
+        in_turn(options, names, async |case, seconds| alone.bench(flags[case], seconds)).await?;
+    println!("ratio: {:.2}", deep.0 / wide.0);
     Ok(())
 }
 

@@ -7,23 +7,29 @@ use std::process::Command;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::SendRequest;
-use tokio::net::TcpStream;
 
 use super::Outcome;
 use super::load::{Reader, Session};
 use super::servers::{Layout, Links, Server, free_ports, retry};
+use super::tls::{CLIENT, Dialer};
 
 pub(crate) struct Etcd {
     pub(crate) servers: Vec<Server>,
     /// The ports for clients.
     pub(crate) ports: Vec<u16>,
+    dialer: Dialer,
     _links: Links,
 }
 
 /// Starts members with the defaults that they come with.
 pub(crate) async fn start(folder: &Path, layout: Layout) -> Outcome<Etcd> {
     let (links, ports) = (Links::new(layout)?, free_ports(layout.nodes)?);
-    let url = |port: u16| format!("http://127.0.0.1:{port}");
+    let authority = layout.authority(&folder.join("etcd"))?;
+    let dialer = match &authority {
+        Some(authority) => Dialer::with_certificate(&authority.issue(CLIENT)?)?,
+        None => Dialer::default(),
+    };
+    let url = |port: u16| format!("{}://127.0.0.1:{port}", dialer.scheme());
     let peers = links.public.iter().enumerate().map(|(at, port)| format!("m{at}={}", url(*port)));
     let (peers, mut servers) = (peers.collect::<Vec<_>>().join(","), Vec::new());
     for (member, port) in ports.iter().enumerate() {
@@ -37,9 +43,18 @@ pub(crate) async fn start(folder: &Path, layout: Layout) -> Outcome<Etcd> {
         command.args(["--listen-peer-urls", &url(links.own[member])]);
         command.args(["--initial-advertise-peer-urls", &url(links.public[member])]);
         command.args(["--initial-cluster", &peers]);
+        if let Some(authority) = &authority {
+            let certs = authority.issue(&format!("m{member}"))?;
+            for side in ["--", "--peer-"] {
+                command.arg(format!("{side}client-cert-auth"));
+                command.arg(format!("{side}trusted-ca-file")).arg(certs.join("ca.crt"));
+                command.arg(format!("{side}cert-file")).arg(certs.join("tls.crt"));
+                command.arg(format!("{side}key-file")).arg(certs.join("tls.key"));
+            }
+        }
         servers.push(Server::start(command, &folder)?);
     }
-    let etcd = Etcd { servers, ports, _links: links };
+    let etcd = Etcd { servers, ports, dialer, _links: links };
     retry(|| etcd.leader()).await?;
     Ok(etcd)
 }
@@ -48,7 +63,7 @@ impl Etcd {
     /// Returns the member that reports itself as leader.
     pub(crate) async fn leader(&self) -> Outcome<usize> {
         for member in 0..self.ports.len() {
-            let Ok(mut caller) = Caller::connect(self.ports[member]).await else { continue };
+            let Ok(mut caller) = self.session(member).await else { continue };
             let status = caller.call("/etcdserverpb.Maintenance/Status", BytesMut::new()).await;
             let Ok(status) = status else { continue };
             // StatusResponse: 1 header, of which 2 is the member's id; 4 the leader's id.
@@ -60,8 +75,8 @@ impl Etcd {
         Err("no member leads".into())
     }
 
-    pub(crate) async fn session(&self, leader: usize) -> Outcome<Caller> {
-        Caller::connect(self.ports[leader]).await
+    pub(crate) async fn session(&self, member: usize) -> Outcome<Caller> {
+        Caller::connect(self.dialer.clone(), self.ports[member]).await
     }
 }
 
@@ -73,12 +88,10 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    pub(crate) async fn connect(port: u16) -> Outcome<Caller> {
-        let stream = TcpStream::connect(("127.0.0.1", port)).await?;
-        stream.set_nodelay(true)?;
-        let (requests, connection) = h2::client::handshake(stream).await?;
+    pub(crate) async fn connect(dialer: Dialer, port: u16) -> Outcome<Caller> {
+        let (requests, connection) = h2::client::handshake(dialer.connect(port).await?).await?;
         tokio::spawn(connection);
-        let address = format!("http://127.0.0.1:{port}");
+        let address = format!("{}://127.0.0.1:{port}", dialer.scheme());
         Ok(Caller { requests, address, key: uuid::Uuid::new_v4().to_string() })
     }
 

@@ -13,6 +13,7 @@ use super::load::{Session, value};
 use super::servers::{self, Layout, retry};
 use super::system::System;
 use super::tables::Tables;
+use super::tls::Dialer;
 use super::{Options, Outcome, etcd, nats, zookeeper};
 
 const CLIENTS: usize = 64;
@@ -34,15 +35,17 @@ const FAULTS: [(Signal, &str); 2] = [
 /// Injects each fault `--kills` times into each system, and prints the gaps.
 pub(crate) async fn run(options: &Options, tables: &mut Tables) -> Outcome<()> {
     let (folder, faults) = (servers::folder()?, options.kills);
-    for mut system in System::start_all(folder.path(), Layout::THREE, options, false).await? {
+    for mut system in System::start_all(folder.path(), Layout::THREE, options).await? {
         let watch = match &system {
             System::Indelible(ours) => {
                 Watch::start(try_join_all((0..CLIENTS).map(|_| ours.roaming())).await?)
             }
-            System::Etcd(it) => Watch::start(Roaming::all(&it.ports, etcd::Caller::connect)),
-            System::ZooKeeper(it) => {
-                Watch::start(Roaming::all(&it.ports, zookeeper::Caller::connect))
-            }
+            System::Etcd(it) => Watch::start(Roaming::all(&it.ports, |port| {
+                etcd::Caller::connect(Dialer::default(), port)
+            })),
+            System::ZooKeeper(it) => Watch::start(Roaming::all(&it.ports, |port| {
+                zookeeper::Caller::connect(Dialer::default(), port)
+            })),
             System::Nats(it) => Watch::start(Roaming::all(&it.ports, nats::Caller::connect)),
             System::Echo(_) => continue,
         };

@@ -2,9 +2,9 @@
 //!
 //! A closed loop drives each system over its own protocol: every client has a connection to the
 //! leader, and sends its next request when the answer is in. The servers of all systems run
-//! together, and are measured in turn, round after round, after a warm-up that lets the JVM
-//! compile. A system that is not on the `PATH` is reported and left out. The run ends with the
-//! tables of docs/performance.md.
+//! together, and are measured in turn, round after round. Before that, each system runs each case
+//! until its rate is steady. Clients connect before the measured time. A system that is not on the
+//! `PATH` is reported and left out. The run ends with the tables of docs/performance.md.
 //!
 //! `make bench-peers PART="long reads"` runs some of the [`PARTS`]. `--peers` selects some of the
 //! [`PEERS`] or `none`, and `--against PROGRAM` adds another build of Indelible.
@@ -26,6 +26,7 @@ mod tables;
 #[expect(dead_code, reason = "tests count the bytes")]
 #[path = "../../tests/system/support/throttle.rs"]
 mod throttle;
+mod tls;
 mod zookeeper;
 
 use std::error::Error;
@@ -42,7 +43,8 @@ use tempfile::TempDir;
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// The parts of the benchmark, with their subjects.
-const PARTS: [(&str, &str); 10] = [
+const PARTS: [(&str, &str); 11] = [
+    ("tls", "writes of all sizes, with mutual TLS on every connection"),
     ("short", "writes of 256 bytes, beside a server that only echoes"),
     ("long", "writes of 4 KiB and 64 KiB"),
     ("reads", "linearizable reads"),
@@ -63,8 +65,8 @@ struct Options {
     rounds: usize,
     kills: usize,
     plan: Plan,
-    /// The numbers of clients in the part `short`.
-    clients: Vec<usize>,
+    /// The numbers of clients that write 256 bytes, in the parts `short` and `tls`.
+    clients: Option<Vec<usize>>,
     plot: Option<PathBuf>,
     peers: Vec<&'static str>,
     /// Another build of Indelible.
@@ -103,7 +105,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Outcome<Options> {
         rounds: 3,
         kills: 5,
         plan: Plan { warm_up: Duration::from_millis(500), measure: Duration::from_secs(3) },
-        clients: vec![1, 16, 64, 256, 1024],
+        clients: None,
         plot: None,
         peers: PEERS.to_vec(),
         against: None,
@@ -119,7 +121,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Outcome<Options> {
             }
             "--clients" => {
                 let counts: Result<_, _> = value()?.split(',').map(str::parse).collect();
-                options.clients = counts?;
+                options.clients = Some(counts?);
             }
             "--plot" => options.plot = Some(value()?.into()),
             "--peers" => {
@@ -146,9 +148,17 @@ async fn run(
     let writes = |clients: &[usize], bytes| -> Vec<Case> {
         clients.iter().map(|clients| Case { clients: *clients, bytes: Some(bytes) }).collect()
     };
+    let long = [writes(&[16], 4 << 10), writes(&[16], 64 << 10)].concat();
     let (layout, cases) = match part {
-        "short" => (Layout::THREE, writes(&options.clients, 256)),
-        "long" => (Layout::THREE, [writes(&[16], 4 << 10), writes(&[16], 64 << 10)].concat()),
+        "tls" => {
+            let short = writes(options.clients.as_deref().unwrap_or(&[1, 64, 256]), 256);
+            (Layout { has_tls: true, ..Layout::THREE }, [short, long].concat())
+        }
+        "short" => {
+            let clients = options.clients.as_deref().unwrap_or(&[1, 16, 64, 256, 1024]);
+            (Layout::THREE, writes(clients, 256))
+        }
+        "long" => (Layout::THREE, long),
         "reads" => (Layout::THREE, [1, 64].map(|clients| Case { clients, bytes: None }).to_vec()),
         "five" => (Layout { nodes: 5, ..Layout::THREE }, writes(&[1, 64], 256)),
         "far" => {
@@ -170,7 +180,11 @@ async fn run(
         Some(earlier) => running.insert(earlier),
         None => {
             let folder = servers::folder()?;
-            let systems = System::start_all(folder.path(), layout, options, true).await?;
+            let systems = System::start_all(folder.path(), layout, options).await?;
+            // One client would take minutes to make a JVM compile its code.
+            for system in &systems {
+                system.warm_up(Case { clients: 64, bytes: Some(256) }).await?;
+            }
             running.insert(Running { layout, systems, folder })
         }
     };
@@ -179,15 +193,18 @@ async fn run(
         _ => None,
     };
     let mut report = Report::default();
-    Row::print_heading();
-    for round in 1..=options.rounds {
-        println!("round {round}: one fdatasync takes {:?}", servers::sync_time(folder.path())?);
-        for case in &cases {
-            for system in systems.iter().chain(&echo).filter(|it| it.supports(*case)) {
-                let row = Row::measure(system, *case, options.plan).await?;
-                println!("{row}");
-                report.add(row);
-            }
+    println!("one fdatasync takes {:?}", servers::sync_time(folder.path())?);
+    // One case after the other, because a JVM optimises for the load that it has seen last.
+    for case in cases {
+        let systems = || systems.iter().chain(&echo).filter(|it| it.supports(case));
+        for system in systems() {
+            println!("warm-up of {}: {:?}", system.name(), system.warm_up(case).await?);
+        }
+        Row::print_heading();
+        for system in (0..options.rounds).flat_map(|_| systems()) {
+            let row = Row::measure(system, case, options.plan).await?;
+            println!("{row}");
+            report.add(row);
         }
     }
     report.print();

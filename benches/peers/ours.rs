@@ -1,4 +1,4 @@
-//! Indelible, over its own protocol.
+//! Indelible with the service `all`, over its own protocol.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,19 +7,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use indelible::Cluster;
 use indelible::client::{Client, Probe, new_id};
-use indelible::paxos::{ClientId, Request, RequestNumber};
+use indelible::cluster::Access;
+use indelible::net::tls::{self, Mode, Tls};
+use indelible::paxos::{ClientId, NodeId, Request, RequestNumber};
 use indelible::services::chat::Message;
+use indelible::wire::client::Outcome::Applied;
 use indelible::wire::client::{FromNode, NodeStatus, Role, ToNode};
 use indelible::wire::frame;
 use indelible::wire::hello::{self, Greeting, Hello};
 use indelible::wire::introduction::Introduction;
 use indelible::wire::protocol::INTRODUCED;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
 
 use super::Outcome;
 use super::load::{Reader, Session};
 use super::servers::{self, Layout, Links, Server, retry};
+use super::tls::{CLIENT, Dialer, Stream};
+
+/// The first byte of the chat's commands and queries in `all`.
+const CHAT_TAG: &[u8] = b"c";
 
 pub(crate) struct Ours {
     pub(crate) name: &'static str,
@@ -28,6 +34,7 @@ pub(crate) struct Ours {
     file: PathBuf,
     cluster: Cluster,
     links: Links,
+    dialer: Dialer,
 }
 
 /// The program built from this source tree, or the one in `INDELIBLE_PROGRAM`.
@@ -45,11 +52,19 @@ pub(crate) async fn start(
 ) -> Outcome<Ours> {
     let (folder, links) = (folder.join(name), Links::new(layout)?);
     let addresses: Vec<String> = links.public.iter().map(|port| address(*port)).collect();
-    let (cluster, file) = (Cluster::from_addresses(name, &addresses)?, folder.join("cluster.toml"));
+    // This process has one certificate for each cluster name, also after that cluster has ended.
+    let cluster = Cluster::from_addresses(&format!("{name}-{}", links.own[0]), &addresses)?;
+    let (cluster, file) = (cluster.with_all_services(), folder.join("cluster.toml"));
     std::fs::create_dir_all(&folder)?;
     cluster.write(&file)?;
+    let (authority, mut dialer) = (layout.authority(&folder)?, Dialer::default());
+    if let Some(authority) = &authority {
+        let certs = authority.issue(CLIENT)?;
+        tls::install(&cluster, Tls::read(Mode::Require, &certs, &cluster, None)?);
+        dialer = Dialer::with_certificate(&certs)?;
+    }
     let program = program.to_owned();
-    let mut ours = Ours { name, servers: Vec::new(), program, file, cluster, links };
+    let mut ours = Ours { name, servers: Vec::new(), program, file, cluster, links, dialer };
     for node in 0..layout.nodes {
         let own = |verb| {
             let mut command = ours.command(verb);
@@ -58,6 +73,10 @@ pub(crate) async fn start(
         };
         servers::output(&mut own("format"))?;
         let mut command = own("node");
+        if let Some(authority) = &authority {
+            let access = Access::of(&ours.cluster);
+            command.arg("--certs").arg(authority.issue(&access.name_of(NodeId(node as u16)))?);
+        }
         adjust(node, command.arg("--listen").arg(address(ours.links.own[node])));
         ours.servers.push(Server::start(command, &folder.join(node.to_string()))?);
     }
@@ -97,19 +116,17 @@ impl Ours {
 
     /// A session over a connection to the leader.
     pub(crate) async fn session(&self, leader: usize) -> Outcome<Caller> {
-        let stream = TcpStream::connect(address(self.links.own[leader])).await?;
-        stream.set_nodelay(true)?;
-        let mut stream = BufReader::new(stream);
-        let client = new_id();
-        let (cluster, caller) = (self.cluster.identity(), hello::Caller::Client { client });
-        let hello = Hello::new(&cluster, caller).speaking(INTRODUCED);
-        stream.write_all(&frame::framed(&hello)).await?;
+        let stream = BufReader::new(self.dialer.connect(self.links.own[leader]).await?);
+        let cluster = self.cluster.identity();
+        let client = tls::session_id(&cluster, new_id());
+        let hello = Hello::new(&cluster, hello::Caller::Client { client }).speaking(INTRODUCED);
         let mut caller = Caller { stream, client, last: 0 };
+        caller.send(frame::framed(&hello)).await?;
         match frame::open(&caller.frame().await?)? {
             Greeting::Welcome { .. } => (),
             refusal => return Err(format!("{refusal:?}").into()),
         }
-        caller.stream.write_all(&frame::framed(&Introduction::own(None))).await?;
+        caller.send(frame::framed(&Introduction::own(None))).await?;
         caller.frame().await?;
         Ok(caller)
     }
@@ -124,12 +141,17 @@ impl Ours {
 
 /// A session with one request at a time.
 pub(crate) struct Caller {
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Box<dyn Stream>>,
     client: ClientId,
     last: u64,
 }
 
 impl Caller {
+    async fn send(&mut self, frame: Bytes) -> Outcome<()> {
+        self.stream.write_all(&frame).await?;
+        Ok(self.stream.flush().await?)
+    }
+
     async fn frame(&mut self) -> Outcome<Vec<u8>> {
         let mut frame = vec![0; self.stream.read_u32().await? as usize];
         self.stream.read_exact(&mut frame).await?;
@@ -141,12 +163,16 @@ impl Session for Caller {
     async fn write(&mut self, value: Vec<u8>) -> Outcome<()> {
         self.last += 1;
         let (client, number) = (self.client, RequestNumber(self.last));
-        let body = message(value);
+        let body = [CHAT_TAG, &message(value)].concat().into();
         let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body };
-        self.stream.write_all(&frame::framed(&ToNode::Request(request))).await?;
+        self.send(frame::framed(&ToNode::Request(request))).await?;
         loop {
             match frame::open(&self.frame().await?)? {
-                FromNode::Reply { number, .. } if number.0 == self.last => return Ok(()),
+                FromNode::Reply { outcome, .. } => {
+                    // The room answers a line with nothing, unless it refuses the line.
+                    let is_stored = matches!(&outcome, Applied(reply) if reply.is_empty());
+                    return if is_stored { Ok(()) } else { Err(format!("{outcome:?}").into()) };
+                }
                 FromNode::Rejected { why, .. } => return Err(format!("{why:?}").into()),
                 _ => {}
             }
@@ -158,8 +184,8 @@ impl Reader for Caller {
     /// Sends the chat service a query with a short answer.
     async fn read(&mut self) -> Outcome<()> {
         self.last += 1;
-        let query = ToNode::Query { id: self.last, body: Bytes::new() };
-        self.stream.write_all(&frame::framed(&query)).await?;
+        let query = ToNode::Query { id: self.last, body: Bytes::from_static(CHAT_TAG) };
+        self.send(frame::framed(&query)).await?;
         loop {
             if let FromNode::Answer { result, .. } = frame::open(&self.frame().await?)? {
                 return result.map(drop).map_err(|why| format!("{why:?}").into());
@@ -176,5 +202,5 @@ impl Session for Client {
 }
 
 fn message(text: Vec<u8>) -> Bytes {
-    Message { sender: Bytes::from_static(b"bench"), text: text.into() }.encode()
+    Message { sender: CLIENT.into(), text: text.into() }.encode()
 }

@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::Outcome;
 use super::throttle::Throttle;
+use super::tls::Authority;
 
 /// Creates a folder for the stores of all servers, in `INDELIBLE_BENCH_DIR` or in `target`.
 pub(crate) fn folder() -> Outcome<tempfile::TempDir> {
@@ -30,15 +31,23 @@ pub(crate) fn free_ports(count: usize) -> Outcome<Vec<u16>> {
     if ports.len() == count { Ok(ports) } else { Err("too few ports are free".into()) }
 }
 
-/// The number of nodes, and the network delay between them.
+/// The number of nodes, and the network between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
     pub(crate) nodes: usize,
     pub(crate) round_trip: Duration,
+    /// Whether all connections, of nodes and of clients, use mutual TLS.
+    pub(crate) has_tls: bool,
 }
 
 impl Layout {
-    pub(crate) const THREE: Layout = Layout { nodes: 3, round_trip: Duration::ZERO };
+    pub(crate) const THREE: Layout =
+        Layout { nodes: 3, round_trip: Duration::ZERO, has_tls: false };
+
+    /// Returns the authority for the cluster in this folder, if it uses TLS.
+    pub(crate) fn authority(self, folder: &Path) -> Outcome<Option<Authority>> {
+        self.has_tls.then(|| Authority::new(folder)).transpose()
+    }
 }
 
 /// The ports between nodes, with a proxy in front of each if they are far apart.

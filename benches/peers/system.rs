@@ -33,7 +33,6 @@ impl System {
         folder: &Path,
         layout: Layout,
         options: &Options,
-        warms_up: bool,
     ) -> Outcome<Vec<System>> {
         let ours = async |name, program: &Path| {
             let ours = ours::start(name, program, folder, layout, |_, _| ()).await?;
@@ -44,26 +43,20 @@ impl System {
             systems.push(ours("other", program).await?);
         }
         let peer = async |name| {
-            let system = match name {
+            Outcome::Ok(match name {
                 "etcd" => System::Etcd(etcd::start(folder, layout).await?),
                 "zookeeper" => System::ZooKeeper(zookeeper::start(folder, layout).await?),
                 _ => System::Nats(nats::start(name, folder, layout).await?),
-            };
-            // The JVM compiles under load, while NATS waits for its first election.
-            if warms_up && matches!(system, System::ZooKeeper(_)) {
-                system.warm_up(15).await?;
-            }
-            Outcome::Ok(system)
+            })
         };
-        let peers = join_all(options.peers.iter().map(|name| peer(*name))).await;
-        for (name, started) in options.peers.iter().zip(peers) {
+        // The client of NATS has no TLS.
+        let is_nats = |name: &str| [nats::SYNCED, nats::UNSYNCED].contains(&name);
+        let names = options.peers.iter().copied().filter(|name| !(layout.has_tls && is_nats(name)));
+        for (name, started) in names.clone().zip(join_all(names.map(peer)).await) {
             match started {
                 Ok(system) => systems.push(system),
                 Err(error) => println!("{name} is left out: {error}"),
             }
-        }
-        for system in systems.iter().filter(|_| warms_up) {
-            system.warm_up(1).await?;
         }
         Ok(systems)
     }
@@ -115,11 +108,18 @@ impl System {
         }
     }
 
-    /// Loads the system without measuring.
-    async fn warm_up(&self, seconds: u64) -> Outcome<()> {
-        let plan = Plan { warm_up: Duration::ZERO, measure: Duration::from_secs(seconds) };
-        // A system that has just started may refuse writes for a moment.
-        retry(|| self.measure(Case { clients: 64, bytes: Some(256) }, plan)).await.map(drop)
+    /// Loads the system until its rate has stopped rising. Returns the rate of each second.
+    pub(crate) async fn warm_up(&self, case: Case) -> Outcome<Vec<u64>> {
+        const SECONDS_MAX: usize = 90;
+        // A JVM compiles in steps, between which its rate stands still.
+        let span = if matches!(self, System::ZooKeeper(_)) { 5 } else { 1 };
+        let plan = Plan { warm_up: Duration::ZERO, measure: Duration::from_secs(1) };
+        let mut rates = Vec::new();
+        while rates.len() < SECONDS_MAX && !is_steady(&rates, span) {
+            // A system that has just started may refuse writes for a moment.
+            rates.push(retry(|| self.measure(case, plan)).await?.latency_us.len());
+        }
+        Ok(rates)
     }
 
     /// Opens a session for each client, loads the system, and closes the sessions.
@@ -141,6 +141,12 @@ impl System {
             (System::Echo(echo), _) => run(load, async || echo.session().await).await,
         }
     }
+}
+
+/// Whether the last `span` rates are at most 3 % above the `span` rates before them.
+fn is_steady(rates: &[u64], span: usize) -> bool {
+    let mut sums = rates.rchunks_exact(span).map(|rates| rates.iter().sum::<u64>());
+    sums.next().zip(sums.next()).is_some_and(|(last, before)| last * 100 <= before * 103)
 }
 
 async fn run<S: Session>(

@@ -71,7 +71,11 @@ impl Tables {
     }
 
     fn print_costs(&self) {
-        let is_shown = |part, case: Case| part == "long" || part == "short" && case.clients == 256;
+        let is_shown = |part, case: Case| match part {
+            "tls" => matches!(case.clients, 16 | 256),
+            "short" => case.clients == 256,
+            part => part == "long",
+        };
         let cases = || self.cases.iter().filter(|(part, rows)| is_shown(*part, rows[0].case));
         if cases().next().is_some() {
             self.print_heading("cost");
@@ -120,6 +124,7 @@ fn heading(system: &str) -> &str {
 
 fn label(part: &str, case: Case) -> String {
     let layout = match part {
+        "tls" => "TLS, ",
         "five" => "five nodes, ",
         "far" => "round trip of 40 ms, ",
         _ => "",

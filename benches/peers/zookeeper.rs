@@ -10,26 +10,39 @@ use tokio::net::TcpStream;
 use super::Outcome;
 use super::load::Session;
 use super::servers::{Layout, Links, Server, free_ports, retry};
+use super::tls::{CLIENT, Dialer, Stream};
 
 /// Where Debian's package `zookeeper` has it.
-const CLASS_PATH: &str = "/usr/share/java/zookeeper.jar";
+const JAR: &str = "/usr/share/java/zookeeper.jar";
+
+/// The parts of Netty that TLS needs, and that the manifest of [`JAR`] does not list.
+const NETTY_JARS: &str = "/usr/share/java/netty-codec.jar:/usr/share/java/netty-resolver.jar:\
+                          /usr/share/java/netty-transport-native-unix-common.jar";
 
 pub(crate) struct ZooKeeper {
     pub(crate) servers: Vec<Server>,
     /// The ports for clients.
     pub(crate) ports: Vec<u16>,
+    /// The ports for `srvr`, which have no TLS. Without TLS, they are also those for clients.
+    plain_ports: Vec<u16>,
+    dialer: Dialer,
     _links: Links,
 }
 
 /// Starts servers with the defaults that they come with.
 pub(crate) async fn start(folder: &Path, layout: Layout) -> Outcome<ZooKeeper> {
-    if !Path::new(CLASS_PATH).exists() {
-        return Err(format!("{CLASS_PATH} is missing (Debian: zookeeper)").into());
+    if !Path::new(JAR).exists() {
+        return Err(format!("{JAR} is missing (Debian: zookeeper)").into());
     }
     let (folder, links) = (folder.join("zookeeper"), Links::new(layout)?);
-    let (ports, elections) = (free_ports(layout.nodes)?, free_ports(layout.nodes)?);
+    let (plain_ports, elections) = (free_ports(layout.nodes)?, free_ports(layout.nodes)?);
+    let authority = layout.authority(&folder)?;
+    let (dialer, ports) = match &authority {
+        Some(it) => (Dialer::with_certificate(&it.issue(CLIENT)?)?, free_ports(layout.nodes)?),
+        None => (Dialer::default(), plain_ports.clone()),
+    };
     let mut servers = Vec::new();
-    for (id, port) in ports.iter().enumerate() {
+    for (id, port) in plain_ports.iter().enumerate() {
         let mut members = String::new();
         for (member, election) in elections.iter().enumerate() {
             let port = if member == id { links.own[member] } else { links.public[member] };
@@ -38,29 +51,48 @@ pub(crate) async fn start(folder: &Path, layout: Layout) -> Outcome<ZooKeeper> {
         let (own, data) = (folder.join(id.to_string()), folder.join(format!("{id}/data")));
         std::fs::create_dir_all(&data)?;
         std::fs::write(data.join("myid"), id.to_string())?;
-        let settings = format!(
+        let mut settings = format!(
             "tickTime=2000\ninitLimit=10\nsyncLimit=5\nmaxClientCnxns=0\nadmin.enableServer=false\n\
              4lw.commands.whitelist=srvr\ndataDir={}\nclientPort={port}\n\
              clientPortAddress=127.0.0.1\n{members}",
             std::path::absolute(&data)?.display()
         );
+        if let Some(authority) = &authority {
+            settings += &tls_settings(ports[id], &authority.issue(&format!("server-{id}"))?);
+        }
         std::fs::write(own.join("zoo.cfg"), settings)?;
         let mut command = Command::new("java");
-        command.args(["-cp", CLASS_PATH, "org.apache.zookeeper.server.quorum.QuorumPeerMain"]);
-        command.arg(own.join("zoo.cfg"));
+        command.arg("-cp").arg(format!("{JAR}:{NETTY_JARS}"));
+        command.arg("org.apache.zookeeper.server.quorum.QuorumPeerMain").arg(own.join("zoo.cfg"));
         servers.push(Server::start(command, &own)?);
     }
-    let zookeeper = ZooKeeper { servers, ports, _links: links };
+    let zookeeper = ZooKeeper { servers, ports, plain_ports, dialer, _links: links };
     retry(|| zookeeper.leader()).await?;
     Ok(zookeeper)
 }
 
+/// Returns the settings for mutual TLS at this port for clients, and between the servers.
+fn tls_settings(port: u16, certs: &Path) -> String {
+    let certs = certs.display();
+    let mut settings = format!(
+        "secureClientPort={port}\nsecureClientPortAddress=127.0.0.1\nsslQuorum=true\n\
+         serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n"
+    );
+    for side in ["ssl", "ssl.quorum"] {
+        settings += &format!(
+            "{side}.keyStore.location={certs}/tls.pem\n{side}.keyStore.type=PEM\n\
+             {side}.trustStore.location={certs}/ca.crt\n{side}.trustStore.type=PEM\n\
+             {side}.clientAuth=need\n{side}.protocol=TLSv1.3\n{side}.enabledProtocols=TLSv1.3\n\
+             {side}.ciphersuites=TLS_AES_128_GCM_SHA256\n"
+        );
+    }
+    settings
+}
+
 impl ZooKeeper {
     pub(crate) async fn leader(&self) -> Outcome<usize> {
-        for member in 0..self.ports.len() {
-            let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.ports[member])).await else {
-                continue;
-            };
+        for (member, port) in self.plain_ports.iter().enumerate() {
+            let Ok(mut stream) = TcpStream::connect(("127.0.0.1", *port)).await else { continue };
             stream.write_all(b"srvr").await?;
             let mut answer = String::new();
             stream.read_to_string(&mut answer).await?;
@@ -72,22 +104,20 @@ impl ZooKeeper {
     }
 
     pub(crate) async fn session(&self, leader: usize) -> Outcome<Caller> {
-        Caller::connect(self.ports[leader]).await
+        Caller::connect(self.dialer.clone(), self.ports[leader]).await
     }
 }
 
 /// A session with one call at a time.
 pub(crate) struct Caller {
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Box<dyn Stream>>,
     path: String,
     last: i32,
 }
 
 impl Caller {
-    pub(crate) async fn connect(port: u16) -> Outcome<Caller> {
-        let stream = TcpStream::connect(("127.0.0.1", port)).await?;
-        stream.set_nodelay(true)?;
-        let stream = BufReader::new(stream);
+    pub(crate) async fn connect(dialer: Dialer, port: u16) -> Outcome<Caller> {
+        let stream = BufReader::new(dialer.connect(port).await?);
         let mut caller = Caller { stream, path: format!("/{}", uuid::Uuid::new_v4()), last: 0 };
         // ConnectRequest: protocol, last zxid, time-out, session, password.
         let mut connect = BytesMut::new();
@@ -132,6 +162,7 @@ impl Caller {
         let mut framed = BytesMut::with_capacity(4 + message.len());
         put_bytes(&mut framed, message);
         self.stream.write_all(&framed).await?;
+        self.stream.flush().await?;
         let length = self.stream.read_i32().await?;
         let mut answer = vec![0; usize::try_from(length)?];
         self.stream.read_exact(&mut answer).await?;
