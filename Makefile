@@ -53,20 +53,30 @@ TEST_ENV = MAKEFLAGS= INDELIBLE_COUNTS=$(COUNTS) NEXTEST_TEST_THREADS=4 \
 # and `quick`, which follow each edit, keep them.
 LEAN_BUILD = CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
 TEST = $(TEST_ENV) $(LEAN_BUILD) INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) $(CARGO) test --locked
-# cargo-nextest prints the duration of each test. With the full counts, optimisation saves the unit
-# tests more time than it costs; assertions and overflow checks stay on.
+OTHER_TESTS = --test '*' --examples
+
+ifeq ($(COUNTS),full)
+# cargo-nextest prints the duration of each test. Optimisation saves the unit tests more time than
+# it costs; assertions and overflow checks stay on.
 UNIT_TESTS = $(TEST_ENV) $(LEAN_BUILD) $(CARGO) \
 	$(if $(shell command -v cargo-nextest),nextest run,test) --locked --lib \
-	$(if $(filter full,$(COUNTS)),--config profile.dev.package.indelible.opt-level=1)
-OTHER_TESTS = $(TEST) --test '*' --examples
+	--config profile.dev.package.indelible.opt-level=1
+BUILD_TESTS = $(UNIT_TESTS) --no-run && $(TEST) $(OTHER_TESTS) --no-run
+else
+UNIT_TESTS = $(TEST) --lib
+# Without optimisation, the simulator's own scenarios take minutes. `seeds` runs it optimised.
+SLOW_UNIT_TESTS = -- $(foreach part,faults run tests topics twins world,--skip sim::$(part)::)
+# One command compiles the library with its unit tests and without them at the same time.
+BUILD_TESTS = $(UNIT_TESTS) $(OTHER_TESTS) --no-run
+endif
 
 ## Runs the unit tests: a part of `make test`, with its whole output.
 unit-tests:
-	$(UNIT_TESTS) --no-fail-fast
+	$(UNIT_TESTS) --no-fail-fast $(SLOW_UNIT_TESTS)
 
 ## Runs the tests in tests and examples: a part of `make test`.
 integration-tests: build
-	$(OTHER_TESTS) --no-fail-fast
+	$(TEST) $(OTHER_TESTS) --no-fail-fast
 
 ## Runs the examples in the documentation: a part of `make test`.
 doc-tests:
@@ -87,11 +97,10 @@ test-subject:
 	$(TEST_ENV) $(CARGO) test --locked --no-fail-fast $(if $(IN_SRC),--lib) \
 		$(if $(IN_SYSTEM),--test system) -- $(SUBJECT)$(if $(findstring ::,$(SUBJECT)),,::)
 
-## Builds the tests, and runs none.
+## Builds the tests, and runs none: a part of `make test`.
 # `released` takes the program out of the folder in which the tests are built, so it comes first.
 test-build: | $(filter released released-all,$(MAKECMDGOALS))
-	$(UNIT_TESTS) --no-run
-	$(OTHER_TESTS) --no-run
+	$(BUILD_TESTS)
 
 ## Runs many seeds of the simulator: a part of `make test`.
 # At the lowest priority, the simulator uses only the time in which the other tests wait.
@@ -193,10 +202,9 @@ bench-waits: build
 	$(TEST) --test system -- --test-threads 1 network::hosts::cuts::
 
 ## Compares Indelible with its peers (Debian 13: etcd-server, zookeeper, nats-server).
-# Uses the build profile of the package, and takes about half an hour. PART="long disks" selects
-# parts: see benches/peers/main.rs.
+# Takes about an hour. PART="tls disks" selects parts: see benches/peers/main.rs.
 bench-peers:
-	@$(BENCH) --profile packaged --bench peers -- $(PART)
+	@$(BENCH) --bench peers -- $(PART)
 
 ## Compares instruction counts with benches/instructions.txt (Debian: valgrind).
 # BASELINE=new writes that file again.

@@ -37,7 +37,7 @@ use std::process::{Command, ExitCode};
 
 use libtest_mimic::{Arguments, Trial};
 
-use crate::support::{durations, health, isolation, need, processes, scale};
+use crate::support::{durations, health, isolation, need, processes, scale, slow};
 
 /// The main function of this binary as a child process.
 type Role = fn(&[String]) -> ExitCode;
@@ -84,7 +84,9 @@ fn main() -> ExitCode {
     }
     let mut arguments = Arguments::from_args();
     // Most tests start a cluster and then wait, so more run at a time than there are processors.
-    let threads = if arguments.bench { 1 } else { scale::count(10, 4) };
+    // Three for each processor keep it busy. More would only starve nodes and browsers.
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = if arguments.bench { 1 } else { scale::count((3 * processors).min(12), 4) };
     arguments.test_threads = arguments.test_threads.or(Some(threads));
     scale::announce();
     let mut tests: Vec<Trial> = tests().iter().map(isolation::isolate).collect();
@@ -155,6 +157,7 @@ fn tests() -> Vec<Trial> {
         isolation::tests(),
         need::tests(),
         processes::tests(),
+        slow::tests(),
         api::tests(),
         backups::tests(),
         cli::tests(),

@@ -24,6 +24,7 @@ const FAILED: i32 = 2;
 
 /// The shell commands that stand in for the parts of `make test`.
 struct Parts {
+    build: &'static str,
     unit: &'static str,
     integration: &'static str,
     doc: &'static str,
@@ -31,6 +32,7 @@ struct Parts {
 }
 
 const GOOD: Parts = Parts {
+    build: "true",
     unit: "true",
     integration: "true",
     doc: "cat runners/doc.txt",
@@ -38,7 +40,7 @@ const GOOD: Parts = Parts {
 };
 
 fn make_test(parts: &Parts) -> Result<Output, Failed> {
-    let Parts { unit, integration, doc, seeds } = parts;
+    let Parts { build, unit, integration, doc, seeds } = parts;
     let (project, folder) = (Path::new(env!("CARGO_MANIFEST_DIR")), data()?);
     let root = folder.path();
     for name in ["Makefile", "Cargo.toml", "tests"] {
@@ -46,7 +48,8 @@ fn make_test(parts: &Parts) -> Result<Output, Failed> {
     }
     symlink(project.join("tests/fixtures/runners"), root.join("runners"))?;
     let cargo = format!(
-        "case \"$*\" in *--lib*) {unit};; *--examples*) {integration};; *--doc*) {doc};; esac"
+        "case \"$*\" in *--no-run*) {build};; *--lib*) {unit};; \
+         *--examples*) {integration};; *--doc*) {doc};; esac"
     );
     fs::create_dir_all(root.join("target/release"))?;
     for (name, script) in [("cargo", cargo.as_str()), ("target/release/indelible", seeds)] {
@@ -72,13 +75,14 @@ fn check(out: &str, texts: &[&str], sums: &str) {
     assert_eq!(out.lines().last(), Some(sums), "{out}");
 }
 
-/// Fails if a passed test gets a line, or if a long run shows no progress.
+/// Fails if a passed test gets a line, if a long run shows no progress, or if the tests that the
+/// Makefile filters out do not count as skipped.
 fn good() -> Result<(), Failed> {
     let unit = "echo 'running 200 tests'; seq -f 'test number_%g ... ok' 200
-        echo 'test result: ok. 200 passed; 0 failed; 0 ignored; 0 measured'";
+        echo 'test result: ok. 200 passed; 0 failed; 0 ignored; 0 measured; 9 filtered out'";
     let out = make_test(&Parts { unit, ..GOOD })?.success()?;
-    let progress = ["  20 of 200\n  40 of 200\n", "1000 runs"];
-    check(&out, &progress, "212 passed, 0 failed, 0 skipped");
+    let progress = ["  20 of 200\n  40 of 200\n", "1000 runs", "9 of the simulator need"];
+    check(&out, &progress, "212 passed, 0 failed, 9 skipped");
     assert!(!out.contains("number_") && !out.contains("FAILED"), "{out}");
     Ok(())
 }
@@ -109,13 +113,16 @@ fn failures() -> Result<(), Failed> {
 /// the failed tests of one runner hide the death of another.
 fn no_summary() -> Result<(), Failed> {
     for (parts, message, repeat) in [
-        (Parts { unit: "echo 'error[E0425]'; exit 101", ..GOOD }, "E0425", "make unit-tests"),
+        (Parts { unit: "echo 'no runner'; exit 101", ..GOOD }, "no runner", "make unit-tests"),
         (Parts { integration: "kill -9 $$", ..GOOD }, "FAILED", "make integration-tests"),
         (Parts { seeds: "echo 'seed 7 fails'; exit 65", ..GOOD }, "seed 7 fails", "make seeds"),
     ] {
         let out = make_test(&parts)?.fails(FAILED, "")?.out;
         check(&out, &[message, "to repeat it: ", repeat], "12 passed, 1 failed, 0 skipped");
     }
+    let build = "echo 'error[E0425]'; exit 101";
+    let out = make_test(&Parts { build, ..GOOD })?.fails(FAILED, "")?.out;
+    check(&out, &["E0425", "to repeat it: make test-build"], "0 passed, 1 failed, 0 skipped");
     let integration = "cat runners/aborted.txt runners/system.txt; exit 101";
     let out = make_test(&Parts { integration, ..GOOD })?.fails(FAILED, "")?.out;
     let expected = ["overflowed its stack", "SIGABRT", "ARGS='--test golden'", "not within 60s"];

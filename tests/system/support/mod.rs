@@ -26,6 +26,7 @@ mod program;
 pub(crate) mod released;
 pub(crate) mod scale;
 pub(crate) mod simulated_page;
+pub(crate) mod slow;
 pub(crate) mod small_disk;
 pub(crate) mod strace;
 pub(crate) mod throttle;

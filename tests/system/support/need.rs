@@ -13,7 +13,7 @@ use libtest_mimic::{Failed, Trial};
 
 use super::home::Home;
 use super::released::{self, Release};
-use super::{Run, command, scale};
+use super::{Run, command, scale, slow};
 
 /// Flags for Chromium. The resolver rule restricts the browser to the loopback address. File access
 /// lets a test page inspect the page under test.
@@ -178,7 +178,8 @@ pub(crate) fn test(
 
 /// Returns the reason why the test with this name is skipped, and counts it for the summary.
 pub(super) fn skip(name: &str) -> Result<Option<String>, Failed> {
-    let needs = NEEDS.lock().expect("no holder panics").remove(name).unwrap_or_default();
+    let own = NEEDS.lock().expect("no holder panics").remove(name).unwrap_or_default();
+    let needs = [variant(!slow::is_slow(name)), &own].concat();
     let all = std::env::var_os("INDELIBLE_TESTS").is_some_and(|tests| tests == "all");
     let Some(need) = reason_to_skip(&needs, all)? else { return Ok(None) };
     SKIPPED.lock().expect("no holder panics").push(need);

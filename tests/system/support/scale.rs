@@ -1,7 +1,7 @@
 //! The amount of work and the seed of the tests. There are three levels:
 //!
-//! - quick, the default of `make test`: every kind of test, with few repetitions, and a sample of
-//!   each table of variants (`need::variant`);
+//! - quick, the default of `make test`: every kind of test, with few repetitions, a sample of
+//!   each table of variants (`need::variant`), and without the slow tests (`slow`);
 //! - full, with `INDELIBLE_COUNTS=full`: the counts of the continuous integration;
 //! - soak, with `INDELIBLE_SOAK=1`: at least the full counts, and a new seed.
 //!

@@ -54,16 +54,13 @@ const NEEDS: &[Need] = &[
 ];
 
 /// The scenarios of the quick level, beside those of containers: at least one per kind of fault.
-const SAMPLE: [&str; 10] = [
+const SAMPLE: [&str; 7] = [
     "the_primary_is_cut_off",
     "the_primary_cannot_send_to_one_follower",
-    "constrained_election",
     outage::NAME,
     "5_percent_of_all_packets_are_lost",
     "step_primary_dies",
-    "polls::the_primary_is_cut_off_and_comes_back_as_backup",
     "polls::the_way_back_heals_late",
-    "polls::backup_and_witness_are_cut_off",
     joins::NAME,
 ];
 

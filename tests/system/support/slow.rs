@@ -1,0 +1,76 @@
+//! The slow tests, which run only with the full counts.
+//!
+//! Each takes more than ten seconds on two cores, and varies a subject that quicker tests cover
+//! too. Tables of variants select their own samples (`need::variant`).
+
+use libtest_mimic::{Failed, Trial};
+
+/// The beginnings of the names of these tests.
+const SLOW: &[&str] = &[
+    "api::a_long_wait_for_a_turn_is_no_outage",
+    "api::full_disks_refuse_only_lines_until_a_cut",
+    "api::python::the_programs_outlast_faults",
+    "api::streams::only_readers_that_make_progress_keep_them",
+    "api::topics::quiet_readers_outlast_cuts",
+    "consensus::divergence::where_all_differ_all_end",
+    "consensus::kills_in_turn::",
+    "library::kv::two_empty_folders_begin_no_second_history",
+    "membership::init::two_emptied_volumes_begin_no_second_history",
+    "membership::joins::an_unreachable_address_changes_nothing",
+    "membership::lost_disks::lost_disks_lose_nothing",
+    "membership::replace_lost::a_lost_majority_waits",
+    "membership::replace_lost::after_reconfigurations",
+    "network::certificates::unsupported_files_are_explained",
+    "network::hosts::compose::is_safe_to_repeat",
+    "network::hosts::compose::only_the_key_gives_the_buttons_of_the_live_view",
+    "network::hosts::compose::takes_over_the_volumes_of_a_release",
+    "network::hosts::kubernetes::a_",
+    "network::hosts::kubernetes::survives_",
+    "network::slow_clients::a_page_keeps_its_connection",
+    "operations::monitoring::alerts::certificate",
+    "operations::monitoring::alerts::disk",
+    "operations::monitoring::alerts::network",
+    "operations::monitoring::alerts::state_machine",
+    "releases::stores::of_0_1::polls_go_on",
+    "releases::stores::of_0_2::polls_go_on",
+    "releases::stores::of_0_3::polls_go_on",
+    "releases::stores::of_0_4::polls_go_on",
+    "services::chat::the_log_so_far_is_all_of_it",
+    "services::lock_stops::a_stop_is_one_signal_and_the_lock_outlasts_it",
+    "services::poll_supervisor::a_backup_that_was_asked_to_end_is_left_alone",
+    "services::poll_supervisor::a_stopped_backup_is_left_alone_and_joins_again",
+    "services::poll_supervisor::files_are_right_whoever_is_started_again",
+    "services::poll_supervisor::what_dies_at_once_is_started_again_and_never_twice",
+    "services::polls::the_demonstration_ends_with_its_proof",
+    "snapshots::retention::a_returning_member_needs_room_for_one_history",
+    "snapshots::transfers::a_receiver_is_not_ready",
+    "snapshots::transfers::one_outlives_its_receiver",
+    "snapshots::transfers::one_that_is_given_up_leaves_nothing",
+    "web::pages::a_class_",
+    "web::pages::a_lesson_works_from_invitation_to_export",
+    "web::pages::a_moderator_undoes_a_flood",
+    "web::pages::a_poll_fills_a_projector_and_fits_a_phone",
+    "web::pages::a_vote_and_a_block_outlast_a_sign_out",
+    "web::pages::anybody_can_use_the_page",
+    "web::pages::blocked_storage_and_a_slow_link_work",
+    "web::pages::nothing_is_lost_offline_or_with_another_log",
+    "web::replay::a_broken_rule_stands_beside_the_correct_run",
+];
+
+pub(super) fn is_slow(name: &str) -> bool {
+    SLOW.iter().any(|slow| name.starts_with(slow))
+}
+
+/// Returns the tests of this module.
+pub(crate) fn tests() -> Vec<Trial> {
+    vec![Trial::test("support::slow::each_entry_names_a_test", entries_exist)]
+}
+
+/// Fails if a slow test was renamed, and so has returned to the quick level.
+fn entries_exist() -> Result<(), Failed> {
+    let tests = crate::tests();
+    for slow in SLOW {
+        assert!(tests.iter().any(|test| test.name().starts_with(slow)), "no test is called {slow}");
+    }
+    Ok(())
+}
