@@ -10,7 +10,7 @@ use libtest_mimic::Failed;
 use super::http_client::{ApiGateway, EventStream};
 use super::running;
 use crate::support::throttle::Throttle;
-use crate::support::{Run, certificates};
+use crate::support::{Run, certificates, replace_file};
 
 /// The gateway reaches only one node of three, and that node keeps its connections alive. Fails if
 /// the stream does not report the lost majority, if a report moves the stream's position, or if the
@@ -81,7 +81,7 @@ pub(super) async fn long_queue() -> Result<(), Failed> {
     )?;
     let mut remote = cluster.cluster().clone();
     remote.nodes[0].address = link.address().to_string();
-    remote.write(&cluster.cluster_file())?;
+    replace_file(cluster.cluster_file(), remote.to_toml())?;
     certificates::name_admin(&cluster.cluster_file())?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     gateway.http.call("GET /v1/lines").await?.ok();

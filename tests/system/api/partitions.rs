@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::http_client::{ApiGateway, EventStream};
 use super::{running, texts};
-use crate::support::{Run, TestCluster, options, until};
+use crate::support::{Run, TestCluster, options, replace_file, until};
 
 /// Reads a stream until it has a line with this text.
 async fn read_until(stream: &mut EventStream, text: &str) -> Result<(), Failed> {
@@ -57,7 +57,7 @@ pub(super) async fn unreachable_leader() -> Result<(), Failed> {
     let silent = TcpListener::bind("127.0.0.1:0")?;
     let file = fs::read_to_string(cluster.cluster_file())?;
     let file = file.replace(cluster.address(leader), &silent.local_addr()?.to_string());
-    fs::write(cluster.cluster_file(), file)?;
+    replace_file(cluster.cluster_file(), file)?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
 

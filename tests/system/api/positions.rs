@@ -8,7 +8,7 @@ use libtest_mimic::Failed;
 
 use super::http_client::ApiGateway;
 use super::{formatted, running, texts};
-use crate::support::{PROGRAM, Run, released, until};
+use crate::support::{PROGRAM, Run, released, replace_file, until};
 
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
@@ -71,9 +71,9 @@ pub(super) async fn expected_id() -> Result<(), Failed> {
     let right = ApiGateway::start(&cluster, &right).await?;
     let wrong = ApiGateway::start(&cluster, &format!("--cluster-id={:032}", 1)).await?;
     let plain = fs::read_to_string(cluster.cluster_file())?;
-    fs::write(cluster.cluster_file(), format!("cluster_id = \"{:032}\"\n{plain}", 1))?;
+    replace_file(cluster.cluster_file(), format!("cluster_id = \"{:032}\"\n{plain}", 1))?;
     let wrong_file = ApiGateway::start(&cluster, "").await?;
-    fs::write(cluster.cluster_file(), plain)?;
+    replace_file(cluster.cluster_file(), plain)?;
     for gateway in [wrong, wrong_file] {
         let answer = gateway.http.try_send("POST /v1/lines", b"stray").await?;
         let refusal = answer.fails("503 unavailable");

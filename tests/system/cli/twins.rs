@@ -11,7 +11,9 @@ use libtest_mimic::{Failed, Trial};
 use crate::api::http_client::ApiGateway;
 use crate::support::exit::{CONFIG, UNAVAILABLE};
 use crate::support::need::Need;
-use crate::support::{PROGRAM, Run, TestCluster, command, released, test, test_if, until};
+use crate::support::{
+    PROGRAM, Run, TestCluster, command, released, replace_file, test, test_if, until,
+};
 
 pub(super) fn tests() -> Vec<Trial> {
     let release = [Need::Released(released::release("0.4.0"))];
@@ -88,9 +90,12 @@ async fn yielding_gateway() -> Result<(), Failed> {
     twin.expect_warnings(&["a client of the cluster with id"]);
     own.kill_all(&[NodeId(0), NodeId(1), NodeId(2)]);
     let file = fs::read_to_string(own.cluster_file())?;
-    fs::write(own.cluster_file(), file.replace(own.address(NodeId(0)), twin.address(NodeId(0))))?;
+    replace_file(
+        own.cluster_file(),
+        file.replace(own.address(NodeId(0)), twin.address(NodeId(0))),
+    )?;
     let gateway = ApiGateway::start(&own, "").await?;
-    fs::write(own.cluster_file(), file)?;
+    replace_file(own.cluster_file(), file)?;
     assert_eq!(gateway.http.lines(10).await?[0]["text"], "twin");
 
     own.up().await?;

@@ -10,7 +10,9 @@ use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{CONFIG, USAGE};
 use crate::support::need::Need;
-use crate::support::{PROGRAM, Run, TestCluster, command, released, test, test_if, until};
+use crate::support::{
+    PROGRAM, Run, TestCluster, command, released, replace_file, test, test_if, until,
+};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -133,7 +135,7 @@ async fn refused() -> Result<(), Failed> {
     let cluster = without_stores()?;
     cluster.node(NodeId(3), "--init").run_async().await?.fails(USAGE, "indelible replace 3")?;
     let file = std::fs::read_to_string(cluster.cluster_file())?;
-    std::fs::write(cluster.cluster_file(), format!("configuration = 2\n{file}"))?;
+    replace_file(cluster.cluster_file(), format!("configuration = 2\n{file}"))?;
     cluster.node(NodeId(0), "--init").run_async().await?.fails(CONFIG, "indelible replace ID")?;
     assert!(!cluster.store(NodeId(0)).exists() && !cluster.store(NodeId(3)).exists());
     Ok(())

@@ -28,7 +28,9 @@ use rustix::process::Signal;
 
 use crate::support::need::Need;
 use crate::support::released::{self, checksums, unpack};
-use crate::support::{Child, Run, TestCluster, command, indelible, options, test_if, until};
+use crate::support::{
+    Child, Run, TestCluster, command, indelible, options, replace_file, test_if, until,
+};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let xz = &[Need::Program("xz")];
@@ -195,7 +197,7 @@ impl Fixture {
             let begin = listed.match_indices("127.0.0.1:").nth(at).ok_or("an address")?.0;
             listed.replace_range(begin..begin + member.address.len(), &member.address);
         }
-        fs::write(cluster.cluster_file(), listed)?;
+        replace_file(cluster.cluster_file(), listed)?;
         Ok(Fixture { name, ids, nodes: Vec::new(), network: None, cluster })
     }
 
@@ -207,7 +209,7 @@ impl Fixture {
         let mut holder = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).start()?;
         holder.stdout.as_mut().ok_or("no pipe")?.read_exact(&mut [0])?;
         self.network = Some(holder);
-        Ok(fs::write(self.cluster.cluster_file(), self.recorded("toml")?)?)
+        Ok(replace_file(self.cluster.cluster_file(), self.recorded("toml")?)?)
     }
 
     /// Starts a room, and checks that it has the recorded lines and takes a further one.

@@ -117,6 +117,13 @@ pub(crate) fn data() -> Result<tempfile::TempDir, Failed> {
     Ok(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?)
 }
 
+/// Writes a file that running processes reload. After `fs::write`, they may find it empty.
+pub(crate) fn replace_file(path: impl AsRef<Path>, text: impl AsRef<[u8]>) -> std::io::Result<()> {
+    let new = path.as_ref().with_extension("new");
+    fs::write(&new, text)?;
+    fs::rename(new, path)
+}
+
 pub(crate) fn entries(folder: &Path) -> Result<Vec<PathBuf>, Failed> {
     fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect()
 }

@@ -17,7 +17,9 @@ use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::exit::{CONFIG, FORBIDDEN};
-use crate::support::{Output, Run, TIMEOUT, TestCluster, final_checks, options, test, until};
+use crate::support::{
+    Output, Run, TIMEOUT, TestCluster, final_checks, options, replace_file, test, until,
+};
 
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
@@ -123,7 +125,7 @@ async fn stolen_key() -> Result<(), Failed> {
 
     let denial = "tls_name = \"second-2\"\n[tls]\ndenied = [\"OLD\"]";
     let denial = denial.replace("OLD", &format!("node-2.{}", cluster.cluster().short_name()));
-    fs::write(&file, text.replace("[tls]", &denial))?;
+    replace_file(&file, text.replace("[tls]", &denial))?;
     renew(&cluster, &ops, &NODES[..2], 1).await?;
     encrypted_links(&cluster, 2).await?;
     send(&cluster, "secret\n", "60s")?.success()?;
@@ -144,7 +146,7 @@ fn format() -> Result<(TestCluster, Tls), Failed> {
     let (file, certs) = (cluster.cluster_file(), cluster.path("certs"));
     let text = fs::read_to_string(&file)?;
     // The clients of the storm have several names.
-    fs::write(&file, format!("{text}\n[tls]\nadmins = [\"ops\"]\n"))?;
+    replace_file(&file, format!("{text}\n[tls]\nadmins = [\"ops\"]\n"))?;
     assert_eq!(make(&cluster)?.matches("(new)").count(), 4, "three members and ca");
     let ops = Tls::read(Mode::Prefer, &certs.join("client-ops"), cluster.cluster(), Some(&file))?;
     tls::install(cluster.cluster(), ops.clone());

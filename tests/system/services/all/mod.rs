@@ -27,7 +27,8 @@ use self::room::Room;
 use crate::support::need::Need;
 use crate::support::voters::{self, Voter, poll_client};
 use crate::support::{
-    Run, TIMEOUT, TestCluster, exit, isolation, options, released, test, test_if, until,
+    Run, TIMEOUT, TestCluster, exit, isolation, options, released, replace_file, test, test_if,
+    until,
 };
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -322,7 +323,7 @@ async fn library() -> Result<(), Failed> {
 async fn certificates() -> Result<(), Failed> {
     let cluster = TestCluster::plaintext(options(1), Cluster::with_all_services)?;
     let listed = fs::read_to_string(cluster.cluster_file())?;
-    fs::write(cluster.cluster_file(), format!("{listed}\n[tls]\nadmins = [\"ops\"]\n"))?;
+    replace_file(cluster.cluster_file(), format!("{listed}\n[tls]\nadmins = [\"ops\"]\n"))?;
     output(&cluster, "certs make --out certs")?;
     cluster.offline("certs client ops ann --out certs").run()?.success()?;
     let _node = cluster.spawn(NODES[0], &mut cluster.node(NODES[0], "--certs=certs/node-0"))?;

@@ -15,7 +15,7 @@ use super::tab::Web;
 use super::{assert_says, running};
 use crate::support::need::Need;
 use crate::support::{
-    Run, TIMEOUT, TestCluster, command, exit, http, options, test, test_if, until,
+    Run, TIMEOUT, TestCluster, command, exit, http, options, replace_file, test, test_if, until,
 };
 
 pub(super) fn tests() -> Vec<Trial> {
@@ -197,7 +197,7 @@ async fn certificate() -> Result<(), Failed> {
     let mut cluster = TestCluster::plaintext(options(1), Cluster::with_all_services)?;
     cluster.expect_warnings(&["the old certificate stays in use"]);
     let file = fs::read_to_string(cluster.cluster_file())?;
-    fs::write(cluster.cluster_file(), format!("{file}\n[tls]\nadmins = [\"ops\"]\n"))?;
+    replace_file(cluster.cluster_file(), format!("{file}\n[tls]\nadmins = [\"ops\"]\n"))?;
     cluster.command("certs make --out certs").run()?.success()?;
     cluster.offline("certs client ops ann --out certs").run()?.success()?;
     let refused = cluster.command("web --api=127.0.0.1:0 --certs=certs/client-ann").run()?;
