@@ -31,6 +31,7 @@ mod zookeeper;
 
 use std::error::Error;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
 use load::{Case, Plan};
@@ -113,14 +114,14 @@ fn parse(mut args: impl Iterator<Item = String>) -> Outcome<Options> {
     while let Some(arg) = args.next() {
         let mut value = || args.next().ok_or(USAGE);
         match arg.as_str() {
-            "--kills" => options.kills = value()?.parse()?,
-            "--rounds" => options.rounds = value()?.parse()?,
+            "--kills" => options.kills = number(&arg, &value()?)?,
+            "--rounds" => options.rounds = number(&arg, &value()?)?,
             "--seconds" => {
-                let measure = Duration::from_secs_f64(value()?.parse()?);
+                let measure = Duration::try_from_secs_f64(number(&arg, &value()?)?)?;
                 options.plan = Plan { warm_up: options.plan.warm_up.min(measure / 4), measure };
             }
             "--clients" => {
-                let counts: Result<_, _> = value()?.split(',').map(str::parse).collect();
+                let counts: Outcome<_> = value()?.split(',').map(|it| number(&arg, it)).collect();
                 options.clients = Some(counts?);
             }
             "--plot" => options.plot = Some(value()?.into()),
@@ -136,6 +137,10 @@ fn parse(mut args: impl Iterator<Item = String>) -> Outcome<Options> {
         }
     }
     Ok(options)
+}
+
+fn number<T: FromStr>(flag: &str, text: &str) -> Outcome<T> {
+    text.parse().map_err(|_| format!("{flag} takes a number, not `{text}`").into())
 }
 
 async fn run(

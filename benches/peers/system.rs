@@ -115,7 +115,11 @@ impl System {
         let span = if matches!(self, System::ZooKeeper(_)) { 5 } else { 1 };
         let plan = Plan { warm_up: Duration::ZERO, measure: Duration::from_secs(1) };
         let mut rates = Vec::new();
-        while rates.len() < SECONDS_MAX && !is_steady(&rates, span) {
+        while !is_steady(&rates, span) {
+            if rates.len() == SECONDS_MAX {
+                println!("the rate of {} still rises after {SECONDS_MAX} s", self.name());
+                break;
+            }
             // A system that has just started may refuse writes for a moment.
             rates.push(retry(|| self.measure(case, plan)).await?.latency_us.len());
         }
