@@ -98,7 +98,7 @@ fn main() -> ExitCode {
         return conclusion.exit_code();
     }
     if !arguments.bench {
-        durations::print_slowest(scale::count(10, usize::MAX));
+        durations::print_slowest_first();
     }
     eprint!("{}", need::skipped());
     conclusion.exit_code()

@@ -21,13 +21,13 @@ pub(super) fn record<T>(name: String, body: impl FnOnce() -> T) -> T {
     outcome
 }
 
-/// Prints the durations of up to `limit` tests, the slowest first.
-pub(crate) fn print_slowest(limit: usize) {
+/// Prints the durations of all tests.
+pub(crate) fn print_slowest_first() {
     let mut finished = FINISHED.lock().expect("no holder panics");
     finished.sort_by_key(|test| Reverse(test.took));
     let total: Duration = finished.iter().map(|test| test.took).sum();
     eprintln!("{:>7.1} s in all, the slowest tests first:", total.as_secs_f64());
-    for test in finished.iter().take(limit) {
+    for test in finished.iter() {
         eprintln!("{:>7.1} s {}", test.took.as_secs_f64(), test.name);
     }
 }
