@@ -65,7 +65,6 @@ const SLOW: &[&str] = &[
     "services::polls::a_poll_closes_by_its_time_by_hand_and_by_its_last_answer",
     "services::polls::the_demonstration_ends_with_its_proof",
     "snapshots::damaged_history::the_scrubber_finds_what_nobody_reads",
-    "snapshots::retention::a_long_run_levels_off",
     "snapshots::retention::a_returning_member_needs_room_for_one_history",
     "snapshots::retention::a_store_without_a_state_starts",
     "snapshots::transfers::a_receiver_is_not_ready",
@@ -98,9 +97,11 @@ pub(crate) fn tests() -> Vec<Trial> {
     vec![Trial::test("support::slow::each_entry_names_a_test", entries_exist)]
 }
 
-/// Fails if a slow test was renamed, and so has returned to the quick level.
+/// Fails if a slow test was renamed, and so has returned to the quick level, or if an entry names a
+/// benchmark, which cannot be skipped.
 fn entries_exist() -> Result<(), Failed> {
-    let tests = crate::tests();
+    let mut tests = crate::tests();
+    tests.retain(|test| !test.is_bench());
     for slow in SLOW {
         assert!(tests.iter().any(|test| test.name().starts_with(slow)), "no test is called {slow}");
     }
