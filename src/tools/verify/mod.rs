@@ -96,9 +96,10 @@ pub(crate) fn verify(
             return Ok((Found::States(states, verdict), incomplete));
         }
         let dial = |member| Live::dial(runtime, member, cluster, timeout);
-        let live = runtime.wait_for(join_all(cluster.nodes.iter().map(dial)));
-        let live = live.into_iter().filter(|live| !live.is_witness());
-        sources.extend(live.map(|live| Source::Live(Box::new(live))));
+        let mut live = runtime.wait_for(join_all(cluster.nodes.iter().map(dial)));
+        live.retain(|live| !live.is_witness());
+        runtime.wait_for(source::skip_cut_entries(&mut live));
+        sources.extend(live.into_iter().map(|live| Source::Live(Box::new(live))));
     }
     let found = compare::compare(&mut sources);
     let incomplete = unread_file(&found).or_else(|| no_quorum(&found, cluster.as_ref()?, &sources));

@@ -5,11 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::runtime::Runtime;
 
 use super::compare::Lines;
 use crate::client::{LinkError, Page, Probe};
-use crate::cluster::{Cluster, Member};
+use crate::cluster::{ALL, Cluster, Member};
 use crate::paxos::Slot;
 use crate::services::chat::LOGGED_BYTES_MAX;
 use crate::services::table;
@@ -162,6 +163,13 @@ impl<'a> Live<'a> {
         self.is_witness
     }
 
+    /// Returns the first slot after the newest cut, if this replica leads a cluster of `all`.
+    async fn first_kept(&mut self) -> Option<Slot> {
+        let probe = self.probe.as_mut().ok().filter(|probe| probe.service() == Some(ALL))?;
+        let report = probe.retention(None, true).await.ok()?.ok()?;
+        Some(report.current.first).filter(|first| *first > Slot(0))
+    }
+
     /// Returns the address where the replica was reached, or the one in the cluster file.
     fn address(&self) -> &str {
         self.probe.as_ref().map_or(&self.member.address, Probe::address)
@@ -204,6 +212,17 @@ impl<'a> Live<'a> {
         };
         self.probe = Ok(probe);
         Ok(page)
+    }
+}
+
+/// Makes the logs begin after the newest cut. The pages of `all` also have the cut entries that a
+/// replica still stores, and their removal would break off the read, even in an idle cluster.
+pub(super) async fn skip_cut_entries(replicas: &mut [Live<'_>]) {
+    let reported = join_all(replicas.iter_mut().map(Live::first_kept)).await;
+    // Without a leader, each log begins where its replica's store does.
+    let Some(first) = reported.into_iter().flatten().max() else { return };
+    for replica in replicas {
+        (replica.next, replica.cut) = (first, Some(first));
     }
 }
 

@@ -4,6 +4,7 @@ mod benchmark;
 mod returning;
 
 use std::fs;
+use std::time::Duration;
 
 use indelible::client::{Client, Error};
 use indelible::cluster::{Cluster, Service};
@@ -23,6 +24,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test("snapshots::retention::a_cut_frees_the_disks_and_readers_are_told", cut_once),
         test("snapshots::retention::members_and_backups_begin_at_the_base", by_size),
         test("snapshots::retention::an_idle_history_ages", by_age),
+        test("snapshots::retention::verify_reads_no_cut_line", verify_after_cut),
         test("snapshots::retention::orders_that_cannot_be_followed_change_nothing", refusals),
         test("snapshots::retention::a_store_without_a_state_starts", returning::without_a_state),
         test_if(
@@ -79,6 +81,20 @@ async fn verify(cluster: &TestCluster) -> Result<(), Failed> {
 fn audit(cluster: &mut TestCluster) -> Result<(), Failed> {
     cluster.kill_all(&NODES);
     cluster.offline("audit node-0 node-1 node-2").run()?.success().map(drop)
+}
+
+/// Fails if `verify` reads the cut lines that a member of `all` still stores, and may remove at any
+/// time.
+async fn verify_after_cut() -> Result<(), Failed> {
+    let mut cluster = TestCluster::new(options(1), Cluster::with_all_services)?;
+    // The removal needs two snapshots, which are ordered an election timeout apart.
+    cluster.set_election(Duration::from_secs(10))?;
+    cluster.up().await?;
+    write(&cluster, 10, 100)?;
+    assert_eq!(retain(&cluster, "--before=5")?, 5);
+    let found = cluster.command("verify --json").run()?.json();
+    assert_eq!(found["from"], 5, "{found}");
+    Ok(())
 }
 
 /// Fails if files wait for further writes, if any reader skips the cut silently, or if a log file
