@@ -68,6 +68,9 @@ const FILLING: Load = Load { under_way: 8, bytes: 60_000, messages: u64::MAX };
 /// One message at a time, so that no other answer is under way when a sync fails.
 const ONE_BY_ONE: Load = Load { under_way: 1, bytes: 20, messages: u64::MAX };
 
+/// The last sync that may be made to fail: a bound for a node that never answers.
+const SYNCS_MAX: u64 = 100;
+
 /// The disk fills up. Removing the ballast makes room. The disk fills up again, and is enlarged.
 async fn full() -> Result<(), Failed> {
     let (first, ballast, later) = SIZES;
@@ -120,23 +123,30 @@ async fn deleted() -> Result<(), Failed> {
 /// The node restarts repeatedly on one store. A thread's first sync fails in the first run, its
 /// second sync in the next run, and so on. strace counts the syncs of each thread separately.
 async fn failed_syncs() -> Result<(), Failed> {
-    // The first syncs come before the first answer, so the quick level takes every third one.
-    let count = scale::failing_syncs();
-    let points: Vec<u64> = (1..=count).map(|life| life * scale::count(3, 1)).collect();
-    let answered = lives(&points, None, |trace, received| {
-        nothing_synced_after_failure(trace)?;
-        only_synced_messages_answered(trace, received)
-    })
-    .await?;
-    assert!(answered >= count / 2, "most syncs failed before the first answer");
-    Ok(())
+    // The checks read the answers in the traced system calls, which TLS would encrypt.
+    let (cluster, mut messages) = (TestCluster::by_addresses(1)?, Messages::default());
+    let mut answered = 0;
+    // Timing decides how many syncs come before the first answer, so only the runs with an answer
+    // count. The quick level takes every third sync.
+    for sync in (1..=SYNCS_MAX).filter(|sync| sync % scale::count(3, 1) == 0) {
+        let (trace, received) = run_until_sync_fails(&cluster, &mut messages, sync, None).await?;
+        answered += u64::from(!received.is_empty());
+        only_synced_messages_answered(&trace, received)
+            .map_err(|why| format!("sync {sync}: {why}"))?;
+        if answered == scale::failing_syncs() {
+            return Ok(());
+        }
+    }
+    Err(format!("only {answered} runs had an answer within {SYNCS_MAX} syncs").into())
 }
 
 /// The high-water file is synced before the first promise leaves, and then every second. The first
 /// or the second of these syncs fails.
 async fn failed_high_water() -> Result<(), Failed> {
-    // In this test strace traces only this file, so it sees no answers.
-    lives(&[1, 2], Some("high-water"), |trace, _| nothing_synced_after_failure(trace)).await?;
+    let (cluster, mut messages) = (TestCluster::by_addresses(1)?, Messages::default());
+    for sync in [1, 2] {
+        run_until_sync_fails(&cluster, &mut messages, sync, Some("high-water")).await?;
+    }
     Ok(())
 }
 
@@ -180,43 +190,36 @@ async fn commit_modes() -> Result<(), Failed> {
     messages.survives_restart(&cluster).await
 }
 
-/// Starts a node several times, and makes a later sync fail each time. `check` gets the trace of
-/// each run and the numbers of the acknowledged messages. Returns the number of runs with an
-/// answer. If `only` names a file of the store, strace traces only the calls on that file.
-async fn lives(
-    points: &[u64],
+/// Runs a node under load until the sync with this number fails. Checks that the node ends without
+/// another sync, and that a restart loses nothing. Returns the trace, and the numbers of the
+/// acknowledged messages. If `only` names a file of the store, only calls on that file are traced.
+async fn run_until_sync_fails(
+    cluster: &TestCluster,
+    messages: &mut Messages,
+    sync: u64,
     only: Option<&str>,
-    check: impl Fn(&str, Range<u64>) -> Result<(), String>,
-) -> Result<u64, Failed> {
-    // The checks read the answers in the traced system calls, which TLS would encrypt.
-    let (cluster, mut messages) = (TestCluster::by_addresses(1)?, Messages::default());
-    let mut answered = 0;
-    for point in points {
-        let trace = cluster.path(&format!("trace-{point}"));
-        // With `-D` the child process is the node itself, not strace.
-        let mut strace = command("strace", "-D -f -q -yy -xx -s 1000 -o");
-        strace.arg(&trace).args(["-e", "trace=fdatasync,pwrite64,write,writev,sendto,sendmsg"]);
-        // The failing sync takes 50 ms, so that the standby thread sends all that it may.
-        strace.args(["-e", &format!("inject=fdatasync:error=EIO:delay_exit=50000:when={point}")]);
-        if let Some(file) = only {
-            strace.arg("-P").arg(cluster.store(NODE).join(file));
-        }
-        let mut node = start(strace.wrap(&cluster.node(NODE, "")))?;
-        let first = messages.sent;
-        let received = messages.send_until_it_ends(&cluster, &mut node, ONE_BY_ONE).await?;
-        ended_for(&cluster, node, "the disk failed").await?;
-        answered += u64::from(received > 0);
-        let is_whole =
-            |text: &String| text.trim_end().ends_with("+++") && text.contains("+++ exited with");
-        let read = async || Ok(fs::read_to_string(&trace).ok().filter(is_whole));
-        let trace = until("strace ends after the node", read).await?;
-        check(&trace, first..first + received as u64)
-            .map_err(|why| format!("sync {point}: {why}"))?;
-        messages.survives_restart(&cluster).await?;
+) -> Result<(String, Range<u64>), Failed> {
+    let trace = cluster.path(&format!("trace-{sync}"));
+    // With `-D` the child process is the node itself, not strace.
+    let mut strace = command("strace", "-D -f -q -yy -xx -s 1000 -o");
+    strace.arg(&trace).args(["-e", "trace=fdatasync,pwrite64,write,writev,sendto,sendmsg"]);
+    // The failing sync takes 50 ms, so that the standby thread sends all that it may.
+    strace.args(["-e", &format!("inject=fdatasync:error=EIO:delay_exit=50000:when={sync}")]);
+    if let Some(file) = only {
+        strace.arg("-P").arg(cluster.store(NODE).join(file));
     }
-    let count = messages.acknowledged.len();
-    eprintln!("node_disk: the syncs {points:?} failed, {count} messages acknowledged, none lost");
-    Ok(answered)
+    let mut node = start(strace.wrap(&cluster.node(NODE, "")))?;
+    let first = messages.sent;
+    let received = messages.send_until_it_ends(cluster, &mut node, ONE_BY_ONE).await?;
+    ended_for(cluster, node, "the disk failed").await?;
+    let is_whole =
+        |text: &String| text.trim_end().ends_with("+++") && text.contains("+++ exited with");
+    let read = async || Ok(fs::read_to_string(&trace).ok().filter(is_whole));
+    let trace = until("strace ends after the node", read).await?;
+    nothing_synced_after_failure(&trace).map_err(|why| format!("sync {sync}: {why}"))?;
+    messages.survives_restart(cluster).await?;
+    eprintln!("node_disk: sync {sync} failed after {received} answers, and nothing is lost");
+    Ok((trace, first..first + received as u64))
 }
 
 /// Checks that a sync has failed, and that no other sync follows it.

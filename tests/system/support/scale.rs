@@ -100,9 +100,9 @@ pub(crate) fn cuts() -> u32 {
     by_level(8, 20, 300)
 }
 
-/// The number of node starts with a failing sync. After the n-th start, the n-th sync fails.
+/// The number of runs of a node in which a sync fails after the first answer.
 pub(crate) fn failing_syncs() -> u64 {
-    by_level(4, 8, 40)
+    by_level(3, 4, 36)
 }
 
 /// The number of bytes that are written to a log and trimmed in turn.
