@@ -15,13 +15,18 @@ use libtest_mimic::{Failed, Trial};
 use crate::support::final_checks::{more, prove};
 use crate::support::history::PACE;
 use crate::support::need::Need;
-use crate::support::{TIMEOUT, TestCluster, options, test, test_if};
+use crate::support::{TIMEOUT, TestCluster, options, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
         test("consensus::divergence::one_of_three_ends_and_comes_back", || some(3, &[2])),
         test_if(
             "consensus::divergence::two_of_five_that_differ_from_each_other_end",
+            &[Need::FullCounts],
+            || some(5, &[3, 4]),
+        ),
+        test_if(
+            "consensus::divergence::a_leader_and_a_follower_of_five_end",
             &[Need::FullCounts],
             || some(5, &[0, 4]),
         ),
@@ -48,11 +53,17 @@ async fn some(nodes: u16, corrupt: &[u16]) -> Result<(), Failed> {
     more(&storm, 500, TIMEOUT).await?;
     let others = cluster.alive();
     assert_eq!(others.len(), usize::from(nodes) - corrupt.len(), "the others go on");
-    for (other, NodeId(node)) in others.iter().flat_map(|it| corrupt.iter().map(move |of| (it, of)))
-    {
-        let named = format!("node {node} has another state than this node and a majority");
-        let lines = cluster.log(*other).lines().filter(|line| line.contains(&named)).count();
-        assert_eq!(lines, 1, "{other} names node {node}, once:\n{}", cluster.log(*other));
+    let has_led = |node: &NodeId| cluster.log(*node).contains("this node leads in view");
+    for (other, node) in others.iter().flat_map(|it| corrupt.iter().map(move |of| (*it, of))) {
+        let report = format!("node {} has another state than this node and a majority", node.0);
+        let reports = || cluster.log(other).matches(&report).count();
+        // Hashes travel through the leader. One that has diverged may end before it passes them on.
+        if !corrupt.iter().any(|it| it != node && has_led(it)) {
+            until(&format!("{other} names {node}"), async || Ok(reports() > 0))
+                .await
+                .map_err(|failed| cluster.with_log(other, &failed))?;
+        }
+        assert!(reports() <= 1, "{other} names {node} again:\n{}", cluster.log(other));
     }
     // The diverged nodes can recover, because snapshots and logs are from before the fault.
     cluster.start_all()?;
