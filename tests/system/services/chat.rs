@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use indelible::cluster::Service;
 use indelible::paxos::NodeId;
+use indelible::tools::local::Options;
+use indelible::wire::client::Order;
 use libtest_mimic::{Failed, Trial};
 use rexpect::process::WaitStatus;
 use rexpect::session::{PtySession, spawn_command};
@@ -38,12 +40,6 @@ const DIMMED: &str = "\u{1b}[2m";
 
 /// The escape code with which the editor restores the terminal.
 const GIVEN_BACK: &str = "\u{1b}[?2004l";
-
-/// Returns the highest number of slots that a live node has applied.
-async fn applied(cluster: &mut TestCluster) -> u64 {
-    let statuses = cluster.statuses().await;
-    statuses.into_iter().flatten().map(|status| status.applied.0).max().unwrap_or(0)
-}
 
 fn chat(cluster: &TestCluster, flags: &str) -> Command {
     let mut command = cluster.command(&format!("chat {flags}"));
@@ -239,16 +235,17 @@ async fn give_up(cluster: &TestCluster, lines: u32, wait: &str) -> Result<String
 /// number, or if a resend is not counted.
 async fn batch() -> Result<(), Failed> {
     const COUNT: u64 = 2000;
-    let mut cluster = TestCluster::chat_alone(3, &[]).await?;
-    let mut command = chat(&cluster, &format!("--batch {COUNT} --size 40 --clients 4 --json"));
-    let killing = async {
-        until("the batch gets on", async || Ok(applied(&mut cluster).await >= COUNT / 4)).await?;
-        let leader = cluster.wait_for_leader().await?;
-        cluster.kill(leader);
-        assert!(applied(&mut cluster).await < COUNT, "the kill came too late to prove anything");
-        Ok(())
-    };
-    let (output, ()) = tokio::try_join!(command.run_async(), killing)?;
+    let options = Options { allow_faults: true, ..options(3) };
+    let mut cluster = TestCluster::new(options, only(Service::Chat))?;
+    // Only the crash may change the leader, also on a busy machine.
+    cluster.set_election(Duration::from_secs(5))?;
+    cluster.up().await?;
+    let leader = cluster.wait_for_leader().await?;
+    // An Accept has at most one message of each client, so the crash comes within the batch.
+    cluster.order(leader, Order::Bomb(COUNT / 10)).await?;
+    let flags = format!("--batch {COUNT} --size 40 --clients 4 --json");
+    let output = chat(&cluster, &flags).run_async().await?;
+    until("the leader has crashed", async || Ok(cluster.ended(leader))).await?;
     assert_eq!((output.status, &*output.err), (0, ""), "no progress bar where nobody sees it");
     let report = output.json();
     assert_eq!(
