@@ -17,7 +17,7 @@ use indelible::tools::local::LocalCluster;
 use indelible::wire::drop::Loss;
 use libtest_mimic::{Failed, Trial};
 
-use crate::support::{Run, TIMEOUT, TestCluster, final_checks, need, scale, test_if, until};
+use crate::support::{Run, TIMEOUT, TestCluster, final_checks, need, scale, test_if};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let case = |nodes: u16, share: f64| {
@@ -57,12 +57,7 @@ async fn play(nodes: u16, share: f64) -> Result<(), Failed> {
     let acknowledged = acknowledged.map_err(|open| format!("{open} messages had no answer"))?;
     let beside = acknowledged.len();
     eprintln!("loss: {nodes} nodes, {share}: {LINES} lines, {beside} beside, {took:.1?}");
-    let agree = async || {
-        let statuses: Vec<_> = cluster.statuses().await.into_iter().flatten().collect();
-        let digests = statuses.windows(2).all(|pair| pair[0].digest == pair[1].digest);
-        Ok(digests && statuses.len() == usize::from(nodes))
-    };
-    until("all nodes have the same state", agree).await?;
+    final_checks::same_state(&mut cluster, nodes).await?;
     assert_eq!(cluster.alive().len(), usize::from(nodes));
     final_checks::disks(&mut cluster, &acknowledged)
 }

@@ -9,7 +9,7 @@ use indelible::paxos::NodeId;
 use indelible::tools::load::storm::{Acknowledgement, Storm};
 use libtest_mimic::Failed;
 
-use super::{PROGRAM, Run, TestCluster, indelible};
+use super::{PROGRAM, Run, TestCluster, indelible, until};
 
 /// Waits for this number of further acknowledgements, and returns the time this took.
 pub(crate) async fn more(storm: &Storm, count: usize, limit: Duration) -> Result<Duration, Failed> {
@@ -83,4 +83,18 @@ pub(crate) fn kill_and_audit(cluster: &mut TestCluster) -> Result<(), Failed> {
     cluster.kill_all(&nodes);
     let stores = nodes.iter().map(|node| cluster.store(*node));
     indelible("audit -f").arg(cluster.cluster_file()).args(stores).run()?.success().map(drop)
+}
+
+/// Checks that this number of nodes have the same state. A cluster decides commands of its own at
+/// any time, such as the end of a lease, so this waits until all nodes report the same slot.
+pub(crate) async fn same_state(cluster: &mut TestCluster, nodes: u16) -> Result<(), Failed> {
+    let at_one_slot = async || {
+        let statuses = cluster.statuses().await;
+        let digests: Vec<_> = statuses.into_iter().flatten().map(|status| status.digest).collect();
+        let is_one_slot = digests.iter().all(|digest| digest.slot == digests[0].slot);
+        Ok((is_one_slot && digests.len() == usize::from(nodes)).then_some(digests))
+    };
+    let digests = until("all nodes have applied the same slots", at_one_slot).await?;
+    assert!(digests.iter().all(|digest| *digest == digests[0]), "the states differ: {digests:?}");
+    Ok(())
 }

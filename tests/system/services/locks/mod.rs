@@ -24,7 +24,7 @@ use indelible::wire::drop::Loss;
 use libtest_mimic::{Failed, Trial};
 use tokio::sync::Barrier;
 
-use crate::support::final_checks::kill_and_audit;
+use crate::support::final_checks::{kill_and_audit, same_state};
 use crate::support::{TIMEOUT, TestCluster, master, only, options, scale, test};
 
 mod model;
@@ -290,14 +290,7 @@ async fn quorum() -> Result<(), Failed> {
         cluster.start(node)?;
     }
     cluster.ready(TIMEOUT).await?;
-    let statuses = cluster.statuses().await;
-    let digests: BTreeSet<_> = statuses
-        .into_iter()
-        .flatten()
-        .map(|status| status.digest)
-        .map(|it| (it.slot, it.hash))
-        .collect();
-    assert_eq!(digests.len(), 1, "all have applied the same");
+    same_state(&mut cluster, 5).await?;
     kill_and_audit(&mut cluster)
 }
 
