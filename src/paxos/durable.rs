@@ -269,10 +269,12 @@ pub trait Wal {
 
     /// Appends the records in order. `Ok` means that the records would survive a power cut.
     ///
+    /// A commit must be atomic: a restart finds all of its records or none. A prefix could hold new
+    /// members without the decision that leads to them, which can stop a reconfiguration for good.
+    ///
     /// # Errors
     ///
-    /// If the records may not be durable. A restart may still find a prefix of the records, but
-    /// never a later record without the earlier ones.
+    /// If the records may not be durable. A restart may still find all of them.
     fn commit(&mut self, records: &[Record]) -> Result<(), Self::Error>;
 
     /// Replays everything ever committed.

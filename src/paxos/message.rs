@@ -32,7 +32,7 @@ pub struct Run {
     pub ballot: Ballot,
     /// The end of the previous run in this ballot. The first run holds the commands adopted in
     /// phase 1, and its `after` is the quorum's highest decided mark. `after` is lower than `first`
-    /// only if fault injection left slots empty.
+    /// only if fault injection left slots empty, or in a record that omits decided slots.
     pub after: Slot,
     /// The slot of the first command.
     pub first: Slot,
@@ -399,6 +399,12 @@ impl Run {
     #[must_use]
     pub fn end(&self) -> Slot {
         self.first.plus(self.commands.len() as u64)
+    }
+
+    /// Drops the commands below `slot`, which must lie before the end of the run.
+    pub(crate) fn drop_below(&mut self, slot: Slot) {
+        self.commands.drain(..slot.since(self.first) as usize);
+        self.first = self.first.max(slot);
     }
 
     /// The commands with their slots.

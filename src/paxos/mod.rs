@@ -145,6 +145,12 @@
 //!   pvalues from that mark on, so its size is bounded. A new leader first fetches the decisions
 //!   below the highest mark of its quorum. Snapshots let a node drop old slots
 //!   (`replica/trimming.rs`).
+//! - **Votes for decided slots are not stored.** An acceptor votes for a slot below its decided mark
+//!   without comparing or recording the command, because its promises report the mark instead. If
+//!   the command differs from the decision, its ballot is preempted and can get no quorum.
+//! - **A damaged log is repaired.** An acceptor may lose its votes for decided slots, and then
+//!   fetches the decisions again. It never loses a promise or a vote above its mark: such a log is
+//!   refused (`storage/wal/repair.rs`).
 //! - **Elections use pre-vote** (Ongaro 9.6). After an election timeout without a heartbeat, the
 //!   nodes take turns in the order of their ids. A node starts phase 1 only if a quorum grants its
 //!   pre-vote request ([`PreVote`]). A partitioned node therefore cannot depose a working leader

@@ -164,6 +164,14 @@ impl Record {
         matches!(self, Record::Accepted(_) | Record::Imported { .. })
     }
 
+    /// Whether this record holds a vote for a slot below this one.
+    pub(crate) fn has_vote_below(&self, slot: Slot) -> bool {
+        if let Record::Imported { accepted, .. } = self {
+            return accepted.iter().any(|pvalue| pvalue.slot < slot);
+        }
+        matches!(self, Record::Accepted(run) if run.first < slot)
+    }
+
     /// Whether this record holds a command that passes the test.
     pub(crate) fn has_command(&self, test: impl Fn(&Command) -> bool) -> bool {
         match self {

@@ -415,7 +415,7 @@ impl AcceptorState {
             Some(_) | None => Chain { ballot: run.ballot, from: run.after, end: run.end() },
         });
         for (slot, command) in (run.first.0..).map(Slot).zip(run.commands) {
-            // Never overwrite a decided value: a later ballot can only repeat it (A3, P2c).
+            // Never overwrite a decided value (A3). Releases before 0.7.0 recorded such commands.
             if slot >= self.mark {
                 self.votes.insert(slot, Vote { ballot: Some(run.ballot), command });
             }

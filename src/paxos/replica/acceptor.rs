@@ -65,7 +65,7 @@ impl Acceptor {
         &mut self,
         config: &Config,
         from: NodeId,
-        run: Run,
+        mut run: Run,
         decided: Slot,
         fx: &mut Effects,
     ) {
@@ -76,6 +76,8 @@ impl Acceptor {
         if self.refuses(from, ballot, fx) || run.commands.is_empty() {
             return;
         }
+        // The learner of a repaired log is behind the mark until it has fetched the lost slots.
+        let decided = decided.max(self.state.mark());
         // The chain of an older ballot holds none of this ballot's proposals.
         let chain = self.state.chain().filter(|chain| chain.ballot == ballot);
         let known = chain.is_some_and(|chain| chain.from <= run.first && run.end() <= chain.end);
@@ -89,6 +91,9 @@ impl Acceptor {
             // The slots below a new chain must be marked as decided *on disk*, because a promise
             // after a crash lists only the votes at or above the durable decided mark.
             self.raise_mark(decided, fx);
+            // A deposed leader's commands for decided slots may differ from the decisions. They
+            // stay out of the log, so that no replay takes them if damage has lost the mark.
+            run.drop_below(decided);
             fx.record(&mut self.state, Record::Accepted(run));
             assert_eq!(self.promised(), Some(ballot), "A2: a vote is in the promised ballot");
             assert_eq!(self.state.chain().map(|it| it.end), Some(end), "a vote ends the chain");

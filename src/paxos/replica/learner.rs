@@ -288,8 +288,7 @@ impl Learner {
             state.vote(Slot(slot)).is_some_and(|vote| vote.command == *command)
         };
         let is_held = is_trimmed || (first.0..).zip(&commands).all(held);
-        // The members are written first, because a crash may keep only a prefix of the commit. With
-        // the decision alone, this node would restart in the old configuration.
+        // With the decision alone, this node would restart in the old configuration.
         if let Some(members) = commands.last().and_then(Command::members).cloned()
             && state.lacks_members(self.decided, &members)
         {

@@ -165,9 +165,8 @@ impl Replica {
             return;
         }
         assert!(!self.acceptor.state.is_fit(), "a store recovers only once");
-        let imported = rejoining.imported();
-        // The mark comes first: a crash may keep only a prefix of the commit, and the right to vote
-        // must not survive without it.
+        let imported = rejoining.imported(self.learner.decided().max(self.acceptor.state.mark()));
+        // The mark takes the place of the votes below it.
         self.acceptor.raise_mark(self.learner.decided(), fx);
         fx.record(&mut self.acceptor.state, imported);
         self.voting = VotingState::Full;
@@ -187,8 +186,8 @@ impl Rejoining {
         self.responses.values().map(|response| response.mark).max().unwrap_or_default()
     }
 
-    /// Merges the recovery responses into one `Imported` record.
-    fn imported(&self) -> Record {
+    /// Merges the recovery responses into one `Imported` record, for a log with this decided mark.
+    fn imported(&self, mark: Slot) -> Record {
         let all = || self.responses.values();
         // The lost store may have been part of the quorum for any of these promises.
         let promised = all().filter_map(|response| response.promised).max();
@@ -198,7 +197,9 @@ impl Rejoining {
         // No single response need list all of that ballot's votes, because their marks differ.
         let listed = all().flat_map(|response| &response.accepted);
         let highest = listed.filter(|p| chain.is_some_and(|chain| chain.ballot == p.ballot));
-        let accepted: BTreeMap<Slot, &PValue> = highest.map(|p| (p.slot, p)).collect();
+        // As in the acceptor: a vote below the mark may differ from the decision.
+        let undecided = highest.filter(|p| p.slot >= mark);
+        let accepted: BTreeMap<Slot, &PValue> = undecided.map(|p| (p.slot, p)).collect();
         Record::Imported { promised, chain, accepted: accepted.into_values().cloned().collect() }
     }
 }

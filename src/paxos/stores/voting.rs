@@ -205,8 +205,7 @@ impl Replica {
         Admission::New
     }
 
-    /// Records the newest stores that a member list names. These records must precede the list's
-    /// own record, because a crash may preserve only a prefix of a commit.
+    /// Records the newest stores that a member list names.
     pub(crate) fn record_stores(&mut self, members: &Members, fx: &mut Effects) {
         // A learner's store may still be exchanged without a recovery, so it is not recorded.
         let voters = members.seats.iter().filter(|member| member.votes);

@@ -101,6 +101,11 @@ impl Group {
     fn end(&self) -> Slot {
         Summary::default().then(&self.records).end()
     }
+
+    /// The end of the lost slots if this group stands for a gap, and otherwise 0.
+    pub(super) fn lost_below(&self) -> Slot {
+        if let [Record::Lost { below, .. }] = self.records[..] { below } else { Slot(0) }
+    }
 }
 
 /// The reason why a node must not vote from a log.
@@ -207,8 +212,13 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     }
     let before = groups.last().map_or_else(Summary::default, Group::after);
     repair::fill_gaps(&mut groups, &gaps, written)?;
-    let held = |group: &Group| HeldCommit { number: group.number, end: group.end() };
-    let commits = groups.iter().map(held).collect();
+    let held = |(at, group): (usize, &Group)| {
+        // A gap stays until its slots are trimmed, or a restart would trust the votes that the
+        // repair has voided. The commit before it stays too, because the repair needs its summary.
+        let lost = groups[at..].iter().take(2).map(Group::lost_below);
+        HeldCommit { number: group.number, end: lost.fold(group.end(), Slot::max) }
+    };
+    let commits = groups.iter().enumerate().map(held).collect();
     let numbered = |Group { number, records, .. }: Group| {
         records.into_iter().map(move |record| (number, record))
     };

@@ -131,6 +131,7 @@ pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) ->
         groups.insert(gap.at, Group { number: gap.values.start, before, records: vec![lost] });
     }
     let Some(first) = gaps.first() else { return Ok(()) };
+    void_doubtful_votes(groups);
     let Some(last) = groups.last() else { return Ok(()) };
     let number = last.number;
     let before = last.after();
@@ -150,6 +151,28 @@ pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) ->
         return Err(first.fatal(&format!("it may have voted on slots {mark}..{end}")));
     }
     Ok(())
+}
+
+/// Repeats the `Record::Lost` of a gap after each later vote for one of its slots.
+///
+/// The gap may have raised the decided mark over such a slot. Releases before 0.7.0 recorded a vote
+/// below the mark too, and only the mark kept its command from replacing the decided one.
+fn void_doubtful_votes(groups: &mut [Group]) {
+    let mut below = Slot(0);
+    for group in groups {
+        below = below.max(group.lost_below());
+        let mut summary = group.before;
+        for record in std::mem::take(&mut group.records) {
+            let is_doubtful = record.has_vote_below(below);
+            summary.add_record(&record);
+            group.records.push(record);
+            if is_doubtful {
+                let pledges = summary.commitments;
+                let lost = Record::Lost { below, promised: None, accepted_in: None, pledges };
+                group.records.push(lost);
+            }
+        }
+    }
 }
 
 impl Gap {

@@ -2,7 +2,7 @@
 
 use super::{TestStore, ballot, gone, slots, state};
 use crate::paxos::testing::command;
-use crate::paxos::{Command, Incarnation, NodeId, Record, Run, Slot, Wal};
+use crate::paxos::{Command, Incarnation, NodeId, PValue, Record, Run, Slot, Wal};
 
 /// Creates one commit for each slot, which accepts that slot and marks earlier slots as decided.
 fn decided(slots: std::ops::Range<u64>) -> Vec<Vec<Record>> {
@@ -130,6 +130,37 @@ fn an_older_vote_does_not_stand_in_for_a_lost_one() {
     let mut store = damaged(&commits, &[7]).open().expect("repaired");
     let found = store.load().expect("loads");
     assert_eq!((found.vote(Slot(5)), found.known(), found.mark()), (None, Slot(5), Slot(6)));
+}
+
+/// Releases before 0.7.0 recorded votes below the decided mark. Fails if such a vote passes for the
+/// decision once the mark is lost: at the repair, or after any later trim.
+#[test]
+fn a_stale_vote_of_an_earlier_release_is_never_decided() {
+    let (ballot, stale) = (ballot(1, 2), command(9));
+    let run = Run { ballot, after: Slot(5), first: Slot(5), commands: vec![stale.clone(); 3] };
+    let pvalue =
+        |(slot, command): (Slot, &Command)| PValue { ballot, slot, command: command.clone() };
+    let accepted = run.iter().map(pvalue).collect();
+    let imported = Record::Imported { promised: Some(ballot), chain: None, accepted };
+    let learned = |first, count| {
+        vec![Record::Learned { first: Slot(first), commands: vec![command(1); count] }]
+    };
+    for vote in [Record::Accepted(run), imported] {
+        let commits = [learned(0, 5), learned(5, 2), vec![vote], learned(7, 2)];
+        let case = damaged(&commits, &[1]);
+        let found = case.open().expect("repaired").load().expect("loads");
+        assert_eq!((found.known(), found.mark()), (Slot(5), Slot(9)));
+        assert_eq!(found.commitments(), 1);
+        case.commit(&[learned(5, 2)]);
+        for below in 4..=8 {
+            let mut store = case.open().expect("opens");
+            assert_eq!(store.recovery().lost, u64::from(below < 8), "the gap goes with its slots");
+            let found = store.load().expect("loads");
+            assert_eq!(found.known(), Slot(9));
+            assert!(found.votes(Slot(0)).all(|(_, vote)| vote.command != stale), "{found:?}");
+            store.commit(&found.trim(Slot(below))).expect("committed");
+        }
+    }
 }
 
 /// Checks that a repaired log accepts commits, and is repaired at each start until a trim heals it.
