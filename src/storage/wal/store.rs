@@ -158,7 +158,7 @@ impl Store {
         }
         // After a failed sync, the page cache may show a mark that the disk does not have.
         sync::drop_cache(&high_water_path).map_err(|error| Error::io(&high_water_path, error))?;
-        let high_water = HighWater::open(&high_water_path)?;
+        let mut high_water = HighWater::open(&high_water_path)?;
         let restored = restored::read(path)?;
         let sled = sled.map_or_else(|| SledLog::open(&path.join("log")), Ok)?;
         let device = Box::new(OsDevice::new(path));
@@ -176,6 +176,11 @@ impl Store {
         log_losses(name, &lost, recovery.cut);
         // The log's values change only now, so a store that is refused keeps them as they were.
         let log = found.open(Box::new(sled), torn, left)?;
+        // A crash may have come between a promise and its mark. A repeated Prepare is answered
+        // without a commit, and a later repair takes the promise from the mark.
+        if encoder.mark().is_due_after(high_water.written()) {
+            high_water.raise(encoder.mark(), &path.join("high-water"))?;
+        }
         // The tail of a new store exists only after the log is opened.
         let files = files.into_iter().chain([path.join("tail")]);
         let presence = Presence::of(files).map_err(|error| Error::io(path, error))?;

@@ -3,6 +3,7 @@
 use super::{TestStore, ballot, gone, slots, state};
 use crate::paxos::testing::command;
 use crate::paxos::{Command, Incarnation, NodeId, PValue, Record, Run, Slot, Wal};
+use crate::storage::wal::high_water::HighWater;
 
 /// Creates one commit for each slot, which accepts that slot and marks earlier slots as decided.
 fn decided(slots: std::ops::Range<u64>) -> Vec<Vec<Record>> {
@@ -99,6 +100,19 @@ fn a_lost_promise_is_restored_from_the_high_water_file() {
     commits[5].push(Record::Promised(ballot(9, 1)));
     let mut store = damaged(&commits, &[5]).open().expect("repaired");
     assert_eq!(store.load().expect("loads").promised(), Some(ballot(9, 1)));
+}
+
+/// A crash comes between a promise and its high-water mark. Fails if the next start does not write
+/// the mark: the node would send the promise, and a later repair would lose it.
+#[test]
+fn a_start_covers_the_promise_of_an_interrupted_commit() {
+    let case = TestStore::with(&decided(0..5));
+    let before = std::fs::read(case.file("high-water")).expect("read");
+    case.commit(&[vec![Record::Promised(ballot(9, 1))], vec![Record::Decided(Slot(5))]]);
+    std::fs::write(case.file("high-water"), before).expect("written");
+    let _running = case.open().expect("opens");
+    let mark = HighWater::open(&case.file("high-water")).expect("opens").written();
+    assert_eq!(mark.promised, Some(ballot(9, 1)));
 }
 
 /// Checks that the highest accepted ballot survives the loss of the accepted run. Without that
