@@ -50,12 +50,7 @@ pub enum Error<E> {
     LostSlots(Range<Slot>),
     /// The store was rolled back: a peer has recorded more of its promises and votes than it holds.
     /// Also returned if the store is an old copy whose decisions differ from the cluster's.
-    #[error(
-        "{}, and must not vote again. Keep this folder. If it is an old copy and the current store \
-         still exists, start the node on that one. Otherwise bring the node back with `indelible \
-         replace {} -f FILE --store DIR`, in a folder that does not exist yet",
-        rollback(*by, *told, *held), node.0
-    )]
+    #[error("{}", rollback(*node, *by, *told, *held))]
     Forgot {
         /// The node that the store belongs to.
         node: NodeId,
@@ -63,7 +58,7 @@ pub enum Error<E> {
         by: NodeId,
         /// The number of promises and votes that the peer has on record; 0 if the logs differ.
         told: u64,
-        /// The number of promises and votes in this store.
+        /// The number of promises and votes in this store; 0 if either side of a fork may be true.
         held: u64,
     },
     /// A newer store of the same node has replaced this one.
@@ -116,19 +111,32 @@ pub enum Error<E> {
     Differs(Box<Difference>),
 }
 
-/// Describes a peer's evidence that this store was rolled back.
-fn rollback(NodeId(by): NodeId, recorded: u64, held: u64) -> String {
+/// Describes a peer's evidence against this store, and the remedy that it justifies.
+fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) -> String {
     // A peer that has found a fork reports no count.
-    if recorded > held {
-        return format!(
+    let evidence = if recorded > held {
+        format!(
             "this store holds {held} promises and votes, but node {by} knows of {recorded}: the \
              store has lost some"
+        )
+    } else if held > 0 {
+        format!(
+            "this store has decided other commands than node {by}: an old copy of a store has \
+             formed a majority of earlier members. What they acknowledged since is not in the \
+             cluster's log (`indelible inspect --entries STORE` prints it). The store is a fork"
+        )
+    } else {
+        return format!(
+            "this store and that of node {by} are on two sides of a fork, and the members cannot \
+             tell which side is true. One side runs on old copies or clones. Keep all folders: \
+             `indelible audit STORE..` compares them. Stop the nodes that run on copies, and then \
+             restart the members on their true stores"
         );
-    }
+    };
     format!(
-        "this store has decided other commands than node {by}: an old copy of a store has formed a \
-         majority of earlier members. What they acknowledged since is not in the cluster's log \
-         (`indelible inspect --entries STORE` prints it). The store is a fork"
+        "{evidence}, and must not vote again. Keep this folder. If it is an old copy and the \
+         current store still exists, start the node on that one. Otherwise bring the node back \
+         with `indelible replace {node} -f FILE --store DIR`, in a folder that does not exist yet"
     )
 }
 

@@ -216,6 +216,7 @@ impl Fuzzer {
             | Message::HoldsAmong(_)
             | Message::Removed(_)
             | Message::LinkProbe(_)
+            | Message::ForkProbe(_)
             | Message::ForkCheck(_)
             | Message::Preempted(_)
             | Message::Accepted(_)

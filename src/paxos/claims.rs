@@ -97,6 +97,7 @@ impl Claim {
             | Message::Handover(_)
             | Message::Removed(_)
             | Message::LinkProbe(_)
+            | Message::ForkProbe(_)
             | Message::ForkCheck(_) => None,
         }
     }

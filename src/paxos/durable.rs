@@ -96,8 +96,8 @@ use bytes::Bytes;
 use super::ballot::NodeId;
 use super::config::Config;
 use super::message::{
-    Accept, CatchUp, CatchUpAsk, Decide, Echo, Envelope, ForkCheck, Handover, Heartbeat, LinkProbe,
-    Message, PreVote, PreVoteAnswer, Recall, Rejoin, Removed, Resend, RollbackReport,
+    Accept, CatchUp, CatchUpAsk, Decide, Echo, Envelope, ForkCheck, ForkProbe, Handover, Heartbeat,
+    LinkProbe, Message, PreVote, PreVoteAnswer, Recall, Rejoin, Removed, Resend, RollbackReport,
 };
 use super::notice::Notice;
 
@@ -140,6 +140,7 @@ claims_nothing!(
     Rejoin,
     Removed,
     ForkCheck,
+    ForkProbe,
     LinkProbe,
 );
 

@@ -346,6 +346,19 @@ pub struct ForkCheck {
     pub requests: Vec<(Slot, Option<(ClientId, RequestNumber)>)>,
 }
 
+/// Verifies a [`ForkCheck`] that contradicts the sender's store, or answers such a request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ForkProbe {
+    pub(crate) is_answer: bool,
+    /// The sender's store, with the number of promises and votes that it holds.
+    pub(crate) store: Incarnation,
+    pub(crate) commitments: u64,
+    /// The sender's first undecided slot.
+    pub(crate) decided: Slot,
+    pub(crate) check: ForkCheck,
+}
+
 /// Tests the link between a leader's possible successor and a voter. The probe travels from the
 /// leader through the successor to the voter, and back the same way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -391,7 +404,7 @@ messages! {
     CanvassAnswer(PreVoteAnswer), CatchUpAsk(CatchUpAsk), CatchUp(CatchUp), Transfer(Transfer),
     Pledged(CommitmentReport), Recall(Recall), Recollection(RollbackReport), Rejoin(Rejoin),
     Testimony(RecoveryResponse), Holds(Holds), Handover(Handover), HoldsAmong(HoldsAmong),
-    Removed(Removed), ForkCheck(ForkCheck), LinkProbe(LinkProbe),
+    Removed(Removed), ForkCheck(ForkCheck), LinkProbe(LinkProbe), ForkProbe(ForkProbe),
 }
 
 impl Run {

@@ -41,7 +41,7 @@ pub enum Notice {
         /// The number of promises and votes that the peer remembers. 0 if a fork revealed the loss:
         /// this store and the peer have decided different commands.
         told: u64,
-        /// The number of promises and votes in this store.
+        /// The number of promises and votes in this store; 0 if either side of a fork may be true.
         held: u64,
     },
     /// This store is empty, but a peer knows an earlier store of this node. The empty store was not

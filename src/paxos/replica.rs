@@ -33,6 +33,7 @@ use super::message::{
 use super::notice::{Notice, ReadId, Rejection};
 use super::probe::is_probe;
 use super::state_check::StateCheck;
+use super::stores::dispute::Dispute;
 use super::stores::voting::{self, VotingState};
 use acceptor::Acceptor;
 use learner::Learner;
@@ -99,6 +100,7 @@ pub struct Replica {
     pub(super) election: Election,
     pub(super) leadership: Leadership,
     pub(super) voting: VotingState,
+    pub(super) disputes: BTreeMap<NodeId, Dispute>,
     /// Counts of promises and votes that peers have reported, and that are not yet in the log.
     pub(super) peer_commitments: BTreeMap<NodeId, (Incarnation, u64)>,
     /// The number of ticks since the start.
@@ -134,6 +136,7 @@ impl Replica {
             election: Election::new(&config, state.promised(), 0),
             applied: state.known(),
             voting: VotingState::at_start(&config, &state),
+            disputes: BTreeMap::new(),
             peer_commitments: BTreeMap::new(),
             acceptor: Acceptor { state },
             leadership: Leadership::None,
@@ -240,6 +243,7 @@ impl Replica {
             election: _, // timers
             leadership,
             voting,
+            disputes: _, // no search has copies of a store
             peer_commitments,
             now,
             applied,
@@ -273,6 +277,9 @@ impl Replica {
             // The store may be a wiped volume, so it takes part in nothing but its own check.
             return self.on_founding_message(from, envelope.message, fx);
         }
+        if self.is_disputed(from, &envelope.message) {
+            return;
+        }
         // Before the test for membership: the sender may have joined in a change that this node has
         // missed.
         if self.catch_up_if_later(from, &envelope.message, fx) {
@@ -284,7 +291,7 @@ impl Replica {
         if !is_admitted {
             return;
         }
-        // Before the answer, so that a forked peer stops before it gets any decided value.
+        // Before the answer, so that a forked peer takes no decided value.
         self.send_fork_check_if_due(from, &envelope.message, fx);
         // Even without a vote, this node must learn from a pre-vote that it is behind.
         if let Message::Canvass(request) = &envelope.message
@@ -321,6 +328,7 @@ impl Replica {
             Message::HoldsAmong(among) => self.on_holds_among(from, &among, fx),
             Message::Removed(removed) => self.on_removed(&removed, fx),
             Message::ForkCheck(check) => self.on_fork_check(from, &check, fx),
+            Message::ForkProbe(probe) => self.on_fork_probe(from, &probe, fx),
             Message::LinkProbe(probe) => self.on_link_probe(from, probe, fx),
         }
     }
@@ -412,7 +420,10 @@ impl Replica {
         // Remember the leader in order to redirect clients, unless it is known to be deposed.
         if self.acceptor.promised() <= Some(ballot) {
             self.election.on_leader_contact(&self.config, ballot, self.now);
-            self.state_check.on_leader_digests(&self.config, &heartbeat.digests);
+            // The leader may belong to a fork, whose hashes would stop this node before a dispute.
+            if !self.is_in_rollback_check() {
+                self.state_check.on_leader_digests(&self.config, &heartbeat.digests);
+            }
         }
         self.learner.on_hint(from, heartbeat.decided);
         // A learner's echo only reports its progress. A member's echo would confirm reads, although
@@ -497,7 +508,7 @@ impl Replica {
         }
     }
 
-    /// Requests missing decisions from a peer. First sends a fork check, which stops a forked peer.
+    /// Requests missing decisions from a peer. A fork check comes first, so that a fork sends none.
     fn send_catch_up_ask(&self, peer: NodeId, fx: &mut Effects) {
         let from = self.learner.decided();
         self.send_fork_check(peer, from, fx);
@@ -530,6 +541,8 @@ impl Replica {
     fn on_reset(&mut self, node: NodeId) {
         // The answer to a request in flight is lost with the connection.
         self.learner.abandon_request(node);
+        // Another process may answer next, such as the true peer in place of its clone.
+        self.disputes.entry(node).and_modify(|dispute| dispute.confirmed_at = None);
         match &mut self.leadership {
             Leadership::None => self.election.on_disconnect(&self.config, node, self.now),
             // A candidate repeats its Prepare anyway.
@@ -547,6 +560,7 @@ impl Replica {
         if self.is_founding() {
             return;
         }
+        self.tick_disputes(fx);
         self.tick_snapshot_report(fx);
         self.tick_dropping(fx);
         self.tick_removal_poll(fx);

@@ -116,6 +116,12 @@ fn seal() -> Seal {
 
 fn messages(examples: &mut Examples) {
     let (ballot, round) = (BALLOT, 11);
+    let check = ForkCheck {
+        configuration: 3,
+        since: Slot(9),
+        pledges: Some((STORE, 33)),
+        requests: vec![(Slot(6), None), (Slot(7), Some((request().client, request().number)))],
+    };
     let accepted = vec![PValue { ballot, slot: Slot(9), command: Command::Noop }];
     let (mark, watermark, decided) = (Slot(8), Slot(10), Slot(12));
     let commands = vec![Command::Noop, Command::Request(request())];
@@ -157,13 +163,9 @@ fn messages(examples: &mut Examples) {
         Handover { ballot }.into(),
         HoldsAmong { configuration: 3, holds: Holds { below: Slot(9), seal: seal() } }.into(),
         Removed { since: Slot(9) }.into(),
-        ForkCheck {
-            configuration: 3,
-            since: Slot(9),
-            pledges: Some((STORE, 33)),
-            requests: vec![(Slot(6), None), (Slot(7), Some((request().client, request().number)))],
-        }
-        .into(),
+        check.clone().into(),
+        ForkProbe { is_answer: true, store: STORE, commitments: 34, decided: Slot(8), check }
+            .into(),
         LinkProbe { leader: NodeId(1), successor: NODE, voter: NodeId(7) }.into(),
     ];
     for message in all {
@@ -199,6 +201,7 @@ fn name_of_message(message: &Message) -> &'static str {
         | Message::HoldsAmong(_)
         | Message::Removed(_)
         | Message::LinkProbe(_)
+        | Message::ForkProbe(_)
         | Message::ForkCheck(_) => message.kind(),
     }
 }

@@ -111,8 +111,11 @@ pub(crate) const ALERTS: u16 = 8;
 /// The first protocol in which members repair damaged history, and report history that is lost.
 pub(crate) const REPAIRS: u16 = 8;
 
-/// The newest protocol that this release supports. Protocols 3 to 7 are released and frozen.
-pub const NEWEST: u16 = 8;
+/// The first protocol in which a node verifies a fork check before it stops.
+const FORK_PROBES: u16 = 9;
+
+/// The newest protocol that this release supports. Protocols 3 to 8 are released and frozen.
+pub const NEWEST: u16 = 9;
 
 /// A message or value that only some protocol versions can decode.
 pub trait Since {
@@ -161,6 +164,7 @@ impl Since for Message {
             Message::Handover(_) => HANDOVER,
             Message::HoldsAmong(_) | Message::Removed(_) => CHANGING,
             Message::ForkCheck(_) => FORK_CHECK,
+            Message::ForkProbe(_) => FORK_PROBES,
             Message::LinkProbe(_) => LINK_PROBES,
         }
     }

@@ -130,6 +130,7 @@ fn message(message: &Message) -> String {
         Message::HoldsAmong(m) => format!("below {} in {}", m.holds.below, m.configuration),
         Message::Removed(m) => format!("since {}", m.since),
         Message::LinkProbe(m) => format!("between {} and {}", m.successor, m.voter),
+        Message::ForkProbe(m) => format!("decided {}", m.decided),
         Message::ForkCheck(m) => format!("configuration {} since {}", m.configuration, m.since),
         Message::Testimony(m) => {
             let (promised, chain) = (ballot(m.promised), chain(m.chain));

@@ -271,6 +271,7 @@ impl Replica {
             | Message::Recall(_)
             | Message::Handover(_)
             | Message::Removed(_)
+            | Message::ForkProbe(_)
             | Message::ForkCheck(_) => true,
             // The leader tracks a learner's progress by its echoes, but does not count them.
             Message::Echo(_) => self.config.is_learner(from),

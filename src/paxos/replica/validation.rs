@@ -49,6 +49,7 @@ impl Message {
             // The core does no arithmetic on any ballot or slot of these messages.
             Message::Transfer(_)
             | Message::Pledged(_)
+            | Message::ForkProbe(_)
             | Message::ForkCheck(_)
             | Message::Recall(_)
             | Message::Recollection(_)

@@ -1,32 +1,25 @@
-//! Stops an old copy of a store that has passed the rollback check, and has decided other values.
+//! Compares the logs of two nodes, to find a copy of a store that has decided other values.
 //!
-//! An old disk image and the store of a removed member can form a majority of an earlier
-//! configuration. While partitioned from the rest, the two stores confirm each other and decide
-//! their own slots: the log *forks*. No protocol can prevent that. But the fork must stop at its
-//! first contact with a member of a later configuration, before any node learns its values.
+//! Old disk images, or one and the store of a removed member, can form a majority. While they are
+//! partitioned from the rest, they confirm each other and decide their own slots: the log *forks*.
+//! No protocol can prevent that. But the two sides must not learn each other's values.
 //!
-//! After the first reconfiguration, a node therefore sends a [`ForkCheck`] to a peer before the two
-//! exchange decided values. The receiver stops for good if
+//! A starting node therefore sends a [`ForkCheck`] to all peers. After the first reconfiguration,
+//! every node also sends one before it exchanges decided values. The check contradicts the
+//! receiver's store if
 //!
-//! - the sender has seen more promises and votes from the receiver's store than the store holds, or
+//! - the sender has seen more promises and votes from that store than it holds, or
 //! - the receiver has decided a slot of a configuration that it does not know, or
 //! - the receiver has decided other requests than the sender in its last slots.
 //!
-//! Each condition proves that the receiver's log is not the cluster's.
-//!
-//! A majority of old copies forks within one configuration, and its counts soon exceed those that
-//! the current store remembers. A starting node therefore sends its last decided requests to all
-//! peers. Logs do not show which side of such a fork is the old one, so those who run stop, and an
-//! operator decides. They would otherwise outvote what may be the only copy of acknowledged writes.
+//! The sender may itself be the copy, so `dispute` decides which of the two stops.
 //!
 //! The check is not part of the safety argument, because earlier releases do not run it.
 
-use super::voting::VotingState;
 use crate::paxos::ballot::{NodeId, Slot};
 use crate::paxos::command::{ClientId, Command, RequestNumber};
 use crate::paxos::durable::Effects;
 use crate::paxos::message::{CatchUpAsk, ForkCheck, Message, PreVoteAnswer};
-use crate::paxos::notice::Notice;
 use crate::paxos::probe::is_probe;
 use crate::paxos::replica::Replica;
 
@@ -47,31 +40,24 @@ impl Replica {
 
     /// Sends a fork check to a peer, with the requests decided in the last slots below `reported`.
     pub(crate) fn send_fork_check(&self, to: NodeId, reported: Slot, fx: &mut Effects) {
-        let since = self.config.since();
+        // An unconfirmed store may be a copy from any time, which only its requests can show.
+        let is_unconfirmed = self.is_in_rollback_check();
+        // Otherwise, from `since` on, the configuration number alone reveals a fork.
+        let end = if is_unconfirmed || reported < self.config.since() { reported } else { Slot(0) };
+        let check = self.fork_check(to, end);
         // Before the first reconfiguration, no configuration is outdated.
-        if self.config.configuration() == 0 || !self.config.recalls {
-            return;
-        }
-        // From `since` on, the configuration number alone reveals a fork. A node that has not
-        // caught up to `since` sends no requests, because its own log may be the fork.
-        let can_compare = reported < since && since <= self.learner.decided();
-        let end = if can_compare { reported } else { Slot(0) };
-        fx.send_early(to, self.fork_check(to, end));
-    }
-
-    /// Sends a fork check with the requests of this node's last decided slots, if it has any.
-    pub(super) fn send_last_requests(&self, to: NodeId, fx: &mut Effects) {
-        let check = self.fork_check(to, self.learner.decided());
-        // As above, the log of a node that has not caught up to `since` may be the fork.
-        if check.since <= self.learner.decided() && !check.requests.is_empty() {
+        if self.config.recalls && (check.configuration > 0 || !check.requests.is_empty()) {
             fx.send_early(to, check);
         }
     }
 
-    /// Returns a fork check with the requests in the last slots below `end`, which are decided.
-    fn fork_check(&self, to: NodeId, end: Slot) -> ForkCheck {
+    /// Returns a fork check with the requests in the last decided slots below `end`.
+    pub(super) fn fork_check(&self, to: NodeId, end: Slot) -> ForkCheck {
         let configuration = self.config.configuration();
         let since = self.config.since();
+        let decided = self.learner.decided();
+        // A node that has not caught up to `since` sends no requests: its own log may be the fork.
+        let end = if since <= decided { end.min(decided) } else { Slot(0) };
         let state = &self.acceptor.state;
         let last = state.votes(Slot(end.0.saturating_sub(COMPARED_SLOTS)));
         let last = last.take_while(|(slot, _)| *slot < end);
@@ -80,31 +66,25 @@ impl Replica {
         ForkCheck { configuration, since, pledges, requests }
     }
 
-    pub(crate) fn on_fork_check(&mut self, from: NodeId, check: &ForkCheck, fx: &mut Effects) {
+    /// Whether this store and the sender of a check cannot both be the cluster's.
+    pub(super) fn is_contradicted_by(&self, check: &ForkCheck) -> bool {
         let state = &self.acceptor.state;
         let decided = self.learner.decided();
-        let is_outdated = self.config.configuration() < check.configuration;
-        let differs = |(slot, request): &(Slot, _)| {
+        let differs = check.requests.iter().any(|(slot, request)| {
             // An undecided vote may differ from the decision without any fork.
             *slot < decided
                 && state.vote(*slot).is_some_and(|own| request_of(&own.command) != *request)
-        };
+        });
         // A node that has decided all slots below `since` has decided the reconfiguration. If it
         // does not know the new members, it has decided something else in that slot.
-        let is_old_fork =
-            is_outdated && (check.since <= decided || check.requests.iter().any(differs));
-        // Only a member that knows this very store counts, and no stranger with the same name.
-        let is_fellow = self.config.configuration() == check.configuration
-            && check.pledges.is_some_and(|(store, _)| store == self.config.incarnation);
-        if is_old_fork || is_fellow && check.requests.iter().any(differs) {
-            self.voting = VotingState::Stopped;
-            fx.notify(Notice::Forgot { by: from, told: 0, held: state.commitments() });
-        } else if let Some((store, pledges)) = check.pledges
-            && store == self.config.incarnation
-        {
-            // An old copy may have passed its rollback check among peers that knew too little.
-            self.check_commitments(from, pledges, fx);
+        let configuration = self.config.configuration();
+        if configuration < check.configuration && (check.since <= decided || differs) {
+            return true;
         }
+        // Only a member that knows this very store counts, and no stranger with the same name.
+        let Some((store, told)) = check.pledges else { return false };
+        let is_fork = configuration == check.configuration && differs;
+        store == self.config.incarnation && (is_fork || told > state.commitments())
     }
 }
 
@@ -172,7 +152,7 @@ mod tests {
         let (ballot, digests) = (Ballot::above(None, OLD, STORE), Vec::new());
         let message = Heartbeat { ballot, round: 1, watermark: decided, decided, digests }.into();
         let mut sent = VecDeque::from([Envelope { from: OLD, to: NEW, message }]);
-        for _ in 0..5 {
+        for _ in 0..8 {
             while let Some(envelope) = sent.pop_front() {
                 sent.extend(step(envelope.to, Input::Message(envelope)));
             }

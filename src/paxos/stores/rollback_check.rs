@@ -55,6 +55,10 @@ impl Recall {
 impl Replica {
     /// Remembers the number of promises and votes that a peer's store has reported.
     pub(crate) fn on_commitments(&mut self, node: NodeId, store: Incarnation, count: u64) {
+        // A starting node may hear the leader of a fork, whose counts would stop the true stores.
+        if self.is_in_rollback_check() {
+            return;
+        }
         let is_peer = node != self.config.node && self.config.is_member(node);
         if self.config.recalls && is_peer && self.acceptor.state.heard(node, store) < count {
             // Kept in memory until a commit is due anyway, so that a vote costs no second sync.
@@ -69,6 +73,11 @@ impl Replica {
         let pending = self.peer_commitments.get(&node).filter(|(of, _)| *of == store);
         let written = self.acceptor.state.heard(node, store);
         pending.map_or(0, |(_, count)| *count).max(written)
+    }
+
+    /// Whether a peer's store with this count is replaced, or lacks votes that this node remembers.
+    pub(super) fn is_outdated(&self, node: NodeId, store: Incarnation, count: u64) -> bool {
+        Some(store) < self.acceptor.state.incarnation(node) || count < self.remembered(node, store)
     }
 
     /// Whether a member's store is a replacement that is still recovering, as far as this node
@@ -133,19 +142,27 @@ impl Replica {
             });
         self.record_store(from, report.incarnation, fx);
         self.on_commitments(from, report.incarnation, report.pledges);
+        // The counts of a stale clone are those of other clones, and would stop the true members.
+        let is_credible = !self.is_outdated(from, report.incarnation, report.pledges);
         for (node, store, pledges) in &report.others {
-            // Followers exchange few messages, so they learn of each other's new stores here.
-            self.record_store(*node, *store, fx);
-            self.on_commitments(*node, *store, *pledges);
-            // The rollback check may have ended without the answer of the peer that knew most.
-            if (*node, *store) == (self.config.node, self.config.incarnation) {
-                self.check_commitments(from, *pledges, fx);
+            let is_own = (*node, *store) == (self.config.node, self.config.incarnation);
+            if is_credible {
+                // Followers exchange few messages, so they learn of each other's new stores here.
+                self.record_store(*node, *store, fx);
+                self.on_commitments(*node, *store, *pledges);
+                // The rollback check may have ended without the answer of the peer that knew most.
+                if is_own {
+                    self.check_commitments(from, *pledges, fx);
+                }
+            } else if is_own && *pledges > self.acceptor.state.commitments() {
+                self.open_dispute(from);
             }
         }
         // A majority of old copies passes the rollback check, and then asks nobody any more. The
         // report may also be merely late, so each peer compares the count with its own store.
         // Answers to other senders than the leader would answer each other without end.
-        if knows_more && self.leader() == Some(from) && !self.is_stopped() {
+        let is_confirmed = !self.is_stopped() && !self.is_in_rollback_check();
+        if knows_more && self.leader() == Some(from) && is_confirmed {
             self.send_commitments(fx);
         }
     }
@@ -165,13 +182,14 @@ impl Replica {
             return;
         }
         check.due = self.now + self.config.interval_for_all(self.config.timing.heartbeat_ticks);
-        let mut asked = Vec::new();
+        let recall = Recall::about(check.of, &self.config);
         // A peer that answered during its own check is asked again, for an answer that is final.
-        for peer in self.config.peers().filter(|peer| !check.has_final_answer_of(*peer)) {
-            fx.send_early(peer, Recall::about(check.of, &self.config));
-            asked.push(peer);
+        let asked = self.config.peers().filter(|peer| !check.has_final_answer_of(*peer));
+        for peer in Vec::from_iter(asked) {
+            // First, so that a peer on the other side of a fork does not confirm this store.
+            self.send_fork_check(peer, self.learner.decided(), fx);
+            fx.send_early(peer, recall.clone());
         }
-        asked.into_iter().for_each(|peer| self.send_last_requests(peer, fx));
     }
 
     /// Whether a rollback check is running and enough members have answered it.
@@ -217,7 +235,9 @@ impl Replica {
         }
         // A recovering store would answer 0 for every peer, and so confirm any old copy.
         if self.acceptor.state.is_fit() {
-            let life = if earlier.is_some() { !recall.life } else { recall.life };
+            // With a wrong `life`, the answer confirms nothing, but its count can stop the asker.
+            let confirms = earlier.is_none() && !self.disputes.contains_key(&from);
+            let life = if confirms { recall.life } else { !recall.life };
             let pledges = self.remembered(from, of);
             let mut seal = self.confirmed_seal();
             if self.is_founding() {
@@ -267,6 +287,7 @@ impl Replica {
         if let VotingState::RollbackCheck(check) = &mut self.voting
             && check.of == of
             && report.life == self.config.seed
+            && !self.disputes.contains_key(&from)
         {
             check.answers.insert(from, report.seal.incarnation);
             if self.has_enough_answers() {

@@ -144,6 +144,11 @@ impl Replica {
         matches!(self.voting, VotingState::Rejoining(_))
     }
 
+    /// Whether this node has started, and its peers have yet to confirm its store.
+    pub(crate) fn is_in_rollback_check(&self) -> bool {
+        matches!(self.voting, VotingState::RollbackCheck(_))
+    }
+
     /// Whether this node has stopped for good and sends nothing any more.
     pub(crate) fn is_stopped(&self) -> bool {
         matches!(self.voting, VotingState::Stopped)
@@ -269,6 +274,7 @@ pub(crate) fn is_for_voters(message: &Message) -> bool {
         | Message::Holds(_)
         | Message::HoldsAmong(_)
         | Message::Removed(_)
+        | Message::ForkProbe(_)
         | Message::ForkCheck(_) => false,
     }
 }

@@ -258,7 +258,9 @@ impl Divergence {
         let last =
             node.executor().checkpoint().filter(|_| self.is_detectable(node) && !is_replaced);
         // With several heartbeats in one turn, the check cannot know which one the node uses.
-        let heartbeat = heartbeats.pop().filter(|_| heartbeats.is_empty());
+        // A node takes no hashes before it has passed its rollback check.
+        let is_used = heartbeats.len() == 1 && !replica.is_in_rollback_check();
+        let heartbeat = if is_used { heartbeats.pop() } else { None };
         ReceivedDigests { wrong: last.map(|last| last.slot), heartbeat, leads }
     }
 

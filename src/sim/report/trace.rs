@@ -233,6 +233,7 @@ fn about_message(message: &Message) -> (Option<Ballot>, Option<Slot>) {
         Message::HoldsAmong(it) => (None, Some(it.holds.below)),
         Message::Removed(it) => (None, Some(it.since)),
         Message::LinkProbe(_) => (None, None),
+        Message::ForkProbe(it) => (None, Some(it.decided)),
         Message::ForkCheck(it) => (None, Some(it.since)),
     }
 }

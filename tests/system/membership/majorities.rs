@@ -1,9 +1,12 @@
 //! Tests of majorities around a reconfiguration: a bare majority goes on and can change the
 //! members, and a majority of outdated stores stops.
 
+use std::fs;
+
 use indelible::paxos::NodeId;
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::commands::output;
 use crate::support::exit::DISK;
@@ -15,6 +18,8 @@ pub(super) fn tests() -> Vec<Trial> {
         test("membership::majorities::a_member_that_missed_changes_completes_a_majority", missed),
         test("membership::majorities::two_dead_members_of_five_are_removed", two_dead),
         test("membership::majorities::outdated_stores_stop_at_the_first_contact", fork),
+        test("membership::majorities::a_stale_clone_stops_alone", stale_clone),
+        test("membership::majorities::two_old_images_stop_without_blame", old_images),
     ]
 }
 
@@ -104,5 +109,88 @@ async fn fork() -> Result<(), Failed> {
     ChatWriter::new(&cluster).say(1, 16).await?;
     let room = output(&cluster, "chat --name ann").await?;
     assert_eq!(room.lines().count(), 3, "{room}");
+    Ok(())
+}
+
+/// Runs copies of the stores of `copied` alone, with `on_copies` writes, and then the true stores
+/// of all three members, with `on_members` writes. Returns the running members.
+async fn with_forked_copies(
+    copied: &[NodeId],
+    on_copies: usize,
+    on_members: usize,
+) -> Result<TestCluster, Failed> {
+    let all = [0, 1, 2].map(NodeId);
+    let mut cluster = TestCluster::running(3, &[]).await?;
+    cluster.send("common\n")?;
+    cluster.wait_for_id().await?;
+    cluster.kill_all(&all);
+    for node in copied {
+        cluster.keep_copy(*node)?;
+        cluster.start(*node)?;
+    }
+    // One call for each line, so that each costs a vote.
+    (0..on_copies).try_for_each(|_| cluster.send("on copies\n").map(drop))?;
+    cluster.kill_all(copied);
+    for node in copied {
+        fs::rename(cluster.store(*node), cluster.path(&format!("fork-{}", node.0)))?;
+        cluster.roll_back(*node)?;
+    }
+    cluster.up().await?;
+    for node in all {
+        cluster.wait_for_vote(node).await?;
+    }
+    (0..on_members).try_for_each(|_| cluster.send("on members\n").map(drop))?;
+    Ok(cluster)
+}
+
+/// Exchanges the store of a node with its forked copy.
+fn swap_stores(cluster: &mut TestCluster, node: NodeId) -> Result<(), Failed> {
+    cluster.kill(node);
+    let fork = cluster.path(&format!("fork-{}", node.0));
+    Ok(renameat_with(CWD, cluster.store(node), CWD, fork, RenameFlags::EXCHANGE)?)
+}
+
+/// Fails if a member stops for the fork check of a store that it can prove outdated.
+async fn stale_clone() -> Result<(), Failed> {
+    let [zero, one, two] = [0, 1, 2].map(NodeId);
+    let mut cluster = with_forked_copies(&[one, two], 1, 30).await?;
+    swap_stores(&mut cluster, two)?;
+    for _ in 0..3 {
+        cluster.start(two)?;
+        let (status, line) = cluster.wait_for_exit(two).await?;
+        assert!(status == DISK && line.contains("the store has lost some"), "{status}: {line}");
+        cluster.send("after\n")?;
+        assert!(cluster.ended(zero).is_none() && cluster.ended(one).is_none());
+    }
+    Ok(())
+}
+
+/// The images have cast more votes than they had lost. Fails if they go on, if they advise
+/// `replace`, or if the restart that they do advise loses or mixes lines.
+async fn old_images() -> Result<(), Failed> {
+    let [zero, one, two] = [0, 1, 2].map(NodeId);
+    let mut cluster = with_forked_copies(&[zero, one], 30, 3).await?;
+    // Node 2 must have the lines on its disk: it votes for this one after them.
+    cluster.kill(zero);
+    cluster.send("on members\n")?;
+    cluster.kill_all(&[one, two]);
+    for node in [zero, one] {
+        swap_stores(&mut cluster, node)?;
+        cluster.start(node)?;
+    }
+    cluster.send("on copies\n")?;
+    cluster.start(two)?;
+    for node in [zero, one] {
+        let (status, line) = cluster.wait_for_exit(node).await?;
+        let is_neutral = line.contains("`indelible audit ") && !line.contains("replace");
+        assert!(status == DISK && is_neutral, "{status}: {line}");
+    }
+    for node in [zero, one] {
+        swap_stores(&mut cluster, node)?;
+        cluster.start(node)?;
+    }
+    cluster.wait_for_vote(two).await?;
+    let room = output(&cluster, "chat --name ann").await?;
+    assert!(room.matches("on members").count() == 4 && !room.contains("on copies"), "{room}");
     Ok(())
 }
