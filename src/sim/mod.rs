@@ -18,6 +18,7 @@
 //! | `topics` | the workload and the invariants of topics, in the seeds that have locks |
 //! | `sessions` | the workload and the invariants of a tiny session table, in one of 16 seeds |
 //! | `twins` | a second run, of two clusters with one name, in one of eight seeds |
+//! | `forks` | a second run, with clones and old images of stores, in one of eight seeds |
 //! | `report` | the counts, the effects and the trace of a run |
 //! | [`explore`] | model checking: every interleaving of events in a small cluster |
 //! | `tests` | chosen scenarios that random seeds would rarely reach |
@@ -30,6 +31,7 @@
 pub mod checks;
 pub mod explore;
 pub mod faults;
+mod forks;
 mod lock;
 mod poll;
 mod queue;

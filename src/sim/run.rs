@@ -9,8 +9,8 @@ use super::report::Report;
 use super::report::effects::{Effects, Pairs};
 use super::report::observer::ObservationSink;
 use super::report::trace::Sinks;
-use super::twins;
 use super::world::World;
+use super::{forks, twins};
 
 /// Runs the simulation under the scenario that the seed draws, and its second run, if any.
 ///
@@ -45,6 +45,7 @@ pub fn run_traced(seed: u64, scenario: Scenario, sinks: Sinks) -> Report {
 
 fn run_seed(seed: u64, scenario: Scenario, mut sinks: Sinks) -> (Report, Effects) {
     without_logging(|| twins::run(seed, sinks.sink.as_mut()));
+    forks::run(seed);
     let mut world = World::new(seed, scenario, sinks);
     (run_world(&mut world), world.effects)
 }
@@ -63,6 +64,7 @@ pub fn run_observed(
     catch_panic(|| {
         let report = run_world(&mut World::new(seed, scenario, sink));
         without_logging(|| twins::run(seed, None));
+        forks::run(seed);
         report
     })
 }

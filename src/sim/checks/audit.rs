@@ -37,6 +37,9 @@ impl World {
                 && !self.cluster[*node].has_gap_in_files()
         };
         let nodes: Vec<NodeId> = self.cluster.ids().filter(is_there).collect();
+        if let Some(node) = self.rng.choice(&nodes) {
+            self.cluster[*node].disk.check_repairs();
+        }
         let read = |node: &NodeId| {
             let archive = self.cluster[*node].archive.read_only();
             let archive =

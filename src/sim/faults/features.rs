@@ -29,6 +29,14 @@ pub(crate) enum Feature {
     LateCommits,
     /// The seed has a second run, of two clusters with one name.
     Twins,
+    /// The seed has a second run, with copies of stores.
+    Forks,
+    /// Catch-up overtakes a part of an `Accept`.
+    OvertakenAccepts,
+    /// Crashes damage commits that a repair can drop.
+    LogRepairs,
+    /// The leader's queue and window, and the chunks of catch-up, hold only a few commands.
+    SmallLimits,
 }
 
 impl Feature {
@@ -38,6 +46,8 @@ impl Feature {
             Feature::LongRun => 1.0 / 256.0,
             Feature::Founding | Feature::Sessions | Feature::Outage => 1.0 / 16.0,
             Feature::Reformat | Feature::Leaps | Feature::Twins => 1.0 / 8.0,
+            Feature::Forks | Feature::LogRepairs | Feature::SmallLimits => 1.0 / 8.0,
+            Feature::OvertakenAccepts => 1.0 / 2.0,
             Feature::Rollout => 1.0 / 7.0,
             Feature::Retention => 1.0 / 5.0,
             Feature::OldReleases | Feature::ChangesOfMembers => 1.0 / 4.0,

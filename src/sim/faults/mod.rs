@@ -11,6 +11,7 @@
 //! - `leaps` puts wall clocks wrong by years, and turns all machines off for weeks.
 //! - `retention` cuts the history.
 //! - `late_duplicates` delivers an old reply again when it could pass for a new one.
+//! - `overtaken` delivers an old proposal again when a part of its slots is decided.
 //! - `bare_majority` ends some runs with all but a majority of the machines dead.
 //! - `lasting` demands progress under permanently slow disks, partitions and slow links.
 
@@ -23,6 +24,7 @@ pub(super) mod history;
 pub(super) mod lasting;
 pub(super) mod late_duplicates;
 pub(super) mod leaps;
+mod overtaken;
 pub(super) mod reconfiguration;
 pub(super) mod restart;
 pub(super) mod retention;
@@ -292,6 +294,8 @@ impl World {
                 self.effects.insert(Effect::Damage);
                 self.log(node, "rot", || what.to_owned());
             }
+        } else if self.faults && self.has_log_repairs && self.cluster[node].disk.lose_commit() {
+            self.log(node, "rot", || "a commit is gone".to_owned());
         }
         self.plan(away, SimEvent::Restart(node));
         // The operating system closes the sockets of a killed process, so most peers notice soon.

@@ -27,6 +27,12 @@ impl World {
         let mut config = Config::new(node, incarnation, self.scenario.members, timing);
         config.seed = self.rng.u64(..);
         config.limits.window_runs = self.scenario.load.window_runs;
+        if self.has_small_limits {
+            config.limits.queue_requests = self.rng.usize(1..8);
+            config.limits.queue_bytes = self.rng.usize(256..512);
+            config.limits.window_slots = self.rng.u64(8..32);
+            config.limits.chunk_bytes = self.rng.usize(256..2048);
+        }
         config.witnesses = self.scenario.witnesses.iter().copied().map(NodeId).collect();
         if self.faults {
             config.skip_slots = self.scenario.load.skip_slots.iter().copied().map(Slot).collect();

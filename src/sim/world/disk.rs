@@ -81,6 +81,9 @@ const HIGH_WATER_INTERVAL: u32 = 32;
 /// The average number of commits between two backups of the whole store.
 const BACKUP_INTERVAL: u32 = 64;
 
+/// The number of last commits whose repair is checked. Each check reads the whole log.
+const CHECKED_COMMITS_MAX: usize = 256;
+
 impl Disk {
     pub(crate) fn new(node: NodeId, seed: u64, scenario: scenario::Disk) -> Disk {
         Disk::of((node, Incarnation(1)), seed, scenario)
@@ -321,6 +324,28 @@ impl Disk {
         self.0.borrow_mut().rot((&foreign, may_be_torn))
     }
 
+    /// Drops a random commit if a repair can do without it. Returns whether it did.
+    pub(crate) fn lose_commit(&self) -> bool {
+        let inner = &mut *self.0.borrow_mut();
+        let Some(&lowest) = inner.rng.choice(inner.values.keys()) else { return false };
+        let is_repairable = inner.repaired_without(lowest).is_some();
+        if is_repairable {
+            inner.values.remove(&lowest);
+            inner.rot.get_or_insert(BitRot { lowest, is_like_a_torn_tail: false });
+        }
+        is_repairable
+    }
+
+    /// Drops each commit in turn, and checks that a repair loses only what peers can supply.
+    pub(crate) fn check_repairs(&self) {
+        let inner = self.0.borrow();
+        for number in inner.values.keys().rev().take(CHECKED_COMMITS_MAX) {
+            let Some(found) = inner.repaired_without(*number) else { continue };
+            let is_safe = found.is_repair_of(&inner.image);
+            assert!(is_safe, "the repair of {} is wrong without value {number}", inner.node);
+        }
+    }
+
     /// Whether no node could detect the damage: it looks like the torn end of an unacknowledged
     /// commit, above the high-water mark.
     pub(crate) fn is_damage_undetectable(&self) -> bool {
@@ -387,8 +412,11 @@ impl DiskState {
     }
 
     fn apply(&mut self, records: &[Record]) {
-        let image = std::mem::take(&mut self.image);
-        self.image = image.then(records.iter().cloned());
+        for record in records {
+            let mark = self.image.mark();
+            assert!(!record.has_vote_below(mark), "a vote below the mark {mark}: {record:?}");
+            self.image = std::mem::take(&mut self.image).then([record.clone()]);
+        }
         self.written.extend_from_slice(records);
     }
 
@@ -426,12 +454,23 @@ impl DiskState {
         })
     }
 
+    /// Returns the state after the loss of a value, if the log takes that for a gap and repairs it.
+    fn repaired_without(&self, lost: u64) -> Option<AcceptorState> {
+        let left = self.values.iter().filter(|(number, _)| **number != lost);
+        let values = Vec::from_iter(left.map(|(number, value)| (*number, value)));
+        let log = log_codec::read(&values, self.fingerprint, self.high_water).ok()?;
+        log.lost.iter().any(|gap| gap.contains(&lost)).then(|| log_codec::replay(&log.records))
+    }
+
     fn read(&mut self) -> Result<AcceptorState, DiskError> {
         let reading = self.reading()?;
         for number in reading.torn.clone().chain(reading.left.clone()) {
             self.values.remove(&number);
         }
         self.encoder = reading.encoder;
+        if self.encoder.mark().is_due_after(self.high_water) {
+            self.high_water = self.encoder.mark();
+        }
         self.failed = false;
         Ok(log_codec::replay(&reading.records))
     }

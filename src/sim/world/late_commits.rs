@@ -37,7 +37,9 @@ impl LateCommits {
             return LateCommits { are_on: false, slow_disk: None };
         };
         let has_slow_disk = rng.bool() && scenario.disk.commit_ticks > 0;
-        let slow_disk = has_slow_disk.then(|| NodeId(rng.u16(0..scenario.members)));
+        // Node 0 usually leads first, and only a leader hands over because of its disk.
+        let node = if rng.bool() { 0 } else { rng.u16(0..scenario.members) };
+        let slow_disk = has_slow_disk.then_some(NodeId(node));
         LateCommits { are_on: true, slow_disk }
     }
 }
@@ -51,7 +53,9 @@ impl World {
         if commit.has_records() {
             delay += self.cluster[node].disk.draw_delay();
             if self.faults && self.late_commits.slow_disk == Some(node) {
-                delay += self.rng.u64(0..=self.scenario.election_ticks / 2);
+                let election = self.scenario.election_ticks;
+                let stalls = self.rng.u8(0..8) == 0;
+                delay += if stalls { 4 * election } else { self.rng.u64(0..=election / 2) };
             }
         }
         self.cluster[node].commit = Some(InFlight::Begun(self.now + delay, commit));

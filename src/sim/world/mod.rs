@@ -48,7 +48,7 @@ use super::queue::Queue;
 use super::report::Report;
 use super::report::effects::{Effect, Effects};
 use super::report::trace::{Line, Trace, TraceOutput};
-use crate::paxos::NodeId;
+use crate::paxos::{Envelope, NodeId};
 use archive::SimArchive;
 use clocks::Clocks;
 use cluster::Cluster;
@@ -75,6 +75,10 @@ pub(super) struct World {
     pub(super) leaps: Leaps,
     pub(super) aging: AgingChecker,
     pub(super) net: Net,
+    /// The proposals that catch-up may overtake, if the run has that fault.
+    pub(super) past_accepts: Option<Vec<Envelope>>,
+    pub(super) has_log_repairs: bool,
+    pub(super) has_small_limits: bool,
     pub(super) late_commits: LateCommits,
     pub(super) checks: Checks,
     pub(super) snapshot_schedule: SnapshotSchedule,
@@ -129,6 +133,9 @@ impl World {
             aging: AgingChecker::default(),
             net: Net::new(machines_max, scenario.election_ticks, scenario.network.clone())
                 .with_bandwidth(seed),
+            past_accepts: scenario.feature(Feature::OvertakenAccepts, seed).map(|_| Vec::new()),
+            has_log_repairs: scenario.feature(Feature::LogRepairs, seed).is_some(),
+            has_small_limits: scenario.feature(Feature::SmallLimits, seed).is_some(),
             late_commits: LateCommits::of(seed, &scenario),
             rng: Rng::with_seed(seed ^ 0xC0FFEE),
             now: 0,

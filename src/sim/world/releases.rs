@@ -15,13 +15,14 @@ use crate::sim::faults::scenario::Scenario;
 use crate::sim::report::effects::Effect;
 use crate::wire::protocol::{CHANGING, NEWEST, OLDEST, Since};
 
-/// The protocols of releases 0.1.0 to 0.5.0, and the effect of a member that speaks one.
-const RELEASES: [(u16, Effect); 5] = [
+/// The protocols of releases 0.1.0 to 0.6.0, and the effect of a member that speaks one.
+const RELEASES: [(u16, Effect); 6] = [
     (3, Effect::Release1),
     (4, Effect::Release2),
     (5, Effect::Release3),
     (6, Effect::Release4),
     (7, Effect::Release5),
+    (8, Effect::Release6),
 ];
 
 /// The protocol of the first release with `node --init`.

@@ -103,7 +103,7 @@ impl World {
 
     /// Delivers a message. Release 0.1.0 records a newer store on `Recall`, while the
     /// current code records it on `Pledged`. An extra `Pledged` therefore emulates that release.
-    pub(super) fn deliver(&mut self, envelope: Envelope) {
+    pub(super) fn deliver(&mut self, mut envelope: Envelope) {
         let Envelope { from, to, .. } = envelope;
         if let Message::Recall(recall) = &envelope.message
             && self.releases.protocol(to) == OLDEST
@@ -115,7 +115,11 @@ impl World {
             };
             self.arrive(to, Event::Message(Envelope { from, to, message: report.into() }));
         }
+        let overtaken = if self.faults { self.overtake_accept(&mut envelope) } else { None };
         self.arrive(to, Event::Message(envelope));
+        if let Some(accept) = overtaken {
+            self.arrive(to, Event::Message(accept));
+        }
     }
 
     /// Handles the inputs that arrived while a machine was busy. Some are handled with an outdated
@@ -301,6 +305,7 @@ impl World {
         }
         self.parties.sessions.check_evictions(&envelope, self.now);
         self.sometimes_orphan_expiry(&envelope);
+        self.record_accept(&envelope);
         if let Some(old) = self.net.late_duplicates.pass(&mut self.rng, &envelope) {
             self.effects.insert(Effect::Duplicate);
             let delay = 1 + self.rng.u64(0..self.scenario.network.delay_ticks * 2);
