@@ -1,20 +1,24 @@
 //! Tests with the `all` cluster that each release from 0.3.0 on wrote: its stores, its backup, and
-//! its API answers in `team.json`.
+//! its API answers in `team.json`. The Python programs of a release run with today's client.
 //!
 //! The tests fail if lines, hidden lines, names, polls, topics or a cut have a new layout under the
 //! same version, or if the API has lost a route or a field.
 
-use std::fs;
+use std::fs::{self, File};
 
 use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 use serde_json::{Value, json};
 
+use super::clients::PYTHON;
+use super::gaps::cut;
 use super::http_client::{ApiGateway, Http};
+use super::python::Installed;
+use super::running;
 use crate::support::need::Need;
-use crate::support::released::{self, unpack};
-use crate::support::{Run, TestCluster, options, test_if};
+use crate::support::released::{self, Release, unpack};
+use crate::support::{Run, TestCluster, options, test_if, until};
 
 const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
@@ -26,7 +30,39 @@ pub(super) fn tests() -> Vec<Trial> {
         tests.push(test_if(&name("goes_on"), xz, move || stores(release.version)));
         tests.push(test_if(&name("is_restored"), xz, move || backup(release.version)));
     }
+    for release in released::since("0.6.0") {
+        let name = format!("api::released::the_python_programs_of_{}_run", release.label());
+        tests.push(test_if(&name, &[Need::Program(PYTHON)], move || python_programs(release)));
+    }
     tests
+}
+
+/// Fails if the client loses a name, an argument, a field or an error that these programs use.
+async fn python_programs(release: &Release) -> Result<(), Failed> {
+    let cluster = running("all", 1).await?;
+    let gateway = ApiGateway::start(&cluster, "").await?;
+    let http = &gateway.http;
+    let client = Installed::in_folder_of(&cluster)?;
+    let program = |name: &str, arguments: &[&str]| {
+        let mut python = client.python("");
+        python.arg(release.fixture("python").join(name)).args(arguments);
+        python.arg(format!("http://{}", http.address));
+        python
+    };
+    program("fenced.py", &["counter.db"]).run_async().await?.prints(0, "the counter is 3")?;
+
+    let mut consume = program("consume.py", &["orders", "position"]);
+    let output = cluster.path("output");
+    let consumer = consume.stdout(File::create(&output)?).start()?;
+    http.publish("orders", "\"tea\"").await?;
+    until("the event", async || Ok(fs::read_to_string(&output)?.contains("\"tea\""))).await?;
+    http.call("DELETE /v1/topics/orders").await?;
+    until("the deletion", async || Ok(fs::read_to_string(&output)?.contains("deleted"))).await?;
+    drop(consumer);
+
+    cut(&cluster, http.publish("orders", "\"missed\"").await? + 1)?;
+    let resumed = program("consume.py", &["orders", "position"]).run_async().await?;
+    resumed.fails(1, "Repair what depends on the events").map(drop)
 }
 
 async fn stores(version: &str) -> Result<(), Failed> {

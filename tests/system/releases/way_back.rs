@@ -1,4 +1,4 @@
-//! A cluster of `all` under TLS goes from release 0.5.0 to this program, and back again.
+//! A cluster of `all` under TLS goes from release 0.5.0 or later to this program, and back again.
 //!
 //! This program adds no stored format and no service version. So the release must find all that
 //! this program has written: in snapshots, in the log, in a state transfer and in a backup.
@@ -22,9 +22,11 @@ const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 const POLICY: &str = "--max-age 90d --max-bytes 10GB";
 
 pub(super) fn tests() -> Vec<Trial> {
-    let release = released::release("0.5.0");
-    let name = "releases::way_back::to_0_5_after_using_every_service";
-    vec![test_if(name, &[Need::Released(release)], move || there_and_back(release))]
+    let to = |release: &'static Release| {
+        let name = format!("releases::way_back::to_{}_after_using_every_service", release.label());
+        test_if(&name, &[Need::Released(release)], move || there_and_back(release))
+    };
+    released::since("0.5.0").iter().map(to).collect()
 }
 
 /// Fails if this program activates a new version of a service, proposes a new command, or adds a
