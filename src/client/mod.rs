@@ -469,6 +469,7 @@ impl Client {
 
     /// The slots that a node has last reported as damaged beyond repair, after
     /// [`ErrorKind::HistoryLost`] or at the end of a subscription. Later slots can be read.
+    /// An empty range leaves nothing to skip: another member has more of the history.
     #[must_use]
     pub fn lost_slots(&self) -> Option<Range<Slot>> {
         self.gaps.lost_slots()

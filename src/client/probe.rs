@@ -24,7 +24,9 @@ use super::link::{Dialing, Link, LinkError};
 use super::{Page, Present, View};
 use crate::cluster::{ALL, Cluster, Member};
 use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Slot};
-use crate::wire::client::{FromNode, NoChange, NodeStatus, Order, Refusal, Role, ToNode};
+use crate::wire::client::{
+    FromNode, NoChange, NodeStatus, Order, Refusal, Role, ToNode, is_lost_at,
+};
 use crate::wire::cluster_id::Affiliation;
 use crate::wire::introduction::{self, Connections};
 use crate::wire::protocol::{CHANGING, HANDOVER, NEWEST, RETENTION, STATE_HASHES};
@@ -465,7 +467,7 @@ impl Probe {
             }
             FromNode::EntryTooLong { slot } if slot == from => Some(PageAnswer::EntryTooLong),
             FromNode::Done { id: 0, result: Err(why) } => Some(PageAnswer::Denied(why)),
-            FromNode::Lost(slots) if slots.contains(&from) => {
+            FromNode::Lost(slots) if is_lost_at(&slots, from) => {
                 Some(PageAnswer::Denied(crate::wire::client::lost(&slots)))
             }
             FromNode::Gone { first } if first > from => Some(PageAnswer::Gone { first }),

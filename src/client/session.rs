@@ -31,7 +31,7 @@ use super::retry::{Latency, RetryTimer};
 use super::{Answer, Error, ErrorKind, IN_FLIGHT_MAX, Notice, Page, Reply};
 use crate::paxos::{ClientId, NodeId, Request, RequestNumber, Slot};
 use crate::rsm::Shortage;
-use crate::wire::client::{Entry, FirstRequest, FromNode, Outcome, Refusal, ToNode};
+use crate::wire::client::{Entry, FirstRequest, FromNode, Outcome, Refusal, ToNode, is_lost_at};
 use first_request::Since;
 use multiplexing::{Call, Multiplexing};
 
@@ -431,7 +431,7 @@ impl Session {
                 // The slots are stored first, because a subscriber reads them when its stream ends.
                 self.gaps.on_lost(slots.clone());
                 // The message may answer an earlier subscription.
-                self.feed.take_if(|feed| slots.contains(&feed.cursor()));
+                self.feed.take_if(|feed| is_lost_at(&slots, feed.cursor()));
                 Action::Continue
             }
             FromNode::Answer { id, result: Err(Refusal::Lost(slots)) } => {

@@ -3,7 +3,7 @@
 //! loses its leadership first.
 
 use super::condition::Condition;
-use super::retention_orders::{Plan, Planner};
+use super::retention_orders::{Plan, Planner, starts_cuts};
 use super::{NoSuccessor, Node, Unchanged, handover, membership};
 use crate::paxos::{CannotPropose, Change, Members, NodeId, Retain, Wal};
 use crate::rsm::frozen::FrozenSnapshot;
@@ -85,6 +85,9 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             Ok(_) | Err(CannotPropose::HandingOver) => (),
             Err(why) => return Err(not_now(why)),
         }
+        if let Some(order) = &order {
+            self.check_history_for(order)?;
+        }
         let planner = Planner {
             config: self.replica.config(),
             executor: &self.executor,
@@ -104,6 +107,21 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             self.replica.proposer().map_err(not_now)?.propose(command);
         }
         Ok(report)
+    }
+
+    /// Refuses an order that would never be applied, or whose later cuts could stall all members.
+    fn check_history_for(&self, order: &Retain) -> Result<(), NoChange> {
+        let has_loss = self.unrepaired().any(|part| part.is_lost);
+        let why = if has_loss && self.condition() == Condition::Stalled {
+            "applies no command, because a cut needs lost history"
+        } else if has_loss && starts_cuts(order) {
+            "has lost history, at which the cuts of a policy would stop all writes"
+        } else {
+            return Ok(());
+        };
+        let node = self.replica.config().node.0;
+        let why = format!("node {node} {why}: see \"Damaged history\" in docs/troubleshooting.md");
+        Err(NoChange { why, passes: false })
     }
 
     /// Proposes to set log time back to the majority time.

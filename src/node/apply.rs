@@ -25,6 +25,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             // A peer still had this slot, so the witness needs no snapshot to catch up. With an
             // oversized log it still needs one: too few replicas have snapshots to allow a trim.
             if !self.is_pressed() {
+                self.transfers.forget_failures();
                 self.transfers.abort(self.executor.archive_mut())?;
             }
             return Ok(());

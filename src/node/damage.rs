@@ -63,7 +63,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         self.repairs.count
     }
 
-    /// Returns the lost slots around this one, if no repair of it is in sight.
+    /// If no repair of this slot is in sight, returns the slots that a reader may skip.
     pub(super) fn lost_at(&self, slot: Slot) -> Option<Range<Slot>> {
         self.repairs.history.lost_at(slot)
     }
@@ -207,7 +207,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     fn on_damaged_spill(&mut self, first: Slot) {
         // The log still has the slots of a file that is torn, or is being written.
         let first = first.max(self.compaction.snapshot_slot());
-        let is_needed = first < self.replica.state().trimmed();
+        let is_needed = first < self.replica.state().trimmed() && !self.replica.lacks_state();
         let read = || self.executor.archive().read_spilled(first);
         if is_needed && !self.is_witness() && !read().is_ok_and(|commands| !commands.is_empty()) {
             self.repairs.needs_snapshot = true;

@@ -34,6 +34,11 @@ pub(super) fn hold(retention: &Retention) -> Option<RetentionHold> {
     Some(RetentionHold::Step { step_ms, grace_left_ms, cuts_before })
 }
 
+/// Whether an order makes the members cut by themselves from now on.
+pub(super) fn starts_cuts(order: &Retain) -> bool {
+    *order == Retain::Resume || matches!(order, Retain::Policy(policy, _) if !policy.is_off())
+}
+
 /// The parts of a node that an order is checked against.
 pub(super) struct Planner<'a, M> {
     pub(super) config: &'a Config,
@@ -60,6 +65,10 @@ impl<M: StateMachine> Planner<'_, M> {
             return Ok(Plan { command: None, report });
         };
         self.check_support().map_err(refusal)?;
+        // The oldest files may have gone since the last scrub. A failed read fails the plan.
+        if starts_cuts(&order) {
+            let _ = self.executor.archive().page(current.first, 0);
+        }
         let command = self.command_for(order)?;
         let after = self.retention_after(&command);
         // An order whose cut needs a lost entry would stall every replica.

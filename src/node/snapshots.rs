@@ -121,6 +121,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             // A quorum's snapshots cover the missing slots, so the witness skips them.
             self.observer.hear(Observed::Installed(held));
             self.pending_inputs.push(Input::Install(held));
+            self.transfers.forget_failures();
         } else if self.is_pressed()
             && let Some(source) =
                 witness::source(&self.replica, self.reached(), self.transfers.source())
@@ -183,6 +184,12 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// retained the slots after the first.
     pub(crate) fn repeated_transfers(&self) -> u64 {
         self.transfers.restarts() + self.replica.gaps_after_snapshots()
+    }
+
+    /// Whether this node needs a snapshot, and has tried in vain for some time to fetch one.
+    pub(crate) fn is_transfer_failing(&self) -> bool {
+        // A stalled node asks for snapshots that may not exist, and has an alert of its own.
+        self.transfers.keeps_failing() && self.condition() != Condition::Stalled
     }
 
     /// Handles the news that `peer` has trimmed slots which this node lacks.

@@ -21,7 +21,7 @@ pub(crate) type Page = Result<(Slot, Vec<Entry>), Unreadable>;
 pub(crate) enum Unreadable {
     /// The entries below this slot are cut.
     Cut(Slot),
-    /// The entries in these slots are damaged, and the node can get no copy.
+    /// No member has the entries in these slots. An empty range says that a peer has more.
     Lost(Range<Slot>),
 }
 

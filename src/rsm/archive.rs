@@ -118,6 +118,11 @@ impl Archive {
         Archive { repairer: store.repairer(), ..Archive::on(store) }
     }
 
+    /// Lets [attempts](Archive::attempt) fail from now on, as in a repairable archive.
+    pub(crate) fn expect_damage(&mut self) {
+        self.repairer = self.store.repairer();
+    }
+
     pub(crate) fn repairer(&self) -> Option<&Repairer> {
         self.repairer.as_ref()
     }

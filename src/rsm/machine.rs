@@ -203,6 +203,7 @@ pub trait StateMachine {
 
     /// Drops the state that refers to archive entries below `first`. The call comes at the same
     /// slot on every replica, and is the last moment at which `archive` still has those entries.
+    /// Only in a backup from stores that have lost them does `archive` already begin at `first`.
     fn cut(&mut self, _first: Slot, _archive: &Archive) {}
 
     /// Makes the reads of [`cut`](Self::cut), without its changes. If an entry is damaged, the node

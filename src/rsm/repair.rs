@@ -43,7 +43,7 @@ pub(crate) struct Damage {
     pub(crate) from: Extent,
     /// The extent of the archive after this part.
     pub(crate) to: Extent,
-    /// The entries that are left. None are read if the part [is too long](Damage::is_too_long).
+    /// The entries that are left, up to [`REPAIR_BYTES_MAX`].
     pub(crate) left: Salvage,
     /// The file, and what is wrong with it.
     pub(crate) what: String,
@@ -52,7 +52,7 @@ pub(crate) struct Damage {
 /// The files of an archive store that can be repaired. Any thread may call the methods that only
 /// read.
 pub(crate) trait Repair: Debug + Send + Sync {
-    /// Lists the files that a complete scrub reads.
+    /// Lists the files that a complete scrub reads, also those that should exist and are gone.
     fn files(&self) -> Vec<StoredFile>;
 
     /// Reads a file from the disk, and makes it a suspect unless it is intact. Calls `pause` within

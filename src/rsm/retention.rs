@@ -124,7 +124,7 @@ pub(crate) struct DueCut {
 /// The beginning of the history after a cut.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cut {
-    base: Extent,
+    pub(super) base: Extent,
     pub(crate) first: Slot,
 }
 

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use super::Shared;
 use super::erased::ServerNode;
 use super::output::repair_log;
+use super::output::status_log::TRANSFER_FAILS;
 use crate::net::tls::Tls;
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::Alert;
@@ -179,6 +180,14 @@ pub(super) fn of_node(node: &ServerNode) -> Vec<Alert> {
     if node.is_repairing() {
         let remedy = "it fetches them by itself, but check its disk";
         add("StoreDamaged", format!("node {id} has lost slots with a damaged file: {remedy}"));
+    }
+    if node.executor().is_stalled() {
+        let cause = format!("the cut in slot {} needs damaged history", node.applied());
+        let remedy = "see \"Damaged history\" in docs/troubleshooting.md";
+        add("ApplyStalled", format!("node {id} applies no command, because {cause}: {remedy}"));
+    }
+    if node.is_transfer_failing() {
+        add("TransferFails", format!("node {id} {TRANSFER_FAILS}"));
     }
     // One part stands for the others of its kind, which the log names.
     for (name, is_lost) in [("HistoryDamaged", false), ("HistoryLost", true)] {

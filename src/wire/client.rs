@@ -403,12 +403,24 @@ pub enum FromNode {
         alerts: Vec<Alert>,
     },
     /// Ends a subscription, because the history in these slots is damaged beyond repair.
+    /// An empty range says that the member cannot read on there, but that another has more.
     Lost(Range<Slot>),
 }
 
 /// Says that a reader has asked for entries of which a member can get no copy.
 pub(crate) fn lost(Range { start, end }: &Range<Slot>) -> String {
+    if start == end {
+        return format!(
+            "the member has lost history from slot {start} on, but another has more of it: let \
+             that one lead, with `indelible handover`, and read again"
+        );
+    }
     format!("the history in the slots {start}..{end} is damaged, and the member can get no copy")
+}
+
+/// Whether a report of lost slots ends a read that has reached this slot.
+pub(crate) fn is_lost_at(slots: &Range<Slot>, slot: Slot) -> bool {
+    slots.start == slot || slots.contains(&slot)
 }
 
 /// A condition that needs an operator's attention.
@@ -473,6 +485,7 @@ pub enum Refusal {
     /// The query asks for history that is cut. Holds the first slot that can be read.
     Gone(Slot),
     /// The query asks for history in these slots, which is damaged beyond repair.
+    /// The range may be empty, as in [`FromNode::Lost`].
     Lost(Range<Slot>),
 }
 

@@ -234,7 +234,11 @@ async fn call_shared<T>(
         ErrorKind::HistoryLost => {
             let slots = client.lost_slots().unwrap_or_default();
             let why = crate::wire::client::lost(&slots);
-            Code::Unavailable.with(format!("{why}. Later history begins at from={}", slots.end))
+            if slots.is_empty() {
+                Code::Unavailable.with(why)
+            } else {
+                Code::Unavailable.with(format!("{why}. Later history begins at from={}", slots.end))
+            }
         }
         ErrorKind::DiskFull | ErrorKind::HistoryIndexFull => {
             Code::StorageFull.with(error.to_string())

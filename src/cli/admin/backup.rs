@@ -30,6 +30,7 @@ use crate::tools::blocking::Blocking;
 /// If a majority of the stores is lost, --from-store makes the backup from the remaining ones. It
 /// holds the commands that they know to be decided, and the accepted commands that a new leader
 /// would adopt. Without a majority of the stores, it warns that acknowledged writes may be missing.
+/// If all of them have lost a part of the history, it holds only the history after that part.
 /// See docs/lost-majority.md.
 ///
 /// The file appears under its name only when it is complete and synced. An existing file is never

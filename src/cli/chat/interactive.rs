@@ -13,7 +13,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::lines::Delivery;
+use super::lines::{Delivery, Gap};
 use super::status_line::{StatusLine, count};
 use super::terminal::{Terminal, Typed};
 use super::views::{self, View};
@@ -120,7 +120,8 @@ impl Interactive<'_> {
                     let lines;
                     (self.seen, lines) = match page {
                         Ok(page) => (page.next, self.args.format().lines(&page)),
-                        Err(gap) => (gap.next, format!("-- {}\n", gap.why)),
+                        Err(Gap { next: Some(next), why, .. }) => (next, format!("-- {why}\n")),
+                        Err(Gap { why, .. }) => return Err(Failure::new(Status::Disk, why)),
                     };
                     if !lines.is_empty() {
                         permit.send(lines);

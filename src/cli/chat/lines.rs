@@ -10,7 +10,7 @@ use crate::client::{Client, Error, Page};
 use crate::paxos::Slot;
 use crate::services::all::Event;
 use crate::services::chat::Message;
-use crate::wire::client::lost;
+use crate::wire::client::{is_lost_at, lost};
 use crate::wire::retention::gone;
 use crate::wire::service_tag::CHAT;
 
@@ -33,8 +33,8 @@ pub(super) type Delivery = Result<Page, Gap>;
 
 /// History that is cut or lost.
 pub(super) struct Gap {
-    /// The slot from which the log goes on.
-    pub(super) next: Slot,
+    /// The slot from which the log goes on; `None` if another member has the history.
+    pub(super) next: Option<Slot>,
     /// The cause, as a sentence.
     pub(super) why: String,
     pub(super) is_lost: bool,
@@ -45,10 +45,11 @@ impl Gap {
     fn at(slot: Slot, client: &Client) -> Option<Gap> {
         let first = client.first_slot();
         if first > slot {
-            return Some(Gap { next: first, why: gone(first), is_lost: false });
+            return Some(Gap { next: Some(first), why: gone(first), is_lost: false });
         }
-        let slots = client.lost_slots().filter(|slots| slots.contains(&slot))?;
-        Some(Gap { next: slots.end, why: lost(&slots), is_lost: true })
+        let slots = client.lost_slots().filter(|slots| is_lost_at(slots, slot))?;
+        let next = (!slots.is_empty()).then_some(slots.end);
+        Some(Gap { next, why: lost(&slots), is_lost: true })
     }
 }
 
@@ -68,8 +69,9 @@ impl Format {
                     sender.send(Ok(page)).await.ok()?;
                 }
                 let gap = Gap::at(next, &client)?;
-                next = gap.next;
+                let after_gap = gap.next;
                 sender.send(Err(gap)).await.ok()?;
+                next = after_gap?;
                 pages = self.pages(&client, next).await.ok()?;
             }
         };

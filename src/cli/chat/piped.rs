@@ -169,12 +169,13 @@ impl Pipe<'_> {
                 self.out.print(self.args.format().lines(&page)).await?;
                 self.awaited.on_seen(page.next);
             }
+            Err(Gap { next: None, why, .. }) => return Err(Failure::new(Status::Disk, why)),
             // A reader of the whole history expects it to begin after a cut, but not to have holes.
-            Err(Gap { next, why, is_lost }) if is_lost || self.args.from > 0 => {
+            Err(Gap { next: Some(next), why, is_lost }) if is_lost || self.args.from > 0 => {
                 let status = if is_lost { Status::Disk } else { Status::Missing };
                 return Err(Failure::new(status, format!("{why}. Read on with --from {next}")));
             }
-            Err(Gap { next, why, .. }) => {
+            Err(Gap { next: Some(next), why, .. }) => {
                 print_notice(&why);
                 self.awaited.on_seen(next);
             }

@@ -4,6 +4,9 @@
 //! asks one peer after the other for their intact entries in those slots. It ends as soon as the
 //! entries have the archive's hash, so the copies may come from several damaged peers. A failed
 //! attempt changes no file, and is retried with a backoff.
+//!
+//! A part that is too long for memory is not repaired. Its attempts only find out whether a peer
+//! has any of it, because a reader may skip only the slots that no member has.
 
 mod message;
 
@@ -51,8 +54,10 @@ pub(crate) struct Unrepaired {
     pub(crate) holes: Vec<Range<Slot>>,
     /// The file, and what is wrong with it.
     pub(crate) what: String,
-    /// Whether waiting will not help: all peers have answered, or the part is too long.
+    /// Whether waiting will not help, because all peers have answered.
     pub(crate) is_lost: bool,
+    /// The end of each hole, after the last entry that a peer has in it.
+    without_copy: Vec<Range<Slot>>,
     retry_at: u64,
     backoff_elections: u64,
 }
@@ -110,10 +115,13 @@ impl HistoryRepair {
         self.unrepaired.values()
     }
 
-    /// Returns the lost slots around this one, if it is lost.
+    /// If this node has lost a slot, returns the slots around it that no member has. The range
+    /// is empty if a peer has more of the hole, because only that peer knows where its own ends.
     pub(super) fn lost_at(&self, slot: Slot) -> Option<Range<Slot>> {
-        let lost = self.unrepaired().filter(|part| part.is_lost);
-        lost.flat_map(|part| &part.holes).find(|hole| hole.contains(&slot)).cloned()
+        let has_slot = |slots: &Range<Slot>| slots.contains(&slot);
+        let part =
+            self.unrepaired().find(|part| part.is_lost && part.holes.iter().any(has_slot))?;
+        Some(part.without_copy.iter().find(|it| has_slot(it)).cloned().unwrap_or(slot..slot))
     }
 
     /// Begins an attempt if one is due, and times out a request.
@@ -147,9 +155,6 @@ impl HistoryRepair {
         if let Some(earlier) = self.unrepaired.remove(&slot) {
             self.unrepaired
                 .insert(damage.from.end, Unrepaired { slots: damage.slots(), ..earlier });
-        }
-        if damage.is_too_long() {
-            return Ok(Some(self.record_failure(damage, true, lent)));
         }
         let config = lent.config;
         let others = config.peers().chain(config.learners()).filter(|peer| *peer != config.node);
@@ -197,6 +202,7 @@ impl HistoryRepair {
         attempt.wants.pop_front();
         // A peer with more bytes than the whole part has another history.
         if attempt.arriving_bytes <= REPAIR_BYTES_MAX
+            && !attempt.damage.is_too_long()
             && let Some(rest) = rest
         {
             attempt.wants.push_front(rest);
@@ -229,7 +235,8 @@ impl HistoryRepair {
         let want = |hole: &Range<Slot>| Want { from: hole.start, offset: 0, end: hole.end };
         attempt.wants = attempt.damage.left.holes.iter().map(want).collect();
         let Some(request) = attempt.ask(lent) else {
-            return Ok(Some(self.record_failure(attempt.damage, !attempt.may_have_missed, lent)));
+            let is_lost = !attempt.may_have_missed;
+            return Ok(Some(self.record_failure(attempt, is_lost, lent)));
         };
         self.attempt = Some(attempt);
         Ok(Some(request))
@@ -240,32 +247,41 @@ impl HistoryRepair {
         attempt: Attempt,
         lent: Lent<'_>,
     ) -> Result<Option<Progress>, ArchiveError> {
-        let Attempt { damage, copies, .. } = attempt;
+        let damage = &attempt.damage;
         // Appends, cuts and transfers have gone on since the inspection, and the files that it saw
         // may be longer now, or gone.
         let Some(current) = lent.files.inspect(lent.base, Slot(damage.to.end.0 - 1)) else {
             self.unrepaired.remove(&damage.from.end);
             return Ok(None);
         };
-        let Some(entries) = current.complete(copies) else {
-            return Ok(Some(self.record_failure(damage, false, lent)));
+        let Some(entries) = current.complete(attempt.copies.clone()) else {
+            return Ok(Some(self.record_failure(attempt, false, lent)));
         };
         if !lent.files.rewrite(&current, &entries)? {
-            return Ok(Some(self.record_failure(damage, false, lent)));
+            return Ok(Some(self.record_failure(attempt, false, lent)));
         }
         self.unrepaired.remove(&damage.from.end);
         Ok(Some(Progress::Repaired))
     }
 
-    fn record_failure(&mut self, damage: Damage, is_lost: bool, lent: Lent<'_>) -> Progress {
+    fn record_failure(&mut self, attempt: Attempt, is_lost: bool, lent: Lent<'_>) -> Progress {
+        let Attempt { damage, copies, .. } = attempt;
         let earlier = self.unrepaired.get(&damage.from.end);
         let backoff_elections =
             earlier.map_or(RETRY_ELECTIONS.0, |it| RETRY_ELECTIONS.1.min(it.backoff_elections * 2));
         let retry_at = lent.now + backoff_elections * lent.config.timing.election_ticks;
         let slots = damage.slots();
+        let after_copies = |hole: &Range<Slot>| match copies.range(hole.clone()).next_back() {
+            // The peers have sent only their first entries.
+            Some(_) if damage.is_too_long() => hole.end..hole.end,
+            Some((last, _)) => last.next()..hole.end,
+            None => hole.clone(),
+        };
+        let without_copy = damage.left.holes.iter().map(after_copies).collect();
         let Damage { left, what, .. } = damage;
         let holes = left.holes;
-        let part = Unrepaired { slots, holes, what, is_lost, retry_at, backoff_elections };
+        let part =
+            Unrepaired { slots, holes, what, is_lost, without_copy, retry_at, backoff_elections };
         self.unrepaired.insert(part.slots.start, part);
         Progress::Failed
     }

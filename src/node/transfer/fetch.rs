@@ -245,14 +245,15 @@ impl Transfer {
     }
 
     /// Switches the source to `peer` if the current source has been silent for `timeout` ticks.
-    pub(super) fn switch_if_silent(&mut self, peer: NodeId, now: u64, timeout: u64) {
+    /// Returns whether it has.
+    pub(super) fn switch_if_silent(&mut self, peer: NodeId, now: u64, timeout: u64) -> bool {
         let link = &mut self.link;
         // A peer that has timed out before waits twice as long, so that all others are tried first.
         // Otherwise a removed node, or a witness without a snapshot, could be chosen every time.
         let was_silent = peer == link.source || link.silent.contains(&peer);
         let wait = if was_silent { timeout * 2 } else { timeout };
         if now < link.received_at + wait {
-            return;
+            return false;
         }
         if was_silent {
             // No untried peer has come up in the extra time, so a new round begins.
@@ -261,6 +262,7 @@ impl Transfer {
             link.silent.push(link.source);
         }
         self.switch_source(peer, now);
+        true
     }
 
     /// Continues the transfer from another source.

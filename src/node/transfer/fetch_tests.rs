@@ -138,7 +138,9 @@ fn every_peer_gets_its_turn_while_the_sources_are_silent() {
     let mut turns = Vec::new();
     for now in 0..=50 {
         let before = transfer.source();
-        (1..=3).for_each(|peer| transfer.switch_if_silent(NodeId(peer), now, 10));
+        for peer in 1..=3 {
+            transfer.switch_if_silent(NodeId(peer), now, 10);
+        }
         if transfer.source() != before {
             turns.push((now, transfer.source().0));
         }

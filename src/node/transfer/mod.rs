@@ -13,6 +13,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `fetch`, `download` | the receiver: its phases and its source; the data that has arrived |
+//! | `failures` | the report of transfers that keep failing |
 //! | `window`, `pacer` | flow control for the link, and for a source that serves clients |
 //! | `stale_state` | the removal of cut history, before the new history arrives |
 //! | `source`, `receivers` | the source: its answers; the data that it retains for each receiver |
@@ -21,6 +22,7 @@
 
 mod download;
 mod entry_stream;
+mod failures;
 mod fetch;
 #[cfg(test)]
 mod fetch_tests;
@@ -42,6 +44,7 @@ use crate::paxos::{CatchUp, Command, NodeId, Replica, Slot, Timing};
 use crate::rsm::{Archive, ArchiveError};
 use crate::wire::client;
 use crate::wire::protocol::RANGES;
+use failures::Failures;
 use fetch::Transfer;
 use pacer::Load;
 use receivers::Receivers;
@@ -80,6 +83,7 @@ pub(super) struct Transfers {
     incoming: Incoming,
     /// The number of downloads that began again, because their source had dropped the snapshot.
     restarts: u64,
+    failures: Failures,
 }
 
 /// The transfer to this node.
@@ -142,12 +146,14 @@ impl Transfers {
             applied_bytes: 0,
             incoming: Incoming::Idle,
             restarts: 0,
+            failures: Failures::default(),
         }
     }
 
     /// Counts an applied command. Receivers pace their requests by this node's load.
     pub(super) fn on_applied(&mut self, command: &Command) {
         self.applied_bytes += command.weight() as u64;
+        self.forget_failures();
     }
 
     /// Answers a peer's request, and returns the slot of the snapshot that the answer comes from.
@@ -233,6 +239,15 @@ impl Transfers {
         self.restarts
     }
 
+    pub(super) fn keeps_failing(&self) -> bool {
+        self.failures.are_lasting(self.timing.election_ticks)
+    }
+
+    /// Records that this node has advanced, by its log or by a snapshot.
+    pub(super) fn forget_failures(&mut self) {
+        self.failures = Failures::default();
+    }
+
     /// Starts a transfer from `peer`, which has a snapshot that this node needs. A running transfer
     /// switches to `peer` if its source has timed out.
     pub(super) fn fetch_from(&mut self, peer: NodeId, local: LocalState, now: u64) {
@@ -245,7 +260,9 @@ impl Transfers {
             }
             Incoming::Fetching(fetching) => {
                 let timeout = self.timing.election_ticks * SOURCE_TIMEOUT_ELECTIONS;
-                fetching.transfer.switch_if_silent(peer, now, timeout);
+                if fetching.transfer.switch_if_silent(peer, now, timeout) {
+                    self.failures.record_timeout(local.archive.entries, now);
+                }
             }
             // The core reports that it is stranded until it learns of the snapshot that is here.
             Incoming::Installing(_) => (),
@@ -333,7 +350,10 @@ impl Transfers {
         if from != transfer.source() || archive.regains() {
             return None;
         }
-        self.restarts += u64::from(transfer.is_restarted_by(&answer));
+        if transfer.is_restarted_by(&answer) {
+            self.restarts += 1;
+            self.failures.record(now);
+        }
         match transfer.take(answer, archive, now) {
             Ok(None) => Some(Progress::Partial),
             Ok(Some(snapshot)) => {
@@ -346,7 +366,10 @@ impl Transfers {
                 self.incoming = Incoming::Installing(Box::new(installing));
                 self.installing().map(|installing| Progress::Complete(&installing.snapshot))
             }
-            Err(TransferFailed) => Some(Progress::Failed),
+            Err(TransferFailed) => {
+                self.failures.record(now);
+                Some(Progress::Failed)
+            }
         }
     }
 
@@ -400,6 +423,7 @@ impl Transfers {
     pub(super) fn take_installed(&mut self, slot: Slot) -> Option<Installing> {
         match std::mem::replace(&mut self.incoming, Incoming::Idle) {
             Incoming::Installing(installing) if installing.snapshot.slot() == slot => {
+                self.forget_failures();
                 Some(*installing)
             }
             // One of this node's own snapshots was ahead of it in the writer's queue.

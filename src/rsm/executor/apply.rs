@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::{Applied, Executor, SlotEffect, Stalled};
 use crate::paxos::{Command, Request, Slot};
+use crate::rsm::archive_store::Extent;
 use crate::rsm::call::Call;
 use crate::rsm::hash::Rolling;
 use crate::rsm::limits::Shortage;
@@ -89,6 +90,20 @@ impl<M: StateMachine> Executor<M> {
         if first != self.archive.first() {
             self.call("read_for_cut").run(|| self.machine.read_for_cut(first, &self.archive));
         }
+    }
+
+    /// Cuts the entries of `base` without reading them. Returns whether any were not cut yet. No
+    /// replica makes this cut, so the state is then only good for a new cluster.
+    pub(crate) fn cut_lost(&mut self, base: Extent) -> bool {
+        if base.entries <= self.retention().base().entries {
+            return false;
+        }
+        let first = base.end.max(self.archive.first());
+        self.state.retention.cut(Cut { base, first });
+        // The archive goes first, which shows the service that the entries cannot be read.
+        self.archive.set_first(first);
+        self.call("cut").run(|| self.machine.cut(first, &self.archive));
+        true
     }
 
     fn cut(&mut self, slot: Slot, cut: Cut) {

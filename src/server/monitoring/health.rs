@@ -75,6 +75,9 @@ pub(super) fn readiness(stats: Option<&Stats>, is_stopping: bool) -> Vec<Check> 
         Check::new(status.leader.is_some(), leader),
         Check::new(is_caught_up, caught_up),
     ];
+    if stats.damage.is_stalled {
+        checks.push(Check::new(false, "applies commands: a cut waits for damaged history"));
+    }
     if is_stopping {
         checks.push(Check::new(false, "goes on: somebody stops it"));
     }
@@ -137,6 +140,9 @@ pub(super) mod tests {
         let mut stats = stats();
         assert_eq!(failed(&stats, false), [""; 0]);
         assert_eq!(failed(&stats, true), ["goes on: somebody stops it"]);
+        let mut stalled = stats.clone();
+        stalled.damage.is_stalled = true;
+        assert_eq!(failed(&stalled, false), ["applies commands: a cut waits for damaged history"]);
         stats.missing_slots = 7;
         assert_eq!(failed(&stats, false), [""; 0]);
         assert_eq!(

@@ -28,7 +28,7 @@ pub(in crate::server) fn describe(part: &Unrepaired) -> String {
     let end = part.holes.last().map_or(part.slots.end, |hole| hole.end);
     if part.is_lost {
         format!(
-            "has lost history in the slots {first}..{end}, and can get no copy: see \"Damaged \
+            "has lost history in the slots {first}..{end}, and cannot repair it: see \"Damaged \
              history\" in docs/troubleshooting.md"
         )
     } else {

@@ -11,6 +11,10 @@ use step_down::Evidence;
 
 const LOG_TARGET: &str = "indelible::server::status_log";
 
+/// The predicate of a sentence about a node whose transfers keep failing.
+pub(in crate::server) const TRANSFER_FAILS: &str = "cannot catch up, because one state transfer \
+    after another fails: see `TransferFails` in docs/troubleshooting.md";
+
 /// The state that was logged last.
 #[derive(Debug, Default)]
 pub(crate) struct StatusLog {
@@ -24,6 +28,7 @@ pub(crate) struct StatusLog {
     transfer: Option<NodeId>,
     /// The number of transfers that had to be repeated.
     repeated_transfers: u64,
+    is_transfer_failing: bool,
     /// The number of handovers because of a slow disk.
     handovers: u64,
     /// The active version of the service.
@@ -44,6 +49,11 @@ impl StatusLog {
         self.log_tenure(replica);
         self.log_repeated_transfers(node.repeated_transfers());
         self.log_transfer(node);
+        let was_failing = self.is_transfer_failing;
+        self.is_transfer_failing = node.is_transfer_failing();
+        if self.is_transfer_failing && !was_failing {
+            tracing::warn!(target: LOG_TARGET, "this node {TRANSFER_FAILS}");
+        }
         let version = node.executor().version();
         if std::mem::replace(&mut self.version, version) < version && version > FIRST_VERSION {
             tracing::info!(

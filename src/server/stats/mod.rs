@@ -55,6 +55,8 @@ pub(crate) struct DamageStats {
     pub(crate) waiting: u64,
     pub(crate) lost: u64,
     pub(crate) repairs: u64,
+    /// Whether a cut waits for one of these parts, so that no command is applied.
+    pub(crate) is_stalled: bool,
 }
 
 /// The places where a server counts its callers.

@@ -138,6 +138,7 @@ impl StatsRecorder {
                 waiting: node.unrepaired().filter(|part| !part.is_lost).count() as u64,
                 lost: node.unrepaired().filter(|part| part.is_lost).count() as u64,
                 repairs: node.repair_count(),
+                is_stalled: node.executor().is_stalled(),
             },
             snapshot: node.snapshot_slot(),
             snapshot_pending: counters.snapshots.values().min().copied(),

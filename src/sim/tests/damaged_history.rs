@@ -170,3 +170,17 @@ fn a_transfer_waits_for_the_repair_of_its_source() {
     assert!(world.cluster.nodes().any(|node| node.repair_count() > 0));
     assert!(world.cluster.iter().all(|machine| machine.gone.is_none()));
 }
+
+/// Fails if nothing reports a transfer whose sources all fall silent at a lost entry.
+#[test]
+fn a_transfer_of_lost_history_is_reported() {
+    let (mut world, entries) = cluster_with_history(0);
+    let (slot, body) = &entries[5];
+    for node in &MEMBERS[..2] {
+        world.cluster[*node].archive.damage_entry(*slot, body, 0);
+        world.cluster[*node].archive.skip_scrub();
+    }
+    world.replace(MEMBERS[2], false);
+    let is_reported = |world: &World| world.cluster.nodes().any(|it| it.is_transfer_failing());
+    assert!(world.run_until(world.scenario.election_ticks * 100, is_reported));
+}

@@ -21,7 +21,7 @@ use super::snapshots::{DROPPED, Folder, Snapshots};
 use crate::paxos::{Command, Slot};
 use crate::rsm::archive_store::PrefixTest;
 use crate::rsm::frozen::Pieces;
-use crate::rsm::repair::{Repairer, StoredFile};
+use crate::rsm::repair::{REPAIR_BYTES_MAX, Repairer, StoredFile};
 use crate::rsm::{
     ArchiveError, ArchiveStore, Extent, SnapshotBytes, SnapshotStore, Spool, WriteSnapshot,
 };
@@ -55,6 +55,8 @@ pub(super) enum DamagedEnd {
     Refuse,
     /// Opens it at the newest snapshot, for a caller that can get the entries elsewhere.
     Accept,
+    /// Like `Accept`, unless the whole archive is gone, and is too long for a repair.
+    Repair,
 }
 
 /// The maximum size of a segment, in bytes. A thousand segments hold ten million short entries. A
@@ -189,12 +191,14 @@ impl DiskArchive {
         let mut snapshots = Snapshots::new(snapshot_folder.clone());
         let mut segments = Segments::new(files, &archive, fingerprint, segment_bytes);
         if let Err(error) = seek_newest(&mut segments, &mut snapshots) {
-            let is_accepted = damaged_end == DamagedEnd::Accept
+            let is_accepted = damaged_end != DamagedEnd::Refuse
                 && snapshots
                     .intact()?
                     .first()
                     .is_some_and(|it| segments.seek_despite_damage(it.archive));
-            if !is_accepted {
+            let is_beyond_repair =
+                segments.starts().is_empty() && segments.extent().size() > REPAIR_BYTES_MAX;
+            if !is_accepted || (damaged_end == DamagedEnd::Repair && is_beyond_repair) {
                 return Err(error);
             }
         }

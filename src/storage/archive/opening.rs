@@ -60,7 +60,7 @@ impl DiskArchive {
         let open = || DiskArchive::open_in(Arc::clone(&files), store, fingerprint, segment_bytes);
         let open_for_repair = || {
             let files = Arc::clone(&files);
-            DiskArchive::read_in(files, store, fingerprint, segment_bytes, DamagedEnd::Accept)?
+            DiskArchive::read_in(files, store, fingerprint, segment_bytes, DamagedEnd::Repair)?
                 .make_writable()
         };
         match open() {

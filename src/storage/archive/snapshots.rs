@@ -3,7 +3,7 @@
 //! Each file has a checksummed header, the node's fingerprint, the slot, the extent and the state.
 //! A small file is read whole, each time. A large one is left to `large_snapshot`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -69,6 +69,8 @@ pub(super) struct Snapshots {
     /// The maximum number of archive entries for a valid snapshot. A snapshot with more entries
     /// belongs to a discarded history.
     entries: u64,
+    /// The snapshots that this process has read or stored, and has not removed or replaced.
+    expected: BTreeSet<Slot>,
 }
 
 /// The number of retained snapshots. If the newer snapshot is damaged, the older one is used.
@@ -151,7 +153,12 @@ impl Folder {
 
 impl Snapshots {
     pub(super) fn new(folder: Folder) -> Snapshots {
-        Snapshots { folder, large: BTreeMap::new(), entries: u64::MAX }
+        Snapshots { folder, large: BTreeMap::new(), entries: u64::MAX, expected: BTreeSet::new() }
+    }
+
+    /// The snapshots whose files exist, unless somebody else has deleted them.
+    pub(super) fn expected(&self) -> &BTreeSet<Slot> {
+        &self.expected
     }
 
     /// Syncs the snapshot folder. An earlier process may have crashed between the rename of a
@@ -205,6 +212,7 @@ impl Snapshots {
             }
         }
         self.entries = archive.entries;
+        self.expected = older.into_iter().chain([slot]).collect();
         // The others go only now that the new one is durable, so no crash leaves fewer than before.
         self.remove_all_but([Some(slot), older]).map_err(|error| self.error(error))
     }
@@ -281,6 +289,7 @@ impl Snapshots {
         }
         // Dropping the last handle truncates a file, so its removal must be durable by then.
         self.large.retain(|slot, _| !slots.contains(slot));
+        self.expected.retain(|slot| !slots.contains(slot));
         Ok(())
     }
 
@@ -308,6 +317,7 @@ impl Snapshots {
                 ),
             }
         }
+        self.expected.extend(whole.iter().map(|snapshot| snapshot.slot));
         Ok(whole)
     }
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::stores::PAGE_BYTES;
 use crate::paxos::{Command, Slot};
 use crate::rsm::archive_store::{PrefixTest, prefix_by_pages};
-use crate::rsm::repair::Repairer;
+use crate::rsm::repair::{Repair, Repairer};
 use crate::rsm::{ArchiveError, ArchiveStore, Extent};
 use crate::storage::archive::ReadOnlyArchive;
 
@@ -23,14 +24,38 @@ pub(super) struct CombinedArchive {
 }
 
 impl CombinedArchive {
+    /// Moves the base past the last entry of `all` that no store has, to the next header of a
+    /// segment: only those have the hash from which the later entries continue.
+    pub(super) fn skip_lost(&mut self, all: Extent) {
+        let mut next = self.base.end;
+        while next < all.end {
+            let page = self.own.page(next, PAGE_BYTES).ok();
+            let page = page.or_else(|| self.entries_near_damage(next, PAGE_BYTES));
+            if let Some((last, _)) = page.unwrap_or_default().last() {
+                next = last.next();
+                continue;
+            }
+            let parts = self.stores.iter().filter_map(|store| store.0.inspect(self.base, next));
+            let after = parts.map(|part| part.to).min_by_key(|to| to.end);
+            self.base = after.filter(|after| after.end < all.end).unwrap_or(all);
+            next = self.base.end;
+        }
+    }
+
     /// Returns entries from a slot on: up to the next damage, or the rest of a damaged part.
     fn entries_near_damage(&self, from: Slot, bytes_max: usize) -> Option<Vec<(Slot, Bytes)>> {
         let Repairer(own) = self.own.files()?;
-        let intact = own.salvage(from..Slot(u64::MAX), bytes_max).up_to_hole();
-        if !intact.is_empty() {
+        let intact_in = |store: &dyn Repair, end| {
+            Some(store.salvage(from..end, bytes_max).up_to_hole()).filter(|it| !it.is_empty())
+        };
+        if let Some(intact) = intact_in(&*own, Slot(u64::MAX)) {
             return Some(intact);
         }
-        let damage = own.inspect(self.base, from).filter(|damage| !damage.is_too_long())?;
+        let damage = own.inspect(self.base, from).filter(|it| it.slots().contains(&from))?;
+        // Such a part does not fit into memory, so only the hash of the whole backup checks it.
+        if damage.is_too_long() {
+            return self.stores.iter().find_map(|store| intact_in(&*store.0, damage.to.end));
+        }
         let copies = self.stores.iter().flat_map(|Repairer(store)| {
             damage
                 .left
@@ -87,8 +112,11 @@ impl ArchiveStore for CombinedArchive {
     }
 
     fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
-        // The archive may end here already, in a damaged segment that a cut would read.
-        if to == self.extent() { Ok(()) } else { self.own.cut(to) }
+        self.own.cut(to).or_else(|error| match self.own.files() {
+            // The last entries may be in another store, or below the base.
+            Some(Repairer(files)) if files.cut_despite_damage(to) => self.own.cut(to),
+            Some(_) | None => Err(error),
+        })
     }
 
     fn regain(&mut self) -> Result<bool, ArchiveError> {
@@ -101,6 +129,10 @@ impl ArchiveStore for CombinedArchive {
 
     fn read_spilled(&self, from: Slot) -> Result<Vec<Command>, ArchiveError> {
         self.own.read_spilled(from)
+    }
+
+    fn repairer(&self) -> Option<Repairer> {
+        self.own.files()
     }
 
     fn clone_box(&self) -> Box<dyn ArchiveStore> {

@@ -4,6 +4,7 @@
 //! and then the accepted commands that a new leader would adopt, since these may be acknowledged.
 //! Damaged entries of that snapshot's archive come from the other stores. If those lack one too,
 //! the next older snapshot is tried, and finally the empty state, in case the logs are untrimmed.
+//! As a last resort, the backup has the whole state, but only the history after the lost entries.
 
 use std::cmp::Reverse;
 use std::io;
@@ -24,7 +25,7 @@ use crate::node::{self, Pace, StoredFiles};
 use crate::paxos::{AcceptorState, Command, Members, NodeId, Slot};
 use crate::rsm::frozen::{FrozenSnapshot, Pieces};
 use crate::rsm::repair::Repairer;
-use crate::rsm::{ArchiveError, Executor, Snapshot, SnapshotStore, StateMachine};
+use crate::rsm::{ArchiveError, Executor, Extent, Snapshot, SnapshotStore, StateMachine};
 use crate::services::chat::Message;
 use crate::services::table::{self, ServiceSpec};
 use crate::storage::archive::ReadOnlyArchive;
@@ -33,7 +34,7 @@ use crate::storage::wal::{self, Contents};
 const LOG_TARGET: &str = "indelible::backup::stores";
 
 /// The size of a page of the archive in the backup, in bytes.
-const PAGE_BYTES: usize = 256 << 10;
+pub(super) const PAGE_BYTES: usize = 256 << 10;
 
 /// The stopped stores of one cluster. Their files stay unchanged, and no node can start on them
 /// until this value is dropped.
@@ -48,6 +49,8 @@ pub struct Stores {
     first_voters: Option<Vec<NodeId>>,
     /// The stores, whose locks keep nodes from starting.
     contents: Vec<Contents>,
+    /// The folder of each store, and the fingerprint of its files.
+    folders: Vec<(PathBuf, u32)>,
 }
 
 /// A finished backup from stores.
@@ -62,7 +65,8 @@ pub struct Recovered {
     pub entries: u64,
     /// The size of the file in bytes.
     pub bytes: u64,
-    /// The reason why acknowledged writes may be missing; `None` if the stores are a majority.
+    /// The reason why acknowledged writes may be missing: the stores are no majority, or have all
+    /// lost a part of the history.
     pub incomplete: Option<String>,
 }
 
@@ -151,17 +155,18 @@ impl Stores {
     ///
     /// If a store is missing, in use or has a damaged log, or if the stores' clusters differ.
     pub fn read(paths: &[impl AsRef<Path>]) -> Result<Stores, StoresError> {
-        let (mut stores, mut locks) = (Vec::new(), Vec::new());
+        let (mut stores, mut locks, mut folders) = (Vec::new(), Vec::new(), Vec::new());
         for path in paths.iter().map(AsRef::as_ref) {
             let contents = Contents::read(path)?;
             let identity = contents.identity().clone();
             let archive = ReadOnlyArchive::open_damaged(path, identity.fingerprint());
+            folders.push((path.to_owned(), identity.fingerprint()));
             let log = Log { name: path.display().to_string(), identity, state: contents.state() };
             stores.push((log, archive));
             locks.push(contents);
         }
         let first_voters = paths.iter().find_map(|path| Contents::first_members(path.as_ref()));
-        Ok(Stores { contents: locks, ..Stores::new(stores, first_voters)? })
+        Ok(Stores { contents: locks, folders, ..Stores::new(stores, first_voters)? })
     }
 
     /// Combines the logs and the archives of stores.
@@ -182,7 +187,14 @@ impl Stores {
         }
         snapshots.sort_by_key(|(_, files)| Reverse(files.snapshots[0].0));
         let logs = Logs::of_one_cluster(logs)?;
-        Ok(Stores { logs, snapshots, read_error, first_voters, contents: Vec::new() })
+        Ok(Stores {
+            logs,
+            snapshots,
+            read_error,
+            first_voters,
+            contents: Vec::new(),
+            folders: Vec::new(),
+        })
     }
 
     /// Returns the incarnation of each store, in the order of the folders.
@@ -306,7 +318,7 @@ impl Stores {
         // The default is the empty state.
         let snapshots = std::mem::take(&mut self.snapshots).into_iter().chain([Default::default()]);
         for (store, files) in snapshots {
-            match self.recover_from(files, machine()) {
+            match self.recover_from(files, machine(), Extent::default()) {
                 Ok(recovered) => return Ok(recovered),
                 // The store of an earlier snapshot may have spilled the missing slots.
                 Err(Failed::Final(gap @ StoresError::Gap { .. })) => {
@@ -321,14 +333,54 @@ impl Stores {
         }
         let gap = first_gap.expect("the archive of the empty state is in memory, and cannot fail");
         // The missing slots may be intact in the file that could not be read.
-        Err(self.read_error.take().map_or(gap, StoresError::Store))
+        if let Some(error) = self.read_error.take() {
+            return Err(StoresError::Store(error));
+        }
+        self.recover_after_loss(machine).ok_or(gap)
     }
 
-    /// Applies the commands of all logs to the snapshot in `files`.
+    /// Returns the state with the longest history that has no lost entry, if the service allows
+    /// cuts. [`recover`](Stores::recover) has logged why a store or a snapshot is of no use.
+    fn recover_after_loss<M: StateMachine>(
+        &self,
+        machine: impl Fn() -> M,
+    ) -> Option<(Executor<M>, Recovered)> {
+        machine().check_cut().ok()?;
+        // A replay moves the end of its archive, so each one needs a fresh view of the files.
+        let open = |(path, fingerprint): &(PathBuf, u32)| {
+            ReadOnlyArchive::open_damaged(path, *fingerprint).ok()
+        };
+        let stores: Arc<[_]> = self.folders.iter().filter_map(|it| open(it)?.files()).collect();
+        let mut candidates = Vec::new();
+        for folder in &self.folders {
+            for (slot, bytes) in open(folder).and_then(|it| it.stored().ok()).unwrap_or_default() {
+                let Ok(Some((head, _))) = decode_head(&bytes) else { continue };
+                let stores = Arc::clone(&stores);
+                let mut archive = CombinedArchive { own: open(folder)?, base: head.base(), stores };
+                archive.skip_lost(head.archive);
+                candidates.push((archive, slot, bytes));
+            }
+        }
+        candidates.sort_by_key(|(archive, slot, _)| (archive.base.end, Reverse(*slot)));
+        candidates.into_iter().find_map(|(archive, slot, bytes)| {
+            let lost = archive.base;
+            let snapshots = vec![(slot, bytes)];
+            let files = StoredFiles { archive: Box::new(archive), snapshots, pace: Pace::NEVER };
+            let recovered = self.recover_from(files, machine(), lost).ok();
+            // A store checks its snapshot against the newest entry, so that one must be left.
+            recovered.filter(|(_, recovered)| recovered.entries > 0)
+        })
+    }
+
+    /// Applies the commands of all logs to the snapshot in `files`, and cuts the `lost` entries.
+    ///
+    /// A cut may change the results of later commands, which may be acknowledged. So this one comes
+    /// at the end, or where a cut of the log needs those entries and has stalled the cluster.
     fn recover_from<M: StateMachine>(
         &self,
         files: StoredFiles,
         machine: M,
+        lost: Extent,
     ) -> Result<(Executor<M>, Recovered), Failed> {
         let mut executor =
             match node::replay_stored::<M, ()>(&AcceptorState::default(), files, machine) {
@@ -336,22 +388,38 @@ impl Stores {
                 Err(node::Error::Shelf(error)) => return Err(Failed::Archive(error)),
                 Err(error) => unreachable!("an empty log needs no snapshot: {error:?}"),
             };
+        let has_loss = lost.entries > executor.retention().base().entries;
+        if has_loss {
+            executor.archive_mut().expect_damage();
+        }
         node::replay_spilled(&mut executor, Slot(u64::MAX)).map_err(Failed::Archive)?;
+        if executor.is_stalled() && executor.cut_lost(lost) {
+            node::replay_spilled(&mut executor, Slot(u64::MAX)).map_err(Failed::Archive)?;
+        }
         let mut members = self.logs.members_at(executor.applied());
         for command in self.logs.decided(executor.applied())? {
-            apply(&mut executor, command)?;
+            apply(&mut executor, command, lost)?;
             members = command.members().or(members);
         }
         let decided = executor.applied();
         let adopted = self.logs.adopt(decided, members.map_or(0, |members| members.number));
         for command in &adopted {
-            apply(&mut executor, command)?;
+            apply(&mut executor, command, lost)?;
         }
+        executor.cut_lost(lost);
         // An accepted reconfiguration may be decided, and the new members may have decided more.
-        let incomplete = self
+        let mut incomplete = self
             .minority(members)
             .or_else(|| self.minority(Some(adopted.last()?.members()?)))
             .or_else(|| self.logs.decided_beyond(executor.applied()));
+        if has_loss {
+            let first = executor.archive().first();
+            let more = incomplete.map(|why| format!(". Also, {why}")).unwrap_or_default();
+            incomplete = Some(format!(
+                "these stores have all lost a part of the history, so the backup has the state, \
+                 but no history before slot {first}. Add any other store that is left{more}"
+            ));
+        }
 
         // Output to a pipe cannot be undone, so the whole archive is checked before writing.
         copy(&mut executor, |_| Ok(()))?;
@@ -385,9 +453,18 @@ impl Stores {
 }
 
 /// Applies the next command, unless it activates a version that the state machine does not know.
-fn apply<M: StateMachine>(executor: &mut Executor<M>, command: &Command) -> Result<(), Failed> {
+fn apply<M: StateMachine>(
+    executor: &mut Executor<M>,
+    command: &Command,
+    lost: Extent,
+) -> Result<(), Failed> {
     executor.check_version(command).map_err(|error| Failed::Archive(error.into()))?;
-    executor.apply(executor.applied(), command);
+    while executor.try_apply(executor.applied(), command).is_none() {
+        if !executor.cut_lost(lost) {
+            let what = "a cut needs a damaged entry";
+            return Err(Failed::Archive(ArchiveError::damaged(Path::new("archive"), what).into()));
+        }
+    }
     Ok(())
 }
 

@@ -7,15 +7,16 @@
 //! The tests fail if hashes are not compared, if a part of the state is not in the hash, if a node
 //! stops without a message, or if a restarted node trusts a wrong snapshot.
 
+use indelible::cluster::Service;
 use indelible::paxos::NodeId;
 use indelible::tools::load::storm::Storm;
 use indelible::tools::local::Options;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::final_checks::{more, prove};
-use crate::support::history::PACE;
+use crate::support::history::{self, ChatWriter, PACE};
 use crate::support::need::Need;
-use crate::support::{TIMEOUT, TestCluster, options, test, test_if, until};
+use crate::support::{Run, TIMEOUT, TestCluster, only, options, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -32,6 +33,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
         test("consensus::divergence::where_all_differ_all_end", all_differ),
         test("consensus::divergence::a_wrong_snapshot_ends_it_again", wrong_snapshot),
+        test("consensus::divergence::a_transfer_that_keeps_failing_is_reported", failing_transfer),
     ]
 }
 
@@ -94,6 +96,37 @@ async fn wrong_snapshot() -> Result<(), Failed> {
     more(&storm, 100, TIMEOUT).await?;
     assert_eq!(cluster.alive(), [NodeId(0), NodeId(1)]);
     Ok(())
+}
+
+/// A member diverges, and needs a transfer before the next checkpoint. No history of a peer
+/// continues its own. Fails if it fetches and discards them in silence.
+async fn failing_transfer() -> Result<(), Failed> {
+    let node = NodeId(2);
+    let options = Options { allow_faults: true, ..options(3) };
+    // In a chat, the slot of the fault holds a line.
+    let mut cluster = TestCluster::new(options, only(Service::Chat))?;
+    cluster.set_flags(&[&PACE[..], &["--corrupt-at=30"]].concat());
+    cluster.start(node)?;
+    cluster.set_flags(&PACE);
+    cluster.up().await?;
+    let mut writer = ChatWriter::new(&cluster);
+    // In step with the others, so that no transfer takes the member past the fault.
+    while history::snapshots(&cluster.store(node)).len() < 2 {
+        writer.say(10, 100).await?;
+        cluster.ready(TIMEOUT).await?;
+    }
+    cluster.kill(node);
+    let end = history::end(&mut cluster).await;
+    while cluster.statuses().await.iter().flatten().any(|status| status.trimmed <= end) {
+        writer.say(25, 100).await?;
+    }
+    cluster.start(node)?;
+    cluster.wait_for_log(node, "one state transfer after another fails").await?;
+    until("the alert", async || {
+        let output = cluster.command("status --check").run()?;
+        Ok(output.status == 1 && output.out.contains("node 2 cannot catch up"))
+    })
+    .await
 }
 
 fn formatted(nodes: u16) -> Result<TestCluster, Failed> {

@@ -23,13 +23,13 @@ pub(crate) fn tests() -> Vec<Trial> {
     ]
 }
 
-const MEMBERS: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
+pub(super) const MEMBERS: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
 /// The number of the patterns of four entries, each of which is damaged on any members but all.
 const PATTERNS: u32 = 7 * 7 * 7 * 7;
 
 /// Starts three nodes whose first 200 messages are only in their archives.
-async fn with_old_history() -> Result<(TestCluster, ChatWriter), Failed> {
+pub(super) async fn with_old_history() -> Result<(TestCluster, ChatWriter), Failed> {
     let mut cluster = TestCluster::running(3, &history::PACE).await?;
     cluster.expect_faults();
     let mut writer = ChatWriter::new(&cluster);
@@ -46,7 +46,7 @@ fn has_passed(store: &Path, slot: u64) -> bool {
     matches!(history::snapshots(store)[..], [older, _] if older > slot)
 }
 
-fn segments(store: &Path) -> Result<Vec<PathBuf>, Failed> {
+pub(super) fn segments(store: &Path) -> Result<Vec<PathBuf>, Failed> {
     let paths = fs::read_dir(store.join("archive"))?.map(|entry| Ok(entry?.path()));
     let mut paths = paths.collect::<Result<Vec<_>, Failed>>()?;
     paths.retain(|path| path.extension().is_some_and(|it| it == "seg"));

@@ -3,6 +3,7 @@
 mod compaction_kills;
 mod damaged_files;
 mod damaged_history;
+mod deleted_files;
 mod retention;
 mod transfers;
 
@@ -24,6 +25,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         compaction_kills::tests(),
         damaged_files::tests(),
         damaged_history::tests(),
+        deleted_files::tests(),
         retention::tests(),
         transfers::tests(),
     ];

@@ -96,7 +96,8 @@ impl<M: StateMachine + Default, const TAG: u8> Wrapped<M, TAG> {
     pub(super) fn read_newest_below(&self, first: Slot, archive: &Archive) -> Vec<(Slot, Bytes)> {
         let mut entries = Vec::new();
         let mut bytes = 0;
-        for (slot, ()) in self.slots.range(..first).rev() {
+        // Lost entries are cut from the archive before the machine hears of it.
+        for (slot, ()) in self.slots.range(archive.first().min(first)..first).rev() {
             let Some(body) = read(archive, *slot) else { break };
             bytes += body.len();
             entries.push((*slot, body));

@@ -89,6 +89,10 @@ impl Polls {
             return (Vec::new(), after);
         }
         let polls = page_after(after, archive, PAGE_BYTES_MAX);
+        // A backup of damaged stores may lack the last results, which must not hide later polls.
+        if polls.is_empty() && slot_after(after, archive) >= archive.end() {
+            return (Vec::new(), self.settled());
+        }
         let seen = polls.last().map_or(after, |poll| poll.id);
         (polls.iter().filter_map(row).collect(), seen)
     }

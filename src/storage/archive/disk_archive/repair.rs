@@ -51,13 +51,43 @@ impl DiskArchive {
         uncached(&*self.shared.snapshot_folder.files, &span.path, || span.leads_to(to))
     }
 
-    /// Whether a snapshot or a spilled file is intact, or is no longer of interest.
-    fn is_file_intact(&self, kind: &FileKind, slot: Slot, pause: &mut dyn FnMut() -> bool) -> bool {
+    fn is_snapshot_intact(&self, slot: Slot, pause: &mut dyn FnMut() -> bool) -> bool {
+        self.check_spilled_from(slot);
+        // The node may remove the file at any time, and then no longer expects it.
+        self.is_file_intact(&SNAPSHOT, slot, pause)
+            .unwrap_or_else(|| !self.snapshots().expected().contains(&slot))
+    }
+
+    fn is_spilled_intact(&self, first: Slot, pause: &mut dyn FnMut() -> bool) -> bool {
+        // The node knows whether it still needs a file that is gone.
+        let is_intact = self.is_file_intact(&SPILLED_LOG, first, pause) == Some(true);
+        if is_intact && let Ok(commands) = self.shared.snapshot_folder.read_spilled(first) {
+            self.check_spilled_from(first.plus(commands.len() as u64));
+        }
+        is_intact
+    }
+
+    /// Makes the node check that its log goes on at this slot, unless a spilled file begins there.
+    fn check_spilled_from(&self, slot: Slot) {
+        let folder = &self.shared.snapshot_folder;
+        if folder.files.length(&SPILLED_LOG.path(&folder.path, slot)).is_err() {
+            self.suspect(StoredFile::Spilled(slot));
+        }
+    }
+
+    /// Whether a snapshot or a spilled file is intact; `None` if it is gone.
+    fn is_file_intact(
+        &self,
+        kind: &FileKind,
+        slot: Slot,
+        pause: &mut dyn FnMut() -> bool,
+    ) -> Option<bool> {
         let folder = &self.shared.snapshot_folder;
         let (files, path) = (&*folder.files, kind.path(&folder.path, slot));
-        let checked = uncached(files, &path, || has_checksum(files, kind, &path, pause));
-        // The node may remove the file at any time.
-        checked.unwrap_or_else(|error| error.kind() == io::ErrorKind::NotFound || is_lack(&error))
+        match uncached(files, &path, || has_checksum(files, kind, &path, pause)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            checked => Some(checked.unwrap_or_else(|error| is_lack(&error))),
+        }
     }
 }
 
@@ -106,8 +136,10 @@ impl Repair for DiskArchive {
         let folder = &self.shared.snapshot_folder;
         // The next snapshot reports a folder that cannot be read.
         let list = |kind: &FileKind| kind.list(&*folder.files, &folder.path).unwrap_or_default();
+        let mut snapshots = self.snapshots().expected().clone();
+        snapshots.extend(list(&SNAPSHOT));
         (starts.into_iter().map(StoredFile::Segment))
-            .chain(list(&SNAPSHOT).into_iter().map(StoredFile::Snapshot))
+            .chain(snapshots.into_iter().map(StoredFile::Snapshot))
             .chain(list(&SPILLED_LOG).into_iter().map(StoredFile::Spilled))
             .collect()
     }
@@ -115,8 +147,8 @@ impl Repair for DiskArchive {
     fn scrub(&self, file: StoredFile, pause: &mut dyn FnMut() -> bool) {
         let is_intact = match file {
             StoredFile::Segment(slot) => self.is_segment_intact(slot),
-            StoredFile::Snapshot(slot) => self.is_file_intact(&SNAPSHOT, slot, pause),
-            StoredFile::Spilled(slot) => self.is_file_intact(&SPILLED_LOG, slot, pause),
+            StoredFile::Snapshot(slot) => self.is_snapshot_intact(slot, pause),
+            StoredFile::Spilled(slot) => self.is_spilled_intact(slot, pause),
         };
         if !is_intact {
             self.suspect(file);
@@ -173,9 +205,15 @@ impl Repair for DiskArchive {
         let folder = &self.shared.snapshot_folder;
         tracing::warn!(
             target: LOG_TARGET,
-            "{}: this node replaces the damaged snapshot: check the disk",
+            "{}: this node replaces the damaged or missing snapshot: check the disk",
             SNAPSHOT.path(&folder.path, slot).display()
         );
         self.snapshots().condemn(slot);
+        // Without its folder, the next snapshot would stop the node, whose memory may have the last
+        // copy of the state. That snapshot also reports any error here.
+        if folder.files.is_folder(&folder.path).is_ok_and(|exists| !exists) {
+            let _ =
+                std::fs::create_dir(&folder.path).and_then(|()| sync::folder(&self.shared.path));
+        }
     }
 }

@@ -143,6 +143,14 @@ impl Segments {
             *hole = hole.start.max(slots.start)..hole.end.min(found.end);
             !hole.is_empty()
         });
+        // Several missing files in a row are one hole, which a reader passes in one step.
+        found.holes.dedup_by(|next, hole| {
+            let is_adjacent = hole.end == next.start;
+            if is_adjacent {
+                hole.end = next.end;
+            }
+            is_adjacent
+        });
         (found, fault)
     }
 
@@ -161,21 +169,14 @@ impl Segments {
         let from = from.filter(|from| from.end >= cut.end || self.leads_from(*from, cut));
         let from = from.unwrap_or(cut);
 
-        let holes = Vec::from([from.end..to.end]);
-        let left = Salvage { entries: Vec::new(), holes, end: to.end };
-        let what = format!("{}: too many segments are damaged or gone", self.folder.display());
-        let unread = Damage { from, to, left, what };
-        if unread.is_too_long() {
-            return Some(unread);
-        }
-        let (mut left, fault) = self.search(unread.slots(), usize::MAX);
+        let (mut left, fault) = self.search(from.end..to.end, REPAIR_BYTES_MAX as usize);
         let is_complete = from.and_all(&left.entries) == to;
         if is_complete && fault.is_none() {
             return None;
         }
         // All checksums are right, so any of the entries may be the wrong one.
         if !is_complete && left.holes.is_empty() {
-            left.holes = unread.left.holes;
+            left.holes.push(from.end..to.end);
         }
         let path = SEGMENT.path(&self.folder, from.end);
         let what = fault.unwrap_or_else(|| format!("{}: its hash is wrong", path.display()));
@@ -227,7 +228,7 @@ impl Segments {
     }
 
     /// Moves the end of the archive to an extent whose last segment is damaged or gone. Returns
-    /// false, without any effect, if that segment is intact or a repair could not cover the loss.
+    /// false, without any effect, if that segment is intact.
     pub(in crate::storage::archive) fn seek_despite_damage(&mut self, to: Extent) -> bool {
         let Ok(mut starts) = self.list() else { return false };
         starts.truncate(starts.partition_point(|start| *start < to.end));
@@ -239,14 +240,11 @@ impl Segments {
         if let Some(base) = base {
             moved.offset = HEADER_BYTES as u64 + to.size().saturating_sub(base.size());
         }
-        let is_repairable = match last {
-            // Intact entries with another hash are of another history, which is no damage.
-            Some(last) => moved.span(last).scan().fault.is_some(),
-            None => to.size() <= REPAIR_BYTES_MAX,
-        };
-        if is_repairable {
+        // Intact entries with another hash are of another history, which is no damage.
+        let is_damaged = last.is_none_or(|last| moved.span(last).scan().fault.is_some());
+        if is_damaged {
             self.end_at(moved.starts, to, moved.offset);
         }
-        is_repairable
+        is_damaged
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use fastrand::Rng;
 
-use crate::paxos::{AcceptorState, Slot};
+use crate::paxos::{AcceptorState, Command, Slot};
 use crate::rsm::repair::{Repair, StoredFile};
 use crate::rsm::{ArchiveError, ArchiveStore, Extent, SnapshotStore};
 use crate::storage::archive::DiskArchive;
@@ -69,5 +69,37 @@ fn a_repair_loses_no_intact_entry_and_restores_all_others() {
         // This is how earlier releases open and read the store.
         let archive = files.open_archive(SEGMENT_BYTES).expect("opens");
         assert_eq!(archive.page(base.end, usize::MAX).expect("intact"), kept, "seed {seed}");
+    }
+}
+
+/// Fails if a scrub overlooks a deleted snapshot or spilled file, or suspects a snapshot that the
+/// store itself has removed.
+#[test]
+fn a_scrub_notices_deleted_files() {
+    let folder = tempfile::tempdir().expect("a folder");
+    DiskArchive::format(folder.path()).expect("formatted");
+    let mut archive = DiskArchive::open(folder.path(), 7).expect("opens");
+    archive.append(&[(Slot(0), Bytes::new())]).expect("appended");
+    for slot in (1..=3).map(Slot) {
+        archive.store(slot, archive.extent(), b"state").expect("stored");
+    }
+    for slot in (2..6).map(Slot) {
+        archive.spill(slot, &[Command::Noop], Slot(0)).expect("spilled");
+    }
+    let suspects = || {
+        let files = archive.files().into_iter().chain([StoredFile::Snapshot(Slot(1))]);
+        files.for_each(|file| archive.scrub(file, &mut || true));
+        BTreeSet::from_iter(std::iter::from_fn(|| archive.take_suspect()))
+    };
+    // The node dismisses these, because its snapshot and its log cover them.
+    let mut expected = BTreeSet::from([1, 6].map(Slot).map(StoredFile::Spilled));
+    assert_eq!(suspects(), expected);
+    for (slot, ending, file) in
+        [(3, "snap", StoredFile::Snapshot(Slot(3))), (4, "log", StoredFile::Spilled(Slot(4)))]
+    {
+        let path = folder.path().join(format!("snapshots/{slot:020}.{ending}"));
+        std::fs::remove_file(path).expect("removed");
+        expected.insert(file);
+        assert_eq!(suspects(), expected);
     }
 }

@@ -154,7 +154,7 @@ fn damage(store: &Path, slot: u64) {
     fs::write(&segment, bytes).expect("writes");
 }
 
-/// Fails if a backup needs one store with an intact archive, or goes on without an entry.
+/// Fails if a backup needs one store with an intact archive, or lacks an entry in silence.
 #[test]
 fn damaged_archives_complete_each_other() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -165,11 +165,23 @@ fn damaged_archives_complete_each_other() {
     let (recovered, header) = back_up(&[&one, &other]).expect("a backup");
     assert_eq!((recovered.entries, header.snapshot), (7, state_at(7)));
     damage(&other, 2);
-    assert!(matches!(back_up(&[&one, &other]), Err(StoresError::Gap { .. })));
+    let (recovered, header) = back_up(&[&one, &other]).expect("a backup");
+    assert_eq!((recovered.entries, header.snapshot.machine), (2, state_at(7).machine));
+    assert!(recovered.incomplete.is_some_and(|why| why.contains("no history before slot 5")));
+}
+
+/// Fails if a backup is made without the newest entry: no store could be restored from it.
+#[test]
+fn the_newest_entry_must_be_left() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let store = Content { decided: 3..5, snapshot: Some(5), ..Content::default() };
+    let store = store.write(folder.path());
+    damage(&store, 4);
+    assert!(matches!(back_up(&[&store]), Err(StoresError::Gap { .. })));
 }
 
 /// Fails if damage in the newest snapshot's archive ends the backup although a log has the same
-/// commands, or if the backup goes on without them.
+/// commands, or if the backup then omits them.
 #[test]
 fn a_log_takes_the_place_of_a_damaged_archive() {
     let folder = tempfile::tempdir().expect("a folder");
@@ -177,7 +189,7 @@ fn a_log_takes_the_place_of_a_damaged_archive() {
     let whole = Content { node: 1, decided: 0..3, ..Content::default() };
     let [trimmed, whole] = [trimmed, whole].map(|content| content.write(folder.path()));
     damage(&trimmed, 1);
-    assert!(matches!(back_up(&[&trimmed]), Err(StoresError::Gap { .. })));
+    assert_eq!(back_up(&[&trimmed]).expect("a backup").0.entries, 1);
     assert_eq!(back_up(&[&trimmed, &whole]).expect("a backup").1.snapshot, state_at(6));
 }
 

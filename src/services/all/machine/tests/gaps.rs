@@ -64,6 +64,18 @@ fn a_gap_ends_with_the_last_cut_event_of_its_topic() {
     assert_eq!(truncated, [true, true, false, false]);
 }
 
+/// Fails if a cut takes entries that it cannot read for those of other topics.
+#[test]
+fn lost_events_are_a_gap() {
+    let mut node = AllHarness::new();
+    let lost = node.add("half");
+    let rest = node.add("half");
+    node.archive.set_first(rest);
+    node.cut_topics(rest);
+    assert_eq!(node.changes("half", lost), Err(rest));
+    assert_eq!(node.changes("half", rest), Ok(vec![rest]));
+}
+
 /// Fails if a reader of lines is refused for cut events, or skips a cut line.
 #[test]
 fn a_reader_of_lines_is_refused_only_for_cut_lines() {

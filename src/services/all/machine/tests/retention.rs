@@ -58,3 +58,19 @@ fn owed_results_outlive_their_entries() {
         assert!(rows.iter().map(|row| row.poll.0).eq(owed), "{rows:?}");
     }
 }
+
+/// Fails if a later entry is saved in place of a lost result, or if lost results hide an open poll.
+#[test]
+fn polls_go_on_after_a_cut_of_lost_results() {
+    let mut node = AllHarness::new();
+    node.apply(&join("ann"));
+    node.apply(&ask_all(None));
+    node.apply(&tagged(POLL, &poll::Ask::Vote { poll: poll::PollId(1), yes: true }.encode()));
+    node.apply(&ask_all(None));
+    let first = node.say(&guest("bob"), "kept").expect("said");
+    node.archive.set_first(first);
+    node.all.cut(first, &node.archive);
+    let answer = ask(&node, POLL, &poll::Question::List { after: poll::PollId(0) });
+    let poll::Answer::Page { rows, next: None } = answer else { panic!("{answer:?}") };
+    assert!(rows.iter().map(|row| row.poll.0).eq([2]), "{rows:?}");
+}

@@ -27,9 +27,13 @@ impl CutTail {
         CutTail { start: first, topics: BTreeMap::new(), room: None }
     }
 
-    /// Reads the tail of a cut below `first`. The history and the archive are not cut yet.
+    /// Reads the tail of a cut below `first`. The history is not cut yet.
     pub(super) fn read(first: Slot, history: &History, archive: &Archive) -> CutTail {
         let mut tail = CutTail::unread(first);
+        // The entries are lost, so any topic may have had events among them.
+        if archive.first() >= first {
+            return tail;
+        }
         let mut bytes = 0;
         while bytes < GAP_BYTES && tail.start > Slot(0) {
             let (start, entries) = history.last_blocks(tail.start, archive);
