@@ -80,13 +80,14 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     ) -> Result<RetentionReport, NoChange> {
         let node = self.replica.config().node.0;
         let not_now = |_| NoChange { why: format!("node {node} does not lead now"), passes: true };
+        // This comes first, because a leader that was elected during a stall never becomes ready.
+        if self.replica.is_leading() {
+            self.check_history_for(order.as_ref())?;
+        }
         match self.replica.check_can_propose() {
             // A leader that hands over has applied all earlier orders, so its report is current.
             Ok(_) | Err(CannotPropose::HandingOver) => (),
             Err(why) => return Err(not_now(why)),
-        }
-        if let Some(order) = &order {
-            self.check_history_for(order)?;
         }
         let planner = Planner {
             config: self.replica.config(),
@@ -110,11 +111,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Refuses an order that would never be applied, or whose later cuts could stall all members.
-    fn check_history_for(&self, order: &Retain) -> Result<(), NoChange> {
+    fn check_history_for(&self, order: Option<&Retain>) -> Result<(), NoChange> {
         let has_loss = self.unrepaired().any(|part| part.is_lost);
         let why = if has_loss && self.condition() == Condition::Stalled {
             "applies no command, because a cut needs lost history"
-        } else if has_loss && starts_cuts(order) {
+        } else if has_loss && order.is_some_and(starts_cuts) {
             "has lost history, at which the cuts of a policy would stop all writes"
         } else {
             return Ok(());

@@ -73,6 +73,9 @@ async fn stalled() -> Result<(), Failed> {
         Ok(["ApplyStalled", "HistoryLost"].iter().all(|it| alerts.matches(it).count() == 3))
     })
     .await?;
+    // A leader that is elected now never becomes ready.
+    cluster.kill_all(&MEMBERS);
+    cluster.start_all()?;
     until("the order is refused", async || {
         Ok(cluster.command("retention --off").run()?.err.contains("applies no command"))
     })
