@@ -7,7 +7,7 @@ use super::args::ClusterArgs;
 use super::exit::{Failure, Status};
 use super::given_id;
 use crate::cli::node::revive::{absolute, flag};
-use crate::client::{ClusterIdentity, expect_id, forget_cluster, pin_members};
+use crate::client::{ClusterIdentity, LinkError, expect_id, forget_cluster, pin_members};
 use crate::cluster::{Cluster, Service};
 use crate::net::tls::{self, Mode, Tls};
 use crate::paxos::{Incarnation, NodeId};
@@ -79,11 +79,18 @@ impl RemoteArgs {
         self.cluster_id.or(self.cluster.id_in_file())
     }
 
-    /// Names the setting that gives the id, for a message.
+    /// Names the setting that gives the id, or could give it, for a message.
     pub(crate) fn id_source(&self) -> &'static str {
-        match self.cluster_id {
-            Some(_) => given_id::FLAG,
-            None => given_id::KEY,
+        match (self.cluster_id, self.cluster.id_in_file()) {
+            (None, Some(_)) => given_id::KEY,
+            _ => given_id::FLAG,
+        }
+    }
+
+    /// Names the setting behind a refusal, which itself only has the two ids.
+    pub(crate) fn warn_if_caused_by_id(&self, refusal: &LinkError) {
+        if refusal.is_other_cluster() && self.given_id().is_some() {
+            tracing::warn!("{refusal}. The expected id is that of {}", self.id_source());
         }
     }
 

@@ -5,6 +5,7 @@
 use super::revive::Own;
 use super::{BallastArgs, check_is_new};
 use crate::cli::common::exit::{Failure, Status};
+use crate::paxos::Wal;
 use crate::storage::wal::cluster_id::StoredId;
 use crate::storage::wal::{Identity, Store};
 
@@ -63,6 +64,16 @@ pub(super) fn check_founds_nothing(own: &Own<'_>, store: &Store) -> Result<(), F
     let state = store.state();
     if !state.is_fit() || state.promised().is_some() {
         return Ok(());
+    }
+    // The usual advice, to replace the store, would discard the restored state.
+    if store.restored().is_some() {
+        let line = format!(
+            "{}: this store is freshly restored, and a restored cluster gets a new id. Remove {}, \
+             and pin the new id once the cluster runs",
+            own.store.display(),
+            own.named.id_source()
+        );
+        return Err(Failure::new(Status::Config, line));
     }
     Err(refuse_to_found(own, "this store has never run in a cluster"))
 }

@@ -11,7 +11,7 @@ use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::unanswered;
 use crate::cli::write_line;
 use crate::client::{MemberAnswer, Present, Probe, admin};
-use crate::cluster::{Cluster, Member};
+use crate::cluster::Member;
 use crate::paxos::{Change, Incarnation, MemberEntry, NodeId, Slot};
 use crate::server::membership::joining::callback;
 use crate::server::{self, Newcomer};
@@ -76,7 +76,7 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), Failure> {
         let joined = runtime.wait_for(async {
             // Check first, so that a member that cannot run is never added as a learner.
             let listener = args.run.preflight(&own, &newcomer.address).await?;
-            let present = check(&cluster, &newcomer).await?;
+            let present = check(&own, &newcomer).await?;
             let reached = callback::check(listener, &present.cluster, &newcomer).await;
             reached.map_err(|error| unanswered::with_reason(error.reason, &error.line))?;
             let (store, since) =
@@ -90,8 +90,10 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), Failure> {
 }
 
 /// Validates the join before anything changes. Returns the current members.
-async fn check(cluster: &Cluster, newcomer: &Newcomer) -> Result<Present, Failure> {
-    let present = admin::discover(cluster).await.map_err(unanswered::by_link)?;
+async fn check(own: &Own<'_>, newcomer: &Newcomer) -> Result<Present, Failure> {
+    let Own { cluster, named, .. } = *own;
+    let present = admin::discover(cluster).await.inspect_err(|it| named.warn_if_caused_by_id(it));
+    let present = present.map_err(unanswered::by_link)?;
     let Some((_, members)) = &present.log else { return Err(reconfiguration::no_answer(cluster)) };
     let Newcomer { node, address, is_witness } = newcomer;
     let member = MemberEntry {

@@ -79,10 +79,11 @@ pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
     let runtime = crate::cli::runtime()?;
     // Another cluster may only hold the address of a member that is down, and `replace` waits for
     // those. No waiting ends a refusal of the certificate.
-    if let Err(refusal) = runtime.wait_for(Probe::check_admission(&cluster))
-        && !refusal.is_other_cluster()
-    {
-        return Err(unanswered::by_link(refusal));
+    if let Err(refusal) = runtime.wait_for(Probe::check_admission(&cluster)) {
+        if !refusal.is_other_cluster() {
+            return Err(unanswered::by_link(refusal));
+        }
+        args.cluster.warn_if_caused_by_id(&refusal);
     }
     // The members may have changed since the cluster file was written.
     let present = runtime.wait_for(async { Present::ask(&cluster, ASK_TIMEOUT).await });

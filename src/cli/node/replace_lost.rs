@@ -135,7 +135,7 @@ async fn wait_for_members(
     };
     let mut logged = String::new();
     let is_ready = loop {
-        let reason = match next_step(cluster, node, loss.founding()).await? {
+        let reason = match next_step(own, loss).await? {
             Step::Replace { address, calls } => {
                 let port = match &mut port {
                     Some(port) => port,

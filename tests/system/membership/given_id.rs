@@ -59,6 +59,7 @@ async fn empty_stores() -> Result<(), Failed> {
     }
     for node in ALL {
         cluster.wait_for_log(node, "the store is not replaced yet").await?;
+        cluster.wait_for_log(node, &format!("INDELIBLE_CLUSTER_ID) {EXISTS}")).await?;
         assert!(!cluster.store(node).join("identity").exists());
     }
     cluster.kill_all(&ALL);

@@ -4,11 +4,12 @@
 
 use futures_util::future::join_all;
 
+use super::loss::Loss;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::node::replace::{ASK_TIMEOUT, check_replaceable};
+use crate::cli::node::revive::Own;
 use crate::client::{LinkError, Present, Probe, admin, obstacle};
 use crate::cluster::{Cluster, LOST_MAJORITY, Member};
-use crate::paxos::{Incarnation, NodeId};
 use crate::server::membership::lost_store::{self, Answer, Calls, Evidence};
 
 /// The next step of a member without a usable store.
@@ -26,20 +27,16 @@ pub(super) enum Step {
     Wait(String),
 }
 
-/// Asks the members once. `founding` is the store that a node has refused, if any. Fails if
-/// `replace` refuses this member.
-pub(super) async fn next_step(
-    listed: &Cluster,
-    node: NodeId,
-    founding: Option<Incarnation>,
-) -> Result<Step, Failure> {
+/// Asks the members once. Fails if `replace` refuses this member.
+pub(super) async fn next_step(own: &Own<'_>, loss: &Loss) -> Result<Step, Failure> {
+    let Own { cluster: listed, named, node, .. } = *own;
     let others: Vec<&Member> = listed.nodes.iter().filter(|it| it.id != node).collect();
     let answers = join_all(others.iter().map(|member| ask(listed, member))).await;
     let errors = answers.iter().filter_map(|answer| answer.as_ref().err());
     let refusal = obstacle(errors).map(ToString::to_string);
     let answers: Vec<Answer> = answers.into_iter().flatten().flatten().collect();
-    let missing = match lost_store::weigh(&answers, others.len(), node, founding) {
-        Evidence::Confirmed => return step_in_confirmed_cluster(listed, node).await,
+    let missing = match lost_store::weigh(&answers, others.len(), node, loss.founding()) {
+        Evidence::Confirmed => return step_in_confirmed_cluster(own).await,
         Evidence::NoLoss => return Ok(Step::RunFoundingStore),
         Evidence::Contradictory(one, other) => {
             let (one, other) = (describe(listed, one), describe(listed, other));
@@ -49,7 +46,17 @@ pub(super) async fn next_step(
         Evidence::Missing(missing) => missing,
     };
     let votes = |id| answers.iter().any(|it| it.status.node == id && it.status.votes);
-    let reason = awaiting(missing, others.into_iter().filter(|other| !votes(other.id)));
+    let mut reason = awaiting(missing, others.into_iter().filter(|other| !votes(other.id)));
+    // A first start with a leftover id looks like the loss of all volumes. A voter or an old store
+    // shows that there is data, which a new cluster would not have.
+    let may_be_first_start = !loss.has_store() && answers.iter().all(|it| !it.status.votes);
+    if may_be_first_start && named.given_id().is_some() {
+        reason = format!(
+            "{reason}. It founds no cluster, because {} says that the cluster exists: remove that \
+             setting only to begin a new, empty cluster, or for a restore",
+            named.id_source()
+        );
+    }
     if let Some(refusal) = refusal {
         return Ok(Step::Wait(format!("{reason}. {refusal}")));
     }
@@ -75,7 +82,8 @@ fn describe(listed: &Cluster, answer: &Answer) -> String {
 }
 
 /// Applies the rules of `replace` to the current members, which the cluster file may not list.
-async fn step_in_confirmed_cluster(listed: &Cluster, node: NodeId) -> Result<Step, Failure> {
+async fn step_in_confirmed_cluster(own: &Own<'_>) -> Result<Step, Failure> {
+    let Own { cluster: listed, named, node, .. } = *own;
     let present = Present::ask(listed, ASK_TIMEOUT).await;
     let members = &present.cluster;
     let answers = admin::ask_all(members, &members.nodes, ASK_TIMEOUT, admin::status).await;
@@ -111,9 +119,8 @@ async fn step_in_confirmed_cluster(listed: &Cluster, node: NodeId) -> Result<Ste
     }
     let reason = awaiting(missing, others.into_iter().filter(|it| it.id != node));
     if let Some(refusal) = refusal {
-        return Ok(Step::Wait(format!(
-            "{reason}. Check --cluster-id and the addresses: {refusal}"
-        )));
+        let setting = named.id_source();
+        return Ok(Step::Wait(format!("{reason}. Check {setting} and the addresses: {refusal}")));
     }
     Ok(Step::Wait(format!("{reason}. {LOST_MAJORITY}")))
 }
