@@ -50,13 +50,17 @@ spec:
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
-          # While fewer machines are available, as during a drain, none takes a second member.
-          minDomains: 3
+          # At least the number of members, also with `five`. That makes maxSkew the most members on
+          # one machine, however many machines are available.
+          minDomains: 5
           whenUnsatisfiable: DoNotSchedule
-          # Otherwise a tainted machine of the control plane counts as an empty one, and no machine
-          # may take a second member. The first start would wait forever.
-          nodeTaintsPolicy: Honor
           labelSelector: {matchLabels: {app: indelible}}
+      # With `five`, members may share a machine, but prefer not to.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app: indelible}}}
       containers:
         - name: node
           image: indelible

@@ -4,3 +4,9 @@ kind: Component
 
 resources: [services.yaml]
 replicas: [{name: indelible, count: 5}]
+
+patches:
+  # Two members may share a machine, also while another machine is away.
+  - target: {kind: StatefulSet, name: indelible}
+    patch: |
+      - {op: replace, path: /spec/template/spec/topologySpreadConstraints/0/maxSkew, value: 2}

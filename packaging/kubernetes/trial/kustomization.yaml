@@ -7,3 +7,4 @@ patches:
   - target: {kind: StatefulSet, name: indelible}
     patch: |
       - {op: remove, path: /spec/template/spec/topologySpreadConstraints/0/minDomains}
+      - {op: replace, path: /spec/template/spec/topologySpreadConstraints/0/whenUnsatisfiable, value: ScheduleAnyway}

@@ -113,9 +113,11 @@ async fn repeat(mut engine: Engine) -> Result<(), Failed> {
     let refused = engine.running.get_mut("node1").ok_or("it was started")?.ended().await?;
     assert_eq!(refused.code(), Some(exit::CONFIG), "{}", engine.log("node1"));
     engine.wait_for_health("node1", false).await?;
-    engine.start("node1", "replace 1")?;
-    engine.wait_for_health("node1", true).await?;
-    engine.stop("node1").await?;
+    for _ in 0..2 {
+        engine.start("node1", "replace 1")?;
+        engine.wait_for_health("node1", true).await?;
+        engine.stop("node1").await?;
+    }
     engine.up().await?;
 
     engine.stop("node0").await?;
@@ -214,7 +216,8 @@ async fn settings(mut engine: Engine) -> Result<(), Failed> {
 }
 
 /// Fails if a refused restore changes a store, if the nodes cannot use the restored stores, also on
-/// a new volume, if a former store is removed, or if the new id is not pinned.
+/// a new volume, if a former store is removed, if the new id is not pinned, or if a second restore
+/// replaces the stores of the pinned cluster.
 async fn restore(mut engine: Engine) -> Result<(), Failed> {
     engine.follow(FIRST_START).await?;
     send(&engine, "saved\n")?;
@@ -222,11 +225,13 @@ async fn restore(mut engine: Engine) -> Result<(), Failed> {
     assert_eq!((backup.status, &*backup.err), (0, ""));
     assert_eq!(engine.file("room.backup").metadata()?.uid(), OWNER);
     send(&engine, "later\n")?;
+    engine.run("cli", "backup --to room.backup")?.run()?.fails(exit::EXISTS, "room.backup")?;
     let whole = fs::read(engine.file("room.backup"))?;
     fs::write(engine.file("torn.backup"), &whole[..whole.len() - 9])?;
 
     engine.run("restore", "room.backup")?.run()?.fails(exit::BUSY, "docker compose down")?;
     engine.down().await?;
+    engine.set_env("")?;
     engine.run("restore", "room.backup")?.run()?.fails(exit::CONFIG, "INDELIBLE_CLUSTER_NAME")?;
     engine.set_env("INDELIBLE_CLUSTER_NAME=room2")?;
     engine.run("restore", "torn.backup")?.run()?.fails(exit::DISK, "damaged")?;
@@ -239,6 +244,10 @@ async fn restore(mut engine: Engine) -> Result<(), Failed> {
     check_pinned(&engine)?;
     let chat = send(&engine, "again\n")?;
     assert!(chat.contains("saved") && !chat.contains("later"), "{chat}");
+
+    engine.down().await?;
+    engine.run("restore", "room.backup")?.run()?.fails(exit::CONFIG, "INDELIBLE_CLUSTER_ID")?;
+    assert_eq!(entries(&engine.volume("node0"))?.len(), 2);
     found_nothing(&mut engine).await
 }
 

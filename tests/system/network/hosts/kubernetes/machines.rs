@@ -11,9 +11,9 @@ const SCHEDULER: &str = "kube-scheduler --kubeconfig=config --leader-elect=false
 const CONTROLLERS: &str = "kube-controller-manager --kubeconfig=config --leader-elect=false \
     --secure-port=0 --controllers=persistentvolume-binder,garbagecollector";
 
-/// Creates the machines `a`, `b` and `c`, and three volumes that each of them can mount.
+/// Creates the machines in `$names`, and as many volumes, which each of them can mount.
 const MACHINES: &str = r#"
-    for name in a b c; do
+    for name in $names; do
         echo "{apiVersion: v1, kind: Node, status: {capacity: {cpu: 4, memory: 16Gi, pods: 50}},
             metadata: {name: $name, labels: {kubernetes.io/hostname: $name}}}"
         echo ---
@@ -38,10 +38,10 @@ const NEW_LINES: [&str; 2] = ["updateStrategy:", "minDomains:"];
 pub(super) async fn play(operator: &mut Operator) -> Result<(), Failed> {
     operator.plane.serve(SCHEDULER)?;
     operator.plane.serve(CONTROLLERS)?;
-    run(operator, MACHINES)?;
+    run(operator, &format!("names='a b c'{MACHINES}"))?;
     NEW_LINES.iter().try_for_each(|it| operator.edit("members.yaml", it, &format!("#{it}")))?;
     run(operator, APPLY)?;
-    let machines = placed(operator).await?;
+    let machines = placed(operator, 3).await?;
     NEW_LINES.iter().try_for_each(|it| operator.edit("members.yaml", &format!("#{it}"), it))?;
     upgrade_without_member_0(operator).await?;
 
@@ -58,7 +58,7 @@ pub(super) async fn play(operator: &mut Operator) -> Result<(), Failed> {
         ),
     )?;
     run(operator, "kubectl delete pod indelible-0")?;
-    assert!(machines[1..].contains(&placed(operator).await?[0]));
+    assert!(machines[1..].contains(&placed(operator, 3).await?[0]));
 
     let pods = "kubectl get pods -l app=indelible -o 'jsonpath={..metadata.uid}'";
     let before = run(operator, pods)?;
@@ -67,6 +67,51 @@ pub(super) async fn play(operator: &mut Operator) -> Result<(), Failed> {
     let sizes = run(operator, "kubectl get pvc,sts -o 'jsonpath={..requests.storage}'")?;
     assert_eq!((sizes.as_str(), run(operator, pods)?), ("20Gi 20Gi 20Gi 20Gi", before));
     Ok(())
+}
+
+/// Fails if members share a machine without need, if one gets three, if a member cannot return to
+/// its machine while another machine is away, if `trial` leaves a member without a machine, or if
+/// crashed members do not get a change.
+pub(super) async fn five(operator: &mut Operator) -> Result<(), Failed> {
+    operator.plane.serve(SCHEDULER)?;
+    operator.plane.serve(CONTROLLERS)?;
+    operator.enable("five")?;
+    run(operator, &format!("names='a b c d e'{MACHINES}\n{APPLY}"))?;
+    assert_eq!(shares(operator, 5).await?, [1; 5]);
+    for (away, expected) in [("e", &[1, 1, 1, 2][..]), ("d", &[1, 2, 2]), ("c", &[2, 2])] {
+        run(operator, &format!("kubectl taint node {away} {DRAINED}"))?;
+        run(operator, "kubectl delete pod -l app=indelible --force")?;
+        assert_eq!(shares(operator, expected.iter().sum()).await?, expected);
+    }
+    let reasons = "kubectl get pod -l app=indelible -o 'jsonpath={..conditions[*].message}'";
+    wait(operator, &format!("{reasons} | grep 'topology spread'")).await?;
+
+    let placed = "kubectl get pod -l app=indelible --field-selector spec.nodeName=a -o name";
+    let crashed = run(operator, placed)?;
+    let states = ["waiting: {reason: CrashLoopBackOff}", "terminated: {exitCode: 137}"];
+    for (pod, state) in crashed.lines().zip(states) {
+        let status =
+            format!("{{phase: Running, containerStatuses: [{{name: node, state: {{{state}}}}}]}}");
+        run(operator, &format!("kubectl patch {pod} --subresource=status -p 'status: {status}'"))?;
+    }
+    operator.enable("trial")?;
+    run(operator, APPLY)?;
+    let rollout = "exec packaging/kubernetes/rollout > rollout.log 2>&1";
+    let _rollout = operator.plane.shell(rollout).start()?;
+    wait(operator, "[ $(grep -c ' deleted' rollout.log) = 5 ]").await?;
+    run(operator, &format!("kubectl taint node b {DRAINED}"))?;
+    run(operator, "kubectl delete pod -l app=indelible --force")?;
+    assert_eq!(shares(operator, 5).await?, [5]);
+    Ok(())
+}
+
+/// Waits until so many members have a machine. Returns their numbers on these machines, sorted.
+async fn shares(operator: &Operator, members: usize) -> Result<Vec<usize>, Failed> {
+    let mut machines = placed(operator, members).await?;
+    machines.sort();
+    let mut shares: Vec<_> = machines.chunk_by(|a, b| a == b).map(<[_]>::len).collect();
+    shares.sort_unstable();
+    Ok(shares)
 }
 
 /// Applies a change while member 0 is not ready, and checks that only its pod is replaced.
@@ -92,12 +137,12 @@ async fn upgrade_without_member_0(operator: &Operator) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Waits until each member has a machine, and returns these.
-async fn placed(operator: &Operator) -> Result<Vec<String>, Failed> {
+/// Waits until so many members have a machine, and returns these.
+async fn placed(operator: &Operator, members: usize) -> Result<Vec<String>, Failed> {
     let list = "kubectl get pods -l app=indelible -o 'jsonpath={.items[*].spec.nodeName}'";
     until("all members have a machine", async || {
         let machines: Vec<_> = run(operator, list)?.split_whitespace().map(str::to_owned).collect();
-        Ok(Some(machines).filter(|machines| machines.len() == 3))
+        Ok(Some(machines).filter(|machines| machines.len() == members))
     })
     .await
 }

@@ -23,8 +23,9 @@ const ADMISSION: &str = "kubernetes::each_overlay_meets_the_level_restricted";
 const DAILY: &str = "kubernetes::survives_a_rollout_and_lost_volumes";
 const RESTORE: &str = "kubernetes::a_nightly_backup_is_restored_with_tls_into_five";
 const MACHINES: &str = "kubernetes::a_drain_and_a_rollout_keep_the_majority";
+const FIVE: &str = "kubernetes::a_machine_takes_two_of_five_members";
 
-pub(super) const NAMES: [&str; 4] = [ADMISSION, DAILY, RESTORE, MACHINES];
+pub(super) const NAMES: [&str; 5] = [ADMISSION, DAILY, RESTORE, MACHINES, FIVE];
 
 const APPLY: &str = "kubectl apply -k packaging/kubernetes";
 
@@ -51,6 +52,7 @@ pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
             ADMISSION => admission(&operator),
             DAILY => daily(&mut operator).await,
             MACHINES => machines::play(&mut operator).await,
+            FIVE => machines::five(&mut operator).await,
             _ => restore(&mut operator).await,
         }
     }))
@@ -94,6 +96,7 @@ fn admission(operator: &Operator) -> Result<(), Failed> {
 /// first start or the restore pins no id.
 async fn daily(operator: &mut Operator) -> Result<(), Failed> {
     operator.follow("secret generic indelible-tokens").await?;
+    operator.run(&format!("set +e{}", commands("secret generic indelible-tokens")?)).await?;
     check_pinned(operator).await?;
     operator.send("first").await?;
     assert_eq!(operator.call(7081, "GET /v1/lines", "wrong", "").await?.status, 401);
@@ -113,8 +116,10 @@ async fn daily(operator: &mut Operator) -> Result<(), Failed> {
     let hosts = "kubectl exec deploy/indelible-gateway -- printenv INDELIBLE_WEB_HOST";
     operator.run(&format!("until {hosts} | grep room.example; do sleep 0.1; done")).await?;
 
-    operator.follow("delete pvc/").await?;
-    operator.run(&wait_until_ready("indelible-1")).await?;
+    for _ in 0..2 {
+        operator.follow("delete pvc/").await?;
+        operator.run(&wait_until_ready("indelible-1")).await?;
+    }
     assert!(operator.send("second").await?.contains("first"));
 
     // Member 0 alone must have all lines.
@@ -123,19 +128,24 @@ async fn daily(operator: &mut Operator) -> Result<(), Failed> {
     operator.run("kubectl label pvc/data-indelible-{1,2} lost=true").await?;
     operator.run("kubectl delete --wait=false pod/indelible-{1,2}").await?;
     operator.enable("maintenance")?;
-    operator.follow("--from-store").await?;
-    rename_and_unpin(operator)?;
-    operator.run(&commands("kubernetes/restore")?.replace("room.backup", "last.backup")).await?;
+    operator.run_twice(&commands("--from-store")?).await?;
+    rename(operator)?;
+    unpin(operator)?;
+    let restore = commands("kubernetes/restore")?.replace("room.backup", "last.backup");
+    operator.run_twice(&restore).await?;
     operator.disable("maintenance")?;
-    operator.follow(START_RESTORED).await?;
+    operator.run_twice(&commands(START_RESTORED)?).await?;
+    operator.expect(exit::BUSY, &restore).await?;
     check_pinned(operator).await?;
     assert!(operator.send("third").await?.contains("second"));
     found_nothing(operator).await
 }
 
-/// Makes the edits that precede a restore.
-fn rename_and_unpin(operator: &Operator) -> Result<(), Failed> {
-    operator.edit("cluster.toml", "\"room\"", "\"room2\"")?;
+fn rename(operator: &Operator) -> Result<(), Failed> {
+    operator.edit("cluster.toml", "\"room\"", "\"room2\"")
+}
+
+fn unpin(operator: &Operator) -> Result<(), Failed> {
     operator.edit("settings.yaml", "  INDELIBLE_CLUSTER_ID:", "  # INDELIBLE_CLUSTER_ID:")
 }
 
@@ -191,16 +201,21 @@ async fn restore(operator: &mut Operator) -> Result<(), Failed> {
     operator.send("later").await?;
     operator.run("kubectl delete secret indelible-client-backup").await?;
     back_up(operator, "refused", "Failed").await?;
-    let files = operator.follow("cat latest").await?;
+    let files = operator.run_twice(&commands("cat latest")?).await?;
     let has = |generation: &str| files.contains(&format!(" {generation}-"));
     assert!(!has("1") && has("2") && has("3") && !has("4"), "{files}");
 
     let script = "packaging/kubernetes/restore";
     operator.expect(exit::BUSY, &format!("{script} room.backup")).await?;
     operator.enable("maintenance")?;
+    let pinned = operator.expect(exit::CONFIG, &commands("kubernetes/restore")?).await?;
+    assert!(pinned.contains("INDELIBLE_CLUSTER_ID"), "{pinned}");
+    unpin(operator)?;
+    let unapplied = operator.expect(exit::CONFIG, &format!("{script} room.backup")).await?;
+    assert!(unapplied.contains("INDELIBLE_CLUSTER_ID"), "{unapplied}");
     let refused = operator.expect(exit::CONFIG, &format!("{APPLY}\n{script} room.backup")).await?;
     assert!(refused.contains("new cluster's name"), "{refused}");
-    rename_and_unpin(operator)?;
+    rename(operator)?;
     operator.enable("five")?;
     for line in ["[[node]]", "id", "address", "tls_name"] {
         operator.edit("cluster.toml", &format!("\n# {line}"), &format!("\n{line}"))?;
@@ -231,8 +246,9 @@ async fn save(operator: &mut Operator) -> Result<(), Failed> {
     operator.expect(exit::USAGE, &save.replace("--to -", "--wrong")).await?;
     let damaged = save.replace("indelible backup --to -", "head -c 200000 /dev/zero");
     operator.expect(exit::DISK, &damaged).await?;
-    let files = operator.run("cmp room.backup good; stat -c '%n %a' room.backup*").await?;
-    assert_eq!(files, "room.backup 600\n");
+    let files =
+        operator.run("cmp room.backup good; stat -c %a room.backup; ls room.backup*").await?;
+    assert_eq!(files, "600\nroom.backup\nroom.backup.id\n");
     Ok(())
 }
 

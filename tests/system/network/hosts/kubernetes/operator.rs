@@ -72,6 +72,12 @@ impl Operator {
         self.expect(0, script).await
     }
 
+    /// Runs a script that must succeed twice, and returns its second output.
+    pub(super) async fn run_twice(&mut self, script: &str) -> Result<String, Failed> {
+        self.run(script).await?;
+        self.run(script).await
+    }
+
     /// Runs a script while the kubelet works. Checks its exit status, and returns all its output.
     pub(super) async fn expect(&mut self, status: i32, script: &str) -> Result<String, Failed> {
         let path = self.data.join("script.log");

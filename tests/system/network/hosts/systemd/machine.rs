@@ -70,6 +70,12 @@ impl Machine {
         self.run(&["@", "--id ", "indelible/", "node-"].into_iter().fold(script.to_owned(), own))
     }
 
+    /// Like [`Machine::run_as_member`], but goes on after errors, as a terminal does with pasted
+    /// lines. Returns the errors, too.
+    pub(super) fn paste(&self, script: &str) -> Result<String, Failed> {
+        self.run_as_member(&format!("set +e; exec 2>&1\n{script}\ntrue"))
+    }
+
     /// Repeats a script until it succeeds.
     pub(super) async fn wait(&self, script: &str) -> Result<(), Failed> {
         let waited = until(script, async || Ok(self.shell(script).run()?.status == 0)).await;

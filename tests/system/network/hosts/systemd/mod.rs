@@ -60,12 +60,14 @@ async fn recipes(work: &Path) -> Result<(), Failed> {
     }
     let first_id = pin(&machines[..3])?;
     say(&machines[0], "first").await?;
+    changes_nothing(&machines[0], &commands(RUNNING, "useradd --system --home-dir"))?;
+    other_id(&machines, &first_id)?;
     folders(&machines[0]).await?;
     nightly_backup(&machines[0])?;
     one_job(&machines[0], &machines[1]).await?;
     membership(&machines).await?;
-    restore(&machines).await?;
-    assert_ne!(pin(&machines[..3])?, first_id);
+    restore(&machines, &first_id).await?;
+    other_disk(&machines[1]).await?;
     downgrade(&machines[2]).await?;
     empty_stores(&machines[..3]).await
 }
@@ -90,19 +92,46 @@ fn install(machine: &Machine) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Pins the id on each machine, and returns it. Fails if a unit's settings then have any other.
+/// Pins the id on each machine, and returns it. Fails if a cluster file then has any other.
 fn pin(machines: &[Machine]) -> Result<String, Failed> {
-    let steps = format!("{}{}", variables(), commands(RUNNING, "INDELIBLE_CLUSTER_ID=$id"));
+    let steps = typed("--with-id");
     for machine in machines {
         machine.run(&steps)?;
+        changes_nothing(machine, &steps)?;
     }
     let status = machines[0].run(&format!("indelible status {CLIENT}"))?;
     let id = id_in(&status)?;
     for machine in machines {
-        let pinned = machine.run("grep CLUSTER_ID /etc/default/indelible")?;
-        assert_eq!(pinned, format!("INDELIBLE_CLUSTER_ID={id}\n"));
+        let pinned = machine.run("grep cluster_id /etc/indelible/cluster.toml")?;
+        assert_eq!(pinned, format!("cluster_id = \"{id}\"\n"));
     }
     Ok(id.to_owned())
+}
+
+/// Pastes commands, and fails if that moves or creates a store, or changes the cluster file.
+fn changes_nothing(machine: &Machine, steps: &str) -> Result<(), Failed> {
+    let state = "cat /etc/indelible/cluster.toml
+        shopt -s globstar nullglob; cksum /var/lib/indelible/**/identity /srv/**/identity";
+    let before = machine.run(state)?;
+    let said = machine.paste(steps)?;
+    assert_eq!(machine.run(state)?, before, "{steps}\n{said}");
+    Ok(())
+}
+
+/// Gives the spare machine the pin of another cluster. Fails if a recipe ignores or replaces it, or
+/// if a member does not name it.
+fn other_id(machines: &[Machine], id: &str) -> Result<(), Failed> {
+    const NAMED: &str = "is that of `cluster_id` in the cluster file";
+    let spare = &machines[3];
+    machines[0].run("cp /etc/indelible/cluster.toml pinned.toml")?;
+    spare.run(&format!("sed s/{id}/{:032}/ pinned.toml > /etc/indelible/cluster.toml", 1))?;
+    changes_nothing(spare, &typed("--with-id"))?;
+    spare.shell(&typed("indelible join 3")).run()?.prints(1, NAMED)?;
+    add_unit(spare, "indelible-backup", block(BACKUP, "Type=oneshot"))?;
+    assert_eq!(spare.paste("systemctl start indelible-backup; ls /var/backups/indelible")?, "");
+    let replace = "indelible replace 1 --store /srv/1 --address 10.0.0.4:7000 --certs certs/node-1";
+    spare.run(&format!("{}; interrupt '{NAMED}' {replace}", variables()))?;
+    spare.run("cat pinned.toml > /etc/indelible/cluster.toml").map(drop)
 }
 
 async fn say(machine: &Machine, line: &str) -> Result<(), Failed> {
@@ -135,10 +164,26 @@ async fn folders(machine: &Machine) -> Result<(), Failed> {
         machine.run("chown -R indelible /var/lib/indelible/0")?;
     }
 
-    machine.run(&commands(RUNNING, "/etc/fstab"))?;
+    machine.run("systemctl start indelible@0")?;
+    say(machine, "back").await?;
+    machine.wait("grep 'ann: back' /var/log/indelible/room.log").await
+}
+
+/// Moves the store of member 1, which has `--replace-lost`. Fails if the store moves, or the node
+/// runs, while the disk is not mounted, or if a node without a log file needs that folder.
+async fn other_disk(machine: &Machine) -> Result<(), Failed> {
+    const MOUNT: &str = "mkdir -p /srv/device; mount --bind /srv/device /srv/disk";
+    let steps = commands(RUNNING, "disk.conf");
+    changes_nothing(machine, &steps)?;
+    machine.run_as_member(&format!("{MOUNT}{steps}"))?;
+    changes_nothing(machine, &steps)?;
+    machine.run("systemctl stop indelible@1; umount /srv/disk; systemctl start indelible@1")?;
+    machine.logs("^mount: /srv/disk/indelible").await?;
+    machine.run(&format!("{MOUNT}; systemctl restart indelible@1"))?;
     say(machine, "moved").await?;
-    machine.wait("grep 'ann: moved' /var/log/indelible/room.log").await?;
-    machine.run("grep -rq moved /srv/disk/indelible/0").map(drop)
+    machine.wait("grep -rq moved /srv/disk/indelible/1").await?;
+    assert!(!machine.run("cat /etc/systemd/system/indelible@.service")?.contains("LogsDirectory="));
+    machine.run("[ ! -e /var/lib/indelible/1 ]").map(drop)
 }
 
 /// Installs a unit of the manual, and checks it with the real systemd.
@@ -162,6 +207,10 @@ fn nightly_backup(machine: &Machine) -> Result<(), Failed> {
     let age = format!("cd /var/backups/indelible; touch -d '40 days ago' *.backup {other}");
     let files = machine.run(&format!("{age}; {start}; ls"))?;
     assert!(files.lines().count() == 2 && files.contains(&other), "{files}");
+
+    // At boot, the members may start between the two commands of the unit.
+    add_unit(machine, "early", &unit.replace("indelible status", "false"))?;
+    assert_eq!(machine.paste("systemctl start early; ls /var/backups/indelible")?, files);
     Ok(())
 }
 
@@ -183,6 +232,11 @@ fn variables() -> String {
     commands(RUNNING, "export").lines().take(2).collect()
 }
 
+/// Returns the commands of a block, for a shell with the unit's variables.
+fn typed(text: &str) -> String {
+    format!("{}{}", variables(), commands(RUNNING, text))
+}
+
 /// Returns a script that succeeds if this member follows or leads.
 fn follows(id: u16) -> String {
     format!("indelible status {CLIENT} | grep -E '10.0.0.{}:7000 +(follower|leader)'", id + 1)
@@ -191,21 +245,27 @@ fn follows(id: u16) -> String {
 /// Fails if a command lacks the cluster file or a certificate, or leaves files that the unit's user
 /// cannot open.
 async fn membership(machines: &[Machine]) -> Result<(), Failed> {
-    let typed = |text| format!("{}{}", variables(), commands(RUNNING, text));
     machines[0].wait(&commands(RUNNING, "export")).await?;
 
-    machines[1].run(&typed("indelible replace 1 --store"))?;
+    let replace = typed("indelible replace 1 --store");
+    machines[1].run(&replace)?;
+    changes_nothing(
+        &machines[1],
+        &replace.replace("this member votes from now on", "resumes on it"),
+    )?;
     machines[1].wait(&follows(1)).await?;
     machines[1].run("systemctl stop indelible@1; rm -r /var/lib/indelible/1")?;
     machines[1].run(&commands(RUNNING, "INDELIBLE_REPLACE_LOST"))?;
     machines[1].logs("this member votes from now on").await?;
 
     machines[3].run(&typed("indelible join 3"))?;
-    machines[3].wait(&follows(3)).await
+    machines[3].wait(&follows(3)).await?;
+    changes_nothing(&machines[3], &typed("indelible join 3"))
 }
 
-/// Fails if the new cluster needs other certificates, or if the nightly backup ends with the old one.
-async fn restore(machines: &[Machine]) -> Result<(), Failed> {
+/// Fails if the new cluster needs other certificates, if the nightly backup ends with the old one,
+/// if the page prints a first slot, or if a leftover pin gets any advice but to remove it.
+async fn restore(machines: &[Machine], former_id: &str) -> Result<(), Failed> {
     let first = &machines[0];
     say(first, "last").await?;
     first.run("systemctl start indelible-backup")?;
@@ -213,39 +273,48 @@ async fn restore(machines: &[Machine]) -> Result<(), Failed> {
     for machine in machines {
         machine.run_as_member("systemctl stop indelible@0")?;
     }
-    let steps = format!("{}{}", variables(), commands(RUNNING, "indelible restore -"));
-    let (preparation, restoration) = steps.split_at(steps.find("runuser").ok_or("no `restore`")?);
-    first.run(&format!("{preparation}\nrm /var/log/indelible/room.log"))?;
-    let restoration = format!("{}\n{restoration}", variables());
-    let mut asking = first.shell(&restoration.replace("--first-slot 70000002", ""));
-    let advice = asking.run()?.fails(exit::USAGE, "Add --first-slot ")?.err;
-    let slot = advice.split("Add --first-slot ").nth(1).and_then(|rest| rest.split(' ').next());
-    let slot = slot.ok_or("no suggestion")?;
-    first.run(&restoration.replace("70000002", slot))?;
-    for machine in &machines[1..3] {
-        machine.run_as_member(&steps.replace("70000002", slot))?;
+    first.run("rm /var/log/indelible/room.log")?;
+    let (preparation, asking) = (typed("0.former"), typed("indelible restore -"));
+    for machine in &machines[..3] {
+        machine.run_as_member(&preparation)?;
+        changes_nothing(machine, &preparation)?;
     }
+    let advice = first.shell(&asking).run()?.fails(exit::USAGE, "Add --first-slot ")?.err;
+    let slot = advice.split("Add --first-slot ").nth(1).and_then(|rest| rest.split(' ').next());
+    let restoration =
+        asking.replace(" < ", &format!(" --first-slot {} < ", slot.ok_or("no suggestion")?));
+    first.run(&format!("echo INDELIBLE_CLUSTER_ID={former_id} >> /etc/default/indelible"))?;
+    for machine in &machines[..3] {
+        machine.run_as_member(&restoration)?;
+    }
+    first.logs("freshly restored, [^.]*. Remove [^.]*INDELIBLE_CLUSTER_ID[^.]*$").await?;
+    first.run("sed -i /CLUSTER_ID/d /etc/default/indelible; systemctl restart indelible@0")?;
+    assert_ne!(pin(&machines[..3])?, former_id);
+    first.run("rm -r /var/lib/indelible/0.former")?;
+    changes_nothing(first, &format!("{preparation}\n{restoration}"))?;
     first.wait(&format!("indelible chat {CLIENT} --tail 1 < /dev/null | grep 'ann: last'")).await?;
     first.run("systemctl start indelible-backup; grep 'backup: room2,' /run/*.journal").map(drop)
 }
 
-/// Fails if release 0.5.0 refuses the way in which the id is pinned.
+/// Fails if release 0.5.0 refuses the cluster file after the pin is removed.
 async fn downgrade(machine: &Machine) -> Result<(), Failed> {
     let release = released::release("0.5.0");
     if !release.is_built() {
         return Ok(());
     }
+    machine.run("sed -i /^cluster_id/d /etc/indelible/cluster.toml")?;
     let install = |program| format!("install -m 755 {program} /usr/bin/indelible");
     machine
         .run_as_member(&format!("{}; systemctl restart indelible@0", install(release.program)))?;
     machine.wait(&format!("{} | grep -F 0.5.0", follows(machine.id))).await?;
-    machine.run(&install(PROGRAM)).map(drop)
+    machine.run(&(install(PROGRAM) + "\n" + &typed("--with-id"))).map(drop)
 }
 
 /// Fails if pinned members that may create their stores found a cluster.
 async fn empty_stores(machines: &[Machine]) -> Result<(), Failed> {
     for machine in machines {
-        machine.run_as_member("systemctl stop indelible@0; rm -r /var/lib/indelible/0")?;
+        machine
+            .run_as_member("systemctl stop indelible@0; rm -rf /{var/lib,srv/disk}/indelible/0")?;
     }
     for machine in machines {
         machine.run("rm /run/*.journal; echo INDELIBLE_INIT=1 >> /etc/default/indelible")?;
@@ -253,8 +322,10 @@ async fn empty_stores(machines: &[Machine]) -> Result<(), Failed> {
     }
     for machine in machines {
         // Member 1 has `--replace-lost`, and waits.
-        machine.logs(r"says that the cluster exists\|the store is not replaced yet").await?;
-        machine.run_as_member("[ ! -e /var/lib/indelible/0/identity ]")?;
+        machine.logs("`cluster_id` in the cluster file says that the cluster exists").await?;
+        machine.run_as_member(
+            "[[ ! -e /var/lib/indelible/0/identity && ! -e /srv/disk/indelible/0/identity ]]",
+        )?;
     }
     Ok(())
 }
