@@ -1,33 +1,36 @@
-"""The public methods, and the watchers and workers that are built from reads, writes and locks."""
+"""The public methods, and what `close` does to them."""
 
+import inspect
 import math
-import random
-import socket
+import os
 import ssl
+import threading
 import time
-from collections.abc import Generator
-from contextlib import AbstractContextManager, closing, suppress
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, contextmanager
+from contextvars import ContextVar
+from functools import partial
 from typing import Any
 
-from . import reads
-from .errors import Busy, Gap, LockLost, Unavailable
-from .gateways import Gateways, log
-from .locks import Hold, hold_lock
-from .reads import END, OLDEST, Deletion, Event, Hiding, Line, OnProgress, Page, Reader
-from .writes import IfLast, Writer
+from .arguments import LOCK, SELECTOR, TOPIC, Names, joined, matching, require, seconds, to_json
+from .errors import Closed
+from .gateways import Gateways, Stop, now, segment
+from .locks import CHECK_INTERVAL, Hold, Holder, Request, parse_holder
+from .reads import OLDEST, Deletion, Event, Hiding, Line, OnProgress, Reader, topic_path
+from .workers import Worker
+from .writes import IfLast, Writer, conditions
 
-# A worker releases a topic after this many jobs, so that its other topics do not starve.
-JOBS_PER_TURN = 20
-POLL_INTERVAL = 0.25
+# After `close`, the time for which a lock is still renewed, so that its block can end under it.
+GRACE_PERIOD = 10.0
+# The client and the process whose `work` is running.
+_WORKING: ContextVar[object] = ContextVar("working", default=None)
 
 
 class Client:
-    """A client of one cluster, through any of its gateways. Threads may share it.
+    """A client of one cluster, through any of its gateways. Threads and forks may share it.
 
     `secret` is that of an API token. `timeout` is the default deadline of a call in seconds, with
     all its retries. `tls` verifies the proxies in front of the gateways.
-
-    Where a method takes `topics` or `names`, commas separate them.
     """
 
     def __init__(
@@ -38,12 +41,28 @@ class Client:
         tls: ssl.SSLContext | None = None,
     ) -> None:
         self._gateways = Gateways(gateways, secret, tls)
-        self._reader = Reader(self._gateways)
         self._writer = Writer(self._gateways)
-        self._default_timeout = timeout
+        self._default_timeout = seconds(timeout, "timeout", 0.001)
+        self._closed_at = math.inf
+        self._holds: dict[Stop, threading.Thread] = {}
+
+    def __enter__(self) -> "Client":  # noqa: PYI034 (`Self` needs Python 3.11)
+        return self
+
+    def __exit__(self, _kind: object, error: object, _traceback: object) -> bool:
+        """Closes the client, and waits until other threads have ended their jobs and holds."""
+        self.close()
+        for abandon, thread in self._holds.copy().items():
+            is_other = thread.is_alive() and thread != threading.current_thread()
+            while is_other and abandon in self._holds and not abandon():
+                time.sleep(CHECK_INTERVAL)
+        return isinstance(error, Closed)
 
     def close(self) -> None:
-        self._gateways.close()
+        """Tells iterators, workers and holds to end. Any thread or signal handler may call it."""
+        self._closed_at = min(self._closed_at, now())
+        for pool in self._gateways.pools:
+            pool.close()
 
     def append(
         self,
@@ -60,7 +79,9 @@ class Client:
         With `keep`, retention spares the event while it is the topic's last. Raises `Conflict` if
         `if_last` is false, and `LockLost` if the cluster has ended the hold `fence`.
         """
-        return self._writer.append(topic, data, keep, if_last, fence, self._timeout(timeout))
+        path = topic_path(matching(topic, TOPIC))
+        params = conditions(if_last, fence) | ({"keep": "true"} if keep else {})
+        return self._writer.send("POST", path, params, to_json(data), self._timeout(timeout))
 
     def delete(
         self,
@@ -71,21 +92,23 @@ class Client:
         timeout: float | None = None,
     ) -> int:
         """Deletes a topic exactly once, and returns the slot. Conditions are as for `append`."""
-        return self._writer.delete(topic, if_last, fence, self._timeout(timeout))
+        path = f"/v1/topics/{segment(matching(topic, TOPIC))}"
+        params = conditions(if_last, fence)
+        return self._writer.send("DELETE", path, params, b"", self._timeout(timeout))
 
     def append_line(self, text: str, *, timeout: float | None = None) -> int:
         """Appends a line to the room exactly once, and returns its slot."""
-        return self._writer.append_line(text, self._timeout(timeout))
+        body = to_json({"text": text})
+        return self._writer.send("POST", "/v1/lines", {}, body, self._timeout(timeout))
 
     def last(self, topic: str, *, timeout: float | None = None) -> Event | None:
         """Returns the last event of a topic, if it has one."""
-        if "*" in topic or "," in topic:
-            raise ValueError(f"expected the name of one topic, not {topic!r}")
-        return self._reader.last_events(topic, self._timeout(timeout))[0].get(topic)
+        topic = matching(topic, TOPIC)
+        return Reader(self._gateways, self._timeout(timeout)).last_events(topic)[0].get(topic)
 
     def follow(
         self,
-        topics: str,
+        topics: Names,
         position: str = OLDEST,
         *,
         on_progress: OnProgress = None,
@@ -97,50 +120,34 @@ class Client:
         while other topics are written. `timeout` limits each outage. After a `Gap`, follow from
         `OLDEST` to get all that the cluster still has.
         """
-        path = reads.topic_path(topics)
-        if position == END:
-            position = self._reader.end(path, timeout)
-        return self._reader.follow(path, reads.topic_change, position, on_progress, timeout)
+        path = topic_path(joined(topics, SELECTOR))
+        return self._reader(timeout).follow(path, position, on_progress)
 
     def follow_lines(
         self, position: str = OLDEST, *, on_progress: OnProgress = None, timeout: float = math.inf
     ) -> Generator[Line | Hiding, None, None]:
         """Like `follow`, for the lines of the room."""
-        if position == END:
-            position = self._reader.end("/v1/lines", timeout)
-        return self._reader.follow("/v1/lines", reads.line_change, position, on_progress, timeout)
+        return self._reader(timeout).follow("/v1/lines", position, on_progress)
 
     def watch(
-        self, topics: str, *, timeout: float = math.inf
+        self, topics: Names, *, timeout: float = math.inf
     ) -> Generator[dict[str, Any], None, None]:
         """Yields the values of all these registers by name: at once, and after each change.
 
         Write registers with `keep`, since no change tells that retention has cut a value.
         """
-        while True:
-            events, position = self._reader.last_events(topics, timeout)
-            yield {topic: event.data for topic, event in events.items()}
-            # After a gap or a restore, only the current values tell what has changed.
-            with suppress(Gap), closing(self.follow(topics, position, timeout=timeout)) as changes:
-                for change in changes:
-                    # The values may come from several pages, of which the later ones are newer.
-                    if change.topic in events and change.slot <= events[change.topic].slot:
-                        continue
-                    if isinstance(change, Event):
-                        events[change.topic] = change
-                    else:
-                        events.pop(change.topic, None)
-                    yield {topic: event.data for topic, event in events.items()}
+        return self._reader(timeout).watch(joined(topics, SELECTOR))
 
+    @contextmanager
     def lock(
         self,
-        names: str,
+        names: Names,
         *,
         ttl: float = 10.0,
         wait: float = math.inf,
         label: str | None = None,
         timeout: float | None = None,
-    ) -> AbstractContextManager[Hold]:
+    ) -> Iterator[Hold]:
         """Holds locks during a `with` block, and renews their lease of `ttl` seconds.
 
         Raises `Busy` after `wait` seconds in the queue, and `Unavailable` after an outage of
@@ -148,71 +155,59 @@ class Client:
         The release, also after a failure, takes at most another `timeout`. Others see the holder
         under `label`, which is the host name by default.
         """
-        label = label or socket.gethostname()[:100]
-        return hold_lock(self._gateways, names, ttl, wait, label, self._timeout(timeout))
+        seconds(ttl, "ttl", 1, 86_400)
+        request = Request(self._gateways, joined(names, LOCK), ttl, self._stop())
+        abandon = self._stop(GRACE_PERIOD)
+        self._holds[abandon] = threading.current_thread()
+        try:
+            yield from request.hold(wait, label, self._timeout(timeout), abandon)
+        finally:
+            del self._holds[abandon]
 
-    def jobs(self, topics: str, *, group: str, ttl: float = 10.0) -> Generator[Event, None, None]:
-        """Yields each event of these topics to one worker of a group, in the order of its topic.
+    def holder(self, name: str, *, timeout: float | None = None) -> Holder | None:
+        """Returns who has a lock, if anybody does."""
+        path = f"/v1/locks/{segment(matching(name, LOCK))}"
+        return self._gateways.call("GET", path, self._timeout(timeout), parse_holder)[0]
 
-        A job is done when the loop asks for the next. If a worker fails or leaves the loop before
-        that, another gets the job again. The lock and the position of a topic have the name
-        `GROUP.TOPIC`. A new group begins with the oldest jobs. After a `Gap`, delete the position
-        to go on with the jobs that are left.
+    def work(
+        self,
+        topics: Names,
+        handler: Callable[[Event], object],
+        *,
+        group: str,
+        ttl: float = 10.0,
+        drain: bool = False,
+    ) -> None:
+        """Passes each event of these topics to one worker of a group, in the order of its topic.
+
+        A job is done when `handler` returns. Its exception ends the call, and leaves the job to
+        the next worker. Returns after `close`, or with `drain` once all earlier jobs are done.
         """
-        names = [name.strip() for name in topics.split(",")]
-        while True:
-            is_idle = True
-            # Workers that used the same order would compete for the same topic.
-            for topic in random.sample(names, len(names)):
-                try:
-                    if (yield from self._take_turn(topic, f"{group}.{topic}", ttl)):
-                        is_idle = False
-                except Busy:
-                    pass
-                except (LockLost, Unavailable) as error:
-                    log.warning("the turn at %s has ended early: %s", topic, error)
-            if is_idle:
-                time.sleep(POLL_INTERVAL)
-
-    def _take_turn(self, topic: str, name: str, ttl: float) -> Generator[Event, None, bool]:
-        """Yields some jobs of a topic under its lock. Returns false if there was nothing to do."""
-        # Idle workers only read, and so do not fill the log with locks.
-        saved, page = self._open_jobs(topic, name, 1)
-        if saved and not page.changes:
-            return False
-        with self.lock(name, ttl=ttl, wait=0) as hold:
-            # The previous holder may have advanced since the first read.
-            saved, page = self._open_jobs(topic, name, JOBS_PER_TURN)
-            # A position is a bare slot: it is in the same log as the jobs, also after a restore.
-            if not saved:
-                # Without a position, a cut of the first jobs would go unnoticed.
-                first = page.changes[0].slot if page.changes else page.next
-                self.append(name, first, keep=True, fence=hold)
-            for change in page.changes:
-                if isinstance(change, Event):
-                    hold.check()
-                    yield change
-                # Also after a deletion, whose cut would otherwise be a gap.
-                self.append(name, change.slot + 1, keep=True, fence=hold)
-        return True
-
-    def _open_jobs(self, topic: str, name: str, limit: int) -> tuple[Event | None, Page]:
-        """Returns the saved position of a topic, and the first changes after it."""
-        while True:
-            saved = self.last(name)
-            first = saved.data if saved else None
+        require(callable(handler), "a function as the handler")
+        with closing(self._worker(topics, group, ttl).jobs(drain)) as jobs:
+            outer = _WORKING.set((self, os.getpid()))
             try:
-                page = self._reader.page(topic, first, limit, self._default_timeout)
-                while page.more and not page.changes:
-                    page = self._reader.page(topic, page.next, limit, self._default_timeout)
-            except Gap as gap:
-                # Between the two reads, another worker may have done the jobs that are cut.
-                current = self.last(name)
-                if saved and current and current.slot == saved.slot:
-                    advice = f"{gap.message}: delete the topic {name} to go on with {topic}"
-                    raise Gap(gap.code, advice) from None
-            else:
-                return saved, page
+                for job in jobs:
+                    require(not inspect.iscoroutine(handler(job)), "a handler without `async`")
+            finally:
+                _WORKING.reset(outer)
+
+    def jobs(self, topics: Names, *, group: str, ttl: float = 10.0) -> Generator[Event, None, None]:
+        """Like `work`, but a job is done when the loop asks for the next. Close the iterator."""
+        return self._worker(topics, group, ttl).jobs(drain=False)
+
+    def _worker(self, topics: Names, group: str, ttl: float) -> Worker:
+        names = {it: matching(f"{group}.{it}", TOPIC) for it in joined(topics, TOPIC).split(",")}
+        lock = partial(self.lock, ttl=seconds(ttl, "ttl", 1, 86_400), wait=0)
+        return Worker(names, self._reader(self._default_timeout), lock, self.append)
+
+    def _stop(self, grace: float = 0) -> Stop:
+        # A job must be able to finish, under its own lock and with any others that it needs.
+        is_in_job = _WORKING.get() == (self, os.getpid())
+        return lambda: not is_in_job and now() >= self._closed_at + grace
+
+    def _reader(self, timeout: float) -> Reader:
+        return Reader(self._gateways, seconds(timeout, "timeout"), self._stop())
 
     def _timeout(self, timeout: float | None) -> float:
-        return self._default_timeout if timeout is None else timeout
+        return self._default_timeout if timeout is None else seconds(timeout, "timeout", 0.001)

@@ -1,6 +1,7 @@
 """The exceptions of the client, and the error codes of the API that they stand for."""
 
 import json
+import re
 
 
 class Error(Exception):
@@ -42,15 +43,22 @@ class Gap(Error):
     """Retention has cut unread changes (`gone`), or the position is of another log."""
 
 
-def is_transient(error: Error) -> bool:
-    """Whether the same request may succeed later, or at another gateway."""
-    return isinstance(error, Unavailable) or error.code == "limit"
+class Closed(Error, RuntimeError):
+    """The client is closed. `with Client(...)` ends without passing this on."""
+
+
+class Invalid(Error, ValueError, TypeError):
+    """The caller has made a mistake. Callers of 0.6.0 catch it by any of these types."""
 
 
 def from_json(text: str) -> Error:
     answer = json.loads(text)
     code, message = answer["error"], answer["message"]
+    if not re.fullmatch("[a-z_]+", code):
+        raise ValueError("the error is not a gateway's")
     match code:
+        case "bad_request" | "too_long":
+            return Invalid(code, message)
         case "unavailable" | "overloaded" | "timeout":
             return Unavailable(code, message)
         case "not_last":

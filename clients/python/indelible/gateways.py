@@ -4,18 +4,22 @@ Any gateway serves any request. All threads use the same one until it fails, and
 """
 
 import logging
+import os
 import random
+import re
 import ssl
 import sys
 import time
 import urllib.parse
-from collections.abc import Generator, Iterable, Iterator, Sequence
-from typing import Any
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any, TypeVar
 
 import httpx
 
-from . import errors
-from .errors import Error, Unavailable
+from .arguments import require
+from .connections import Pool
+from .errors import Closed, Error, Invalid, Unavailable, from_json
 
 # A gateway answers within 5 s even without a majority, and an idle stream has a comment every 2 s.
 # A longer silence means that the gateway hangs.
@@ -24,6 +28,10 @@ FIRST_RETRY_DELAY = 0.05
 LAST_RETRY_DELAY = 1.0
 
 log = logging.getLogger("indelible")
+Result = TypeVar("Result")
+#: Tells whether to give up. It is polled, since a signal handler may not take an event's lock.
+Stop = Callable[[], bool]
+Stream = Generator[tuple[str, str, str], None, None]
 
 
 def now() -> float:
@@ -44,13 +52,12 @@ class Retries:
     def __init__(self, timeout: float) -> None:
         self._deadline = now() + timeout
         self._delay = FIRST_RETRY_DELAY
+        self.foreign_answers = 0
 
     def time_left(self) -> float:
         return max(0.0, self._deadline - now())
 
     def wait_or_raise(self, error: Error) -> None:
-        if not errors.is_transient(error):
-            raise error
         # The jitter keeps the clients of a failed gateway from returning all at once.
         time.sleep(min(self._delay * random.uniform(0.5, 1), self.time_left()))
         self._delay = min(2 * self._delay, LAST_RETRY_DELAY)
@@ -60,127 +67,132 @@ class Retries:
 
 class Gateways:
     def __init__(self, urls: Sequence[str], secret: str | None, tls: ssl.SSLContext | None) -> None:
-        if not urls or not all(url.startswith(("http://", "https://")) for url in urls):
-            raise ValueError("expected the URLs of gateways, such as http://127.0.0.1:7081")
-        self._urls = [url.rstrip("/") for url in urls]
+        require(urls, "the URL of at least one gateway")
+        # A secret that was read from a file often ends with a newline.
+        require(not secret or re.fullmatch("[!-~]+", secret.strip()), "one ASCII word as a secret")
+        headers = {"Authorization": f"Bearer {secret.strip()}"} if secret else {}
+        self.pools = [Pool(url, tls, headers=headers, timeout=ATTEMPT_TIMEOUT) for url in urls]
         self._current = 0
-        self._http = httpx.Client(
-            # A secret that was read from a file often ends with a newline.
-            headers={"Authorization": f"Bearer {secret.strip()}"} if secret else {},
-            verify=tls or True,
-            # The renewal of a lease must not queue behind streams.
-            limits=httpx.Limits(max_connections=None),
-        )
-
-    def close(self) -> None:
-        self._http.close()
 
     def call(
         self,
         method: str,
         path: str,
         timeout: float,
-        *,
+        parse: Callable[[httpx.Response], Result],
+        stop: Stop = lambda: False,
         attempt_timeout: float = ATTEMPT_TIMEOUT,
         is_write: bool = False,
         **request: Any,
-    ) -> tuple[httpx.Response, float]:
-        """Returns the answer, and the time at which its attempt began.
-
-        The request must be safe to repeat.
-        """
+    ) -> tuple[Result, float]:
+        """Repeats a request. Returns the parsed answer, and the time at which its attempt began."""
         retries = Retries(timeout)
-        # A gateway that hangs must leave time for another.
-        attempt_timeout = min(attempt_timeout, timeout / min(len(self._urls), 3))
         may_have_applied = False
-        while True:
+        while not stop():
             index, sent = self._current, now()
             limit = min(attempt_timeout, retries.time_left())
             try:
-                answer = self._http.request(
-                    method, self._urls[index] + path, timeout=limit, **request
-                )
-            except httpx.TransportError as cause:
-                error: Error = Unavailable("unavailable", repr(cause))
-                is_in_doubt = not isinstance(cause, (httpx.ConnectError, httpx.ConnectTimeout))
-            else:
-                if answer.is_success:
-                    return answer, sent
-                error = _refusal(answer)
-                is_in_doubt = error.code == "unavailable"
-            # A refusal says nothing about an earlier attempt, whose answer was lost.
-            may_have_applied |= is_write and is_in_doubt
-            error.may_have_applied = may_have_applied
-            self._fail_over(index, error)
-            retries.wait_or_raise(error)
+                with _attempt(self.pools[index], method, path, timeout=limit, **request) as answer:
+                    answer.read()
+                    return parse(answer), sent
+            except Error as error:
+                # A refusal says nothing about an earlier attempt, whose answer was lost.
+                may_have_applied |= is_write and error.may_have_applied
+                error.may_have_applied = may_have_applied
+                if not stop():
+                    self._fail_over(index, error, retries)
+                # The writer can try another table than the full one.
+                if is_write and error.code == "limit" and not may_have_applied:
+                    raise
+        raise Closed("closed", "the client is closed")
 
-    def stream(
-        self, path: str, position: str, timeout: float
-    ) -> Generator[tuple[str, str, str], None, None]:
+    def stream(self, path: str, position: str, timeout: float, stop: Stop) -> Stream:
         """Yields name, data and id of each event after a position, once and in order.
 
         `timeout` limits each outage, from the moment at which it is noticed.
         """
         retries = Retries(timeout)
-        while True:
-            index = self._current
+        while not stop():
+            index, pid = self._current, os.getpid()
             headers = {"Accept": "text/event-stream", "Last-Event-ID": position}
             has_worked = False
-            error: Error = Unavailable("unavailable", "the stream has ended")
             try:
-                with self._http.stream(
-                    "GET", self._urls[index] + path, headers=headers, timeout=ATTEMPT_TIMEOUT
-                ) as answer:
-                    if not answer.is_success:
-                        answer.read()
-                        raise _refusal(answer)
+                with _attempt(self.pools[index], "GET", path, headers=headers) as answer:
+                    if not answer.headers["content-type"].startswith("text/event-stream"):
+                        raise ValueError("the answer is no stream")
                     # A gateway without a majority also answers 200, but cannot name the log.
                     has_worked = "indelible-log" in answer.headers
-                    for event in _parse_events(answer.iter_lines()):
-                        if "id" in event:
-                            has_worked = True
-                            position = event["id"]
-                            yield event.get("event", ""), event["data"], position
-            except httpx.TransportError as cause:
-                error = Unavailable("unavailable", repr(cause))
-            except Error as refusal:
-                error = refusal
-            if has_worked:
-                retries = Retries(timeout)
-            self._fail_over(index, error)
-            retries.wait_or_raise(error)
+                    for event in _parse_events(answer.iter_lines(), stop):
+                        has_worked = True
+                        position = event["id"]
+                        yield event.get("event", ""), event["data"], position
+                        # A forked child goes on with a connection of its own.
+                        if stop() or pid != os.getpid():
+                            break
+                    raise Unavailable("unavailable", "the stream has ended")
+            except Error as error:
+                error.may_have_applied = False
+                if has_worked:
+                    retries = Retries(timeout)
+                if not stop() and pid == os.getpid():
+                    self._fail_over(index, error, retries)
 
-    def _fail_over(self, index: int, error: Error) -> None:
-        if not errors.is_transient(error):
-            return
-        log.warning("%s: %s", httpx.URL(self._urls[index]).netloc.decode(), error.message)
+    def _fail_over(self, index: int, error: Error, retries: Retries) -> None:
+        """Prepares the next attempt, or raises the error."""
+        if proxy := self.pools[index].proxy:
+            error.message += f" (through the proxy {proxy})"
+        # Once no URL has led to a gateway, waiting will not help.
+        retries.foreign_answers = retries.foreign_answers + 1 if error.code == "no_gateway" else 0
+        is_transient = isinstance(error, Unavailable) or error.code in ("limit", "no_gateway")
+        if not is_transient or retries.foreign_answers == len(self.pools):
+            raise error
+        log.warning("%s: %s", httpx.URL(self.pools[index].url).netloc.decode(), error.message)
         # Another thread may have moved on already, to a gateway that works.
         if self._current == index:
-            self._current = (index + 1) % len(self._urls)
+            self._current = (index + 1) % len(self.pools)
+        retries.wait_or_raise(error)
 
 
-def _refusal(answer: httpx.Response) -> Error:
+@contextmanager
+def _attempt(pool: Pool, method: str, path: str, **request: Any) -> Iterator[httpx.Response]:
+    """Sends a request once. Each failure becomes an `Error`, also one to parse the answer."""
     try:
-        return errors.from_json(answer.text)
-    except (ValueError, KeyError, TypeError):
-        # The answer is a proxy's, which may have forwarded the request before it gave up.
-        message = f"status {answer.status_code} from a server that is no gateway"
-        if answer.is_server_error or answer.status_code in (408, 429):
-            return Unavailable("unavailable", message)
-        return Error("no_gateway", message)
+        with pool.borrow() as http, http.stream(method, pool.url + path, **request) as answer:
+            try:
+                if answer.is_success:
+                    yield answer
+                    return
+                error = from_json(answer.read().decode())
+            except Error:
+                raise
+            except (ValueError, LookupError, TypeError):
+                error = Error("no_gateway", f"status {answer.status_code}, but from no gateway")
+                if answer.is_server_error or answer.status_code in (408, 429):
+                    error = Unavailable("unavailable", error.message)
+            # A proxy may have forwarded the request before it gave its own answer.
+            error.may_have_applied = error.code == "unavailable" or answer.is_success
+    except (httpx.InvalidURL, httpx.LocalProtocolError):
+        error = Invalid("bad_request", "the arguments do not fit into a request")
+    except httpx.RequestError as cause:
+        error = Unavailable("unavailable", repr(cause))
+        error.may_have_applied = not isinstance(cause, (httpx.ConnectError, httpx.ConnectTimeout))
+    raise error
 
 
-def _parse_events(lines: Iterable[str]) -> Iterator[dict[str, str]]:
-    """Yields the fields of each complete server-sent event. Raises the failures among them."""
+def _parse_events(lines: Iterable[str], stop: Stop) -> Iterator[dict[str, str]]:
+    """Yields the fields of each complete server-sent event with an id. Raises the failures."""
     fields: dict[str, str] = {}
     for line in lines:
+        if stop():
+            return
         if line:
             name, _, value = line.partition(":")
             fields[name] = value.removeprefix(" ")
             continue
         if fields.get("event") == "error":
-            raise errors.from_json(fields["data"])
+            raise from_json(fields["data"])
         if fields.get("event") == "unavailable":
             raise Unavailable("unavailable", "no majority answers this gateway")
-        yield fields
+        if "id" in fields:
+            yield fields
         fields = {}

@@ -4,75 +4,100 @@ Invariant: a lease counts from when its request was sent, so it ends here before
 cluster.
 """
 
-import threading
+import os
+import socket
+import time
 import uuid
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from typing import Any
+from contextlib import suppress
+from threading import Lock, Thread
+from typing import Any, NamedTuple
 
-from .errors import Busy, Error, LockLost
-from .gateways import ATTEMPT_TIMEOUT, Gateways, Retries, log, now, segment
+import httpx
+
+from .errors import Busy, Closed, Error, LockLost
+from .gateways import ATTEMPT_TIMEOUT, Gateways, Retries, Stop, log, now, segment
+
+CHECK_INTERVAL = 0.05
+
+
+class Holder(NamedTuple):
+    label: str
+    token: int
+    since_ms: int
 
 
 class Hold:
     """One grant of locks. Pass `token`, the fencing token, to the resource that they guard."""
 
-    def __init__(self, names: str, token: int, expires: float) -> None:
+    def __init__(self, names: str, token: int, expires: float, stop: Stop = lambda: False) -> None:
         self.names = names
         self.token = token
         self._expires = expires
-        self._ended = threading.Event()
+        self._stop = stop
+        self._pid = os.getpid()
+        self._has_ended = False
 
     @property
     def is_held(self) -> bool:
-        """Whether the lease still runs. Once this is false, it stays so."""
-        # After a pause of the process, the renewing thread may not have run yet.
-        if now() >= self._expires:
-            self._ended.set()
-        return not self._ended.is_set()
+        """Whether the lease runs, and the client is open. Once this is false, it stays so."""
+        # After a pause, the renewing thread may not have run yet. A forked child has none.
+        if now() >= self._expires or self._pid != os.getpid():
+            self._has_ended = True
+        return not self._has_ended and not self._stop()
 
     def check(self) -> None:
-        """Raises `LockLost` unless the lease still runs."""
-        if not self.is_held:
-            raise LockLost("hold_over", f"the lock {self.names} is no longer held")
+        """Raises `LockLost` if the lease has ended, and `Closed` if the client is closed."""
+        self._check_lease()
+        if self._stop():
+            raise Closed("closed", "the client is closed")
 
     def sleep(self, seconds: float) -> None:
-        """Sleeps, but raises `LockLost` as soon as the lock is lost."""
-        self._ended.wait(min(seconds, threading.TIMEOUT_MAX))
+        """Sleeps, but raises as soon as `check` would."""
+        deadline = now() + seconds
+        while self.is_held and (left := deadline - now()) > 0:
+            time.sleep(min(left, CHECK_INTERVAL))
         self.check()
 
-
-@contextmanager
-def hold_lock(
-    gateways: Gateways, names: str, ttl: float, wait: float, label: str, timeout: float
-) -> Iterator[Hold]:
-    request = _Request(gateways, names, ttl)
-    try:
-        hold = request.acquire(wait, label, timeout)
-        threading.Thread(target=request.renew, args=[hold], daemon=True).start()
-        try:
-            yield hold
-            # A block that ends in silence would suggest that all of it ran under the lock.
-            hold.check()
-        finally:
-            hold._ended.set()
-    finally:
-        # Also after a failed wait: a request that stays in the queue could still be granted.
-        request.release(timeout)
+    def _check_lease(self) -> None:
+        if not self.is_held and self._has_ended:
+            raise LockLost("hold_over", f"the lock {self.names} is no longer held")
 
 
-class _Request:
-    """The calls for one hold."""
+class Request:
+    """The calls for one hold. `stop` asks its block to end, and `abandon` ends its renewals."""
 
-    def __init__(self, gateways: Gateways, names: str, ttl: float) -> None:
+    def __init__(self, gateways: Gateways, names: str, ttl: float, stop: Stop) -> None:
         self._gateways = gateways
         self._names = names
         self._ttl = ttl
+        self._stop = stop
         self._id = uuid.uuid4().hex
         # A lease must outlast an attempt at a gateway that hangs, and one at the next gateway.
         self._attempt_timeout = min(max(ttl / 4, 1.0), ATTEMPT_TIMEOUT)
 
-    def acquire(self, wait: float, label: str, timeout: float) -> Hold:
+    def hold(self, wait: float, label: str | None, timeout: float, abandon: Stop) -> Iterator[Hold]:
+        pid = os.getpid()
+        # The finalizer of a generator may release a lock, but setting an event would take one.
+        ended = Lock()
+        ended.acquire()
+        try:
+            hold = self._acquire(wait, label or socket.gethostname()[:100], timeout)
+            try:
+                Thread(target=self._renew, args=[hold, ended, abandon], daemon=True).start()
+                yield hold
+                # A block that ends in silence would suggest that all of it ran under the lock.
+                hold._check_lease()
+            finally:
+                hold._has_ended = True
+                ended.release()
+        finally:
+            # Also after a failed wait: a request that stays in the queue could still be granted.
+            # A hold that cannot be released ends with its lease.
+            with suppress(Error):
+                self._call("DELETE", min(timeout, self._ttl), lambda: os.getpid() != pid, {})
+
+    def _acquire(self, wait: float, label: str, timeout: float) -> Hold:
         deadline = now() + wait
         new_ids: Retries | None = None
         params: dict[str, Any] = {"ttl_ms": round(self._ttl * 1000), "label": label}
@@ -82,7 +107,9 @@ class _Request:
                 longest = min(self._attempt_timeout / 2, timeout / 6, deadline - now())
                 params["wait_ms"] = max(0, round(longest * 1000))
             try:
-                hold = self._confirm("PUT", timeout, params)
+                hold = self._call("PUT", timeout, self._stop, params)
+                if hold.is_held:
+                    return hold
             except LockLost:
                 # The hold has expired in the queue, or a full table has refused it. The latter can
                 # go on for ever, so new ids have a deadline, too.
@@ -95,36 +122,32 @@ class _Request:
                 new_ids = None
                 if now() >= deadline:
                     raise Busy("busy", f"{self._names} is still held after {wait} s") from None
-            else:
-                if hold.is_held:
-                    return hold
 
-    def renew(self, hold: Hold) -> None:
+    def _renew(self, hold: Hold, ended: Lock, abandon: Stop) -> None:
         try:
-            while not hold._ended.wait(hold._expires - now() - self._ttl * 3 / 4) and hold.is_held:
-                hold._expires = self._confirm("POST", max(0, hold._expires - now()), {})._expires
+            while not ended.acquire(timeout=max(0, hold._expires - now() - self._ttl * 3 / 4)):
+                hold._check_lease()
+                hold._expires = self._call("POST", hold._expires - now(), abandon, {})._expires
         except Error as error:
-            if not hold._ended.is_set():
+            if not hold._has_ended and not abandon():
                 log.warning("the lock %s is lost: %s", self._names, error)
         finally:
-            hold._ended.set()
+            hold._has_ended = True
 
-    def release(self, timeout: float) -> None:
-        # A hold that cannot be released ends with its lease.
-        with suppress(Error):
-            self._gateways.call(
-                "DELETE",
-                self._path(),
-                min(timeout, self._ttl),
-                attempt_timeout=self._attempt_timeout,
-            )
+    def _call(self, method: str, timeout: float, stop: Stop, params: dict[str, Any]) -> Hold:
+        def parse(answer: httpx.Response) -> tuple[int, int]:
+            if method == "DELETE" and answer.status_code == 204:
+                return 0, 0
+            return answer.json()["token"], answer.json()["ttl_ms"]
 
-    def _confirm(self, method: str, timeout: float, params: dict[str, Any]) -> Hold:
-        answer, sent = self._gateways.call(
-            method, self._path(), timeout, attempt_timeout=self._attempt_timeout, params=params
+        path = f"/v1/locks/{segment(self._names)}/holds/{self._id}"
+        limit = min(self._attempt_timeout, self._ttl / 2 if method == "POST" else self._ttl)
+        (token, ttl_ms), sent = self._gateways.call(
+            method, path, timeout, parse, stop, limit, params=params
         )
-        grant = answer.json()
-        return Hold(self._names, grant["token"], sent + grant["ttl_ms"] / 1000)
+        return Hold(self._names, token, sent + ttl_ms / 1000, self._stop)
 
-    def _path(self) -> str:
-        return f"/v1/locks/{segment(self._names)}/holds/{self._id}"
+
+def parse_holder(answer: httpx.Response) -> Holder | None:
+    fields = answer.json()["holder"]
+    return Holder(fields["label"], fields["token"], fields["since_ms"]) if fields else None

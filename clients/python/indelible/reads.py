@@ -7,12 +7,17 @@ position at which a reader resumes after it.
 import base64
 import json
 from collections.abc import Callable, Generator, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import Any, TypeVar
+from itertools import takewhile
+from typing import Any
 
-from .gateways import Gateways, segment
+import httpx
+
+from .arguments import matching
+from .errors import Closed, Gap
+from .gateways import Gateways, Stop, Stream, segment
 
 #: The position of a new reader, before all that the cluster still has. It is never in a gap.
 OLDEST = "oldest"
@@ -64,40 +69,38 @@ class Hiding:
     position: str
 
 
-Change = TypeVar("Change", bound=Event | Deletion | Line | Hiding)
+Changes = Generator[Any, None, None]
 OnProgress = Callable[[str], object] | None
 
 
-@dataclass(frozen=True)
-class Page:
-    #: Ascending by slot.
-    changes: list[Event | Deletion]
-    next: int
-    more: bool
-
-
+@dataclass
 class Reader:
-    def __init__(self, gateways: Gateways) -> None:
-        self._gateways = gateways
+    gateways: Gateways
+    timeout: float
+    stop: Stop = lambda: False
 
-    def page(self, topics: str, first: int | None, limit: int, timeout: float) -> Page:
-        params = {"limit": limit} | ({} if first is None else {"from": first})
-        text, page = self._get(topic_path(topics), params, timeout)
-        changes = [
-            topic_change(name, data, f"{slot + 1}-{page['log']}")
-            for slot, name, data in _entries(text, page)
-        ]
-        return Page([change for change in changes if change], page["next"], page["more"])
+    def page(self, topic: str, first: int | None, limit: int) -> tuple[list[Event | Deletion], int]:
+        """Returns the first changes from a slot on, and the slot after them."""
+        while True:
+            params = {"limit": limit} | ({} if first is None else {"from": first})
+            text, page, _ = self._get(topic_path(topic), params)
+            changes = [
+                _topic_change(name, data, f"{slot + 1}-{page['log']}")
+                for slot, name, data in _entries(text, page)
+            ]
+            if changes or not page["more"]:
+                return [change for change in changes if change], page["next"]
+            first = page["next"]
 
-    def last_events(self, topics: str, timeout: float) -> tuple[dict[str, Event], str]:
+    def last_events(self, topics: str) -> tuple[dict[str, Event], str]:
         """Returns the last event of each topic, and a position from before all later changes."""
         events: dict[str, Event] = {}
         position = ""
         params: dict[str, Any] = {}
         while True:
-            text, page = self._get(f"/v1/topics/{segment(topics)}/last", params, timeout)
+            text, page, after = self._get(f"/v1/topics/{segment(topics)}/last", params)
             # The position of a later page would skip changes to the topics of the first.
-            position = position or _position(page)
+            position = position or after
             for data in _event_texts(text, page):
                 event = _event(data, position)
                 events[event.topic] = event
@@ -105,52 +108,63 @@ class Reader:
                 return events, position
             params = {"after": page["after"]}
 
-    def end(self, path: str, timeout: float) -> str:
-        return _position(self._get(path, {"last": 1}, timeout)[1])
+    def end(self, path: str) -> str:
+        return self._get(path, {"last": 1})[2]
 
-    def follow(
-        self,
-        path: str,
-        convert: Callable[[str, str, str], Change | None],
-        position: str,
-        on_progress: OnProgress,
-        timeout: float,
-    ) -> Generator[Change, None, None]:
-        with closing(self._entries_after(path, position, timeout)) as entries:
-            for name, data, after in entries:
-                if change := convert(name, data, after):
-                    yield change
-                elif on_progress:
-                    on_progress(after)
+    def follow(self, path: str, position: str, on_progress: OnProgress = None) -> Changes:
+        def changes() -> Changes:
+            convert = _line_change if path == "/v1/lines" else _topic_change
+            with suppress(Closed), closing(self._entries_after(path, position)) as entries:
+                for name, data, after in takewhile(lambda _: not self.stop(), entries):
+                    if change := convert(name, data, after):
+                        yield change
+                    elif on_progress:
+                        on_progress(after)
 
-    def _entries_after(
-        self, path: str, position: str, timeout: float
-    ) -> Generator[tuple[str, str, str], None, None]:
-        if not position.strip():
-            # A gateway would begin at the end, so a truncated file would skip events in silence.
-            raise ValueError("the position is empty")
+        # An empty position, as from a truncated file, would skip all events in silence.
+        position = matching(position, f"{OLDEST}|{END}|[0-9][-0-9a-fA-F]*")
+        if position == END:
+            with suppress(Closed):
+                position = self.end(path)
+        return changes()
+
+    def watch(self, topics: str) -> Generator[dict[str, Any], None, None]:
+        while not self.stop():
+            # After a gap or a restore, only the current values tell what has changed.
+            with suppress(Gap, Closed):
+                events, position = self.last_events(topics)
+                yield {topic: event.data for topic, event in events.items()}
+                for change in self.follow(topic_path(topics), position):
+                    # The values may come from several pages, of which the later ones are newer.
+                    if change.topic in events and change.slot <= events[change.topic].slot:
+                        continue
+                    if isinstance(change, Event):
+                        events[change.topic] = change
+                    else:
+                        events.pop(change.topic, None)
+                    yield {topic: event.data for topic, event in events.items()}
+
+    def _entries_after(self, path: str, position: str) -> Stream:
         if position == OLDEST:
             # Only a page can begin with the kept events from before the last cut. Their slots
             # would be refused as positions, so a reader that stops among them begins again.
-            text, page = self._get(path, {"limit": 1}, timeout)
-            position = _position(page)
+            text, page, position = self._get(path, {"limit": 1})
             entries = _entries(text, page)
             for number, (_, name, data) in enumerate(entries, 1):
                 yield name, data, position if number == len(entries) else OLDEST
             if not entries:
                 yield "position", "", position
-        yield from self._gateways.stream(path, position, timeout)
+        yield from self.gateways.stream(path, position, self.timeout, self.stop)
 
-    def _get(self, path: str, params: dict[str, Any], timeout: float) -> tuple[str, Any]:
-        text = self._gateways.call("GET", path, timeout, params=params)[0].text
-        return text, _DECODER.decode(text)
+    def _get(self, path: str, params: dict[str, Any]) -> tuple[str, Any, str]:
+        return self.gateways.call("GET", path, self.timeout, _page, self.stop, params=params)[0]
 
 
 def topic_path(topics: str) -> str:
     return f"/v1/topics/{segment(topics)}/events"
 
 
-def topic_change(name: str, data: str, position: str) -> Event | Deletion | None:
+def _topic_change(name: str, data: str, position: str) -> Event | Deletion | None:
     """Converts an event of a stream of topics. Later gateways may send names that are new."""
     if name == "deleted":
         fields = json.loads(data)
@@ -158,7 +172,7 @@ def topic_change(name: str, data: str, position: str) -> Event | Deletion | None
     return _event(data, position) if name == "" else None
 
 
-def line_change(name: str, data: str, position: str) -> Line | Hiding | None:
+def _line_change(name: str, data: str, position: str) -> Line | Hiding | None:
     """Converts an event of a stream of lines."""
     if name not in ("", "hidden", "hidden_lines"):
         return None
@@ -178,8 +192,10 @@ def _event(text: str, position: str) -> Event:
     return Event(it["slot"], it["topic"], it["sender"], it["time_ms"], it["data"], position, text)
 
 
-def _position(page: Any) -> str:
-    return f"{page['next']}-{page['log']}"
+def _page(answer: httpx.Response) -> tuple[str, Any, str]:
+    """Returns the text of a page, its fields, and the position after it."""
+    page = _DECODER.decode(answer.text)
+    return answer.text, page, f"{page['next']}-{page['log']}"
 
 
 def _entries(text: str, page: Any) -> list[tuple[int, str, str]]:

@@ -3,20 +3,17 @@
 Each function's description names the bugs that fail it.
 """
 
-import faulthandler
+import io
 import itertools
+import logging
 import math
 import os
 import socket
-import subprocess
-import sys
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, suppress
 from decimal import Decimal
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from types import SimpleNamespace
-from typing import Any
+from http.server import BaseHTTPRequestHandler
+from unittest import mock
 
 import httpx
 from indelible import (
@@ -31,83 +28,28 @@ from indelible import (
     LockLost,
     Unavailable,
 )
-
-GATEWAY, PROGRAM, CLUSTER_FLAG = f"http://{sys.argv[1]}", sys.argv[2], sys.argv[3]
-http = httpx.Client(base_url=GATEWAY, headers={"Authorization": "Bearer secret"}, timeout=60)
-client = Client(GATEWAY, secret="secret\n", timeout=60)
-
-
-class Proxy(BaseHTTPRequestHandler):
-    """Forwards requests to the gateway. The hooks refuse, change a path, or drop an answer."""
-
-    refusal: Callable[[str, str], tuple[int, str] | None]
-    rewrite: Callable[[str], str]
-    answers: Callable[[str], bool]
-
-    def forward(self) -> None:
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        headers = {name: value for name, value in self.headers.items() if name != "Host"}
-        if refusal := Proxy.refusal(self.command, self.path):
-            self.send_response_only(refusal[0])
-            self.end_headers()
-            self.wfile.write(refusal[1].encode())
-            return
-        path = Proxy.rewrite(self.path)
-        with http.stream(self.command, path, headers=headers, content=body) as answer:
-            if not Proxy.answers(path):
-                return
-            with suppress(OSError):
-                self.send_response_only(answer.status_code)
-                for name, value in answer.headers.items():
-                    if name != "transfer-encoding":
-                        self.send_header(name, value)
-                self.end_headers()
-                for chunk in answer.iter_raw():
-                    self.wfile.write(chunk)
-
-    do_GET = do_POST = do_PUT = do_DELETE = forward
+from indelible.writes import KEYED_WRITES
+from support import (
+    GATEWAY,
+    Proxy,
+    admin,
+    client,
+    cut_all,
+    from_manual,
+    history,
+    http,
+    new_client,
+    proxied,
+    raises,
+    run,
+    serving,
+    take,
+)
 
 
-@contextmanager
-def proxied(answers: Callable[[str], bool] = lambda _: True) -> Iterator[Client]:
-    Proxy.rewrite, Proxy.answers = str, answers
-    Proxy.refusal = lambda *_: None
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Proxy)
-    threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
-    yield Client(f"http://127.0.0.1:{server.server_port}", secret="secret", timeout=60)
-    server.shutdown()
-
-
-@contextmanager
-def raises(kind: type[Exception]) -> Iterator[Any]:
-    caught = SimpleNamespace()
-    try:
-        yield caught
-    except kind as error:
-        caught.error = error
-    else:
-        raise AssertionError(f"expected {kind.__name__}")
-
-
-def admin(*words: str) -> None:
-    subprocess.run([PROGRAM, *words, CLUSTER_FLAG], check=True, stdin=subprocess.DEVNULL)
-
-
-def cut_all() -> None:
-    admin("retention", f"--before={client.append('other', 0) + 1}")
-
-
-def take(changes: Any, count: int) -> list[Any]:
-    with closing(changes):
-        return list(itertools.islice(changes, count))
-
-
-def history(topic: str) -> list[Any]:
-    """Returns the data of all events, without those of later writes."""
-    end = client.append(topic, "end")
-    with closing(client.follow(topic)) as changes:
-        before_end = itertools.takewhile(lambda change: change.slot < end, changes)
-        return [getattr(change, "data", "deleted") for change in before_end]
+def use_up_keys(writer: Client) -> None:
+    for _ in range(KEYED_WRITES):
+        writer.append("other", 0)
 
 
 def lost_answers() -> None:
@@ -115,6 +57,7 @@ def lost_answers() -> None:
     is_answered = itertools.cycle([False, True])
     with proxied(lambda _: next(is_answered)) as lossy:
         first = lossy.append("once", 1, if_last="none")
+        use_up_keys(lossy)
         second = lossy.append("once", None, if_last=first)
         with raises(Conflict) as caught:
             lossy.append("once", 3, if_last=first)
@@ -128,7 +71,9 @@ def lost_answers() -> None:
 
 def unknown_outcomes() -> None:
     """A wrong `may_have_applied`, or the reuse of a number whose write is in doubt."""
-    with proxied(lambda _: False) as lossy:
+    with proxied() as lossy:
+        use_up_keys(lossy)
+        Proxy.answers = lambda _: False
         is_in_doubt = False
         while client.last("doubt") is None:
             with raises(Unavailable) as caught:
@@ -150,9 +95,11 @@ def unknown_outcomes() -> None:
 def producers() -> None:
     """An error after the cluster has forgotten a producer, or one number in two processes."""
     with proxied() as writer:
+        use_up_keys(writer)
         writer.append("numbered", 1)
         Proxy.rewrite = lambda path: path.replace("producer=", "producer=forgotten")
         writer.append("numbered", 2)
+        use_up_keys(writer)
         if (child := os.fork()) == 0:
             try:
                 writer.append("numbered", 3)
@@ -222,7 +169,7 @@ def following() -> None:
     slots = [client.append("..", 1), client.delete("f/a"), client.append("f/a", 2)]
     changes = take(newer, 3)
     assert [change.slot for change in changes] == slots and isinstance(changes[1], Deletion)
-    assert take(client.follow("f/*,..", changes[0].position), 2) == changes[1:]
+    assert take(client.follow(["f/*", ".."], changes[0].position + "\r\n"), 2) == changes[1:]
 
     with closing(client.follow_lines(END)) as lines:
         slot = client.append_line("regretted")
@@ -277,7 +224,9 @@ def locking() -> None:
         with suppress(LockLost), client.lock("renewed", ttl=1) as hold:
             hold.sleep(1.5)
             break
-    with client.lock("l/a,l/b", ttl=600) as hold:
+    with client.lock("l/a,l/b", ttl=600, label="ann") as hold:
+        holder = client.holder("l/b")
+        assert (holder.label, holder.token) == ("ann", hold.token)
         client.append("fenced", 1, fence=hold)
         for wait in 0, 0.1:
             with raises(Busy), client.lock("l/b", ttl=600, wait=wait):
@@ -285,8 +234,9 @@ def locking() -> None:
     with raises(LockLost) as caught:
         client.append("fenced", 2, fence=hold)
     assert not hold.is_held and not caught.error.may_have_applied
-    with client.lock("l/b", wait=0, ttl=600) as later:
-        assert later.token > hold.token
+    assert client.holder("l/b") is None
+    with client.lock(["l/a", "l/b"], wait=0, ttl=600) as later:
+        assert client.holder("l/b").token == later.token > hold.token
     with proxied() as lossy, raises(LockLost), lossy.lock("cut off", ttl=1) as hold:
         Proxy.answers = lambda _: False
         with raises(LockLost):
@@ -299,7 +249,7 @@ def working() -> None:
         client.append("todo", number)
     deposed = client.jobs("todo", group="g", ttl=600)
     assert next(deposed).data == 1
-    admin("lock", "break", "g.todo", "--reason=test", f"--token={token_of('g.todo')}")
+    admin("lock", "break", "g.todo", "--reason=test", f"--token={client.holder('g.todo').token}")
     assert [job.data for job in take(client.jobs("todo", group="g", ttl=600), 3)] == [1, 2, 3]
     assert take(deposed, 1)[0].data == 3
 
@@ -322,15 +272,130 @@ def working() -> None:
         assert next(jobs).data == 7
 
 
-def token_of(lock: str) -> int:
-    while (answer := http.get(f"/v1/locks/{lock}")).status_code != 200:
-        pass
-    return int(answer.json()["holder"]["token"])
+def short_lives() -> None:
+    """A producer for a few writes, keys for ever, or a full table that stops a writer."""
+    full = 429, '{"error": "limit", "message": "the table is full"}'
+    paths: list[str] = []
+    with proxied() as writer:
+        Proxy.refusal = lambda _, path: paths.append(path)
+        use_up_keys(writer)
+        assert not any("producer=" in path for path in paths)
+        writer.append("short", 1)
+        assert "producer=" in paths[-1]
+        Proxy.refusal = lambda _, path: full if "producer=" in path else None
+        writer.append("short", 2)
+        Proxy.refusal = lambda _, path: None if "producer=" in path else full
+        writer.append("short", 3)
+    assert history("short") == [1, 2, 3]
+
+
+def page(status: int, body: str, seen: list[str]) -> type[BaseHTTPRequestHandler]:
+    class Page(BaseHTTPRequestHandler):
+        def answer(self) -> None:
+            seen.append(self.path)
+            self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            self.send_response_only(status)
+            self.send_header("Content-Type", "text/html")
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+        do_GET = do_POST = do_PUT = do_DELETE = answer
+
+    return Page
+
+
+def foreign_answers() -> None:
+    """Another server's answer that counts as a gateway's, or ends a call before the next URL."""
+
+    def lock(it: Client) -> None:
+        with it.lock("foreign", ttl=600):
+            pass
+
+    calls = [
+        lambda it: it.append("foreign", 1),
+        lambda it: it.last("foreign"),
+        lambda it: next(it.follow("foreign", "0")),
+        lambda it: it.delete("missing"),
+        lambda it: it.holder("foreign"),
+        lock,
+    ]
+    refusal = '{"error": "Forbidden", "message": "log in"}'
+    for status, body in (200, "<html>"), (200, "{}"), (200, "[]"), (302, ""), (403, refusal):
+        with serving(page(status, body, [])) as url:
+            for call in calls:
+                call(new_client(url, GATEWAY))
+                with raises(Error) as caught:
+                    call(new_client(url))
+                assert caught.error.code == "no_gateway"
+
+
+def proxy_variables() -> None:
+    """A proxy for a local gateway or none for a remote one, or a secret in an error or a log."""
+    seen: list[str] = []
+    logging.basicConfig(stream=(logged := io.StringIO()), level=logging.DEBUG)
+    with serving(page(403, "denied", seen)) as url:
+        variables = {"http_proxy": url.replace("//", "//ann:secret@")}
+        with mock.patch.dict(os.environ, variables, clear=True):
+            for host in "127.0.0.1", "localhost":
+                with serving(page(404, "", [])) as local, raises(Error) as caught:
+                    new_client(local.replace("127.0.0.1", host)).last("a")
+                assert not seen and "proxy" not in str(caught.error)
+            with raises(Error) as caught:
+                new_client("http://gateway.invalid").last("a")
+    assert seen and url.removeprefix("http://") in str(caught.error)
+    Client(GATEWAY.replace("//", "//app:secret@")).last("a")
+    assert "secret" not in logged.getvalue() + str(caught.error)
+    logging.basicConfig(level=logging.WARNING, force=True)
+
+
+def mistakes() -> None:
+    """A mistake that is retried as an outage, or whose error shows a secret."""
+    with serving(page(503, "", [])) as url:
+        down = new_client(url)
+        for mistake in [
+            lambda: Client(),
+            lambda: Client([url]),
+            lambda: Client("http://"),
+            lambda: Client("http://app:hunter2@127.0.0.1:99999"),
+            lambda: Client(url, secret="hunter2\nhunter2"),
+            lambda: Client(url, timeout=math.nan),
+            lambda: down.append("", 1),
+            lambda: down.append("a", {1}),
+            lambda: down.append("a", 1, fence=7),
+            lambda: down.last("a", timeout=0),
+            lambda: down.follow([]),
+            lambda: down.follow("a", "1\n2"),
+            lambda: down.follow("a", None),
+            lambda: down.holder("a" * 70_000),
+            lambda: down.lock(["a,b"]).__enter__(),
+            lambda: down.lock("a", ttl=math.inf).__enter__(),
+            lambda: down.work("a.*", print, group="g"),
+            lambda: down.work("a", None, group="g"),
+            lambda: client.append("a", 1, if_last="latest"),
+        ]:
+            with raises(ValueError) as caught:
+                mistake()
+            assert isinstance(caught.error, Error) and "hunter2" not in str(caught.error)
+
+
+def whole_timeouts() -> None:
+    """An attempt that gets only a share of the call's timeout."""
+    spy = mock.patch.object(httpx.Client, "stream", autospec=True, side_effect=httpx.Client.stream)
+    with mock.patch("indelible.gateways.now", return_value=0), spy as stream:
+        new_client(GATEWAY, GATEWAY, GATEWAY).last("a", timeout=9)
+    assert stream.call_args.kwargs["timeout"] == 9
+
+
+def compare_and_set() -> None:
+    """A recipe that overwrites a register which another writer has just created."""
+    exec(from_manual("def increment"), recipe := {})  # noqa: S102
+    recipe["increment"](client, "register")
+    with mock.patch.object(client, "last", side_effect=[None, client.last("register")]):
+        recipe["increment"](client, "register")
+    assert history("register") == [1, 2]
 
 
 # The first check forks, so no other may have left threads before it.
-CHECKS = [producers, lost_answers, unknown_outcomes, refusals, following, gaps, watching_pages]
-for check in [*CHECKS, limits, locking, working]:
-    # Most bugs make a check wait for ever. This ends it, and shows where.
-    faulthandler.dump_traceback_later(60, exit=True)
-    check()
+run(producers, lost_answers, unknown_outcomes, refusals, following, gaps, watching_pages)
+run(limits, locking, working, short_lives, foreign_answers, proxy_variables, mistakes)
+run(whole_timeouts, compare_and_set)

@@ -5,6 +5,7 @@ mod programs;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use libtest_mimic::{Failed, Trial};
 
@@ -13,22 +14,30 @@ use super::http_client::ApiGateway;
 use super::running;
 use crate::support::need::Need::{FullCounts, Program, Released};
 use crate::support::released::release;
-use crate::support::{PROGRAM, Run, TestCluster, command, test_if};
+use crate::support::{PROGRAM, Run, TestCluster, block_on, command, scale, test_if};
 
 const MANUAL: &str = include_str!("../../../../docs/python.md");
 
 pub(super) fn tests() -> Vec<Trial> {
     let old = release("0.5.0");
     let (python, with_old) = ([Program(PYTHON)], [Program(PYTHON), Released(old), FullCounts]);
-    vec![
-        test_if("api::python::calls_keep_their_promises", &python, || calls(PROGRAM)),
-        test_if("api::python::calls_work_at_0_5", &with_old, || calls(old.program)),
+    let mut tests = vec![
+        test_if("api::python::calls_keep_their_promises", &python, || checks("calls.py", PROGRAM)),
+        test_if("api::python::clients_outlast_forks", &python, || checks("forks.py", PROGRAM)),
+        test_if("api::python::programs_end_cleanly", &python, || checks("shutdown.py", PROGRAM)),
+        test_if("api::python::workers_handle_jobs", &python, || checks("workers.py", PROGRAM)),
+        test_if("api::python::calls_work_at_0_5", &with_old, || checks("calls.py", old.program)),
         test_if("api::python::the_programs_outlast_faults", &python, || programs::faults(PROGRAM)),
         test_if("api::python::the_programs_outlast_faults_of_0_5", &with_old, || {
             programs::faults(old.program)
         }),
         test_if("api::python::watchers_and_workers_outlast_a_restore", &python, programs::restore),
-    ]
+    ];
+    if Path::new(PYTHON).exists() {
+        let name = "api::topics::an_idle_python_worker_starts_a_job";
+        tests.push(scale::benchmark(name, || block_on(job_latency())));
+    }
+    tests
 }
 
 /// The package, installed into the folder of a cluster, and a link to the examples beside it.
@@ -68,15 +77,25 @@ impl Installed {
     }
 }
 
-/// Runs `calls.py` against a gateway of this program. The script says what each check guards.
-async fn calls(program: &str) -> Result<(), Failed> {
-    let cluster = running("all", 1).await?;
+/// Runs a script of checks against a gateway of this program. The script says what each guards.
+async fn checks(script: &str, program: &str) -> Result<(), Failed> {
+    run_script(script, program, 1).await.map(drop)
+}
+
+/// Returns the median time from the call of `append` to the start of its job, and the goal.
+async fn job_latency() -> Result<(Duration, Duration), Failed> {
+    let seconds = run_script("latency.py", PROGRAM, 3).await?.trim().parse()?;
+    Ok((Duration::from_secs_f64(seconds), Duration::from_millis(20)))
+}
+
+async fn run_script(script: &str, program: &str, nodes: u16) -> Result<String, Failed> {
+    let cluster = running("all", nodes).await?;
     cluster.expect_warnings(&["broke"]);
     fs::write(cluster.path("tokens"), "app secret\n")?;
     let gateway = ApiGateway::start_program(program, &cluster, "--tokens=tokens", &[]).await?;
-    let mut python = Installed::in_folder_of(&cluster)?.python("");
-    python.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/api/python/calls.py"));
+    let mut python = Installed::in_folder_of(&cluster)?.python("-B");
+    python.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/api/python").join(script));
     python.args([&gateway.http.address, PROGRAM, &cluster.flag]);
     // The script gives each check a deadline. One for all would be too short on a busy machine.
-    python.run()?.success().map(drop)
+    python.run()?.success()
 }

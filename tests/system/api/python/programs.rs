@@ -163,7 +163,7 @@ impl Role {
     fn source(self) -> Result<&'static str, Failed> {
         let call = match self {
             Role::Watcher => "client.watch(",
-            Role::Worker => "client.jobs(",
+            Role::Worker => "client.work(",
             Role::Leader => "client.lock(",
         };
         let mut blocks = MANUAL.split("```python\n").skip(1).flat_map(|it| it.split("```").next());

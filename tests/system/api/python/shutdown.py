@@ -1,0 +1,135 @@
+"""Checks how clients and programs end. Each function's description names the bugs that fail it."""
+
+import asyncio
+import math
+import os
+import signal
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+from indelible import END, Closed
+from support import (
+    GATEWAY,
+    Proxy,
+    client,
+    from_manual,
+    http,
+    new_client,
+    proxied,
+    raises,
+    run,
+    until,
+)
+
+
+def current_jobs() -> None:
+    """A job that cannot finish after `close` or is not saved, or a further job that begins."""
+    slots = [client.append("current", number) for number in range(3)]
+    worker = new_client()
+
+    def handler(_: object) -> None:
+        worker.close()
+        with worker.lock("inner", ttl=600) as hold:
+            worker.append("result", next(worker.watch("current")), fence=hold)
+
+    worker.work("current", handler, group="g", ttl=600)
+    assert client.last("g.current").data == slots[0] + 1
+    worker = new_client()
+    for _ in worker.jobs("current", group="g", ttl=600):
+        worker.close()
+    assert client.last("g.current").data == slots[1] + 1
+    assert client.holder("g.current") is None
+
+
+def other_threads() -> None:
+    """A `with` that ends before the holds of other threads, or a release under a running block."""
+    has_lock = threading.Event()
+
+    def lead() -> None:
+        with leader.lock("led", ttl=600) as hold:
+            has_lock.set()
+            with raises(Closed):
+                hold.sleep(math.inf)
+            leader.append("last-words", 1, fence=hold)
+
+    with ThreadPoolExecutor() as threads:
+        with new_client() as leader:
+            future = threads.submit(lead)
+            has_lock.wait()
+        assert client.holder("led") is None
+        future.result()
+
+
+def abandoned_holds() -> None:
+    """A closed client that renews the lock of a forgotten iterator for ever."""
+    client.append("forgotten", 1)
+    with mock.patch("indelible.client.GRACE_PERIOD", 0), new_client() as worker:
+        jobs = worker.jobs("forgotten", group="g", ttl=2)
+        next(jobs)
+    until(lambda: client.holder("g.forgotten") is None)
+
+
+def outages() -> None:
+    """An iterator that goes on retrying after `close`, and so keeps asyncio from ending."""
+    paths = set()
+
+    async def main() -> None:
+        with proxied() as reader, reader:
+            Proxy.refusal = lambda _, path: paths.add(path) or (503, "")
+            iterators = [reader.follow("a", "0"), reader.follow_lines(), reader.watch("a")]
+            iterators.append(reader.jobs("a", group="g"))
+            results = asyncio.gather(*(asyncio.to_thread(list, it) for it in iterators))
+            await asyncio.to_thread(until, lambda: len(paths) == 4)
+        assert await results == [[]] * 4
+        assert list(reader.follow("a", END)) == []
+
+    asyncio.run(main())
+
+
+def start(*words: str) -> subprocess.Popen:
+    return subprocess.Popen(
+        [sys.executable, "-u", "-Wdefault", *words],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        env=os.environ | {"API_SECRET": "secret"},
+    )
+
+
+def start_block(text: str) -> subprocess.Popen:
+    url = GATEWAY.replace("//", "//app:secret@")
+    source = from_manual(text).replace("http://127.0.0.1:7081", url)
+    return start("-c", source.replace("http://127.0.0.1:7082", url))
+
+
+def waiters(lock: str) -> int | None:
+    return http.get(f"/v1/locks/{lock}").json().get("waiting")
+
+
+def stop_programs(number: int) -> None:
+    """A program of the manual that a signal ends with an error, with a lock, or not at all."""
+    slot = client.append("jobs.0", 1)
+    with client.lock("counter", ttl=600):
+        printing = [start_block("client.watch("), start_block("client.work(")]
+        printing.append(start("examples/consume.py", "jobs.0", "position", GATEWAY))
+        locking = [start_block("client.lock("), start_block("client.lock(")]
+        locking.append(start("examples/fenced.py", "counter.db", GATEWAY))
+        assert all(program.stdout.readline() for program in printing)
+        until(lambda: waiters("leader") == waiters("counter") == 1)
+        until(lambda: client.last("mailers.jobs.0").data == slot + 1)
+        for program in printing + locking:
+            program.send_signal(number)
+        for program in printing + locking:
+            errors = program.communicate()[1]
+            # On a busy machine, an attempt may time out, and a lease may end.
+            causes = "Timeout", "hold_over", "not_held", "majority"
+            unexpected = [it for it in errors.splitlines() if not any(c in it for c in causes)]
+            assert (program.returncode, unexpected) == (0, []), errors
+    assert not any(map(client.holder, ["leader", "counter", "mailers.jobs.0"]))
+
+
+run(current_jobs, other_threads, abandoned_holds, outages)
+run(lambda: stop_programs(signal.SIGTERM), lambda: stop_programs(signal.SIGINT))
