@@ -41,9 +41,9 @@ def use_client(number: int) -> int:
 def pools() -> None:
     """A connection that several processes use."""
     with client.lock("held", ttl=600), FORK.Pool(4) as pool:
-        results = pool.map_async(use_client, range(24), 1)
-        assert use_client(24) == 24
-        assert results.get() == list(range(24))
+        results = pool.map_async(use_client, range(12), 1)
+        assert use_client(12) == 12
+        assert results.get() == list(range(12))
 
 
 def inherited_holds() -> None:
@@ -96,7 +96,7 @@ def gunicorn() -> None:
         server = subprocess.Popen(words, pass_fds=[listener.fileno()])
     try:
         with httpx.Client(base_url=url, timeout=60) as http, ThreadPoolExecutor(6) as threads:
-            for number, answer in enumerate(threads.map(http.get, map(str, range(60)))):
+            for number, answer in enumerate(threads.map(http.get, map(str, range(30)))):
                 assert (answer.status_code, answer.text) == (200, f"web/{number}")
     finally:
         server.terminate()

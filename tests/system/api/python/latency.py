@@ -5,25 +5,22 @@ import threading
 import time
 from queue import SimpleQueue
 
-from support import client, new_client, run
+from support import client, new_client
 
 TOPICS = ["jobs.0", "jobs.1", "jobs.2"]
+latencies: SimpleQueue[float] = SimpleQueue()
 
 
-def measure() -> None:
-    latencies: SimpleQueue[float] = SimpleQueue()
-    samples = []
-    with new_client() as worker:
-
-        def work() -> None:
-            worker.work(TOPICS, lambda job: latencies.put(time.monotonic() - job.data), group="g")
-
-        threading.Thread(target=work, daemon=True).start()
-        for topic in TOPICS * 11:
-            time.sleep(0.1)
-            client.append(topic, time.monotonic())
-            samples.append(latencies.get())
-    print(statistics.median(samples))
+def work() -> None:
+    worker.work(TOPICS, lambda job: latencies.put(time.monotonic() - job.data), group="g")
 
 
-run(measure)
+def measure(topic: str) -> float:
+    time.sleep(0.15)
+    client.append(topic, time.monotonic())
+    return latencies.get(timeout=60)
+
+
+with new_client() as worker:
+    threading.Thread(target=work, daemon=True).start()
+    print(statistics.median(map(measure, TOPICS * 7)))
