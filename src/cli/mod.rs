@@ -165,9 +165,6 @@ type RunDemo<'f> = &'f dyn Fn(apps::demo::DemoArgs) -> Result<(), Failure>;
 /// Like [`run`], with custom `master` and `demo` handlers, which the released `cli::main` accepts.
 pub(crate) fn run_with(master: RunMaster<'_>, demo: RunDemo<'_>) -> ExitCode {
     let line: Vec<OsString> = std::env::args_os().collect();
-    if let Some(status) = line.first().and_then(|name| lock::sentinel::run_if_named(name)) {
-        return status;
-    }
     let matches = match parse(&line) {
         Ok(matches) => matches,
         Err((mut error, variables)) => {

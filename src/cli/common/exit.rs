@@ -143,7 +143,8 @@ impl Failure {
 
     pub(crate) fn report(&self) -> ExitCode {
         if let Some(reason) = &self.line {
-            logging::print_failure(reason);
+            // With `lock -E 0`, a busy lock is an expected outcome.
+            logging::print_failure(reason, self.code != 0);
         }
         ExitCode::from(self.code)
     }

@@ -82,20 +82,22 @@ pub(crate) fn print_warning(warning: &str) {
 }
 
 /// Writes the reason why this process ends, in the format of the log.
-pub(crate) fn print_failure(reason: &str) {
+pub(crate) fn print_failure(reason: &str, is_error: bool) {
+    let priority = if is_error { Priority::Error } else { Priority::Info };
     match format() {
-        Format::Text => stderr::write_as(Priority::Error, &format!("indelible: {reason}\n")),
-        Format::Json => print_error(reason),
+        Format::Text => stderr::write_as(priority, &format!("indelible: {reason}\n")),
+        Format::Json => print_json(priority, reason),
     }
 }
 
-/// Writes an error as a JSON log line, bypassing the log filter.
-fn print_error(message: &str) {
+/// Writes an error or a notice as a JSON log line, bypassing the log filter.
+fn print_json(priority: Priority, message: &str) {
+    let level = if priority == Priority::Error { "ERROR" } else { "INFO" };
     let timestamp = humantime::format_rfc3339_micros(SystemTime::now()).to_string();
     let line = json!({
-        "timestamp": timestamp, "level": "ERROR", "message": message, "target": "indelible",
+        "timestamp": timestamp, "level": level, "message": message, "target": "indelible",
     });
-    let _ = LogWriter(Priority::Error).write(format!("{line}\n").as_bytes());
+    let _ = LogWriter(priority).write(format!("{line}\n").as_bytes());
 }
 
 /// A writer that escapes each log line and sends it to standard error in one write.
@@ -182,7 +184,7 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
     }
     match format() {
         Format::Text => stderr::write_as(Priority::Error, &lines),
-        Format::Json => print_error(&lines),
+        Format::Json => print_json(Priority::Error, &lines),
     }
     flush();
 }

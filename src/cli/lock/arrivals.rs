@@ -5,12 +5,12 @@
 //!
 //! | reported by | sender | reach |
 //! |---|---|---|
-//! | the front or the keeper alone | `kill PID`, `docker stop` | [`Reach::Lock`] |
-//! | the sentinel, and not the keeper | Ctrl-C, `kill %1`, `timeout` | [`Reach::Group`] |
-//! | the keeper and another | `systemctl stop`, a shutdown | [`Reach::All`] |
+//! | the front alone | `kill PID`, `docker stop` | [`Reach::Front`] |
+//! | the keeper, and not the sentinel | `kill $(pidof indelible)` | [`Reach::Lock`] |
+//! | the front and the sentinel | Ctrl-C, `kill %1`, `timeout` | [`Reach::Group`] |
+//! | the keeper and the sentinel | `systemctl stop`, a shutdown | [`Reach::All`] |
 
-use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -20,6 +20,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::time::Instant;
 
+use super::descendants::{self, Process};
 use super::keeper::Front;
 use super::signals::{FORWARDED, Signals, not_ignored};
 use crate::cli::common::exit::Failure;
@@ -28,7 +29,7 @@ use crate::cli::common::exit::Failure;
 pub(super) const WINDOW: Duration = Duration::from_millis(500);
 
 /// The bit of a report that marks the sentinel's. The others hold the number of the signal.
-const BY_SENTINEL: u8 = 0x80;
+pub(super) const BY_SENTINEL: u8 = 0x80;
 
 /// A process of `lock`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,9 +40,11 @@ pub(super) enum Receiver {
 }
 
 /// The processes to which a signal was sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reach {
-    /// `lock`, and no process of the command.
+    /// The process that the user has started.
+    Front,
+    /// Processes of `lock`, and none of the command.
     Lock,
     /// The process group of the job.
     Group,
@@ -50,19 +53,13 @@ pub(super) enum Reach {
 }
 
 /// All copies of a signal that arrived within one [`WINDOW`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sent {
-    pub(super) signal: i32,
+    pub(super) signal: Signal,
     pub(super) reach: Reach,
     /// The arrival of the first copy.
     pub(super) at: Instant,
-}
-
-/// Reports a signal of the front or the sentinel to the keeper.
-pub(super) fn report(mut pipe: impl Write, receiver: Receiver, signal: i32) {
-    let mark = if receiver == Receiver::Sentinel { BY_SENTINEL } else { 0 };
-    // An error means that the job is over.
-    let _ = pipe.write_all(&[mark | signal as u8]).and_then(|()| pipe.flush());
+    /// The keeper's descendants at that time.
+    pub(super) running: Vec<Process>,
 }
 
 /// The signals of this process, and the reports of the others if it is a keeper.
@@ -77,14 +74,10 @@ impl Arrivals {
     /// Must run inside a tokio runtime.
     pub(super) fn open(front: Option<Front>) -> Result<Arrivals, Failure> {
         let system = |error: io::Error| Failure::system(&error);
-        // An inherited descriptor could not be closed by safe code, and the command would get it.
-        let open = |Front { pid, reports }| {
-            let path = format!("/proc/{}/fd/{reports}", pid.as_raw_nonzero());
-            pipe::OpenOptions::new().open_receiver(path)
-        };
+        let open = |front: Front| pipe::OpenOptions::new().open_receiver(front.reports_path());
         let reports = front.map(open).transpose().map_err(system)?;
         let (own, last_own) = (Signals::open(&FORWARDED)?, Arc::default());
-        for signal in not_ignored(&FORWARDED) {
+        for signal in not_ignored(&FORWARDED).map(Signal::as_raw) {
             let last_own = Arc::clone(&last_own);
             signal_hook::flag::register_usize(signal, last_own, signal as usize).map_err(system)?;
         }
@@ -97,7 +90,7 @@ impl Arrivals {
     }
 
     /// Waits for the next signal at any process of `lock`. Cancel safe.
-    pub(super) async fn next(&mut self) -> (Receiver, i32) {
+    pub(super) async fn next(&mut self) -> (Receiver, Signal) {
         tokio::select! {
             signal = self.own.next() => (Receiver::Keeper, signal),
             Some(report) = read_report(self.reports.as_mut()) => report,
@@ -106,72 +99,46 @@ impl Arrivals {
 }
 
 /// Returns `None` if there is no pipe, or all its writers have ended.
-async fn read_report(pipe: Option<&mut pipe::Receiver>) -> Option<(Receiver, i32)> {
+async fn read_report(pipe: Option<&mut pipe::Receiver>) -> Option<(Receiver, Signal)> {
     let report = pipe?.read_u8().await.ok()?;
     let receiver = if report & BY_SENTINEL == 0 { Receiver::Front } else { Receiver::Sentinel };
-    Some((receiver, i32::from(report & !BY_SENTINEL)))
+    Some((receiver, Signal::from_named_raw(i32::from(report & !BY_SENTINEL))?))
 }
 
-/// The signals whose window is open: the first arrival and the receivers of each.
-#[derive(Debug, Default)]
-pub(super) struct Windows(BTreeMap<i32, (Instant, Vec<Receiver>)>);
+/// The signals whose window is open, oldest first, each with its receivers.
+#[derive(Default)]
+pub(super) struct Windows(Vec<(Sent, Vec<Receiver>)>);
 
 impl Windows {
-    pub(super) fn record(&mut self, (receiver, signal): (Receiver, i32), now: Instant) {
-        let (_, receivers) = self.0.entry(signal).or_insert((now, Vec::new()));
-        if !receivers.contains(&receiver) {
-            receivers.push(receiver);
+    pub(super) fn record(&mut self, receiver: Receiver, signal: Signal) {
+        if let Some((_, receivers)) = self.0.iter_mut().find(|(sent, _)| sent.signal == signal) {
+            return receivers.push(receiver);
         }
+        let at = Instant::now();
+        let sent = Sent { signal, reach: Reach::Front, at, running: descendants::running() };
+        self.0.push((sent, vec![receiver]));
     }
 
     /// The time at which the next window closes.
     pub(super) fn due(&self) -> Option<Instant> {
-        self.0.values().map(|(at, _)| *at + WINDOW).min()
+        self.0.first().map(|(sent, _)| sent.at + WINDOW)
     }
 
     /// Returns the oldest signal whose window has closed.
-    pub(super) fn take_due(&mut self, now: Instant) -> Option<Sent> {
-        let (signal, _) = self.0.iter().min_by_key(|(_, (at, _))| *at)?;
-        let signal = Some(*signal).filter(|_| self.due() <= Some(now))?;
-        let (at, receivers) = self.0.remove(&signal)?;
-        let reach = if receivers.contains(&Receiver::Keeper) && receivers.len() > 1 {
-            Reach::All
-        } else if receivers.contains(&Receiver::Sentinel) {
-            Reach::Group
-        } else {
-            Reach::Lock
-        };
-        Some(Sent { signal, reach, at })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Receiver::{Front, Keeper, Sentinel};
-    use super::*;
-
-    /// Fails if the order of the copies matters, if two copies for one process count as a signal
-    /// for all, or if a signal is judged before its window has closed.
-    #[test]
-    fn the_receivers_of_a_window_give_the_reach() {
-        let cases: [(&[Receiver], Reach); 6] = [
-            (&[Front], Reach::Lock),
-            (&[Keeper, Keeper], Reach::Lock),
-            (&[Front, Front, Sentinel], Reach::Group),
-            (&[Sentinel, Front], Reach::Group),
-            (&[Front, Keeper], Reach::All),
-            (&[Keeper, Sentinel, Front], Reach::All),
-        ];
-        let at = Instant::now();
-        for (receivers, reach) in cases {
-            let mut windows = Windows::default();
-            for (receiver, now) in receivers.iter().zip([at, at + WINDOW / 2, at + WINDOW / 2]) {
-                windows.record((*receiver, 15), now);
-                assert_eq!(windows.take_due(now), None);
-            }
-            windows.record((Front, 1), at + WINDOW / 2);
-            assert_eq!(windows.take_due(at + WINDOW), Some(Sent { signal: 15, reach, at }));
-            assert_eq!(windows.take_due(at + WINDOW), None);
+    pub(super) fn take_due(&mut self) -> Option<Sent> {
+        while self.due()? <= Instant::now() {
+            let (sent, receivers) = self.0.remove(0);
+            let has = |receiver| receivers.contains(&receiver);
+            let reach = match (has(Receiver::Sentinel), has(Receiver::Keeper)) {
+                (false, false) => Reach::Front,
+                (false, true) => Reach::Lock,
+                (true, true) => Reach::All,
+                (true, false) if has(Receiver::Front) => Reach::Group,
+                // This one was not for `lock`, but for all shells, say.
+                (true, false) => continue,
+            };
+            return Some(Sent { reach, ..sent });
         }
+        None
     }
 }

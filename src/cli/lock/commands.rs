@@ -7,9 +7,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::SessionArgs;
-use super::output::{
-    Output, by_object, hold_line, hold_object, refusal_line, text, waiter_line, waiter_object,
-};
+use super::output::{Output, by_object, hold_line, hold_object, text, waiter_line, waiter_object};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::unanswered::diagnosed;
 use crate::paxos::{ClientId, Slot};
@@ -120,12 +118,10 @@ pub(crate) struct BreakArgs {
 pub(crate) fn run_unlock(args: &UnlockArgs) -> Result<(), Failure> {
     let token = Slot(args.token);
     with_session(&args.common, async |client, output| {
-        let name =
-            resolve(&client, &args.name).await.map_err(|error| output.failed(&error, false))?;
+        let name = resolve(&client, output, &args.name).await?;
         let session = Some(args.session);
         let unlock = Ask::Unlock { name: name.clone(), token: Some(token), session };
-        let said = change(&client, &unlock).await;
-        let said = said.map_err(|error| output.failed(&error, false))?;
+        let said = change(&client, output, &unlock).await?;
         if said != Said::Unlocked {
             return Err(not_done(output, &name, token, said));
         }
@@ -136,11 +132,10 @@ pub(crate) fn run_unlock(args: &UnlockArgs) -> Result<(), Failure> {
 pub(crate) fn run_break(args: &BreakArgs) -> Result<(), Failure> {
     let token = Slot(args.token);
     with_session(&args.common, async |client, output| {
-        let name =
-            resolve(&client, &args.name).await.map_err(|error| output.failed(&error, false))?;
+        let name = resolve(&client, output, &args.name).await?;
         let (reason, label) = (Bytes::from(args.reason.clone()), client.terms().label.clone());
-        let said = change(&client, &Ask::Break { name: name.clone(), token, reason, label }).await;
-        let said = said.map_err(|error| output.failed(&error, false))?;
+        let request = Ask::Break { name: name.clone(), token, reason, label };
+        let said = change(&client, output, &request).await?;
         if said != Said::Broken {
             return Err(not_done(output, &name, token, said));
         }
@@ -151,29 +146,25 @@ pub(crate) fn run_break(args: &BreakArgs) -> Result<(), Failure> {
 pub(crate) fn run_check(args: &CheckArgs) -> Result<(), Failure> {
     let token = Slot(args.token);
     with_session(&args.common, async |client, output| {
-        let name =
-            resolve(&client, &args.name).await.map_err(|error| output.failed(&error, false))?;
-        let answer = client.question(&Question::Check { name: name.clone(), token }).await;
-        match answer.map_err(|error| output.failed(&error, false))? {
+        let name = resolve(&client, output, &args.name).await?;
+        match query(&client, output, &Question::Check { name: name.clone(), token }).await? {
             Answer::Check { current: true, .. } => {
                 output.line("current", &json!({ "result": "current" }))
             }
             Answer::Check { current: false, holder } => {
                 Err(not_owner(output, &name, token, holder.as_ref()))
             }
-            _ => Err(output.failed(&Error::Foreign, false)),
+            _ => Err(output.failed(&Error::Foreign)),
         }
     })
 }
 
 pub(crate) fn run_show(args: &ShowArgs) -> Result<(), Failure> {
     with_session(&args.common, async |client, output| {
-        let name =
-            resolve(&client, &args.name).await.map_err(|error| output.failed(&error, false))?;
-        let answer = client.question(&Question::Show { name: name.clone() }).await;
-        let answer = answer.map_err(|error| output.failed(&error, false))?;
+        let name = resolve(&client, output, &args.name).await?;
+        let answer = query(&client, output, &Question::Show { name: name.clone() }).await?;
         let Answer::Show { holder, waiting, left_out } = answer else {
-            return Err(output.failed(&Error::Foreign, false));
+            return Err(output.failed(&Error::Foreign));
         };
         let left = match &holder {
             Some(hold) => client.left(hold.session).await.unwrap_or(None),
@@ -204,12 +195,11 @@ pub(crate) fn run_show(args: &ShowArgs) -> Result<(), Failure> {
 pub(crate) fn run_ls(args: &LsArgs) -> Result<(), Failure> {
     let prefix = Bytes::copy_from_slice(args.prefix.as_bytes());
     with_session(&args.common, async |client, output| {
-        let listed = if args.breaks {
+        if args.breaks {
             list_breaks(&client, output).await
         } else {
             list(&client, output, prefix.clone()).await
-        };
-        listed.unwrap_or_else(|error| Err(output.failed(&error, false)))
+        }
     })
 }
 
@@ -218,35 +208,33 @@ pub(super) async fn list(
     client: &LockClient,
     output: Output,
     prefix: Bytes,
-) -> Result<Result<(), Failure>, Error> {
+) -> Result<(), Failure> {
     let mut after = None;
     loop {
         let list = Question::List { after, prefix: prefix.clone() };
-        let Answer::List { locks, next } = client.question(&list).await? else {
-            return Err(Error::Foreign);
+        let Answer::List { locks, next } = query(client, output, &list).await? else {
+            return Err(output.failed(&Error::Foreign));
         };
         // A server of release 0.4.0 lists markers with any prefix.
         for (name, hold, waiting) in locks.iter().filter(|(name, ..)| !is_marker(name)) {
             let line = format!("{}  {}; {waiting} wait", harmless(name), hold_line(hold, None));
             let mut object = json!({ "lock": text(name), "waiting": waiting });
             object["holder"] = hold_object(hold, None);
-            if let Err(failure) = output.line(&line, &object) {
-                return Ok(Err(failure));
-            }
+            output.line(&line, &object)?;
         }
         after = next;
         if after.is_none() {
-            return Ok(Ok(()));
+            return Ok(());
         }
     }
 }
 
-async fn list_breaks(client: &LockClient, output: Output) -> Result<Result<(), Failure>, Error> {
+async fn list_breaks(client: &LockClient, output: Output) -> Result<(), Failure> {
     let mut from = Slot(0);
     loop {
-        let Answer::Breaks { records, next } = client.question(&Question::Breaks { from }).await?
-        else {
-            return Err(Error::Foreign);
+        let answer = query(client, output, &Question::Breaks { from }).await?;
+        let Answer::Breaks { records, next } = answer else {
+            return Err(output.failed(&Error::Foreign));
         };
         for (slot, broken) in &records {
             let line = format!(
@@ -260,26 +248,24 @@ async fn list_breaks(client: &LockClient, output: Output) -> Result<Result<(), F
                 "lock": text(&broken.name), "by": text(&broken.by),
                 "reason": text(&broken.reason), "holder": hold_object(&broken.holder, None),
             });
-            if let Err(failure) = output.line(&line, &object) {
-                return Ok(Err(failure));
-            }
+            output.line(&line, &object)?;
         }
         match next {
             Some(next) => from = next,
-            None => return Ok(Ok(())),
+            None => return Ok(()),
         }
     }
 }
 
 /// Trims whitespace from a lock name, unless a lock with the untrimmed name is held. Release 0.1.0
 /// did not trim names.
-async fn resolve(client: &LockClient, given: &OsStr) -> Result<Bytes, Error> {
+async fn resolve(client: &LockClient, output: Output, given: &OsStr) -> Result<Bytes, Failure> {
     let exact = Bytes::copy_from_slice(given.as_bytes());
     let name = Bytes::copy_from_slice(names::cut(&exact));
     if name == exact {
         return Ok(name);
     }
-    let answer = client.question(&Question::Show { name: exact.clone() }).await?;
+    let answer = query(client, output, &Question::Show { name: exact.clone() }).await?;
     let is_held = matches!(answer, Answer::Show { holder: Some(_), .. });
     Ok(if is_held { exact } else { name })
 }
@@ -297,9 +283,13 @@ fn with_session(
     done
 }
 
+async fn query(client: &LockClient, output: Output, asked: &Question) -> Result<Answer, Failure> {
+    client.question(asked).await.map_err(|error| output.failed(&error))
+}
+
 /// Sends a request that modifies a lock, and then ends the session.
-async fn change(client: &LockClient, ask: &Ask) -> Result<Said, Error> {
-    let (_, said) = client.ask(ask).await?;
+async fn change(client: &LockClient, output: Output, ask: &Ask) -> Result<Said, Failure> {
+    let (_, said) = client.ask(ask).await.map_err(|error| output.failed(&error))?;
     // If `end` fails, the session expires after its time to live. The session holds no lock.
     let _ = client.end().await;
     Ok(said)
@@ -308,12 +298,8 @@ async fn change(client: &LockClient, ask: &Ask) -> Result<Said, Error> {
 fn not_done(output: Output, name: &[u8], token: Slot, said: Said) -> Failure {
     match said {
         Said::NotOwner { holder } => not_owner(output, name, token, holder.as_ref()),
-        Said::Refused(refusal) => {
-            let line = refusal_line(refusal);
-            let object = json!({ "result": "refused", "why": line });
-            output.failure(Status::Usage, line, &object, false)
-        }
-        _ => output.failed(&Error::Foreign, false),
+        Said::Refused(refusal) => output.invalid(refusal),
+        _ => output.failed(&Error::Foreign),
     }
 }
 
@@ -322,7 +308,7 @@ fn not_owner(output: Output, name: &[u8], token: Slot, holder: Option<&Hold>) ->
     let line = format!("not owner: \"{}\" is {state}, not held with token {token}", harmless(name));
     let held: Value = holder.map_or(Value::Null, |hold| by_object(&By::Held(hold.clone()), None));
     let object = json!({ "result": "not owner", "lock": text(name), "by": held });
-    output.failure(Status::NotOwner, &line, &object, false)
+    output.failure(Status::NotOwner, &line, &object)
 }
 
 fn session(text: &str) -> Result<ClientId, String> {

@@ -5,20 +5,87 @@
 //! Processes started for the command by systemd, a container engine or another host are not
 //! descendants.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
+use rustix::time::{ClockId, clock_gettime};
 
-use super::signals;
+use super::front::KEEPER;
+use super::output::Output;
+use super::signals::Masks;
 
-/// A running process.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Running {
-    /// The process id.
-    pub(super) pid: Pid,
+/// Names a process even if its id is reused. Older processes sort first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Id {
+    /// The clock ticks from the boot to its start.
+    started: u64,
+    pub(super) pid: i32,
+}
+
+impl Id {
+    pub(super) fn running(self) -> Option<Process> {
+        Process::read(self.pid).filter(|it| it.id == self && !it.has_ended)
+    }
+}
+
+/// A process, as `/proc` shows it. A group or session is zero if it began outside the container.
+#[derive(Clone)]
+pub(super) struct Process {
+    pub(super) id: Id,
     /// The program name, as truncated by the kernel.
     pub(super) name: String,
+    pub(super) parent: i32,
+    pub(super) group: i32,
+    pub(super) session: i32,
+    pub(super) masks: Masks,
+    /// Whether it belongs to the job of an inner `lock`.
+    pub(super) is_nested: bool,
+    /// Whether Ctrl-Z or SIGSTOP has suspended it.
+    pub(super) is_stopped: bool,
+    pub(super) leads_a_terminal: bool,
+    has_ended: bool,
+}
+
+impl Process {
+    pub(super) fn read(pid: i32) -> Option<Process> {
+        Some(Process { masks: Masks::read(pid), ..Process::without_masks(pid)? })
+    }
+
+    fn without_masks(process: impl std::fmt::Display) -> Option<Process> {
+        // The line is `4711 (name) S parent group ...`. A name may be any bytes, even brackets.
+        let stat = std::fs::read(format!("/proc/{process}/stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        let (pid, rest) = stat.split_once(" (")?;
+        let (name, rest) = rest.rsplit_once(") ")?;
+        let words: Vec<&str> = rest.split(' ').collect();
+        let [state, parent, group, session, terminal, ..] = words[..] else { return None };
+        Some(Process {
+            id: Id { started: words.get(19)?.parse().ok()?, pid: pid.parse().ok()? },
+            name: name.to_owned(),
+            parent: parent.parse().ok()?,
+            group: group.parse().ok()?,
+            session: session.parse().ok()?,
+            masks: Masks::default(),
+            is_nested: false,
+            is_stopped: state == "T",
+            // The state is that of the first thread, which others can outlive.
+            has_ended: matches!(state, "Z" | "X") && matches!(words[17], "0" | "1"),
+            leads_a_terminal: terminal != "0" && session == pid,
+        })
+    }
+
+    pub(super) fn age(&self) -> Duration {
+        let started = self.id.started * 1000 / rustix::param::clock_ticks_per_second();
+        let now = Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or(Duration::MAX);
+        now.saturating_sub(Duration::from_millis(started))
+    }
+
+    /// Whether this user may not signal it.
+    pub(super) fn is_out_of_reach(&self) -> bool {
+        Pid::from_raw(self.id.pid).map(process::test_kill_process) == Some(Err(Errno::PERM))
+    }
 }
 
 /// Makes this process the new parent of each descendant whose parent ends.
@@ -27,7 +94,7 @@ pub(super) struct Running {
 ///
 /// If `/proc` is missing or belongs to another container, so that descendants cannot be found.
 pub(super) fn adopt_orphans() -> std::io::Result<()> {
-    if Stat::read("/proc/self").is_none_or(|stat| stat.process.pid != process::getpid()) {
+    if Process::without_masks("self").is_none_or(|it| it.id.pid != process::getpid().as_raw_pid()) {
         return Err(std::io::Error::other(
             "/proc does not list this process: mount the /proc of this container",
         ));
@@ -35,124 +102,61 @@ pub(super) fn adopt_orphans() -> std::io::Result<()> {
     Ok(process::set_child_subreaper(Some(process::getpid()))?)
 }
 
-/// Sends a signal to all descendants. Returns the processes that this user cannot signal.
-pub(super) fn send_to_all(signal: Signal) -> Vec<Running> {
-    let mut out_of_reach = running();
-    // A process that has ended just now needs no signal.
-    out_of_reach.retain(|it| process::kill_process(it.pid, signal) == Err(Errno::PERM));
-    out_of_reach
-}
-
 /// Returns the children that have ended since the last call, each with its status.
 pub(super) fn reap() -> Vec<(Pid, WaitStatus)> {
     std::iter::from_fn(|| process::wait(WaitOptions::NOHANG).ok().flatten()).collect()
 }
 
-/// Whether a process is stopped, by Ctrl-Z or SIGSTOP.
-pub(super) fn is_stopped(pid: Pid) -> bool {
-    Stat::read(&format!("/proc/{}", pid.as_raw_nonzero())).is_some_and(|stat| stat.state == "T")
-}
-
-/// Whether two processes have the same process group. Inside a container, a group has the id zero
-/// if its leader is outside.
-pub(super) fn are_in_one_group(one: Pid, other: Pid) -> bool {
-    let group = |pid: Pid| Some(Stat::read(&format!("/proc/{}", pid.as_raw_nonzero()))?.group);
-    group(one) == group(other)
-}
-
-/// Whether this user may send a signal to a process, and the process does not ignore it.
-pub(super) fn can_receive(pid: Pid, signal: i32) -> bool {
-    process::test_kill_process(pid) != Err(Errno::PERM) && !signals::is_ignored_by(pid, signal)
-}
-
-/// Whether a process is a session leader. Reads `/proc`, because inside a container a session has
-/// no id if its leader is outside.
-pub(super) fn leads_a_session(pid: u32) -> bool {
-    Stat::read(&format!("/proc/{pid}"))
-        .is_some_and(|stat| stat.session == stat.process.pid.as_raw_nonzero().get())
-}
-
-/// Returns all descendants of this process that have not ended.
-pub(super) fn running() -> Vec<Running> {
+/// Returns all descendants of this process that have not ended, each after its parent.
+pub(super) fn running() -> Vec<Process> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let stats = entries.filter_map(|entry| {
-        entry.file_name().to_str()?.parse::<i32>().ok()?;
-        Stat::read(entry.path().to_str()?)
-    });
-    below(process::getpid(), stats.collect())
-}
-
-/// The fields of `/proc/PID/stat` that this module needs.
-struct Stat {
-    process: Running,
-    parent: i32,
-    group: i32,
-    /// The session id, or zero if the session leader is outside the container.
-    session: i32,
-    /// The one-letter process state, such as `T` for stopped.
-    state: String,
-}
-
-impl Stat {
-    fn read(folder: &str) -> Option<Stat> {
-        // A name may be any bytes.
-        let stat = std::fs::read(format!("{folder}/stat")).ok()?;
-        Stat::parse(&String::from_utf8_lossy(&stat))
+    let pids: Vec<i32> = entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
+    let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
+    for process in pids.into_iter().filter_map(Process::without_masks) {
+        children.entry(process.parent).or_default().push(process);
     }
-
-    /// Parses `4711 (name) S parent group session ...`. A name may hold spaces and brackets.
-    fn parse(stat: &str) -> Option<Stat> {
-        let (pid, rest) = stat.split_once(" (")?;
-        let (name, rest) = rest.rsplit_once(") ")?;
-        let mut words = rest.split(' ');
-        let state = words.next()?.to_owned();
-        let parent = words.next()?.parse().ok()?;
-        let group = words.next()?.parse().ok()?;
-        let session = words.next()?.parse().ok()?;
-        let process = Running { pid: Pid::from_raw(pid.parse().ok()?)?, name: name.to_owned() };
-        Some(Stat { process, parent, group, session, state })
-    }
-}
-
-/// Returns the live descendants of `ancestor` among `stats`.
-fn below(ancestor: Pid, stats: Vec<Stat>) -> Vec<Running> {
-    let mut children: BTreeMap<i32, Vec<Stat>> = BTreeMap::new();
-    for stat in stats {
-        children.entry(stat.parent).or_default().push(stat);
-    }
-    let (mut parents, mut found) = (vec![ancestor], Vec::new());
-    while let Some(parent) = parents.pop() {
-        for child in children.remove(&parent.as_raw_nonzero().get()).unwrap_or_default() {
-            parents.push(child.process.pid);
-            if !matches!(child.state.as_str(), "Z" | "X") {
-                found.push(child.process);
+    let is_keeper = |it: &Process| it.name.as_bytes() == KEEPER.to_bytes();
+    let mut unvisited = children.remove(&process::getpid().as_raw_pid()).unwrap_or_default();
+    let mut found = Vec::new();
+    while let Some(process) = unvisited.pop() {
+        for mut child in children.remove(&process.id.pid).unwrap_or_default() {
+            child.is_nested = process.is_nested || is_keeper(&process);
+            if is_keeper(&child) {
+                // An inner keeper is no daemon, and learns of each signal that its front gets.
+                child.group = process.group;
+                child.session = process.session;
             }
+            unvisited.push(child);
+        }
+        if !process.has_ended {
+            found.push(Process { masks: Masks::read(process.id.pid), ..process });
         }
     }
     found
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Ends processes, and logs each of them.
+pub(super) struct Killer {
+    output: Output,
+    sent: BTreeSet<(Id, i32)>,
+}
 
-    /// Fails if a name with a bracket shifts the fields, if only direct children are found, if an
-    /// ended process counts as running, or if the process of another parent is included.
-    #[test]
-    fn descendants_are_found_at_any_depth() {
-        let stats = [
-            "10 (lock) S 1 10 10 0",
-            "11 (sh) S 10 10 10 0",
-            "12 (a) b) (c) R 11 10 10 0",
-            "13 (ended) Z 11 10 10 0",
-            "14 (setsid) S 13 14 14 0",
-            "15 (other) S 1 15 15 0",
-        ];
-        let stats = stats.map(|stat| Stat::parse(stat).expect("a process")).into();
-        let found = below(Pid::from_raw(10).expect("an id"), stats);
-        let mut found: Vec<_> =
-            found.iter().map(|it| (it.pid.as_raw_nonzero().get(), it.name.as_str())).collect();
-        found.sort_unstable();
-        assert_eq!(found, [(11, "sh"), (12, "a) b) (c"), (14, "setsid")]);
+impl Killer {
+    pub(super) fn new(output: Output) -> Killer {
+        Killer { output, sent: BTreeSet::new() }
+    }
+
+    /// Sends SIGTERM or SIGKILL, unless an earlier call has sent it to this process.
+    pub(super) fn send(&mut self, process: &Process, signal: Signal) {
+        let Some(pid) = Pid::from_raw(process.id.pid) else { return };
+        if self.sent.insert((process.id, signal.as_raw())) {
+            match process::kill_process(pid, signal) {
+                Ok(()) => self.output.signalled(process, signal),
+                Err(Errno::PERM) => self.output.out_of_reach(process),
+                Err(_has_ended) => (),
+            }
+            // A stopped process receives SIGTERM only when it continues.
+            let _ = process::kill_process(pid, Signal::CONT);
+        }
     }
 }

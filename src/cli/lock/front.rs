@@ -5,26 +5,26 @@
 //!
 //! ```text
 //! indelible lock            the job's own: Ctrl-C, Ctrl-Z and `kill %1` reach it
-//! |- lock-keeper            its own: it goes on while the job is stopped or killed
-//! |  `- the command         the job's own, with the terminal
-//! `- lock-sentinel          the job's own: it tells the keeper which signals were for the job
+//! `- lock-keeper            its own: it goes on while the job is stopped or killed
+//!    |- the command         the job's own, with the terminal
+//!    `- signal-sentinel     the job's own: it tells the keeper which signals were for the job
 //! ```
 //!
 //! The command thus belongs to the shell's job as if it ran alone. If the front or the keeper is
 //! killed, the survivor kills the command and its descendants.
 
+use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
-use rustix::process::{self, Pid, Signal, WaitOptions, WaitStatus};
+use rustix::process::{self, DumpableBehavior, Pid, Signal, WaitOptions, WaitStatus};
 use signal_hook::iterator::Signals;
 
-use super::arrivals::{self, Receiver};
-use super::descendants;
-use super::sentinel::Sentinel;
-use super::signals::{FORWARDED, not_ignored, status_of};
+use super::descendants::{self, Killer, Process};
+use super::output::Output;
+use super::signals::{FORWARDED, end_of, not_ignored};
 use crate::cli::common::exit::{Failure, Status};
 
 /// The path of the running binary, valid even if its file was replaced or removed.
@@ -44,14 +44,17 @@ pub(super) const KEEPER: &std::ffi::CStr = c"lock-keeper";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Re-executes this command line as the keeper process, and returns the keeper's exit status.
-pub(super) fn run() -> Result<(), Failure> {
+pub(super) fn run(output: Output) -> Result<(), Failure> {
     let system = |error: std::io::Error| Failure::system(&error);
     // If the keeper is killed, its descendants are reparented to this process.
     descendants::adopt_orphans().map_err(system)?;
-    let mut numbers: Vec<i32> = not_ignored(&FORWARDED).collect();
+    let mut numbers: Vec<i32> = not_ignored(&FORWARDED).map(Signal::as_raw).collect();
     numbers.push(Signal::CHILD.as_raw());
     let mut signals = Signals::new(&numbers).map_err(system)?;
-    let (reader, reports) = std::io::pipe().map_err(system)?;
+    // File capabilities turn this off, which hides the pipe in `/proc` from the keeper. The kernel
+    // still keeps out every process that lacks those capabilities.
+    let _ = process::set_dumpable_behavior(DumpableBehavior::Dumpable);
+    let (reader, mut reports) = std::io::pipe().map_err(system)?;
     let keeper = Command::new(OWN_PROGRAM)
         .arg0(KEEPER.to_string_lossy().as_ref())
         .args(std::env::args_os().skip(1))
@@ -60,13 +63,9 @@ pub(super) fn run() -> Result<(), Failure> {
         .spawn()
         .map_err(system)?;
     let keeper = Pid::from_child(&keeper);
-    // Without a sentinel, a signal for the group would only reach the command twice.
-    let _sentinel = reports.try_clone().and_then(Sentinel::start);
-    let mut seen = Vec::new();
     loop {
         for signal in signals.wait().filter(|signal| *signal != Signal::CHILD.as_raw()) {
-            seen.push(signal);
-            arrivals::report(&reports, Receiver::Front, signal);
+            let _ = reports.write_all(&[signal as u8]);
         }
         let options = WaitOptions::NOHANG | WaitOptions::UNTRACED;
         match process::waitpid(Some(keeper), options).map_err(|error| system(error.into()))? {
@@ -74,32 +73,32 @@ pub(super) fn run() -> Result<(), Failure> {
             Some((_, status)) if status.stopping_signal() == Some(Signal::STOP.as_raw()) => {
                 let _ = process::kill_process(keeper, Signal::CONT);
             }
-            Some((_, status)) if !status.stopped() => return ended(status, &seen),
+            Some((_, status)) if !status.stopped() => return ended(status, output),
             Some(_) | None => (),
         }
     }
 }
 
-/// Handles the keeper's exit, and kills its descendants if a signal ended it. `seen` lists the
-/// signals that the front received.
-fn ended(keeper: WaitStatus, seen: &[i32]) -> Result<(), Failure> {
+/// Handles the keeper's exit, and kills its descendants if a signal ended it.
+fn ended(keeper: WaitStatus, output: Output) -> Result<(), Failure> {
     if let Some(code) = keeper.exit_status() {
         return if code == 0 { Ok(()) } else { Err(Failure::silent(code as u8)) };
     }
-    let mut out_of_reach = descendants::send_to_all(Signal::KILL);
-    while descendants::running().len() > out_of_reach.len() {
+    let signal = keeper.terminating_signal().unwrap_or_default();
+    if FORWARDED.map(Signal::as_raw).contains(&signal) {
+        // The keeper handles these signals while a job runs: it has started none, or is done.
+        return Err(end_of(signal));
+    }
+    let mut killer = Killer::new(output);
+    loop {
+        let running = descendants::running();
+        running.iter().for_each(|process| killer.send(process, Signal::KILL));
+        if running.iter().all(Process::is_out_of_reach) {
+            break;
+        }
         std::thread::sleep(POLL_INTERVAL);
         descendants::reap();
-        out_of_reach = descendants::send_to_all(Signal::KILL);
     }
-    let signal = keeper.terminating_signal().unwrap_or_default();
-    if seen.contains(&signal) {
-        // The signal reached the keeper before it had registered a handler.
-        return Err(Failure::silent(status_of(signal)));
-    }
-    let mut line = format!("the lock is lost: its keeper was killed by signal {signal}");
-    if !out_of_reach.is_empty() {
-        line.push_str(&format!("; {}", super::output::out_of_reach(&out_of_reach)));
-    }
+    let line = format!("the lock is lost: its keeper was killed by signal {signal}");
     Err(Failure::new(Status::LockLost, line))
 }

@@ -1,14 +1,13 @@
 //! The *keeper* process of `lock -- COMMAND`, which owns the lock session and starts the command.
 //!
-//! No process of the command outlives the lock. The lock is lost if no quorum renews the session,
+//! No process of the command outlives a lost lock. A lock is lost if no quorum renews the session,
 //! if somebody breaks the lock, or if the front process (see `front`) alone is killed or stopped.
 //! The command's processes then get SIGTERM. SIGKILL follows before the servers can grant the lock
 //! to another session. The keeper releases the lock once all those processes have exited. `stop`
 //! has the rules for signals from outside.
-//!
-//! Printing can block, so the keeper sends signals first and prints from another thread.
 
 use std::ffi::OsString;
+use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
@@ -18,14 +17,14 @@ use rustix::process::{self, Pid, Signal, WaitStatus, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::arrivals::Arrivals;
-use super::descendants::{self, Running};
+use super::arrivals::{Arrivals, Reach, Receiver, Sent, WINDOW, Windows};
+use super::descendants::{self, Killer, Process};
 use super::front::{FRONT_VARIABLE, KEEPER, OWN_PROGRAM, REPORTS_VARIABLE};
 use super::nested::{self, HOLDERS_VARIABLE};
 use super::output::Output;
-use super::printer::Printer;
-use super::signals::status_of;
-use super::stop::{Action, Remaining, Stop};
+use super::sentinel::Sentinel;
+use super::signals::{FORWARDED, end_of};
+use super::stop::{self, Stop};
 use crate::cli::common::exit::Failure;
 use crate::client::Lease;
 use crate::paxos::Slot;
@@ -39,27 +38,34 @@ const TOKEN_VARIABLE: &str = "INDELIBLE_LOCK_TOKEN";
 const TENTHS_LEFT: (u32, u32) = (4, 1);
 
 /// Time between SIGTERM and SIGKILL while the lease is still valid.
-const KILL_DELAY: Duration = Duration::from_secs(2);
+pub(super) const KILL_DELAY: Duration = Duration::from_secs(2);
 
-/// Maximum wait at exit for queued messages to print, and for ending a session that lost its lock.
-const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum wait at exit for ending a session that lost its lock.
+const END_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How often per time to live the keeper checks that it still holds its locks. Polling is needed
 /// because the notification of a broken lock can get lost.
 const CHECKS_PER_TTL: u32 = 2;
 
-/// Intervals between checks of killed processes: normally, and if some cannot be signalled.
-const KILL_INTERVALS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
+/// Minimum interval between checks of the job's processes.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Interval between checks of the processes that have outlived the command.
-const REMAINING_INTERVAL: Duration = Duration::from_millis(50);
+/// The time after the command's end at which a wait for other processes is logged.
+const LONG_WAIT: Duration = Duration::from_secs(3);
 
 /// The front process, as its keeper knows it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Front {
     pub(super) pid: Pid,
     /// The front's descriptor of the pipe of `arrivals`.
-    pub(super) reports: i32,
+    reports: i32,
+}
+
+impl Front {
+    /// An inherited descriptor could not be closed by safe code, and the command would get it.
+    pub(super) fn reports_path(self) -> String {
+        format!("/proc/{}/fd/{}", self.pid.as_raw_pid(), self.reports)
+    }
 }
 
 /// Returns the front if this process is a keeper. Also asks the kernel to send SIGTERM to the
@@ -77,57 +83,32 @@ pub(super) fn front() -> Result<Option<Front>, Failure> {
         return Ok(Some(Front { pid, reports }));
     }
     // The front died before the parent-death signal was set up. No command is running yet.
-    Err(Failure::silent(status_of(Signal::KILL.as_raw())))
+    Err(end_of(Signal::KILL.as_raw()))
 }
 
-/// The state of the keeper when the locks are granted.
-pub(super) struct Granted<'t> {
-    pub(super) client: LockClient,
-    pub(super) tokens: &'t [(Bytes, Slot)],
-    pub(super) front: Pid,
-    pub(super) arrivals: Arrivals,
-    pub(super) output: Output,
-}
-
-/// Runs the command until it exits or the lock is lost, and then releases the lock.
-pub(super) async fn run(granted: Granted<'_>, command: &[OsString]) -> Result<(), Failure> {
-    let Granted { client, tokens, front, arrivals, output } = granted;
-    let started = start(&client, tokens, command, &arrivals);
-    let (command, printer) = match started.and_then(|command| Ok((command, Printer::start()?))) {
-        Ok(started) => started,
-        Err(error) => {
-            descendants::send_to_all(Signal::KILL);
-            let _ = client.end().await;
-            return Err(Failure::system(&error));
+/// Waits until the lease is well out of danger, and returns false if the session ends first. A
+/// lease counts from the request, so little of it is left after a late grant.
+pub(super) async fn has_time_to_spare(client: &LockClient) -> bool {
+    let needed = client.terms().ttl * (TENTHS_LEFT.0 + 2) / 10;
+    let mut changes = client.status();
+    loop {
+        match client.lease() {
+            Lease::Until(until) if until >= Instant::now() + needed => return true,
+            Lease::Until(_) | Lease::None if changes.changed().await.is_ok() => (),
+            _ => return false,
         }
-    };
-    let (granted, session) = (tokens.to_vec(), client.id());
-    printer.queue(move || output.granted_to_command(&granted, session));
-    let mut supervisor = Supervisor {
-        client,
-        tokens,
-        front,
-        command,
-        stop: Stop::new(front),
-        stage: Stage::Running,
-        out_of_reach: Vec::new(),
-        reported: Vec::new(),
-        is_given_up: false,
-        stopped_alone: 0,
-        printer,
-        output,
-    };
-    let status = supervisor.until_it_ends(arrivals).await?;
-    supervisor.finish(status).await
+    }
 }
 
 /// Starts the command in the shell's job, and then moves the keeper to its own Unix session.
-fn start(
-    client: &LockClient,
-    tokens: &[(Bytes, Slot)],
+pub(super) fn start<'t>(
+    client: &'t LockClient,
+    tokens: &'t [(Bytes, Slot)],
     command: &[OsString],
+    front: Front,
     arrivals: &Arrivals,
-) -> std::io::Result<Pid> {
+    output: Output,
+) -> std::io::Result<Supervisor<'t>> {
     let token = tokens.iter().map(|(_, token)| token.0).max().unwrap_or_default();
     descendants::adopt_orphans()?;
     let child = Command::new(OWN_PROGRAM)
@@ -143,13 +124,34 @@ fn start(
         .env_remove(REPORTS_VARIABLE)
         .spawn()?;
     let child = Pid::from_child(&child);
+    let read = |pid: Pid| Process::read(pid.as_raw_pid()).ok_or(std::io::ErrorKind::NotFound);
+    let stop = Stop::new(read(front.pid)?, read(child)?);
+    // Without a sentinel, every signal counts as one for `lock` alone.
+    let sentinel = File::create(front.reports_path()).and_then(Sentinel::start).ok();
     // A signal for the whole job has missed the command if it came before the spawn. The child
     // runs nothing before the `setsid`, so a second copy does no harm.
     if let Some(signal) = arrivals.last_own() {
         kill_process(child, signal)?;
     }
     process::setsid()?;
-    Ok(child)
+    Ok(Supervisor {
+        client,
+        tokens,
+        front: front.pid,
+        command: child,
+        sentinel,
+        windows: Windows::default(),
+        seen: Vec::new(),
+        stop,
+        end: None,
+        stage: Stage::Running,
+        lost: None,
+        given_up: None,
+        is_wait_logged: false,
+        stopped_alone: 0,
+        killer: Killer::new(output),
+        output,
+    })
 }
 
 /// Waits until `at`, and checks that all tokens are still current. Without an answer, the locks
@@ -165,78 +167,72 @@ async fn is_held(client: &LockClient, tokens: &[(Bytes, Slot)], at: Instant) -> 
     true
 }
 
-struct Supervisor<'t> {
-    client: LockClient,
+/// Watches over a command that has started.
+pub(super) struct Supervisor<'t> {
+    client: &'t LockClient,
     tokens: &'t [(Bytes, Slot)],
     front: Pid,
     command: Pid,
+    sentinel: Option<Sentinel>,
+    windows: Windows,
+    /// The signals that the job has got.
+    seen: Vec<Signal>,
     stop: Stop,
+    /// The exit status of the command, and the time of its end.
+    end: Option<(WaitStatus, Instant)>,
     stage: Stage,
-    /// Processes of other users, which cannot be signalled.
-    out_of_reach: Vec<Running>,
-    /// The unsignallable processes in the most recent warning.
-    reported: Vec<Running>,
-    /// Whether the user sent a signal to stop waiting for the processes of other users.
-    is_given_up: bool,
+    /// Why the lock is lost, if it is.
+    lost: Option<String>,
+    /// The signal with which the user has ended the wait for the remaining processes.
+    given_up: Option<Signal>,
+    is_wait_logged: bool,
     /// Number of consecutive checks that found the front stopped but the command running.
     stopped_alone: u32,
-    printer: Printer,
+    killer: Killer,
     output: Output,
 }
 
-/// The shutdown stage of the command's processes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The stage in ending all descendants, after the lock is lost or the command has crashed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     /// The processes run normally.
     Running,
     /// SIGTERM was sent. SIGKILL follows at the given time, or shortly before the lease expires.
-    Terminating(StopReason, Option<Instant>),
+    Terminating(Option<Instant>),
     /// SIGKILL is sent repeatedly until no process is left.
-    Killed(StopReason),
-}
-
-/// The reason why the processes of the command must end.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum StopReason {
-    /// The lock is lost.
-    Lost(String),
-    /// A signal ended the command, so its remaining processes were not left behind on purpose.
-    Signalled,
+    Killed,
 }
 
 impl Supervisor<'_> {
-    async fn until_it_ends(&mut self, mut arrivals: Arrivals) -> Result<WaitStatus, Failure> {
+    /// Waits until the job has ended or the lock is lost, and then releases the lock.
+    pub(super) async fn run(mut self, mut arrivals: Arrivals) -> Result<(), Failure> {
         let system = |error: std::io::Error| Failure::system(&error);
         let mut ended = signal(SignalKind::child()).map_err(system)?;
         let (mut changes, mut notifications) = (self.client.status(), self.client.notices());
         let check_interval = self.client.terms().ttl / CHECKS_PER_TTL;
         let mut check_at = Instant::now() + check_interval;
+        let started = Instant::now();
         loop {
-            for (pid, status) in descendants::reap() {
-                if pid == self.command {
-                    self.stop.on_command_ended(status);
-                }
-            }
+            self.reap();
             self.enforce_lease();
             self.handle_signals();
-            if let Some(status) = self.stop.status()
-                && self.end_remaining()
+            if let Some((status, at)) = self.end
+                && self.end_remaining(status, at)
             {
-                return Ok(status);
+                return self.finish(status).await;
             }
-            let wake = self.next_deadline();
+            let wake = self.next_deadline(started);
             tokio::select! {
                 _ = ended.recv() => (),
-                arrival = arrivals.next() => self.stop.on_arrival(arrival),
+                (receiver, signal) = arrivals.next() => self.windows.record(receiver, signal),
                 notification = notifications.recv() => self.on_notification(notification),
                 // `changed` cannot fail while the session exists.
                 _ = changes.changed() => (),
                 () = sleep_until(wake) => (),
-                held = is_held(&self.client, self.tokens, check_at) => {
+                held = is_held(self.client, self.tokens, check_at) => {
                     check_at = Instant::now() + check_interval;
                     if !held {
-                        let why = StopReason::Lost("the servers have given it up".to_owned());
-                        self.terminate(why, Some(KILL_DELAY));
+                        self.terminate("the servers have given it up", Some(KILL_DELAY));
                     }
                     self.check_front();
                 }
@@ -244,49 +240,79 @@ impl Supervisor<'_> {
         }
     }
 
+    fn reap(&mut self) {
+        if self.end.is_none() {
+            self.stop.observe_command();
+        }
+        for (pid, status) in descendants::reap() {
+            if pid == self.command && self.end.is_none() {
+                self.end = Some((status, Instant::now()));
+            } else if self.sentinel.take_if(|it| it.pid() == pid).is_some()
+                && let Some(signal) = status.terminating_signal().and_then(Signal::from_named_raw)
+            {
+                // The sentinel had not set its traps yet.
+                self.windows.record(Receiver::Sentinel, signal);
+            }
+        }
+    }
+
+    /// Returns the processes of the job.
+    fn running(&self) -> Vec<Process> {
+        let sentinel = self.sentinel.as_ref().map(|it| it.pid().as_raw_pid());
+        descendants::running().into_iter().filter(|it| Some(it.id.pid) != sentinel).collect()
+    }
+
     /// Deals with the processes that have outlived the command. Returns whether the lock can go.
-    fn end_remaining(&mut self) -> bool {
-        let running = descendants::running();
-        let is_abandoned = |it: &Running| self.is_given_up && self.out_of_reach.contains(it);
-        if running.iter().all(is_abandoned) {
-            return true;
+    fn end_remaining(&mut self, status: WaitStatus, at: Instant) -> bool {
+        let mut remaining = self.running();
+        if self.stage == Stage::Running && !remaining.is_empty() {
+            // The command may have been the first process that a stop has reached.
+            if at.elapsed() < WINDOW || self.windows.due().is_some() {
+                return false;
+            }
+            self.stop.on_command_ended(status, at);
+            if let Some(signal) = status.terminating_signal().and_then(Signal::from_named_raw)
+                && !self.seen.contains(&signal)
+                && (FORWARDED.contains(&signal) || self.stop.work.is_some())
+            {
+                // Somebody has stopped the command alone, or it has crashed since the last stop.
+                self.seen.push(signal);
+                self.record(Sent { signal: Signal::TERM, reach: Reach::Lock, at, running: vec![] });
+            }
+            match &mut self.stop.work {
+                Some(work) => remaining = work.end(&remaining, &mut self.killer),
+                // A command that has crashed has left nothing behind on purpose.
+                None if status.signaled() => self.terminate_all(Some(KILL_DELAY)),
+                None => return true,
+            }
         }
-        match self.stop.remaining(&running).filter(|_| self.stage == Stage::Running) {
-            Some(Remaining::Leave) => return true,
-            Some(Remaining::Terminate) => self.terminate(StopReason::Signalled, Some(KILL_DELAY)),
-            Some(Remaining::Wait) | None => (),
+        if self.given_up.is_some() {
+            remaining.retain(|it| !it.is_out_of_reach());
         }
-        false
+        if !remaining.is_empty() && at.elapsed() >= LONG_WAIT && !self.is_wait_logged {
+            self.is_wait_logged = true;
+            self.output.awaited(&remaining);
+        }
+        remaining.is_empty()
     }
 
     /// Signals the command's processes if the front died, or the lease is expiring.
     fn enforce_lease(&mut self) {
-        if let Stage::Killed(_) = self.stage {
-            // Kill again: a process may have forked before it was killed.
-            self.out_of_reach = descendants::send_to_all(Signal::KILL);
-            self.report_out_of_reach();
-            return;
-        }
-        if process::getppid() != Some(self.front) {
-            return self.kill(StopReason::Lost("`lock` itself was killed".to_owned()));
-        }
         let now = Instant::now();
-        match (self.client.lease(), &self.stage) {
-            (Lease::Over, _) => self.kill(StopReason::Lost("the session is over".to_owned())),
-            (_, Stage::Terminating(why, Some(until))) if *until <= now => self.kill(why.clone()),
-            (Lease::Until(until), stage) => {
+        match (self.client.lease(), self.stage) {
+            // Kill again: a process may have forked before it was killed.
+            (_, Stage::Killed) => self.kill_all(),
+            _ if process::getppid() != Some(self.front) => self.kill("`lock` itself was killed"),
+            (Lease::Over, _) => self.kill("the session is over"),
+            (_, Stage::Terminating(Some(until))) if until <= now => self.kill_all(),
+            (Lease::Until(until), _) => {
                 let left = until.saturating_duration_since(now);
                 let ttl = self.client.terms().ttl;
-                let why = || {
-                    StopReason::Lost(format!(
-                        "no quorum has renewed the session for {:?}",
-                        ttl - left
-                    ))
-                };
+                let why = || format!("no quorum has renewed the session for {:?}", ttl - left);
                 if left <= ttl * TENTHS_LEFT.1 / 10 {
-                    self.kill(why());
-                } else if left <= ttl * TENTHS_LEFT.0 / 10 && *stage == Stage::Running {
-                    self.terminate(why(), None);
+                    self.kill(&why());
+                } else if left <= ttl * TENTHS_LEFT.0 / 10 {
+                    self.terminate(&why(), None);
                 }
             }
             (Lease::None, _) => (),
@@ -294,40 +320,33 @@ impl Supervisor<'_> {
     }
 
     /// Returns the time at which the loop must run next.
-    fn next_deadline(&self) -> Instant {
-        let is_waiting = self.stop.status().is_some() && self.stage == Stage::Running;
-        let check = is_waiting.then(|| Instant::now() + REMAINING_INTERVAL);
-        [check, self.stop.due()].into_iter().flatten().fold(self.lease_deadline(), Instant::min)
-    }
-
-    /// Returns the time at which `enforce_lease` must run next.
-    fn lease_deadline(&self) -> Instant {
-        let (now, ttl) = (Instant::now(), self.client.terms().ttl);
-        let limit = match self.stage {
-            Stage::Running => TENTHS_LEFT.0,
-            Stage::Terminating(..) => TENTHS_LEFT.1,
-            Stage::Killed(_) if self.out_of_reach.is_empty() => return now + KILL_INTERVALS.0,
-            Stage::Killed(_) => return now + KILL_INTERVALS.1,
+    fn next_deadline(&self, started: Instant) -> Instant {
+        // Most changes come soon after the start or the end of the command.
+        let interval = match self.end {
+            None => started.elapsed() / 4,
+            Some((_, at)) => WINDOW.min(at.elapsed() / 10),
+        };
+        let poll = Instant::now() + interval.max(POLL_INTERVAL);
+        let (tenths, kill) = match self.stage {
+            Stage::Running => (TENTHS_LEFT.0, None),
+            Stage::Terminating(kill) => (TENTHS_LEFT.1, kill),
+            Stage::Killed => return Instant::now() + POLL_INTERVAL,
         };
         let by_lease = match self.client.lease() {
-            Lease::Until(until) => until.checked_sub(ttl * limit / 10).unwrap_or(now),
-            Lease::None | Lease::Over => now + ttl,
+            Lease::Until(until) => until.checked_sub(self.client.terms().ttl * tenths / 10),
+            Lease::None | Lease::Over => None,
         };
-        match &self.stage {
-            Stage::Terminating(_, Some(until)) => by_lease.min(*until),
-            Stage::Terminating(_, None) | Stage::Running | Stage::Killed(_) => by_lease,
-        }
+        [by_lease, kill, self.windows.due()].into_iter().flatten().fold(poll, Instant::min)
     }
 
     /// Terminates the command if only the front is stopped. Ctrl-Z stops the whole job, and a
     /// stopped job keeps its lock.
     fn check_front(&mut self) {
-        let is_alone =
-            descendants::is_stopped(self.front) && !descendants::is_stopped(self.command);
+        let is_stopped = |pid: Pid| Process::read(pid.as_raw_pid()).is_some_and(|it| it.is_stopped);
+        let is_alone = is_stopped(self.front) && !is_stopped(self.command);
         self.stopped_alone = if is_alone { self.stopped_alone + 1 } else { 0 };
         if self.stopped_alone == CHECKS_PER_TTL {
-            let why = "`lock` itself is stopped, but its command runs".to_owned();
-            self.terminate(StopReason::Lost(why), Some(KILL_DELAY));
+            self.terminate("`lock` itself is stopped, but its command runs", Some(KILL_DELAY));
         }
     }
 
@@ -335,93 +354,91 @@ impl Supervisor<'_> {
         if let Told::Broken { name, token, by, reason } = notification
             && self.tokens.contains(&(name.clone(), token))
         {
-            self.terminate(StopReason::Lost(Output::broken(&name, &by, &reason)), Some(KILL_DELAY));
+            self.terminate(&Output::broken(&name, &by, &reason), Some(KILL_DELAY));
         }
     }
 
-    /// Sends SIGTERM to all descendants. SIGKILL follows after `grace`, or just before the lease
-    /// expires.
-    fn terminate(&mut self, why: StopReason, grace: Option<Duration>) {
+    /// Terminates the job because the lock is lost.
+    fn terminate(&mut self, why: &str, grace: Option<Duration>) {
         if self.stage == Stage::Running {
-            self.out_of_reach = descendants::send_to_all(Signal::TERM);
-            // A stopped process receives the signal only when it continues.
-            descendants::send_to_all(Signal::CONT);
-            self.report(&why, "SIGTERM");
-            self.stage = Stage::Terminating(why, grace.map(|grace| Instant::now() + grace));
+            self.lost = Some(why.to_owned());
+            self.output.danger(why, "SIGTERM");
+            self.terminate_all(grace);
         }
     }
 
-    fn kill(&mut self, why: StopReason) {
-        self.out_of_reach = descendants::send_to_all(Signal::KILL);
-        self.report(&why, "SIGKILL");
-        self.stage = Stage::Killed(why);
+    /// Sends SIGTERM. SIGKILL follows after `grace`, or just before the lease expires.
+    fn terminate_all(&mut self, grace: Option<Duration>) {
+        self.running().iter().for_each(|process| self.killer.send(process, Signal::TERM));
+        self.stage = Stage::Terminating(grace.map(|grace| Instant::now() + grace));
     }
 
-    fn report(&mut self, why: &StopReason, signal: &'static str) {
-        if let StopReason::Lost(why) = why.clone() {
-            let output = self.output;
-            self.printer.queue(move || output.danger(&why, signal));
-        }
-        self.report_out_of_reach();
+    /// Kills the job because the lock is lost.
+    fn kill(&mut self, why: &str) {
+        self.lost = Some(why.to_owned());
+        self.kill_all();
     }
 
-    fn report_out_of_reach(&mut self) {
-        if self.out_of_reach.iter().any(|it| !self.reported.contains(it)) {
-            self.reported.clone_from(&self.out_of_reach);
-            let (output, all) = (self.output, self.out_of_reach.clone());
-            self.printer.queue(move || output.out_of_reach(&all));
+    fn kill_all(&mut self) {
+        if let Some(why) = &self.lost
+            && self.stage != Stage::Killed
+        {
+            self.output.danger(why, "SIGKILL");
         }
+        self.running().iter().for_each(|process| self.killer.send(process, Signal::KILL));
+        self.stage = Stage::Killed;
     }
 
     /// Carries out the signals whose reach is known by now.
     fn handle_signals(&mut self) {
-        while let Some(action) = self.stop.next_action(self.command) {
-            match (action, self.stage.clone()) {
-                // The kernel has sent this signal because the front has ended.
-                _ if process::getppid() != Some(self.front) => (),
-                (Action::Forward(number), _) => {
-                    // The command may have just exited, but its id is not reused before `wait`.
-                    let _ = Signal::from_named_raw(number).map(|it| kill_process(self.command, it));
-                }
-                (Action::GiveUp, stage) => {
-                    self.is_given_up = true;
-                    match stage {
-                        Stage::Running => self.kill(StopReason::Signalled),
-                        Stage::Terminating(why, _) => self.kill(why),
-                        Stage::Killed(_) => (),
+        while let Some(sent) = self.windows.take_due() {
+            match self.end {
+                Some((_, at)) if stop::is_giving_up(&sent, at) => {
+                    self.given_up = Some(sent.signal);
+                    if self.stage != Stage::Running {
+                        self.kill_all();
+                    } else if let Some(work) = &mut self.stop.work {
+                        work.give_up();
                     }
                 }
+                // A repeated stop must not take what the trap has started for work.
+                Some((_, at)) if sent.at > at + WINDOW => (),
+                Some(_) | None => self.record(sent),
             }
         }
     }
 
+    /// Records a signal for the job, and forwards it if it has missed the command.
+    fn record(&mut self, sent: Sent) {
+        let signal = sent.signal;
+        self.seen.push(signal);
+        let has_reached = self.stop.on_signal(sent, self.running());
+        if !has_reached && self.end.is_none() {
+            // The command may have just exited, but its id is not reused before `wait`.
+            let _ = kill_process(self.command, signal);
+        }
+    }
+
     async fn finish(self, status: WaitStatus) -> Result<(), Failure> {
-        let lost = match (self.stage, self.client.lease()) {
-            (
-                Stage::Terminating(StopReason::Lost(why), _) | Stage::Killed(StopReason::Lost(why)),
-                _,
-            ) => Some(why),
-            (_, Lease::Over) => Some("the session is over".to_owned()),
-            (_, Lease::Until(_) | Lease::None) => None,
-        };
-        self.printer.finish(DRAIN_TIMEOUT).await;
-        if let Some(why) = lost {
-            if !self.is_given_up {
+        drop(self.sentinel);
+        let is_over = self.client.lease() == Lease::Over;
+        if let Some(why) = self.lost.as_deref().or(is_over.then_some("the session is over")) {
+            if self.given_up.is_none() {
                 // Release the other locks of the session, if a quorum answers.
-                let _ = timeout(DRAIN_TIMEOUT, self.client.end()).await;
+                let _ = timeout(END_TIMEOUT, self.client.end()).await;
             }
             // Let a stopped job continue, so that it can end.
             let _ = kill_process(self.front, Signal::CONT);
-            return Err(self.output.lost(&why));
+            return Err(self.output.lost(why));
         }
         if let Err(error) = self.client.end().await {
             self.output.not_freed(&error, self.client.terms().ttl);
         }
-        let code = match (status.exit_status(), status.terminating_signal()) {
-            (Some(code), _) => code as u8,
-            (None, Some(signal)) => status_of(signal),
-            (None, None) => 1,
-        };
-        if code == 0 { Ok(()) } else { Err(Failure::silent(code)) }
+        match status.exit_status() {
+            _ if self.given_up == Some(Signal::INT) => Err(end_of(Signal::INT.as_raw())),
+            Some(0) => Ok(()),
+            Some(code) => Err(Failure::silent(code as u8)),
+            None => Err(end_of(status.terminating_signal().unwrap_or_default())),
+        }
     }
 }

@@ -14,14 +14,14 @@ mod front;
 mod keeper;
 mod nested;
 mod output;
-mod printer;
 mod script;
 mod search;
-pub(super) mod sentinel;
+mod sentinel;
 pub(super) mod signals;
 mod stop;
 mod tied;
 mod waiting;
+mod work;
 
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -36,7 +36,7 @@ use super::common::exit::{Failure, Status};
 use super::common::message_loss::LossArgs;
 use super::common::remote::RemoteArgs;
 use super::common::unanswered;
-use crate::client::{Lease, Way};
+use crate::client::Way;
 use crate::cluster::{Cluster, Service};
 use crate::paxos::{NodeId, Slot};
 use crate::services::lock::client::{Error, LockClient, Outcome, Terms, Want};
@@ -53,7 +53,6 @@ use keeper::Front;
 use output::Output;
 pub(super) use output::{shown_id, text, time};
 pub(super) use signals::interrupted;
-use signals::status_of;
 pub(super) use tied::{TiedArgs, run_tied};
 
 /// Hold locks while a command runs; list, show, check and break locks.
@@ -79,11 +78,11 @@ pub(super) use tied::{TiedArgs, run_tied};
 /// it has seen.
 ///
 /// A command that ends by itself may leave processes behind, which keep running without the lock.
-/// If a signal stops the job, the lock is held until its last process has ended: `lock` waits for
-/// those that got the signal, and terminates the others. Another Ctrl-C or `kill` of `lock` then
-/// kills them, and gives up on those of other users. SIGTERM, SIGHUP, SIGINT, SIGQUIT, SIGUSR1 and
-/// SIGUSR2 are forwarded after half a second, unless the command has got them from their sender.
-/// Signals that are ignored at the start (nohup) stay ignored.
+/// If a signal stops the job, the lock is held until the work that was running has ended. Work that
+/// the signal has missed gets SIGTERM. Detached daemons, and what the job starts after the signal,
+/// run on. Another Ctrl-C or `kill` of `lock` kills the work. SIGTERM, SIGHUP, SIGINT, SIGQUIT,
+/// SIGUSR1 and SIGUSR2 are forwarded after half a second, unless the command has got them from
+/// their sender. Signals that are ignored at the start (nohup) stay ignored.
 ///
 /// A lock may be called `ls`, `show`, `check` or `break`, too: `lock ls -- COMMAND` holds it.
 ///
@@ -182,9 +181,6 @@ pub(super) struct SessionArgs {
 /// The heading of the flags about a session in `--help`.
 pub(super) const SESSION: &str = "Session";
 
-/// The subcommands of `lock`.
-const COMMANDS: [&str; 4] = ["ls", "show", "check", "break"];
-
 /// If the word after `lock` names a subcommand, rewrites the line to treat it as a lock name.
 pub(super) fn with_name(line: &[OsString]) -> Option<Vec<OsString>> {
     let mut at = 1;
@@ -192,7 +188,7 @@ pub(super) fn with_name(line: &[OsString]) -> Option<Vec<OsString>> {
         at += if word == "--log" { 2 } else { 1 };
     }
     let [lock, word] = line.get(at..at + 2)? else { return None };
-    let is_command = lock == "lock" && COMMANDS.iter().any(|command| word == command);
+    let is_command = lock == "lock" && word.to_str().is_some_and(LockCommand::has_subcommand);
     is_command.then(|| {
         let mut line = line.to_vec();
         // clap sees no subcommand after a flag. `--one` is harmless, as these words have no comma.
@@ -258,7 +254,7 @@ impl SessionArgs {
     }
 
     fn output(&self) -> Output {
-        Output { json: self.json }
+        Output { json: self.json, has_command: false }
     }
 }
 
@@ -282,7 +278,7 @@ pub(super) fn run(args: LockArgs) -> Result<(), Failure> {
         super::common::logging::print(&hint);
     }
     if !args.command.is_empty() && front.is_none() {
-        return front::run();
+        return front::run(args.session.output());
     }
     let runtime = super::runtime()?;
     let done = runtime.wait_for(async {
@@ -314,42 +310,43 @@ fn hint(args: &LockArgs) -> Option<String> {
 
 async fn hold(args: &LockArgs, cluster: &Cluster, front: Option<Front>) -> Result<(), Failure> {
     let names = names(args.names.as_deref().unwrap_or_default(), args.one);
-    let (output, mut arrivals) = (args.session.output(), Arrivals::open(front)?);
+    let output = Output { has_command: front.is_some(), ..args.session.output() };
+    let mut arrivals = Arrivals::open(front)?;
     let want = match (args.nowait, args.wait) {
         (true, _) => Want::Now,
         (false, Some(wait)) => Want::Queue(Instant::now().checked_add(*wait)),
         (false, None) => Want::Again(None),
     };
-    loop {
+    let (client, tokens) = loop {
         let mut client = args.session.open(cluster)?;
         let outcome = tokio::select! {
-            outcome = get(args, &mut client, &names, want) => outcome?,
-            (_, number) = arrivals.next() => {
+            outcome = get(args, &mut client, &names, want, output) => outcome?,
+            (_, signal) = arrivals.next() => {
                 // The locks may be granted by now: release them at once.
                 let _ = client.end().await;
-                return Err(Failure::silent(status_of(number)));
+                return Err(signals::end_of(signal.as_raw()));
             }
         };
-        let is_late = matches!(client.lease(), Lease::Until(until) if until <= Instant::now());
-        match (outcome, front) {
+        match outcome {
+            Some(tokens) => break (client, tokens),
+            None if want == Want::Now => return Err(output.failed(&Error::Over)),
             // The session expired while this job or the machine was suspended, so retry.
-            (None, _) => (),
-            (Some(_), _) if is_late => drop(client.end().await),
-            (Some(tokens), Some(Front { pid: front, .. })) => {
-                let granted = keeper::Granted { client, tokens: &tokens, front, arrivals, output };
-                return keeper::run(granted, &args.command).await;
-            }
-            (Some(tokens), None) => {
-                output.granted(&tokens, client.id())?;
-                if !output.json && std::io::stdout().is_terminal() {
-                    let flags = args.session.cluster_flags()?;
-                    output::explain_lease(&tokens, client.id(), client.terms().ttl, &flags);
-                }
-                return Ok(());
-            }
+            None => (),
         }
-        if want == Want::Now {
-            return Err(output.failed(&Error::Over, front.is_some()));
+    };
+    output.granted(&tokens, client.id())?;
+    let Some(front) = front else {
+        if !output.json && std::io::stdout().is_terminal() {
+            let flags = args.session.cluster_flags()?;
+            output::explain_lease(&tokens, client.id(), client.terms().ttl, &flags);
+        }
+        return Ok(());
+    };
+    match keeper::start(&client, &tokens, &args.command, front, &arrivals, output) {
+        Ok(supervisor) => supervisor.run(arrivals).await,
+        Err(error) => {
+            let _ = client.end().await;
+            Err(Failure::system(&error))
         }
     }
 }
@@ -360,9 +357,9 @@ async fn get(
     client: &mut LockClient,
     names: &[Bytes],
     want: Want,
+    output: Output,
 ) -> Result<Option<Vec<(Bytes, Slot)>>, Failure> {
-    let (output, has_command) = (args.session.output(), !args.command.is_empty());
-    let failed = |error| output.failed(&error, has_command);
+    let failed = |error| output.failed(&error);
     let above = match want {
         Want::Now => None,
         Want::Again(_) | Want::Queue(_) => {
@@ -370,7 +367,7 @@ async fn get(
         }
     };
     let failure = if let Some((name, hold)) = above {
-        output.own_wait(&name, &hold, client.id(), has_command)
+        output.own_wait(&name, &hold, client.id())
     } else {
         let questions = client.questions();
         let outcome = tokio::select! {
@@ -378,10 +375,16 @@ async fn get(
             never = waiting::explain(questions, names) => match never {},
         };
         match outcome {
-            Ok(Ok(Outcome::Granted(tokens))) => return Ok(Some(tokens)),
+            Ok(Ok(Outcome::Granted(tokens))) => {
+                let limit = *args.session.connect_timeout;
+                return match tokio::time::timeout(limit, keeper::has_time_to_spare(client)).await {
+                    Ok(is_alive) => Ok(is_alive.then_some(tokens)),
+                    Err(_) => Err(failed(Error::Silent(limit))),
+                };
+            }
             Err(Error::Over) => return Ok(None),
-            Ok(Ok(outcome)) => output.refused(client, outcome, has_command).await,
-            Ok(Err(cycle)) => output.nested_deadlock(&cycle, has_command),
+            Ok(Ok(outcome)) => output.refused(client, outcome).await,
+            Ok(Err(cycle)) => output.nested_deadlock(&cycle),
             Err(error) => return Err(failed(error)),
         }
     };

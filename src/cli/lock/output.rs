@@ -7,9 +7,11 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, UNIX_EPOCH};
 
+use bytes::Bytes;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::descendants::Running;
+use super::descendants::Process;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::{logging, shell, unanswered};
 use crate::cli::write_line;
@@ -17,6 +19,7 @@ use crate::net::tls;
 use crate::paxos::{ClientId, NodeId, Slot};
 use crate::services::lock::client::{Error, LockClient, Outcome};
 use crate::services::lock::{Ask, By, Edge, Hold, Line, Refusal, Waiter, markers};
+use crate::storage::disk::stderr;
 use crate::text::escape::print;
 use crate::text::terminal::harmless;
 
@@ -27,6 +30,8 @@ const LOG_TARGET: &str = "indelible::cli::lock::tell";
 pub(super) struct Output {
     /// Whether to print JSON.
     pub(super) json: bool,
+    /// Whether stdout belongs to a command.
+    pub(super) has_command: bool,
 }
 
 /// An edge of a cycle of waits.
@@ -38,32 +43,20 @@ pub(super) struct WaitEdge {
 }
 
 impl Output {
-    /// Prints each lock with its token and session.
-    pub(super) fn granted(
-        self,
-        tokens: &[(bytes::Bytes, Slot)],
-        session: ClientId,
-    ) -> Result<(), Failure> {
+    /// Prints each lock with its token and session. Beside a command, only JSON is printed.
+    pub(super) fn granted(self, tokens: &[(Bytes, Slot)], owner: ClientId) -> Result<(), Failure> {
+        let session = full_id(owner);
         for (name, token) in tokens {
-            self.line(
-                &format!("{} {token} {}", harmless(name), full_id(session)),
-                &json!({
-                    "result": "granted", "lock": text(name), "token": token.0,
-                    "session": full_id(session),
-                }),
-            )?;
+            let object = json!({
+                "result": "granted", "lock": text(name), "token": token.0, "session": session,
+            });
+            if !self.has_command {
+                self.line(&format!("{} {token} {session}", harmless(name)), &object)?;
+            } else if self.json {
+                print_json_stderr(&object);
+            }
         }
         Ok(())
-    }
-
-    /// Reports the granted locks on stderr, because stdout belongs to the command.
-    pub(super) fn granted_to_command(self, tokens: &[(bytes::Bytes, Slot)], session: ClientId) {
-        for (name, token) in tokens.iter().filter(|_| self.json) {
-            print_json_stderr(&json!({
-                "result": "granted", "lock": text(name), "token": token.0,
-                "session": full_id(session),
-            }));
-        }
     }
 
     /// Prints `object` on stdout in JSON mode, and `line` otherwise.
@@ -72,12 +65,7 @@ impl Output {
     }
 
     /// Returns the failure of a request that was not granted.
-    pub(super) async fn refused(
-        self,
-        client: &LockClient,
-        outcome: Outcome,
-        has_command: bool,
-    ) -> Failure {
+    pub(super) async fn refused(self, client: &LockClient, outcome: Outcome) -> Failure {
         let (status, line, object) = match outcome {
             Outcome::Busy { name, by, timed_out } => {
                 let left = match &by {
@@ -98,39 +86,35 @@ impl Output {
                 });
                 (Status::Busy, format!("deadlock: {}", cycle_line(&cycle, left_out)), object)
             }
-            Outcome::Refused(refusal) => {
-                let line = refusal_line(refusal);
-                (Status::Usage, line.to_owned(), json!({ "result": "refused", "why": line }))
-            }
+            Outcome::Refused(refusal) => return self.invalid(refusal),
             Outcome::Granted(_) => unreachable!("what is granted is not refused"),
         };
-        self.failure(status, &line, &object, has_command)
+        self.failure(status, &line, &object)
+    }
+
+    pub(super) fn invalid(self, refusal: Refusal) -> Failure {
+        let line = refusal_line(refusal);
+        self.failure(Status::Usage, line, &json!({ "result": "refused", "why": line }))
     }
 
     /// Returns the failure of a call that got no answer.
-    pub(super) fn failed(self, error: &Error, has_command: bool) -> Failure {
+    pub(super) fn failed(self, error: &Error) -> Failure {
         let status = Status::from(error);
         let object =
             json!({ "result": "failed", "status": status as u8, "why": error.to_string() });
         let line = harmless(error.to_string().as_bytes());
-        let failure = self.failure(status, &line, &object, has_command);
+        let failure = self.failure(status, &line, &object);
         // In JSON mode the error is printed already, and the failure may be that of the printing.
         if self.json { failure } else { unanswered::blame_quorum_if_timed_out(failure, error) }
     }
 
     /// Returns a failure with `line` as its message. In JSON mode, prints `object` instead, on
     /// stderr if a command owns stdout.
-    pub(super) fn failure(
-        self,
-        status: Status,
-        line: &str,
-        object: &Value,
-        has_command: bool,
-    ) -> Failure {
+    pub(super) fn failure(self, status: Status, line: &str, object: &Value) -> Failure {
         if !self.json {
             return Failure::new(status, line);
         }
-        if has_command {
+        if self.has_command {
             print_json_stderr(object);
             return Failure::silent(status as u8);
         }
@@ -140,30 +124,49 @@ impl Output {
         }
     }
 
-    /// Warns that the lock is at risk, and that the command is being sent `signal`.
-    pub(super) fn danger(self, why: &str, signal: &str) {
+    /// Logs `line`, or prints `object` on stderr in JSON mode.
+    fn warn(self, line: &str, object: &Value) {
         if self.json {
-            print_json_stderr(&json!({ "result": "in danger", "why": why, "sent": signal }));
+            print_json_stderr(object);
         } else {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "the lock is in danger: {why}. The command gets {signal}"
-            );
+            tracing::warn!(target: LOG_TARGET, "{line}");
         }
     }
 
-    /// Reports processes of the command that `lock` cannot signal.
-    pub(super) fn out_of_reach(self, processes: &[Running]) {
-        if self.json {
-            let ids = processes.iter().map(|it| it.pid.as_raw_nonzero().get()).collect::<Vec<_>>();
-            print_json_stderr(&json!({ "result": "out of reach", "processes": ids }));
-        } else {
-            tracing::warn!(target: LOG_TARGET, "{}", out_of_reach(processes));
-        }
+    /// Warns that the lock is at risk, and that the command is being sent `signal`.
+    pub(super) fn danger(self, why: &str, signal: &str) {
+        let line = format!("the lock is in danger: {why}. The command gets {signal}");
+        self.warn(&line, &json!({ "result": "in danger", "why": why, "sent": signal }));
+    }
+
+    /// Reports a process to which `lock` has sent SIGTERM or SIGKILL.
+    pub(super) fn signalled(self, process: &Process, signal: Signal) {
+        let sent = if signal == Signal::KILL { "SIGKILL" } else { "SIGTERM" };
+        let object = json!({ "result": "signalled", "processes": [process.id.pid], "sent": sent });
+        self.warn(&format!("process {} gets {sent}", process_name(process)), &object);
+    }
+
+    /// Reports the processes for which the lock is still held.
+    pub(super) fn awaited(self, processes: &[Process]) {
+        let names = processes.iter().map(process_name).collect::<Vec<_>>().join(", ");
+        let ids: Vec<i32> = processes.iter().map(|it| it.id.pid).collect();
+        let line = format!("the command has ended, but `lock` waits for these processes: {names}");
+        self.warn(&line, &json!({ "result": "waiting", "processes": ids }));
+    }
+
+    /// Reports a process of the command that `lock` cannot signal.
+    pub(super) fn out_of_reach(self, process: &Process) {
+        let line = format!(
+            "`lock` cannot end processes of another user. They run on while somebody else may get \
+             the lock: {}. End them: sudo kill {}",
+            process_name(process),
+            process.id.pid
+        );
+        self.warn(&line, &json!({ "result": "out of reach", "processes": [process.id.pid] }));
     }
 
     /// Returns the deadlock failure when an enclosing `lock` command holds the requested lock.
-    pub(super) fn own_wait(self, name: &[u8], hold: &Hold, own: ClientId, by: bool) -> Failure {
+    pub(super) fn own_wait(self, name: &[u8], hold: &Hold, own: ClientId) -> Failure {
         let edge = Edge {
             session: own,
             label: Default::default(),
@@ -177,15 +180,15 @@ impl Output {
             hold_line(hold, None)
         );
         let object = json!({ "result": "deadlock", "cycle": [edge_object(&edge)], "left_out": 0 });
-        self.failure(Status::Busy, &line, &object, by)
+        self.failure(Status::Busy, &line, &object)
     }
 
     /// Returns the deadlock failure for a wait-for cycle through an enclosing `lock` command.
-    pub(super) fn nested_deadlock(self, cycle: &[WaitEdge], has_command: bool) -> Failure {
+    pub(super) fn nested_deadlock(self, cycle: &[WaitEdge]) -> Failure {
         let line = format!("deadlock: {}", waits_line(cycle, 0));
         let edges: Vec<Value> = cycle.iter().map(|step| edge_object(&step.edge)).collect();
         let object = json!({ "result": "deadlock", "cycle": edges, "left_out": 0 });
-        self.failure(Status::Busy, &line, &object, has_command)
+        self.failure(Status::Busy, &line, &object)
     }
 
     /// Reports which replica a request is sent to first.
@@ -203,27 +206,21 @@ impl Output {
             }));
         } else {
             let request = harmless(&request);
-            print_stderr(&format!("request {number} ({request}) goes to replica {}", node.0));
+            logging::print(&format!("request {number} ({request}) goes to replica {}", node.0));
         }
     }
 
     /// Returns the failure after the lock was lost.
     pub(super) fn lost(self, why: &str) -> Failure {
         let line = format!("the lock was lost while the command ran: {why}");
-        self.failure(Status::LockLost, &line, &json!({ "result": "lost", "why": why }), true)
+        self.failure(Status::LockLost, &line, &json!({ "result": "lost", "why": why }))
     }
 
     /// Reports that the command has ended, but its lock is not released yet.
     pub(super) fn not_freed(self, error: &Error, ttl: Duration) {
         let (why, ttl) = (error.to_string(), humantime::format_duration(ttl));
-        if self.json {
-            print_json_stderr(&json!({ "result": "not freed", "why": why }));
-        } else {
-            tracing::warn!(
-                target: LOG_TARGET,
-                "the lock is not released yet. It becomes free in {ttl} at most: {why}"
-            );
-        }
+        let line = format!("the lock is not released yet. It becomes free in {ttl} at most: {why}");
+        self.warn(&line, &json!({ "result": "not freed", "why": why }));
     }
 
     /// Describes who broke a lock, and why.
@@ -234,7 +231,7 @@ impl Output {
 
 /// For `lock` without a command: prints when the locks expire, and how to unlock them.
 pub(super) fn explain_lease(
-    tokens: &[(bytes::Bytes, Slot)],
+    tokens: &[(Bytes, Slot)],
     session: ClientId,
     ttl: Duration,
     cluster_flags: &[OsString],
@@ -254,33 +251,17 @@ pub(super) fn explain_lease(
         };
         lines.push_str(&format!("\n  indelible unlock {words}"));
     }
-    print_stderr(&lines);
+    logging::print(&lines);
 }
 
 /// Prints a JSON object on stderr, because stdout belongs to the command.
 fn print_json_stderr(object: &Value) {
-    print_stderr(&object.to_string());
+    // The keeper must not wait for a paused terminal (Ctrl-S) or a full pipe.
+    stderr::write(format!("{object}\n").as_bytes());
 }
 
-/// Prints a line on stderr, because stdout belongs to the command.
-pub(super) fn print_stderr(line: &str) {
-    logging::print(line);
-}
-
-/// Describes processes that this user cannot signal, and how to end them.
-pub(super) fn out_of_reach(processes: &[Running]) -> String {
-    let pid = |it: &Running| it.pid.as_raw_nonzero().get().to_string();
-    let names: Vec<String> = processes
-        .iter()
-        .map(|it| format!("{} ({})", pid(it), harmless(it.name.as_bytes())))
-        .collect();
-    let pids: Vec<String> = processes.iter().map(pid).collect();
-    format!(
-        "`lock` cannot end processes of another user. They run on while somebody else may get the \
-         lock: {}. End them: sudo kill {}",
-        names.join(", "),
-        pids.join(" ")
-    )
+fn process_name(process: &Process) -> String {
+    format!("{} ({})", process.id.pid, harmless(process.name.as_bytes()))
 }
 
 /// Returns bytes as text for JSON.

@@ -63,7 +63,7 @@ pub(super) async fn run(args: &SessionArgs, cluster: &Cluster, path: &Path) -> R
     }
     let ended = client.end().await;
     done?;
-    ended.map_err(|error| output.failed(&error, false))
+    ended.map_err(|error| output.failed(&error))
 }
 
 /// Pipelines the available lines as requests, and prints all replies before waiting for more input.
@@ -74,10 +74,10 @@ async fn execute(
     mut lines: mpsc::Receiver<Parsed>,
     is_interactive: bool,
 ) -> Result<(), Failure> {
-    let failed = |error| output.failed(&error, false);
+    let failed = |error| output.failed(&error);
     let mut under_way = VecDeque::new();
     if is_interactive {
-        output::print_stderr(&format!("Type {USAGE}. The locks are released at the end."));
+        logging::print(&format!("Type {USAGE}. The locks are released at the end."));
     }
     loop {
         while under_way.len() == IN_FLIGHT || lines.is_empty() && !under_way.is_empty() {
@@ -104,10 +104,10 @@ async fn execute(
         }
         match line {
             Some(Ok(Some(ScriptLine { verb: Verb::List, name }))) => {
-                commands::list(client, output, name).await.map_err(failed)??;
+                commands::list(client, output, name).await?;
             }
             Some(Ok(None)) => (),
-            Some(Err(failure)) if is_interactive => output::print_stderr(&failure.to_string()),
+            Some(Err(failure)) if is_interactive => logging::print(&failure.to_string()),
             Some(Err(failure)) => return Err(failure),
             Some(Ok(Some(_))) | None => return Ok(()),
         }
@@ -210,11 +210,9 @@ async fn answer(
     under_way: &mut VecDeque<(ScriptLine, Ticket)>,
 ) -> Result<(), Failure> {
     let Some((order, ticket)) = under_way.pop_front() else { return Ok(()) };
-    let (slot, said) =
-        client.await_reply(ticket).await.map_err(|error| output.failed(&error, false))?;
+    let (slot, said) = client.await_reply(ticket).await.map_err(|error| output.failed(&error))?;
     let verb = if order.verb == Verb::Lock { "lock" } else { "unlock" };
-    let (word, line, more) =
-        in_words(&said).ok_or_else(|| output.failed(&Error::Foreign, false))?;
+    let (word, line, more) = in_words(&said).ok_or_else(|| output.failed(&Error::Foreign))?;
     let mut object = json!({ "order": verb, "lock": output::text(&order.name), "slot": slot.0 });
     object["result"] = word.into();
     if let (Some(object), Some(more)) = (object.as_object_mut(), more.as_object()) {

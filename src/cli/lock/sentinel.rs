@@ -1,30 +1,38 @@
-//! The *sentinel* process of `lock -- COMMAND`, which reports the signals for the job's group.
+//! The *sentinel* process of `lock -- COMMAND`, whose signals show what the command has got.
 //!
-//! The sentinel is in that group, and nobody has a reason to signal it alone. See `arrivals`.
+//! It has the command's parent and process group. It shares neither the program nor a part of its
+//! name with `lock`, so `pidof`, `pkill` and the like do not select it with `lock`. See `arrivals`.
 
-use std::ffi::{CStr, OsStr};
-use std::io::{self, PipeWriter};
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::fs::File;
+use std::process::{Child, Command, Stdio};
 
-use signal_hook::iterator::Signals;
+use rustix::process::{Pid, Signal};
 
-use super::arrivals::{self, Receiver};
-use super::front::OWN_PROGRAM;
+use super::arrivals::BY_SENTINEL;
 use super::signals::{FORWARDED, not_ignored};
 
-/// The process name in `ps`, and its whole command line: no `pkill` for `lock` may match it.
-const NAME: &CStr = c"lock-sentinel";
+/// Sets the name for `ps`, and waits until the input closes. A trap ends `read`, too.
+const WAIT: &str = "printf signal-sentinel >/proc/$$/comm; while again=; read x || [ $again ]; \
+                    do :; done";
 
 /// A running sentinel, which ends with this value or with this process.
 pub(super) struct Sentinel(Child);
 
 impl Sentinel {
-    pub(super) fn start(reports: PipeWriter) -> io::Result<Sentinel> {
-        let mut command = Command::new(OWN_PROGRAM);
-        command.arg0(OsStr::from_bytes(NAME.to_bytes()));
-        command.stdin(Stdio::piped()).stdout(reports).stderr(Stdio::null()).spawn().map(Sentinel)
+    pub(super) fn start(reports: File) -> std::io::Result<Sentinel> {
+        let trap = |signal: Signal| {
+            let signal = signal.as_raw();
+            format!("trap \"again=1; printf '\\{:o}'\" {signal}; ", BY_SENTINEL | signal as u8)
+        };
+        let traps: String = not_ignored(&FORWARDED).map(trap).collect();
+        let mut shell = Command::new("/bin/sh");
+        // On the command line, the script could match a pattern of `pkill -f`.
+        shell.args(["-c", "eval \"$S\""]).env("S", traps + WAIT).env_remove("TMOUT");
+        shell.stdin(Stdio::piped()).stdout(reports).stderr(Stdio::null()).spawn().map(Sentinel)
+    }
+
+    pub(super) fn pid(&self) -> Pid {
+        Pid::from_child(&self.0)
     }
 }
 
@@ -35,25 +43,4 @@ impl Drop for Sentinel {
             let _ = self.0.kill().and_then(|()| self.0.wait());
         }
     }
-}
-
-/// Runs the sentinel, if this is the name under which the program was started.
-pub(in crate::cli) fn run_if_named(name: &OsStr) -> Option<ExitCode> {
-    (name.as_bytes() == NAME.to_bytes())
-        .then(|| if run().is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-fn run() -> io::Result<()> {
-    let mut signals = Signals::new(not_ignored(&FORWARDED))?;
-    rustix::thread::set_name(NAME)?;
-    let handle = signals.handle();
-    std::thread::Builder::new().spawn(move || {
-        // The input closes when the front ends.
-        let _ = io::copy(&mut io::stdin(), &mut io::sink());
-        handle.close();
-    })?;
-    for signal in signals.forever() {
-        arrivals::report(io::stdout(), Receiver::Sentinel, signal);
-    }
-    Ok(())
 }

@@ -6,7 +6,7 @@
 use std::future::poll_fn;
 use std::task::Poll;
 
-use rustix::process::{Pid, Signal};
+use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::common::exit::Failure;
@@ -18,21 +18,21 @@ pub(crate) const ENDING: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::HUP];
 pub(super) const FORWARDED: [Signal; 6] =
     [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
 
-/// Handlers for a set of signals, merged into one stream of signal numbers.
-pub(super) struct Signals(Vec<(i32, tokio::signal::unix::Signal)>);
+/// Handlers for a set of signals, merged into one stream.
+pub(super) struct Signals(Vec<(Signal, tokio::signal::unix::Signal)>);
 
 impl Signals {
     /// Installs handlers for the `signals` that are not ignored. Must run inside a tokio runtime.
     pub(super) fn open(signals: &[Signal]) -> Result<Signals, Failure> {
         let streams = not_ignored(signals).map(|number| {
-            let stream = signal(SignalKind::from_raw(number));
+            let stream = signal(SignalKind::from_raw(number.as_raw()));
             stream.map(|stream| (number, stream)).map_err(|error| Failure::system(&error))
         });
         Ok(Signals(streams.collect::<Result<_, _>>()?))
     }
 
-    /// Waits for the next signal, and returns its number. Cancel safe.
-    pub(super) async fn next(&mut self) -> i32 {
+    /// Waits for the next signal. Cancel safe.
+    pub(super) async fn next(&mut self) -> Signal {
         poll_fn(|context| {
             for (number, stream) in &mut self.0 {
                 if stream.poll_recv(context).is_ready() {
@@ -55,7 +55,7 @@ pub(crate) fn ended_by(
     signals: &[Signal],
 ) -> Result<impl Future<Output = Failure> + use<>, Failure> {
     let mut signals = Signals::open(signals)?;
-    Ok(async move { Failure::silent(status_of(signals.next().await)) })
+    Ok(async move { Failure::silent(status_of(signals.next().await.as_raw())) })
 }
 
 /// Returns the exit status of a process that this signal has ended.
@@ -63,37 +63,48 @@ pub(super) fn status_of(signal: i32) -> u8 {
     128u8.saturating_add(u8::try_from(signal).unwrap_or(u8::MAX))
 }
 
-/// Returns the numbers of the signals that this process does not ignore.
-pub(super) fn not_ignored(signals: &[Signal]) -> impl Iterator<Item = i32> {
-    let ignored = std::fs::read_to_string("/proc/self/status").map_or(0, |text| ignored(&text));
-    let numbers = signals.iter().map(|signal| signal.as_raw());
-    numbers.filter(move |number| ignored >> (number - 1) & 1 == 0)
+/// Returns the failure for an end by this signal, or dies of it if it is SIGINT. After Ctrl-C, a
+/// shell goes on with its script unless its child has died in that way.
+pub(super) fn end_of(signal: i32) -> Failure {
+    // Process 1 cannot die of its own signal, and would abort.
+    if signal == Signal::INT.as_raw() && std::process::id() != 1 {
+        crate::cli::common::logging::flush();
+        let _ = signal_hook::low_level::emulate_default_handler(signal);
+    }
+    Failure::silent(status_of(signal))
 }
 
-/// Whether a process ignores a signal.
-pub(super) fn is_ignored_by(pid: Pid, signal: i32) -> bool {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero()));
-    status.is_ok_and(|status| ignored(&status) >> (signal - 1) & 1 == 1)
+/// Returns the signals that this process does not ignore.
+pub(super) fn not_ignored(signals: &[Signal]) -> impl Iterator<Item = Signal> {
+    let masks = Masks::read("self");
+    signals.iter().copied().filter(move |signal| !masks.ignores(*signal))
 }
 
-/// Returns the mask of ignored signals from the text of `/proc/PID/status`. Bit 0 is signal 1.
-fn ignored(status: &str) -> u64 {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
+/// What a process does with signals. Bit 0 is signal 1.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Masks {
+    ignored: u64,
+    handled: u64,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl Masks {
+    pub(super) fn read(process: impl std::fmt::Display) -> Masks {
+        let status = std::fs::read(format!("/proc/{process}/status")).unwrap_or_default();
+        let status = String::from_utf8_lossy(&status);
+        let mask = |name: &str| {
+            let digits = status.lines().find_map(|line| line.strip_prefix(name));
+            digits.and_then(|it| u64::from_str_radix(it.trim(), 16).ok()).unwrap_or(0)
+        };
+        // A signal that a process takes with `sigwait` shows only as blocked or pending.
+        let handled = mask("SigCgt:") | mask("SigBlk:") | mask("ShdPnd:");
+        Masks { ignored: mask("SigIgn:"), handled }
+    }
 
-    /// Fails if the bits are counted from 1, or if the mask of caught signals is read.
-    #[test]
-    fn ignored_signals_are_read_from_the_mask() {
-        let status =
-            "Name:\tx\nSigBlk:\t0000000000000000\nSigIgn:\t0000000000001003\nSigCgt:\tffff\n";
-        let is_ignored = |signal: Signal| ignored(status) >> (signal.as_raw() - 1) & 1 == 1;
-        assert!(is_ignored(Signal::HUP) && is_ignored(Signal::INT) && is_ignored(Signal::PIPE));
-        assert!(!is_ignored(Signal::TERM) && !is_ignored(Signal::QUIT));
-        assert_eq!(ignored("Name:\tx\n"), 0);
+    pub(super) fn ignores(self, signal: Signal) -> bool {
+        self.ignored >> (signal.as_raw() - 1) & 1 == 1
+    }
+
+    pub(super) fn handles(self, signal: Signal) -> bool {
+        self.handled >> (signal.as_raw() - 1) & 1 == 1
     }
 }

@@ -1,124 +1,134 @@
-//! Decides what a signal does to the command, and to the processes that outlive it.
-//!
-//! One stop reaches each process as one signal, and the lock is held until the last has ended.
+//! Decides which signals stop a job, and which processes are then its `work`. `docs/locks.md` has
+//! the rules.
 
-use std::collections::HashMap;
+use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitStatus};
+use rustix::process::{Signal, WaitStatus};
 use tokio::time::Instant;
 
-use super::arrivals::{Reach, Receiver, Sent, WINDOW, Windows};
-use super::descendants::{self, Running};
+use super::arrivals::{Reach, Sent, WINDOW};
+use super::descendants::Process;
+use super::work::{Fate, Work};
 
-/// The signals for a job, and the end of its command.
+/// The signals that are a stop whatever the command does. The others often mean "reload".
+const STOPS: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::QUIT];
+
+/// The time that the keeper may need to learn of a signal. A trap can act before that.
+const LAG: Duration = Duration::from_millis(250);
+
+/// A command that ends within this time after a signal has ended of it, even with status 0.
+const PROMPT: Duration = Duration::from_millis(1500);
+
+/// The stops of a job.
 pub(super) struct Stop {
-    /// The front process, which is in the process group of the job.
-    front: Pid,
-    windows: Windows,
-    /// Whether a signal was meant to stop the job.
-    is_stopped: bool,
-    /// The running processes that have got such a signal from its sender, each with the latest one.
-    reached: HashMap<Pid, i32>,
-    /// The exit status of the command, and the time of its end.
-    end: Option<(WaitStatus, Instant)>,
-}
-
-/// What the keeper must do for a signal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Action {
-    /// Send this signal to the command.
-    Forward(i32),
-    /// Kill the remaining processes, and do not wait for those of other users.
-    GiveUp,
-}
-
-/// The fate of the processes that have outlived the command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Remaining {
-    /// The lock stays held, and the keeper must ask again.
-    Wait,
-    /// They must be terminated before the lock is released.
-    Terminate,
-    /// They were left behind on purpose, and run on without the lock.
-    Leave,
+    /// The front at the start, which has the job's process group and session.
+    front: Process,
+    /// The command, as last seen.
+    command: Process,
+    /// Since when the command is known to ignore SIGHUP.
+    nohup_since: Option<Instant>,
+    /// The latest signal, with its work, if it is a stop only when the command ends of it.
+    possible: Option<(Sent, Vec<(Process, Fate)>)>,
+    /// `None` until the job is stopped.
+    pub(super) work: Option<Work>,
 }
 
 impl Stop {
-    pub(super) fn new(front: Pid) -> Stop {
-        Stop {
-            front,
-            windows: Windows::default(),
-            is_stopped: false,
-            reached: HashMap::new(),
-            end: None,
+    pub(super) fn new(front: Process, command: Process) -> Stop {
+        Stop { front, command, nohup_since: None, possible: None, work: None }
+    }
+
+    /// Looks at the command, which must not have been reaped.
+    pub(super) fn observe_command(&mut self) {
+        let Some(command) = Process::read(self.command.id.pid) else { return };
+        let since = self.nohup_since.unwrap_or_else(Instant::now);
+        self.nohup_since = command.masks.ignores(Signal::HUP).then_some(since);
+        self.command = command;
+    }
+
+    /// Records the work at a signal. Returns whether the command has got that from its sender.
+    pub(super) fn on_signal(&mut self, sent: Sent, running: Vec<Process>) -> bool {
+        let has_reached = self.has_reached(&sent, &self.command);
+        let with_fate = |it: Process| self.fate(&sent, &it).map(|fate| (it, fate));
+        let work = running.into_iter().filter_map(with_fate).collect();
+        if STOPS.contains(&sent.signal) {
+            self.possible = None;
+            self.work.get_or_insert_default().add(work);
+        } else if !self.has_ignored(sent.signal, sent.at) {
+            self.possible = Some((sent, work));
         }
+        has_reached
     }
 
-    pub(super) fn on_arrival(&mut self, arrival: (Receiver, i32)) {
-        self.windows.record(arrival, Instant::now());
-    }
-
-    pub(super) fn on_command_ended(&mut self, status: WaitStatus) {
-        self.end = Some((status, Instant::now()));
-    }
-
-    /// The exit status of the command, once it has ended.
-    pub(super) fn status(&self) -> Option<WaitStatus> {
-        self.end.map(|(status, _)| status)
-    }
-
-    /// The time at which [`Stop::next_action`] may have one.
-    pub(super) fn due(&self) -> Option<Instant> {
-        self.windows.due()
-    }
-
-    /// Returns the next action for the signals whose reach is known by now.
-    pub(super) fn next_action(&mut self, command: Pid) -> Option<Action> {
-        while let Some(sent) = self.windows.take_due(Instant::now()) {
-            // A program that gets another signal alone is often meant to reload, and to go on.
-            let stops = [Signal::INT, Signal::TERM, Signal::QUIT].map(Signal::as_raw);
-            self.is_stopped |= sent.reach != Reach::Lock || stops.contains(&sent.signal);
-            let latest = |Running { pid, .. }| match self.has_reached(sent, pid) {
-                true => Some((pid, sent.signal)),
-                false => Some((pid, *self.reached.get(&pid)?)),
-            };
-            self.reached = descendants::running().into_iter().filter_map(latest).collect();
-            match self.end {
-                None if self.has_reached(sent, command) => (),
-                None => return Some(Action::Forward(sent.signal)),
-                Some((_, ended_at)) if is_deliberate(sent, ended_at) => {
-                    return Some(Action::GiveUp);
-                }
-                Some(_) => (),
+    /// Decides whether the command has ended of a signal that it might have survived.
+    pub(super) fn on_command_ended(&mut self, status: WaitStatus, at: Instant) {
+        let Some((sent, mut work)) = self.possible.take() else { return };
+        if status.exit_status() == Some(0) && at > sent.at + PROMPT {
+            // A closed terminal signals only the leader of its session, or else a whole group.
+            let is_for_job = sent.reach >= Reach::Group || self.front.leads_a_terminal;
+            if sent.signal != Signal::HUP || !is_for_job {
+                return;
             }
+            // This may have been a slow trap. Only what is made to outlive a hangup can stay.
+            work.retain(|(it, _)| !it.masks.ignores(Signal::HUP) && !self.is_detached(it));
         }
-        None
+        self.work.get_or_insert_default().add(work);
     }
 
-    /// Decides on the processes that still run. `None` while the command does.
-    pub(super) fn remaining(&self, running: &[Running]) -> Option<Remaining> {
-        let (status, ended_at) = self.end?;
-        // The command may have been the first process that a stop has reached.
-        if Instant::now() < ended_at + WINDOW || self.due().is_some() {
-            return Some(Remaining::Wait);
+    /// Whether the command ignored a signal at this time.
+    fn has_ignored(&self, signal: Signal, at: Instant) -> bool {
+        match signal {
+            // Many traps begin by ignoring further signals, so only an earlier look counts.
+            Signal::HUP => self.nohup_since.is_some_and(|since| since + LAG < at),
+            signal => self.command.masks.ignores(signal),
         }
-        if !self.is_stopped && !status.signaled() {
-            return Some(Remaining::Leave);
+    }
+
+    /// Returns what a stop means for a process; `None` if that is no work.
+    fn fate(&self, sent: &Sent, process: &Process) -> Option<Fate> {
+        // An inner `lock` applies these rules to its own job, and runs until that has ended.
+        if process.is_nested || self.has_started_after(sent, process) {
+            return None;
         }
-        // A second signal, or a deadline, would cut the clean-up of such a process short.
-        let is_stopping = |it: &Running| {
-            self.reached
-                .get(&it.pid)
-                .is_some_and(|signal| descendants::can_receive(it.pid, *signal))
-        };
-        Some(if running.iter().any(is_stopping) { Remaining::Wait } else { Remaining::Terminate })
+        let is_reached = self.has_reached(sent, process);
+        if self.is_detached(process) {
+            return is_reached.then_some(Fate::Await);
+        }
+        let goes_on = sent.signal == Signal::HUP || process.masks.ignores(sent.signal);
+        Some(if is_reached && !goes_on { Fate::Await } else { Fate::Terminate })
+    }
+
+    /// Whether the job has started a process after it got a signal. The kernel does not record when
+    /// that was, so a process of about that time is judged by its state. In doubt, it is work.
+    fn has_started_after(&self, sent: &Sent, process: &Process) -> bool {
+        if process.age() > sent.at.elapsed() + LAG {
+            return false;
+        }
+        let is_nohup =
+            process.masks.ignores(Signal::HUP) && !self.has_ignored(Signal::HUP, sent.at);
+        if is_nohup || self.is_detached(process) {
+            return true;
+        }
+        if !self.has_reached(sent, &self.command) {
+            // The job learns of the signal only now.
+            return false;
+        }
+        let Some(then) = sent.running.iter().find(|it| it.id == process.id) else { return true };
+        // Between `fork` and `exec`, a process has the name and the handlers of its parent.
+        let handles = |it: &Process| it.masks.handles(sent.signal) && it.name == process.name;
+        let can_survive = then.masks.ignores(sent.signal) || (handles(then) && handles(process));
+        self.has_reached(sent, process) && !can_survive
+    }
+
+    fn is_detached(&self, process: &Process) -> bool {
+        process.session != self.front.session && process.session != self.command.session
     }
 
     /// Whether the sender of a signal has addressed this process, too.
-    fn has_reached(&self, sent: Sent, process: Pid) -> bool {
+    fn has_reached(&self, sent: &Sent, process: &Process) -> bool {
         match sent.reach {
-            Reach::Lock => false,
-            Reach::Group => descendants::are_in_one_group(process, self.front),
+            Reach::Front | Reach::Lock => false,
+            Reach::Group => process.group == self.front.group,
             Reach::All => true,
         }
     }
@@ -126,7 +136,8 @@ impl Stop {
 
 /// Whether a signal after the command's end comes from a person who no longer wants to wait.
 /// Supervisors and terminals repeat a stop by themselves, or follow it with SIGHUP.
-fn is_deliberate(sent: Sent, ended_at: Instant) -> bool {
-    let is_ctrl_c = sent.reach == Reach::Group && sent.signal == Signal::INT.as_raw();
-    sent.at >= ended_at + WINDOW && (is_ctrl_c || sent.reach == Reach::Lock)
+pub(super) fn is_giving_up(sent: &Sent, ended_at: Instant) -> bool {
+    let is_ctrl_c = sent.reach == Reach::Group && sent.signal == Signal::INT;
+    let is_kill = sent.reach == Reach::Front && STOPS.contains(&sent.signal);
+    sent.at >= ended_at + WINDOW && (is_ctrl_c || is_kill)
 }

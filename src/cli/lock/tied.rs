@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::time::Duration;
 
-use super::descendants;
+use super::descendants::Process;
 use crate::cli::common::exit::{Failure, Status};
 use crate::tools::local::tied;
 
@@ -29,23 +29,15 @@ const STATUS_NOT_RUN: u8 = 126;
 
 pub(crate) fn run_tied(args: TiedArgs) -> Result<(), Failure> {
     tied::die_with(args.parent).map_err(|error| Failure::system(&error))?;
-    wait_for_setsid(args.parent);
+    // Until the keeper has left the job's session, a signal for the job could kill it, and nobody
+    // would end the command. If the keeper fails before that, the command never runs.
+    while Process::read(args.parent as i32).is_some_and(|it| it.session != it.id.pid) {
+        std::thread::sleep(Duration::from_millis(1));
+    }
     let Some((program, rest)) = args.command.split_first() else { return Ok(()) };
     let error = std::process::Command::new(program).args(rest).exec();
     let is_missing = error.kind() == std::io::ErrorKind::NotFound;
     let code = if is_missing { STATUS_NOT_FOUND } else { STATUS_NOT_RUN };
     let line = format!("cannot run {}: {error}", program.to_string_lossy());
     Err(Failure::new(Status::Usage, line).with_code(code))
-}
-
-/// Waits until the parent has called `setsid`, which takes less than a millisecond. Until then, a
-/// signal to the whole job would also kill the parent, which must survive to end the command.
-fn wait_for_setsid(parent: u32) {
-    const ATTEMPTS_MAX: u32 = 1000;
-    for _ in 0..ATTEMPTS_MAX {
-        if descendants::leads_a_session(parent) {
-            return;
-        }
-        std::thread::sleep(Duration::from_millis(1));
-    }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
-use super::output::{by_line, print_stderr};
+use super::output::by_line;
+use crate::cli::common::logging;
 use crate::services::lock::client::{Error, Questions};
 use crate::services::lock::{Answer, By, Hold, Question};
 use crate::text::terminal::harmless;
@@ -24,7 +25,7 @@ pub(super) async fn explain(questions: Questions, names: &[Bytes]) -> Infallible
         for name in names {
             let Ok(answer) = timeout(POLL_INTERVAL, holder(&questions, name)).await else {
                 if !std::mem::replace(&mut is_silent, true) {
-                    print_stderr("indelible: waiting: no quorum answers");
+                    logging::print("indelible: waiting: no quorum answers");
                 }
                 break;
             };
@@ -33,7 +34,7 @@ pub(super) async fn explain(questions: Questions, names: &[Bytes]) -> Infallible
             if explained.as_ref() != Some(&(name.clone(), hold.token)) {
                 explained = Some((name.clone(), hold.token));
                 let by = by_line(&By::Held(hold), None);
-                print_stderr(&format!("indelible: waiting: \"{}\" {by}", harmless(name)));
+                logging::print(&format!("indelible: waiting: \"{}\" {by}", harmless(name)));
             }
             break;
         }

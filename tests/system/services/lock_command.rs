@@ -184,6 +184,10 @@ async fn refusals() -> Result<(), Failed> {
     expect(&file, &["lock", "-n", "a", "--", "true"], exit::BUSY, "", busy)?;
     expect(&file, &["lock", "-n", "b,a", "--", "true"], exit::BUSY, "", busy)?;
     expect(&file, &["lock", "-n", "-E", "3", "a", "--", "true"], 3, "", busy)?;
+    for (code, level) in [("0", "INFO"), ("3", "ERROR")] {
+        let words = ["lock", "-n", "-E", code, "--log-format=json", "a", "--", "true"];
+        expect(&file, &words, code.parse()?, "", level)?;
+    }
     expect(&file, &["lock", "a", "-w", "300ms", "--", "true"], exit::BUSY, "", "timed out: \"a\"")?;
     let words = ["lock", "a", "-n", "--json"];
     let object: serde_json::Value =

@@ -34,7 +34,7 @@ const SIGNALS: [Signal; 6] =
 /// The scripts of jobs: the shell becomes the worker, dies by a signal, or exits at one.
 const ALONE: &str = "exec \"$@\"";
 const DYING: &str = "ulimit -c 0; \"$@\" & wait";
-const TRAPPING: &str = "trap 'exit 0' TERM INT QUIT HUP USR1 USR2; \"$@\" & wait";
+const TRAPPING: &str = "trap 'exit 0' TERM INT QUIT; trap 'exit 1' HUP USR1 USR2; \"$@\" & wait";
 
 /// The ways in which a signal is sent.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -99,9 +99,9 @@ impl Job {
         let worker = children(shell).first().copied().unwrap_or(shell);
         let is_sentinel = |pid: &Pid| {
             let name = fs::read_to_string(format!("/proc/{}/comm", pid.as_raw_nonzero()));
-            name.is_ok_and(|name| name == "lock-sentinel\n")
+            name.is_ok_and(|name| name == "signal-sentinel\n")
         };
-        until("a sentinel", async || Ok(children(holder.pid()).iter().any(is_sentinel))).await?;
+        until("a sentinel", async || Ok(descendants(holder.pid()).iter().any(is_sentinel))).await?;
         Ok(Job { holder, worker, record })
     }
 
@@ -130,11 +130,7 @@ async fn stops() -> Result<(), Failed> {
         let mut rounds = Vec::new();
         for sender in [Sender::Supervisor, Sender::Shell, Sender::Timeout, Sender::Kill] {
             for script in [ALONE, DYING, TRAPPING] {
-                // Only the first three signals count as a stop if the command survives them.
-                let is_stop = sender != Sender::Kill || script != TRAPPING;
-                if is_stop || SIGNALS[..3].contains(&signal) {
-                    rounds.push((sender, script));
-                }
+                rounds.push((sender, script));
             }
         }
         rng.shuffle(&mut rounds);
@@ -155,17 +151,18 @@ async fn stop_once(
     (sender, signal): (Sender, Signal),
     mut rng: Rng,
 ) -> Result<(), Failed> {
-    // The clean-up outlasts the 2 s that the keeper grants to the processes which it terminates.
+    // The clean-up outlasts the 2 s that the keeper grants to a process which ignores SIGTERM.
     let job = Job::start(cluster, &lock, script, Duration::from_secs(3)).await?;
     let mut next = after(&cluster.cluster_file(), &lock, job.worker).await?;
     job.stop(sender, signal, &mut rng)?;
     let case = format!("{signal:?} from {sender:?} for `{script}`");
     let ended = next.ended().await.map_err(|failed| format!("{case}: {failed:?}"))?;
     assert!(ended.success(), "{case}: the next holder runs beside the worker");
-    let is_terminated = sender == Sender::Kill && script != ALONE;
+    // A worker that outlives a hangup gets SIGTERM, unless it is done before the keeper looks.
+    let has_outlived = signal == Signal::HUP && sender != Sender::Kill && script != ALONE;
     let record = fs::read_to_string(&job.record)?;
     assert!(
-        record == "signal\ndone\n" || is_terminated && record == "signal\n",
+        record == "signal\ndone\n" || has_outlived && record == "signal\nsignal\ndone\n",
         "{case}: {record}"
     );
     job.holder.end().map(drop)

@@ -4,6 +4,7 @@ mod all;
 mod chat;
 pub(crate) mod lock_command;
 mod lock_job;
+mod lock_rules;
 pub(crate) mod lock_stops;
 mod locks;
 mod poll_supervisor;
@@ -17,6 +18,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         chat::tests(),
         lock_command::tests(),
         lock_job::tests(),
+        lock_rules::tests(),
         lock_stops::tests(),
         locks::tests(),
         poll_supervisor::tests(),

@@ -1,0 +1,382 @@
+//! Tests of the rules of `docs/locks.md` for the start and the stop of a job, beside flock(1).
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use indelible::paxos::NodeId;
+use libtest_mimic::{Failed, Trial};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+
+use super::lock_command::{Holder, children, command, listed};
+use super::lock_job::descendants;
+use super::locks;
+use crate::support::need::Need;
+use crate::support::processes::Process;
+use crate::support::{self, Child, PROGRAM, Run, TestCluster, test, test_if, until};
+
+pub(crate) fn tests() -> Vec<Trial> {
+    let tools = [Need::Program("script"), Need::Program("flock")];
+    vec![
+        test_if("services::lock_rules::each_stop_of_each_job", &tools, async || table(&WAYS).await),
+        test_if(
+            "services::lock_rules::each_job_of_process_1",
+            &[Need::Root, Need::Container],
+            async || table(&[Way::Process1]).await,
+        ),
+        test("services::lock_rules::a_hangup_is_a_stop_if_the_command_ends_of_it", hangups),
+        test("services::lock_rules::a_trap_may_be_faster_than_the_keeper", fast_trap),
+        test("services::lock_rules::lock_dies_of_sigint_alone", interrupts),
+        test("services::lock_rules::a_late_grant_runs_its_command", late_grant),
+        test_if("services::lock_rules::file_capabilities_do_no_harm", &[Need::Root], capabilities),
+    ]
+}
+
+const MANUAL: &str = include_str!("../../../docs/locks.md");
+
+/// Runs until the test removes the file `run`, or its folder.
+const IDLE: &str = "while [ -e run ]; do sleep 0.2; done";
+
+/// The start of the process whose fate the tests observe. It records its signals and goes on, as in
+/// a long clean-up. Its name is hard to parse, and it is too old to be taken for a trap's.
+const SUBJECT: &str = "for s in INT HUP TERM; do trap \"echo $s >>record\" $s; done
+    printf 'a) b (c' >/proc/$$/comm; sleep 0.5; : >up";
+
+/// The ways to start and stop a job.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Way {
+    CtrlC,
+    /// A terminal closes, whose session the locking program leads.
+    Hangup,
+    Group,
+    AllProcesses,
+    Alone,
+    /// SIGTERM for the locking program, its children, and each process of the same file.
+    Selected,
+    /// SIGTERM for an outer `lock` alone, whose command is a shell that runs the inner one.
+    Nested,
+    NestedGroup,
+    Process1,
+}
+
+const WAYS: [Way; 8] = [
+    Way::CtrlC,
+    Way::Hangup,
+    Way::Group,
+    Way::AllProcesses,
+    Way::Alone,
+    Way::Selected,
+    Way::Nested,
+    Way::NestedGroup,
+];
+
+/// The kinds of jobs, by the role of the subject.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Kind {
+    Plain,
+    Worker,
+    Daemon,
+    TrapsDaemon,
+    Ignoring,
+}
+
+impl Kind {
+    fn script(self) -> String {
+        let start = match self {
+            Kind::Plain => "exec sh \"$SUBJECT\"",
+            Kind::Worker => "trap 'exit 1' INT HUP TERM; sh \"$SUBJECT\" &",
+            Kind::Daemon => "setsid -f sh \"$SUBJECT\"",
+            Kind::TrapsDaemon => {
+                "trap 'sleep 1; nohup sh \"$SUBJECT\" &
+                while [ -e run -a ! -e up ]; do sleep 0.2; done; exit 1' INT HUP TERM; : >trapped"
+            }
+            Kind::Ignoring => "(trap '' INT HUP TERM; exec sh \"$SUBJECT\") &",
+        };
+        format!("{start}\n{IDLE}")
+    }
+}
+
+/// What becomes of the subject.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fate {
+    /// It gets these signals, and the lock is held until it ends.
+    Holds(&'static str),
+    /// It gets no signal, and runs on without the lock.
+    Free,
+    Killed,
+}
+
+fn under_lock(way: Way, kind: Kind) -> Fate {
+    match (kind, way) {
+        (Kind::Plain, Way::CtrlC) => Fate::Holds("INT\n"),
+        (Kind::Plain, Way::Hangup) => Fate::Holds("HUP\n"),
+        (Kind::Plain | Kind::Worker, _) | (Kind::Daemon, Way::AllProcesses) => {
+            Fate::Holds("TERM\n")
+        }
+        (Kind::Ignoring, _) | (_, Way::Process1) => Fate::Killed,
+        (Kind::Daemon | Kind::TrapsDaemon, _) => Fate::Free,
+    }
+}
+
+/// Returns the fate under flock, if that has an answer, and the manual's row if `lock` differs.
+fn under_flock(way: Way, kind: Kind) -> Option<(Fate, Option<&'static str>)> {
+    let (signals, row) = match (kind, way) {
+        // flock has no helpers, ignores signals as process 1, and alone never triggers the trap.
+        (_, Way::Selected | Way::Process1) | (Kind::TrapsDaemon, Way::Alone | Way::Nested) => {
+            return None;
+        }
+        (_, Way::Alone | Way::Nested) => ("", "a signal for the locking program alone"),
+        (Kind::Worker, Way::CtrlC) => ("", "a worker that the stop has not ended"),
+        (Kind::Worker, Way::Hangup) => ("HUP\n", "a worker that the stop has not ended"),
+        (Kind::Plain | Kind::Worker, _) | (Kind::Daemon, Way::AllProcesses) => {
+            return Some((under_lock(way, kind), None));
+        }
+        (Kind::Ignoring, _) => ("", "a worker that ignores SIGTERM"),
+        (Kind::Daemon, _) => ("", "a detached daemon that the stop has missed"),
+        (Kind::TrapsDaemon, _) => ("", "a daemon that the trap starts"),
+    };
+    Some((Fate::Holds(signals), Some(row)))
+}
+
+/// A job with a folder and a lock of its own.
+struct Job {
+    child: Child,
+    folder: PathBuf,
+    /// A shell command that fails if the lock is held.
+    probe: String,
+}
+
+impl Job {
+    /// The job runs under flock if its name begins with that word.
+    fn start(cluster: &TestCluster, name: &str, way: Way, script: &str) -> Result<Job, Failed> {
+        let folder = cluster.path(name);
+        fs::create_dir(&folder)?;
+        fs::write(folder.join("run"), "")?;
+        fs::write(folder.join("job"), script)?;
+        fs::write(folder.join("subject"), format!("{SUBJECT}\n{IDLE}\necho done >>record"))?;
+        let file = cluster.cluster_file().display().to_string();
+        let lock = |words: &str| match name.starts_with("flock") {
+            true => format!("flock {words}"),
+            false => format!("{PROGRAM} lock -f {file} --ttl=1h --connect-timeout=1m {words} --"),
+        };
+        let outer = lock(name);
+        let line = match way {
+            // The shell stays, because its end would be a hangup.
+            Way::CtrlC => format!("trap : INT; {outer} sh job >>log 2>&1; read line"),
+            Way::Nested | Way::NestedGroup => {
+                format!("exec {outer} sh -c '{} sh job; exit'", lock(&format!("{name}-inner")))
+            }
+            Way::Process1 => format!("exec unshare --pid --fork --mount-proc {outer} sh job"),
+            _ => format!("exec {outer} sh job >>log 2>&1"),
+        };
+        // A test in the background of a shell ignores SIGINT.
+        let mut job = support::command("env", "--default-signal SHELL=/bin/sh");
+        match way {
+            Way::CtrlC | Way::Hangup => job.args(["script", "-qc", &line, "/dev/null"]),
+            _ => job.args(["sh", "-c", &line]),
+        };
+        job.current_dir(&folder).env("SUBJECT", folder.join("subject")).process_group(0);
+        job.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(File::create(folder.join("log"))?);
+        Ok(Job { child: job.start()?, folder, probe: lock(&format!("-n {name}")) + " true" })
+    }
+
+    fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.folder.join(file)).unwrap_or_default()
+    }
+
+    async fn until_file(&self, file: &str, text: &str) -> Result<(), Failed> {
+        let what = format!("{:?} has {text:?}", self.folder.join(file));
+        until(&what, async || Ok(self.folder.join(file).exists() && self.read(file).contains(text)))
+            .await
+    }
+
+    /// Returns the subject, and any child that it has just forked.
+    fn subject(&self) -> Vec<Process> {
+        let script = self.folder.join("subject");
+        Process::who(|word| script.as_os_str() == word)
+    }
+
+    async fn is_free(&self) -> Result<bool, Failed> {
+        let mut probe = support::command("sh", "-c");
+        Ok(probe.arg(&self.probe).current_dir(&self.folder).run_async().await?.status == 0)
+    }
+
+    fn stop(&mut self, way: Way) -> Result<(), Failed> {
+        let top = Pid::from_child(&self.child);
+        let program = |pid: Pid| fs::read_link(format!("/proc/{}/exe", pid.as_raw_pid())).ok();
+        let mut targets = [vec![top], descendants(top)].concat();
+        match way {
+            Way::CtrlC => {
+                return Ok(self.child.stdin.as_mut().ok_or("a pipe")?.write_all(b"\x03")?);
+            }
+            Way::Hangup => return self.child.signal(Signal::KILL),
+            Way::Group | Way::NestedGroup => return Ok(kill_process_group(top, Signal::TERM)?),
+            // flock does not adopt a daemon.
+            Way::AllProcesses => {
+                targets.extend(self.subject().iter().filter_map(|it| Pid::from_raw(it.pid as i32)))
+            }
+            Way::Alone | Way::Nested => targets = vec![top],
+            Way::Selected => {
+                targets.retain(|it| program(*it) == program(top) || children(top).contains(it))
+            }
+            Way::Process1 => targets = children(top),
+        }
+        targets.sort_by_key(|pid| pid.as_raw_pid());
+        targets.dedup();
+        for pid in targets {
+            let _ended_meanwhile = kill_process(pid, Signal::TERM);
+        }
+        Ok(())
+    }
+
+    /// Checks the fate of the subject, and lets it end.
+    async fn expect(&self, fate: Fate) -> Result<(), Failed> {
+        let case = format!("{:?}: {fate:?}", self.folder);
+        if let Fate::Holds(signals) = fate {
+            until(&case, async || Ok(self.read("record").contains(signals))).await?;
+            // Gives a wrong second signal, or a wrong release, the time to happen.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            assert!(!self.is_free().await?, "{case}: two holders");
+        } else {
+            until(&case, async || self.is_free().await).await?;
+        }
+        fs::remove_file(self.folder.join("run"))?;
+        until(&case, async || Ok(self.subject().is_empty() && self.is_free().await?)).await?;
+        let record = match fate {
+            Fate::Holds(signals) => format!("{signals}done\n"),
+            Fate::Free => "done\n".to_owned(),
+            Fate::Killed => String::new(),
+        };
+        assert_eq!(self.read("record"), record, "{case}: {}", self.read("log"));
+        Ok(())
+    }
+}
+
+/// Fails if the sentinel is selected with `lock`, if work is missed, signalled twice or killed in
+/// its clean-up, if a daemon counts as work, or if a wait or a kill is not logged.
+async fn table(ways: &[Way]) -> Result<(), Failed> {
+    let cluster = locks::running(1, &[]).await?;
+    for kind in [Kind::Plain, Kind::Worker, Kind::Daemon, Kind::TrapsDaemon, Kind::Ignoring] {
+        try_join_all(ways.iter().map(|way| compare(&cluster, *way, kind))).await?;
+    }
+    Ok(())
+}
+
+async fn compare(cluster: &TestCluster, way: Way, kind: Kind) -> Result<(), Failed> {
+    let stopped = async |program: &str| {
+        let name = format!("{program}-{way:?}-{kind:?}");
+        let mut job = Job::start(cluster, &name, way, &kind.script())?;
+        job.until_file(if kind == Kind::TrapsDaemon { "trapped" } else { "up" }, "").await?;
+        job.stop(way)?;
+        job.until_file("up", "").await.map(|()| job)
+    };
+    let job = stopped("lock").await?;
+    match kind {
+        Kind::Worker => job.until_file("log", "waits for these processes: ").await?,
+        Kind::Ignoring => job.until_file("log", "(a) b (c) gets SIGKILL").await?,
+        Kind::Plain | Kind::Daemon | Kind::TrapsDaemon => (),
+    }
+    if way == Way::Process1 && under_lock(way, kind) == Fate::Killed {
+        until("the container ends", async || Ok(job.subject().is_empty())).await?;
+    }
+    job.expect(under_lock(way, kind)).await?;
+    let Some((fate, row)) = under_flock(way, kind) else { return Ok(()) };
+    assert!(row.is_none_or(|row| MANUAL.contains(&format!("| {row} |"))), "{row:?}");
+    stopped("flock").await?.expect(fate).await
+}
+
+/// Fails if an ignored hangup or a reload is a stop, or if a hangup with a slow trap is none.
+async fn hangups() -> Result<(), Failed> {
+    let cluster = locks::running(1, &[]).await?;
+    let cases = [
+        ("nohup", "", "0", Fate::Free),
+        ("reload", "sleep 3; exit 0", "$FRONT", Fate::Free),
+        ("failure", "sleep 3; exit 1", "$FRONT", Fate::Holds("TERM\n")),
+        ("slow", "trap \"\" HUP; sleep 3; exit 0", "0", Fate::Holds("HUP\nTERM\n")),
+    ];
+    let check = async |(name, trap, target, fate)| {
+        let script = format!(
+            "trap '{trap}' HUP; sh \"$SUBJECT\" & FRONT=$(cut -d' ' -f5 /proc/$$/stat)
+            while [ -e run -a ! -e up ]; do sleep 2; done; kill -HUP {target}
+            [ {name} = nohup ] || {IDLE}"
+        );
+        let job = Job::start(&cluster, name, Way::Group, &script)?;
+        job.until_file("up", "").await?;
+        job.expect(fate).await
+    };
+    try_join_all(cases.map(check)).await.map(drop)
+}
+
+/// The service starts just before the signal, which is how a fast trap looks to the keeper. Fails
+/// if all that runs at the keeper's first look is work. A busy machine may need several attempts.
+async fn fast_trap() -> Result<(), Failed> {
+    let cluster = locks::running(1, &[]).await?;
+    let script = "trap '' INT; nohup sh \"$SUBJECT\" & kill -INT 0";
+    let mut attempt = 0;
+    until("the service is left alone", async || {
+        attempt += 1;
+        let mut job = Job::start(&cluster, &format!("job-{attempt}"), Way::Group, script)?;
+        until("a decision", async || Ok(!job.child.is_alive() || !job.read("log").is_empty()))
+            .await?;
+        let is_spared = job.read("log").is_empty() && !job.subject().is_empty();
+        fs::remove_file(job.folder.join("run"))?;
+        job.child.ended().await.map(|_| is_spared)
+    })
+    .await
+}
+
+/// Fails if `lock` exits with 130 in place of dying, or dies where it must exit.
+async fn interrupts() -> Result<(), Failed> {
+    let cluster = locks::running(1, &[]).await?;
+    let file = cluster.cluster_file();
+    let start = |script: &str| {
+        let lock = command(&file, &["lock", "a", "--label", "eve", "--", "sh", "-c", script]);
+        support::command("env", "--default-signal").wrap(&lock).start()
+    };
+    assert_eq!(start("kill -INT $$")?.ended().await?.signal(), Some(2));
+    assert_eq!(start("exit 130")?.ended().await?.code(), Some(130));
+    assert_eq!(start("kill $$")?.ended().await?.code(), Some(143));
+    let holder = Holder::start(&file, &["a", "--nowait", "--label", "ann"])?;
+    let mut waiting = start("true")?;
+    listed(&file, "a", "eve").await?;
+    waiting.signal(Signal::INT)?;
+    assert_eq!(waiting.ended().await?.signal(), Some(2));
+    holder.end().map(drop)
+}
+
+/// The grant comes after most of the time to live. Fails if the command starts before a renewal.
+async fn late_grant() -> Result<(), Failed> {
+    let mut cluster = locks::running(3, &[]).await?;
+    cluster.kill_all(&[NodeId(1), NodeId(2)]);
+    let words = ["lock", "a", "--ttl=10s", "--connect-timeout=1m", "--", "sleep", "1"];
+    let mut job = command(&cluster.cluster_file(), &words).start()?;
+    tokio::time::sleep(Duration::from_millis(6500)).await;
+    cluster.start(NodeId(1))?;
+    cluster.start(NodeId(2))?;
+    assert_eq!(job.ended().await?.code(), Some(0));
+    Ok(())
+}
+
+/// Fails if the keeper cannot open the pipe of a front that has gained a capability at its start.
+async fn capabilities() -> Result<(), Failed> {
+    let mut cluster = TestCluster::plaintext(
+        support::options(1),
+        indelible::cluster::Cluster::with_all_services,
+    )?;
+    cluster.up().await?;
+    let folder = support::data()?;
+    fs::copy(PROGRAM, folder.path().join("program"))?;
+    fs::copy(cluster.cluster_file(), folder.path().join("cluster.toml"))?;
+    support::command("chmod", "-R a+rX").arg(folder.path()).run()?.success()?;
+    // What `setcap cap_net_bind_service=+ep` writes.
+    let value = [0x0200_0001_u32, 1 << 10, 0, 0, 0].map(u32::to_le_bytes).concat();
+    let flags = rustix::fs::XattrFlags::empty();
+    rustix::fs::setxattr(folder.path().join("program"), "security.capability", &value, flags)?;
+    let mut lock = support::command("setpriv", "--reuid=65534 --regid=65534 --clear-groups env");
+    lock.args("./program lock -f cluster.toml a -- /bin/echo runs".split(' '));
+    lock.current_dir(folder.path()).run()?.prints(0, "runs").map(drop)
+}
