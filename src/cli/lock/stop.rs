@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::arrivals::{Reach, Sent, WINDOW};
 use super::descendants::Process;
-use super::work::{Fate, Work};
+use super::work::{Ending, Work};
 
 /// The signals that are a stop whatever the command does. The others often mean "reload".
 const STOPS: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::QUIT];
@@ -28,7 +28,7 @@ pub(super) struct Stop {
     /// Since when the command is known to ignore SIGHUP.
     nohup_since: Option<Instant>,
     /// The latest signal, with its work, if it is a stop only when the command ends of it.
-    possible: Option<(Sent, Vec<(Process, Fate)>)>,
+    possible: Option<(Sent, Vec<(Process, Ending)>)>,
     /// `None` until the job is stopped.
     pub(super) work: Option<Work>,
 }
@@ -49,8 +49,8 @@ impl Stop {
     /// Records the work at a signal. Returns whether the command has got that from its sender.
     pub(super) fn on_signal(&mut self, sent: Sent, running: Vec<Process>) -> bool {
         let has_reached = self.has_reached(&sent, &self.command);
-        let with_fate = |it: Process| self.fate(&sent, &it).map(|fate| (it, fate));
-        let work = running.into_iter().filter_map(with_fate).collect();
+        let with_ending = |it: Process| self.ending(&sent, &it).map(|ending| (it, ending));
+        let work = running.into_iter().filter_map(with_ending).collect();
         if STOPS.contains(&sent.signal) {
             self.possible = None;
             self.work.get_or_insert_default().add(work);
@@ -85,17 +85,17 @@ impl Stop {
     }
 
     /// Returns what a stop means for a process; `None` if that is no work.
-    fn fate(&self, sent: &Sent, process: &Process) -> Option<Fate> {
+    fn ending(&self, sent: &Sent, process: &Process) -> Option<Ending> {
         // An inner `lock` applies these rules to its own job, and runs until that has ended.
         if process.is_nested || self.has_started_after(sent, process) {
             return None;
         }
         let is_reached = self.has_reached(sent, process);
         if self.is_detached(process) {
-            return is_reached.then_some(Fate::Await);
+            return is_reached.then_some(Ending::Await);
         }
         let goes_on = sent.signal == Signal::HUP || process.masks.ignores(sent.signal);
-        Some(if is_reached && !goes_on { Fate::Await } else { Fate::Terminate })
+        Some(if is_reached && !goes_on { Ending::Await } else { Ending::Terminate })
     }
 
     /// Whether the job has started a process after it got a signal. The kernel does not record when

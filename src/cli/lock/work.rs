@@ -10,7 +10,7 @@ use super::keeper::KILL_DELAY;
 
 /// How a process of the work comes to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Fate {
+pub(super) enum Ending {
     /// Nothing has told it to end, so it needs SIGTERM.
     Terminate,
     /// It has got its signal. A second one, or a deadline, would cut its clean-up short.
@@ -20,38 +20,38 @@ pub(super) enum Fate {
 }
 
 #[derive(Default)]
-pub(super) struct Work(BTreeMap<Id, Fate>);
+pub(super) struct Work(BTreeMap<Id, Ending>);
 
 impl Work {
     /// Adds processes. One that an earlier stop has told to end is not told again.
-    pub(super) fn add(&mut self, processes: Vec<(Process, Fate)>) {
-        for (process, fate) in processes {
-            let known = self.0.entry(process.id).or_insert(fate);
-            *known = fate.max(*known);
+    pub(super) fn add(&mut self, processes: Vec<(Process, Ending)>) {
+        for (process, ending) in processes {
+            let known = self.0.entry(process.id).or_insert(ending);
+            *known = ending.max(*known);
         }
     }
 
     pub(super) fn give_up(&mut self) {
-        self.0.values_mut().for_each(|fate| *fate = Fate::Kill(Instant::now()));
+        self.0.values_mut().for_each(|ending| *ending = Ending::Kill(Instant::now()));
     }
 
     /// Sends the signals that are due, and returns the work that still runs.
     pub(super) fn end(&mut self, running: &[Process], killer: &mut Killer) -> Vec<Process> {
         self.add_children(running);
         let mut remaining = Vec::new();
-        for (id, fate) in &mut self.0 {
+        for (id, ending) in &mut self.0 {
             // `running` can miss a process whose parent has just ended.
             let Some(process) = id.running() else { continue };
-            match *fate {
-                Fate::Terminate => {
+            match *ending {
+                Ending::Terminate => {
                     killer.send(&process, Signal::TERM);
-                    *fate = match process.masks.ignores(Signal::TERM) {
-                        true => Fate::Kill(Instant::now() + KILL_DELAY),
-                        false => Fate::Await,
+                    *ending = match process.masks.ignores(Signal::TERM) {
+                        true => Ending::Kill(Instant::now() + KILL_DELAY),
+                        false => Ending::Await,
                     };
                 }
-                Fate::Kill(at) if at <= Instant::now() => killer.send(&process, Signal::KILL),
-                Fate::Kill(_) | Fate::Await => (),
+                Ending::Kill(at) if at <= Instant::now() => killer.send(&process, Signal::KILL),
+                Ending::Kill(_) | Ending::Await => (),
             }
             remaining.push(process);
         }
@@ -63,13 +63,15 @@ impl Work {
         for child in running {
             let is_parent = |it: &&Process| it.id.pid == child.parent;
             let Some(parent) = running.iter().find(is_parent) else { continue };
-            let fate = match self.0.get(&parent.id) {
-                Some(Fate::Await) | None => continue,
-                Some(Fate::Terminate) if child.is_nested => continue,
-                Some(fate) => *fate,
+            let ending = match self.0.get(&parent.id) {
+                Some(Ending::Await) | None => continue,
+                Some(Ending::Terminate) if child.is_nested => continue,
+                Some(ending) => *ending,
             };
-            if child.session == parent.session {
-                self.0.entry(child.id).or_insert(fate);
+            // What it has started with `nohup` or `setsid` is meant to outlive it.
+            let is_nohup = child.masks.ignores(Signal::HUP) && !parent.masks.ignores(Signal::HUP);
+            if child.session == parent.session && !is_nohup {
+                self.0.entry(child.id).or_insert(ending);
             }
         }
     }

@@ -30,6 +30,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
         test("services::lock_rules::a_hangup_is_a_stop_if_the_command_ends_of_it", hangups),
         test("services::lock_rules::a_trap_may_be_faster_than_the_keeper", fast_trap),
+        test("services::lock_rules::a_missed_worker_goes_on_with_the_job", later_steps),
         test("services::lock_rules::lock_dies_of_sigint_alone", interrupts),
         test("services::lock_rules::a_late_grant_runs_its_command", late_grant),
         test_if("services::lock_rules::file_capabilities_do_no_harm", &[Need::Root], capabilities),
@@ -41,7 +42,7 @@ const MANUAL: &str = include_str!("../../../docs/locks.md");
 /// Runs until the test removes the file `run`, or its folder.
 const IDLE: &str = "while [ -e run ]; do sleep 0.2; done";
 
-/// The start of the process whose fate the tests observe. It records its signals and goes on, as in
+/// The start of the process that the tests observe. It records its signals and goes on, as in
 /// a long clean-up. Its name is hard to parse, and it is too old to be taken for a trap's.
 const SUBJECT: &str = "for s in INT HUP TERM; do trap \"echo $s >>record\" $s; done
     printf 'a) b (c' >/proc/$$/comm; sleep 0.5; : >up";
@@ -102,7 +103,7 @@ impl Kind {
 
 /// What becomes of the subject.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Fate {
+enum Outcome {
     /// It gets these signals, and the lock is held until it ends.
     Holds(&'static str),
     /// It gets no signal, and runs on without the lock.
@@ -110,20 +111,20 @@ enum Fate {
     Killed,
 }
 
-fn under_lock(way: Way, kind: Kind) -> Fate {
+fn under_lock(way: Way, kind: Kind) -> Outcome {
     match (kind, way) {
-        (Kind::Plain, Way::CtrlC) => Fate::Holds("INT\n"),
-        (Kind::Plain, Way::Hangup) => Fate::Holds("HUP\n"),
+        (Kind::Plain, Way::CtrlC) => Outcome::Holds("INT\n"),
+        (Kind::Plain, Way::Hangup) => Outcome::Holds("HUP\n"),
         (Kind::Plain | Kind::Worker, _) | (Kind::Daemon, Way::AllProcesses) => {
-            Fate::Holds("TERM\n")
+            Outcome::Holds("TERM\n")
         }
-        (Kind::Ignoring, _) | (_, Way::Process1) => Fate::Killed,
-        (Kind::Daemon | Kind::TrapsDaemon, _) => Fate::Free,
+        (Kind::Ignoring, _) | (_, Way::Process1) => Outcome::Killed,
+        (Kind::Daemon | Kind::TrapsDaemon, _) => Outcome::Free,
     }
 }
 
-/// Returns the fate under flock, if that has an answer, and the manual's row if `lock` differs.
-fn under_flock(way: Way, kind: Kind) -> Option<(Fate, Option<&'static str>)> {
+/// Returns the outcome under flock, if that has an answer, and the manual's row if `lock` differs.
+fn under_flock(way: Way, kind: Kind) -> Option<(Outcome, Option<&'static str>)> {
     let (signals, row) = match (kind, way) {
         // flock has no helpers, ignores signals as process 1, and alone never triggers the trap.
         (_, Way::Selected | Way::Process1) | (Kind::TrapsDaemon, Way::Alone | Way::Nested) => {
@@ -139,7 +140,7 @@ fn under_flock(way: Way, kind: Kind) -> Option<(Fate, Option<&'static str>)> {
         (Kind::Daemon, _) => ("", "a detached daemon that the stop has missed"),
         (Kind::TrapsDaemon, _) => ("", "a daemon that the trap starts"),
     };
-    Some((Fate::Holds(signals), Some(row)))
+    Some((Outcome::Holds(signals), Some(row)))
 }
 
 /// A job with a folder and a lock of its own.
@@ -233,10 +234,10 @@ impl Job {
         Ok(())
     }
 
-    /// Checks the fate of the subject, and lets it end.
-    async fn expect(&self, fate: Fate) -> Result<(), Failed> {
-        let case = format!("{:?}: {fate:?}", self.folder);
-        if let Fate::Holds(signals) = fate {
+    /// Checks the outcome for the subject, and lets it end.
+    async fn expect(&self, outcome: Outcome) -> Result<(), Failed> {
+        let case = format!("{:?}: {outcome:?}", self.folder);
+        if let Outcome::Holds(signals) = outcome {
             until(&case, async || Ok(self.read("record").contains(signals))).await?;
             // Gives a wrong second signal, or a wrong release, the time to happen.
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -246,10 +247,10 @@ impl Job {
         }
         fs::remove_file(self.folder.join("run"))?;
         until(&case, async || Ok(self.subject().is_empty() && self.is_free().await?)).await?;
-        let record = match fate {
-            Fate::Holds(signals) => format!("{signals}done\n"),
-            Fate::Free => "done\n".to_owned(),
-            Fate::Killed => String::new(),
+        let record = match outcome {
+            Outcome::Holds(signals) => format!("{signals}done\n"),
+            Outcome::Free => "done\n".to_owned(),
+            Outcome::Killed => String::new(),
         };
         assert_eq!(self.read("record"), record, "{case}: {}", self.read("log"));
         Ok(())
@@ -280,25 +281,25 @@ async fn compare(cluster: &TestCluster, way: Way, kind: Kind) -> Result<(), Fail
         Kind::Ignoring => job.until_file("log", "(a) b (c) gets SIGKILL").await?,
         Kind::Plain | Kind::Daemon | Kind::TrapsDaemon => (),
     }
-    if way == Way::Process1 && under_lock(way, kind) == Fate::Killed {
+    if way == Way::Process1 && under_lock(way, kind) == Outcome::Killed {
         until("the container ends", async || Ok(job.subject().is_empty())).await?;
     }
     job.expect(under_lock(way, kind)).await?;
-    let Some((fate, row)) = under_flock(way, kind) else { return Ok(()) };
+    let Some((outcome, row)) = under_flock(way, kind) else { return Ok(()) };
     assert!(row.is_none_or(|row| MANUAL.contains(&format!("| {row} |"))), "{row:?}");
-    stopped("flock").await?.expect(fate).await
+    stopped("flock").await?.expect(outcome).await
 }
 
 /// Fails if an ignored hangup or a reload is a stop, or if a hangup with a slow trap is none.
 async fn hangups() -> Result<(), Failed> {
     let cluster = locks::running(1, &[]).await?;
     let cases = [
-        ("nohup", "", "0", Fate::Free),
-        ("reload", "sleep 3; exit 0", "$FRONT", Fate::Free),
-        ("failure", "sleep 3; exit 1", "$FRONT", Fate::Holds("TERM\n")),
-        ("slow", "trap \"\" HUP; sleep 3; exit 0", "0", Fate::Holds("HUP\nTERM\n")),
+        ("nohup", "", "0", Outcome::Free),
+        ("reload", "sleep 3; exit 0", "$FRONT", Outcome::Free),
+        ("failure", "sleep 3; exit 1", "$FRONT", Outcome::Holds("TERM\n")),
+        ("slow", "trap \"\" HUP; sleep 3; exit 0", "0", Outcome::Holds("HUP\nTERM\n")),
     ];
-    let check = async |(name, trap, target, fate)| {
+    let check = async |(name, trap, target, outcome)| {
         let script = format!(
             "trap '{trap}' HUP; sh \"$SUBJECT\" & FRONT=$(cut -d' ' -f5 /proc/$$/stat)
             while [ -e run -a ! -e up ]; do sleep 2; done; kill -HUP {target}
@@ -306,7 +307,7 @@ async fn hangups() -> Result<(), Failed> {
         );
         let job = Job::start(&cluster, name, Way::Group, &script)?;
         job.until_file("up", "").await?;
-        job.expect(fate).await
+        job.expect(outcome).await
     };
     try_join_all(cases.map(check)).await.map(drop)
 }
@@ -327,6 +328,25 @@ async fn fast_trap() -> Result<(), Failed> {
         job.child.ended().await.map(|_| is_spared)
     })
     .await
+}
+
+/// A worker that the stop has missed starts the subject while the trap runs. Fails if its next step
+/// outlives the lock, or if its service is ended.
+async fn later_steps() -> Result<(), Failed> {
+    let cluster = locks::running(1, &[]).await?;
+    let check = async |(prefix, outcome)| {
+        let script = format!(
+            "wait_for() {{ while [ -e run -a ! -e $1 ]; do sleep 0.2; done; }}
+            (wait_for stopped; {prefix} sh \"$SUBJECT\" & wait) &
+            trap ': >stopped; wait_for up; exit 1' TERM; : >trapped; {IDLE}"
+        );
+        let mut job = Job::start(&cluster, prefix, Way::Alone, &script)?;
+        job.until_file("trapped", "").await?;
+        job.stop(Way::Alone)?;
+        job.expect(outcome).await
+    };
+    let cases = [("env", Outcome::Holds("TERM\n")), ("nohup", Outcome::Free)];
+    try_join_all(cases.map(check)).await.map(drop)
 }
 
 /// Fails if `lock` exits with 130 in place of dying, or dies where it must exit.
