@@ -85,7 +85,7 @@ async fn manual() -> Result<(), Failed> {
         }
         // On a slow machine, a client also reports that it waits for the node.
         let printed = output.out + if nodes.is_empty() { &output.err } else { "" };
-        assert_eq!(plain(&printed), plain(shown), "{line}: {printed}");
+        assert_eq!(plain(&printed), plain(&shown.replace("SLOT", "")), "{line}: {printed}");
         steps += 1;
     }
     assert_eq!((steps, nodes.len()), (5, 1), "the commands of the page");
