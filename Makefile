@@ -231,6 +231,7 @@ bench-memory: build
 	$(TEST) --test system -- --bench --format terse services::all::memory::
 
 ## Measures appends to topics, and reads of a rare one (INDELIBLE_SECONDS, INDELIBLE_EVENTS).
+# After `make tools`, it also measures how soon an idle Python worker starts a job.
 bench-topics: build
 	$(TEST) --test system -- --bench --format terse api::topics::
 
