@@ -202,6 +202,8 @@ impl Job {
     }
 
     async fn is_free(&self) -> Result<bool, Failed> {
+        // Gives a wrong signal or release the time to happen, and keeps the costly probes rare.
+        tokio::time::sleep(Duration::from_secs(1)).await;
         let mut probe = support::command("sh", "-c");
         Ok(probe.arg(&self.probe).current_dir(&self.folder).run_async().await?.status == 0)
     }
@@ -239,14 +241,12 @@ impl Job {
         let case = format!("{:?}: {outcome:?}", self.folder);
         if let Outcome::Holds(signals) = outcome {
             until(&case, async || Ok(self.read("record").contains(signals))).await?;
-            // Gives a wrong second signal, or a wrong release, the time to happen.
-            tokio::time::sleep(Duration::from_secs(1)).await;
             assert!(!self.is_free().await?, "{case}: two holders");
         } else {
             until(&case, async || self.is_free().await).await?;
         }
         fs::remove_file(self.folder.join("run"))?;
-        until(&case, async || Ok(self.subject().is_empty() && self.is_free().await?)).await?;
+        until(&case, async || Ok(self.is_free().await? && self.subject().is_empty())).await?;
         let record = match outcome {
             Outcome::Holds(signals) => format!("{signals}done\n"),
             Outcome::Free => "done\n".to_owned(),
