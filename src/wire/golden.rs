@@ -80,10 +80,10 @@ fn no_format_has_changed() {
 fn the_released_protocols_are_closed() {
     let mut examples = Examples::default();
     [messages, records, to_node, from_node].iter().for_each(|add| add(&mut examples));
-    let released: Vec<(u16, usize)> = examples.1.into_iter().filter(|it| it.0 <= 7).collect();
+    let released: Vec<(u16, usize)> = examples.1.into_iter().filter(|it| it.0 <= 8).collect();
     assert_eq!(
         released,
-        [(3, 56), (4, 14), (5, 5), (6, 17), (7, 4)],
+        [(3, 56), (4, 14), (5, 5), (6, 17), (7, 4), (8, 14)],
         "a new variant needs a later protocol"
     );
 }
@@ -139,7 +139,7 @@ fn messages(examples: &mut Examples) {
     };
     let accepted_in = Some(BALLOT);
     let promise = Promise { ballot, mark, accepted_in, accepted, pledges, seal: seal() };
-    let all: [Message; 25] = [
+    let all: [Message; 26] = [
         Prepare { ballot, pledges }.into(),
         promise.into(),
         Preempted { refused: ballot, promised: ballot }.into(),
