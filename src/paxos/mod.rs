@@ -145,9 +145,9 @@
 //!   pvalues from that mark on, so its size is bounded. A new leader first fetches the decisions
 //!   below the highest mark of its quorum. Snapshots let a node drop old slots
 //!   (`replica/trimming.rs`).
-//! - **Votes for decided slots are not stored.** An acceptor votes for a slot below its decided mark
-//!   without comparing or recording the command, because its promises report the mark instead. If
-//!   the command differs from the decision, its ballot is preempted and can get no quorum.
+//! - **Votes for decided slots are not stored.** An acceptor votes for a slot below its decided
+//!   mark without comparing or recording the command, because its promises report the mark instead.
+//!   If the command differs from the decision, its ballot is preempted and can get no quorum.
 //! - **A damaged log is repaired.** An acceptor may lose its votes for decided slots, and then
 //!   fetches the decisions again. It never loses a promise or a vote above its mark: such a log is
 //!   refused (`storage/wal/repair.rs`).

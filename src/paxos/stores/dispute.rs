@@ -7,7 +7,7 @@
 //! | answer | result |
 //! |---|---|
 //! | none, or one that agrees with this store | the dispute ends |
-//! | from a store that lacks votes which this node remembers | the rollback check stops that store |
+//! | from a store that lacks votes which this node remembers | its rollback check stops it |
 //! | any other contradiction | this node stops after a grace period |
 //!
 //! In the last case, the logs do not show which side is true. The majority must stop, or it would
