@@ -16,7 +16,7 @@
 //! side stops first, and the other side stays up.
 
 use super::voting::VotingState;
-use crate::paxos::ballot::{NodeId, Slot};
+use crate::paxos::ballot::{Incarnation, NodeId, Slot};
 use crate::paxos::durable::Effects;
 use crate::paxos::message::{ForkCheck, ForkProbe, Message};
 use crate::paxos::notice::Notice;
@@ -32,6 +32,8 @@ pub(crate) struct Dispute {
     pub(crate) confirmed_at: Option<u64>,
     /// The peer's first undecided slot, below which the two logs can be compared.
     decided: Slot,
+    /// The highest number of this store's promises and votes that the peer claims to remember.
+    told: u64,
     probe_due: u64,
     expires_at: u64,
 }
@@ -40,19 +42,34 @@ impl Replica {
     pub(crate) fn on_fork_check(&mut self, from: NodeId, check: &ForkCheck, fx: &mut Effects) {
         let decided = self.learner.decided();
         if self.is_contradicted_by(check) {
-            self.open_dispute(from);
+            self.open_dispute(from, check.pledges);
         } else if check.requests.first().is_some_and(|(slot, _)| *slot >= decided) {
             // The sender is too far ahead for a comparison, so ask for the slots that both have.
             fx.send_early(from, self.fork_probe(from, decided));
         }
     }
 
-    /// Opens a dispute with a peer, or restarts its timeout.
-    pub(super) fn open_dispute(&mut self, peer: NodeId) -> &mut Dispute {
+    /// Opens a dispute with a peer that remembers `told` of this node, or restarts its timeout.
+    pub(super) fn open_dispute(
+        &mut self,
+        peer: NodeId,
+        told: Option<(Incarnation, u64)>,
+    ) -> &mut Dispute {
         let timeout = self.config.timing.election_ticks * DISPUTE_TIMEOUT_ELECTIONS;
         let dispute = self.disputes.entry(peer).or_default();
         dispute.expires_at = self.now + timeout;
+        if let Some((store, count)) = told
+            && store == self.config.incarnation
+        {
+            dispute.told = dispute.told.max(count);
+        }
         dispute
+    }
+
+    /// Whether a disputed peer says that this store has lost votes. The peer may be right, so the
+    /// answers of others, who know less, must not end the rollback check.
+    pub(super) fn is_rollback_suspected(&self) -> bool {
+        self.disputes.values().any(|dispute| dispute.told > self.acceptor.state.commitments())
     }
 
     /// Whether a dispute with its sender forbids handling this message.
@@ -90,7 +107,7 @@ impl Replica {
         let is_contradicted = self.is_contradicted_by(&probe.check);
         if !probe.is_answer {
             if is_contradicted {
-                self.open_dispute(from);
+                self.open_dispute(from, probe.check.pledges);
             }
             let answer = ForkProbe { is_answer: true, ..self.fork_probe(from, probe.decided) };
             return fx.send_early(from, answer);
@@ -100,7 +117,7 @@ impl Replica {
             return;
         }
         let now = self.now;
-        let dispute = self.open_dispute(from);
+        let dispute = self.open_dispute(from, probe.check.pledges);
         dispute.decided = probe.decided;
         let confirmed_at = *dispute.confirmed_at.get_or_insert(now);
         // A starting node outvotes nobody, so it lets a running one stop first.
@@ -119,9 +136,7 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::{
-        AcceptorState, CommitmentReport, Config, Envelope, Incarnation, Input, Record, Timing,
-    };
+    use crate::paxos::{AcceptorState, CommitmentReport, Config, Envelope, Input, Record, Timing};
 
     const STORE: Incarnation = Incarnation(1);
     const ME: NodeId = NodeId(0);

@@ -155,7 +155,7 @@ impl Replica {
                     self.check_commitments(from, *pledges, fx);
                 }
             } else if is_own && *pledges > self.acceptor.state.commitments() {
-                self.open_dispute(from);
+                self.open_dispute(from, Some((*store, *pledges)));
             }
         }
         // A majority of old copies passes the rollback check, and then asks nobody any more. The
@@ -170,11 +170,13 @@ impl Replica {
     pub(crate) fn request_rollback_reports(&mut self, fx: &mut Effects) {
         // A reconfiguration can lower the number of answers needed.
         let has_enough = self.has_enough_answers();
+        let is_suspected = self.is_rollback_suspected();
         let VotingState::RollbackCheck(check) = &mut self.voting else { return };
         let has_one = check.answers.keys().any(|peer| check.has_final_answer_of(*peer));
         // In a star-shaped partition no quorum can answer, but the hub needs this node's vote. The
         // one answer must be final, or two old copies could confirm each other.
-        if has_enough || (has_one && self.now >= self.config.timing.reach_ticks) {
+        let is_answered = has_enough || (has_one && self.now >= self.config.timing.reach_ticks);
+        if is_answered && !is_suspected {
             self.finish_rollback_round(fx);
             return;
         }
@@ -290,7 +292,7 @@ impl Replica {
             && !self.disputes.contains_key(&from)
         {
             check.answers.insert(from, report.seal.incarnation);
-            if self.has_enough_answers() {
+            if self.has_enough_answers() && !self.is_rollback_suspected() {
                 self.finish_rollback_round(fx);
             }
         }
@@ -346,7 +348,9 @@ impl Replica {
 mod tests {
     use super::*;
     use crate::paxos::doubles::NullWal;
-    use crate::paxos::{AcceptorState, Config, Envelope, Input, Persister, Timing};
+    use crate::paxos::{
+        AcceptorState, Config, Envelope, ForkCheck, Input, Persister, Slot, Timing,
+    };
 
     const STORE: Incarnation = Incarnation(1);
     const HELD: u64 = 7;
@@ -393,6 +397,28 @@ mod tests {
         assert!(five.asks(0, &[1]), "the hub of a star needs this vote");
     }
 
+    /// Fails if a store votes although a peer's unverified fork check says that it has lost votes,
+    /// or if it still waits after that peer has agreed with it.
+    #[test]
+    fn a_suspected_store_waits_for_the_end_of_the_dispute() {
+        let mut five = Five::start();
+        let (to, from) = (NodeId(0), NodeId(4));
+        let (since, pledges) = (Slot(0), Some((STORE, HELD + 1)));
+        let message = ForkCheck { configuration: 0, since, pledges, requests: Vec::new() }.into();
+        let mut in_flight = vec![Envelope { from, to, message }];
+        for (reached, votes) in [(3, false), (4, true)] {
+            for _ in 0..5 {
+                while let Some(envelope) = in_flight.pop() {
+                    if envelope.to.0 <= reached {
+                        in_flight.extend(five.step(envelope.to, Input::Message(envelope)));
+                    }
+                }
+                in_flight = five.step(to, Input::Tick { elapsed: 100 });
+            }
+            assert_eq!(five.0[0].0.may_vote(), votes);
+        }
+    }
+
     /// Fails if a quorum is enough for an empty store. The last peer may be the only one that knows
     /// an earlier store of this node.
     #[test]
@@ -418,7 +444,7 @@ mod tests {
         let mut members = five.0[0].0.config().present();
         members.number = 4;
         members.seats.truncate(1);
-        five.step(NodeId(0), Input::Members(crate::paxos::Slot(0), members));
+        five.step(NodeId(0), Input::Members(Slot(0), members));
         assert!(five.asks(0, &[]));
     }
 
