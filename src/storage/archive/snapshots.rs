@@ -260,6 +260,7 @@ impl Snapshots {
     }
 
     /// Whether there are snapshot files, and none of them is an intact one of another store.
+    /// Before the first snapshot, the spilled log from slot 0 on takes its place.
     pub(super) fn has_only_own_files(&mut self) -> Result<bool, ArchiveError> {
         let slots = self.folder.snapshot_slots()?;
         for slot in &slots {
@@ -268,7 +269,7 @@ impl Snapshots {
                 return Ok(false);
             }
         }
-        Ok(!slots.is_empty())
+        Ok(!slots.is_empty() || self.folder.is_first_spill_damaged())
     }
 
     /// Whether [`drop_all`](Snapshots::drop_all) has begun since the last snapshot was stored.

@@ -82,6 +82,14 @@ impl Folder {
         Ok(true)
     }
 
+    /// Whether the file of slot 0 is damaged, as opposed to intact, missing or of another store.
+    pub(super) fn is_first_spill_damaged(&self) -> bool {
+        match self.files.read(&SPILLED_LOG.path(&self.path, Slot(0))) {
+            Ok(sealed) => SPILLED_LOG.unseal(&sealed).is_err(),
+            Err(error) => is_unreadable(&error),
+        }
+    }
+
     fn remove_spilled(&self, slots: &[Slot]) -> io::Result<()> {
         slots.iter().try_for_each(|slot| self.files.remove(&SPILLED_LOG.path(&self.path, *slot)))
     }
@@ -168,6 +176,18 @@ mod tests {
         assert_eq!([read(21), read(29), read(31)], [commands(21..25), commands(29..31), vec![]]);
         assert_eq!(spill(31..32, 15), [15, 22, 31]);
         assert_eq!(spill(32..32, 32), [0; 0]);
+    }
+
+    /// Fails if a store that peers could repair is refused, or if a wrong mount is repaired.
+    #[test]
+    fn a_damaged_first_file_differs_from_a_missing_or_foreign_one() {
+        let temporary = tempfile::tempdir().expect("a folder");
+        let own = folder(temporary.path(), 7);
+        assert!(!own.is_first_spill_damaged());
+        folder(temporary.path(), 8).spill(Slot(0), &commands(0..5), Slot(0)).expect("written");
+        assert!(!own.is_first_spill_damaged());
+        fs::write(SPILLED_LOG.path(temporary.path(), Slot(0)), "torn").expect("written");
+        assert!(own.is_first_spill_damaged());
     }
 
     /// Fails if all obsolete files go at once, if writes can outpace the removals, or if the caller
