@@ -72,6 +72,11 @@ impl Replica {
         self.disputes.values().any(|dispute| dispute.told > self.acceptor.state.commitments())
     }
 
+    /// The peers in whose name a process contradicts this store.
+    pub(crate) fn disputed_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.disputes.keys().copied()
+    }
+
     /// Whether a dispute with its sender forbids handling this message.
     pub(crate) fn is_disputed(&self, from: NodeId, message: &Message) -> bool {
         use Message::{CatchUp, CatchUpAsk, ForkProbe, Recall, Recollection, Removed};

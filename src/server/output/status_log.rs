@@ -3,6 +3,9 @@
 pub(super) mod step_down;
 mod takeover;
 
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
 use crate::client::View;
 use crate::paxos::{Ballot, Config, Difference, Incarnation, NodeId, Replica, Tenure};
 use crate::rsm::versions::FIRST_VERSION;
@@ -14,6 +17,9 @@ const LOG_TARGET: &str = "indelible::server::status_log";
 /// The predicate of a sentence about a node whose transfers keep failing.
 pub(in crate::server) const TRANSFER_FAILS: &str = "cannot catch up, because one state transfer \
     after another fails: see `TransferFails` in docs/troubleshooting.md";
+
+/// The minimum time between two warnings of a dispute. A clone opens one again and again.
+const DISPUTE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The state that was logged last.
 #[derive(Debug, Default)]
@@ -33,6 +39,8 @@ pub(crate) struct StatusLog {
     handovers: u64,
     /// The active version of the service.
     version: u32,
+    /// The peers whose disputes are logged, with the time of that.
+    disputes: BTreeMap<NodeId, Instant>,
 }
 
 impl StatusLog {
@@ -47,6 +55,7 @@ impl StatusLog {
             );
         }
         self.log_tenure(replica);
+        replica.disputed_peers().for_each(|peer| self.log_dispute(peer));
         self.log_repeated_transfers(node.repeated_transfers());
         self.log_transfer(node);
         let was_failing = self.is_transfer_failing;
@@ -60,6 +69,18 @@ impl StatusLog {
                 target: LOG_TARGET,
                 version,
                 "version {version} of the service is active: older programs cannot be members"
+            );
+        }
+    }
+
+    fn log_dispute(&mut self, peer: NodeId) {
+        if self.disputes.get(&peer).is_none_or(|at| at.elapsed() >= DISPUTE_INTERVAL) {
+            self.disputes.insert(peer, Instant::now());
+            tracing::warn!(
+                target: LOG_TARGET,
+                "a process that runs as node {} contradicts this store: check whether a clone or \
+                 an old image of either node runs",
+                peer.0
             );
         }
     }

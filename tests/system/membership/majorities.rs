@@ -182,6 +182,7 @@ async fn old_images() -> Result<(), Failed> {
     cluster.start(two)?;
     for node in [zero, one] {
         let (status, line) = cluster.wait_for_exit(node).await?;
+        assert!(cluster.log(node).contains("runs as node 2 contradicts this store"));
         let is_neutral = line.contains("`indelible audit ") && !line.contains("replace");
         assert!(status == DISK && is_neutral, "{status}: {line}");
     }
