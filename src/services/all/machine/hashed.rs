@@ -20,8 +20,12 @@ pub(super) fn hash_bytes(bytes: &[u8]) -> u64 {
 }
 
 pub(super) fn hash_of(value: &impl Serialize) -> u64 {
+    hash_of_encoded(&codec::encode(value))
+}
+
+pub(super) fn hash_of_encoded(encoded: &[u8]) -> u64 {
     // Mix the bits, since differences between plain FNV hashes cancel too easily in a sum.
-    let hash = hash_bytes(&codec::encode(value));
+    let hash = hash_bytes(encoded);
     (hash ^ (hash >> 32)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::super::hashed::{HashedMap, hash_of};
 use super::cut_tail::CutTail;
 use super::kept::KeptEvents;
+use super::runs::Runs;
 use crate::paxos::Slot;
 use crate::services::all::topics::{Event, Selection, TOPICS_MAX, matches};
 use crate::wire::service_tag::{CHAT, ROOM};
@@ -36,8 +37,7 @@ const ROOM_ID: Slot = Slot(u64::MAX);
 pub(in super::super) struct Index {
     topics: HashedMap<String, Track>,
     room: Track,
-    /// The first slot of each finished run, by the id of its track and the slot after the run.
-    runs: HashedMap<(Slot, Slot), Slot>,
+    runs: Runs,
     /// The size of all entries that were ever indexed.
     bytes: u64,
     /// The slot after the last event of the ended topics whose names version 2 or an erasure has
@@ -77,8 +77,8 @@ impl Index {
             let track = self.extended(self.topics.get(topic).copied().unwrap_or(new), slot, before);
             self.topics.insert(topic.to_owned(), track);
         }
-        if self.runs.len() > RUNS_MAX {
-            self.merge_runs(RUNS_MAX / 5 * 4);
+        if self.runs.count() > RUNS_MAX {
+            self.runs.merge(RUNS_MAX / 5 * 4);
         }
     }
 
@@ -90,7 +90,7 @@ impl Index {
     /// Removes a topic, and returns whether it has existed.
     pub(super) fn remove(&mut self, topic: &str) -> bool {
         let Some(track) = self.topics.remove(&topic.to_owned()) else { return false };
-        self.remove_runs(track.id, track.end);
+        self.runs.remove(track.id, track.end);
         true
     }
 
@@ -102,7 +102,7 @@ impl Index {
         tail: &CutTail,
         kept: &KeptEvents,
     ) -> Vec<(String, Slot)> {
-        self.remove_runs(ROOM_ID, first);
+        self.runs.remove(ROOM_ID, first);
         let mut ended = Vec::new();
         let older = self.topics.iter().filter(|(_, track)| track.id < first);
         for (topic, track) in older.map(|(name, it)| (name.clone(), *it)).collect::<Vec<_>>() {
@@ -115,7 +115,7 @@ impl Index {
                 ended.push((topic, track.end));
                 continue;
             };
-            self.remove_runs(track.id, first);
+            self.runs.remove(track.id, first);
             if lost != track.lost {
                 self.topics.insert(topic, Track { lost, ..track });
             }
@@ -185,27 +185,31 @@ impl Index {
         selection: &'a Selection,
         after: &str,
     ) -> impl Iterator<Item = (&'a str, &'a Track)> {
-        let first = self.first_after(selection, after);
-        std::iter::successors(first, |(name, _)| self.first_after(selection, name))
-    }
-
-    fn first_after(&self, selection: &Selection, after: &str) -> Option<(&str, &Track)> {
-        let first_match = |pattern: &String| {
+        let matching = |pattern: &'a String| {
             let prefix = pattern.trim_end_matches('*');
             let from =
                 if prefix > after { Bound::Included(prefix) } else { Bound::Excluded(after) };
-            let (name, track) = self.topics.range::<str, _>((from, Bound::Unbounded)).next()?;
-            matches(pattern, name).then_some((name.as_str(), track))
+            let later = self.topics.range::<str, _>((from, Bound::Unbounded));
+            later.take_while(move |(name, _)| matches(pattern, name)).peekable()
         };
-        selection.0.iter().filter_map(first_match).min_by_key(|(name, _)| *name)
+        let mut lists: Vec<_> = selection.0.iter().map(matching).collect();
+        std::iter::from_fn(move || {
+            let heads = lists.iter_mut().filter_map(|list| list.peek().copied());
+            let (first, track) = heads.min_by_key(|(name, _)| *name)?;
+            for list in &mut lists {
+                list.next_if(|(name, _)| *name == first);
+            }
+            Some((first.as_str(), track))
+        })
     }
 
     /// Returns the first slot from this one on that may hold an entry of these tracks.
     pub(super) fn next(&self, tracks: &[&Track], from: Slot) -> Option<Slot> {
         let mut next: Option<Slot> = None;
         for track in tracks.iter().filter(|track| from < track.end) {
-            let run = self.runs.range((track.id, from.next())..=(track.id, track.end)).next();
-            let start = run.map_or(track.start, |(_, start)| *start);
+            let runs = self.runs.of(track.id);
+            let run = runs.get(runs.partition_point(|run| run.end <= from));
+            let start = run.map_or(track.start, |run| run.start);
             if start <= from {
                 return Some(from);
             }
@@ -220,12 +224,9 @@ impl Index {
             if track.start < before {
                 return Some(track.end.min(before));
             }
-            let later = self.runs.range((track.id, before)..=(track.id, track.end)).next();
-            if later.is_some_and(|(_, start)| *start < before) {
-                return Some(before);
-            }
-            let earlier = self.runs.range((track.id, Slot(0))..(track.id, before)).next_back();
-            earlier.map(|((_, end), _)| *end)
+            let runs = self.runs.of(track.id);
+            let run = runs[..runs.partition_point(|run| run.start < before)].last()?;
+            Some(run.end.min(before))
         };
         tracks.iter().filter_map(of_track).max()
     }
@@ -238,7 +239,7 @@ impl Index {
     /// Returns a track with one more entry. The entries before that one have this size.
     fn extended(&mut self, mut track: Track, slot: Slot, before: u64) -> Track {
         if before - track.bytes >= GAP_BYTES {
-            self.runs.insert((track.id, track.end), track.start);
+            self.runs.push(track.id, track.start..track.end);
             track.start = slot;
         }
         Track { end: slot.next(), bytes: self.bytes, ..track }
@@ -257,39 +258,7 @@ impl Index {
 
     /// Returns all runs of a track, ascending.
     fn runs_of(&self, track: &Track) -> impl Iterator<Item = Range<Slot>> {
-        let finished = self.runs.range((track.id, Slot(0))..=(track.id, track.end));
-        finished.map(|((_, end), start)| *start..*end).chain(Some(track.start..track.end))
-    }
-
-    /// Removes the finished runs of a track that end at or before a slot.
-    fn remove_runs(&mut self, id: Slot, end: Slot) {
-        while let Some((&key, _)) = self.runs.range((id, Slot(0))..=(id, end)).next() {
-            self.runs.remove(&key);
-        }
-    }
-
-    /// Merges runs until at most `total` are left. All tracks get the same limit, and a track above
-    /// it loses its narrowest gaps.
-    fn merge_runs(&mut self, total: usize) {
-        let mut tracks: BTreeMap<Slot, Vec<Range<Slot>>> = BTreeMap::new();
-        for ((id, end), start) in self.runs.iter() {
-            tracks.entry(*id).or_default().push(*start..*end);
-        }
-        let mut limit = total;
-        while limit > 1 && tracks.values().map(|it| it.len().min(limit)).sum::<usize>() > total {
-            limit -= limit.div_ceil(8);
-        }
-        for (id, runs) in tracks.into_iter().filter(|(_, runs)| runs.len() > limit) {
-            let mut gaps: Vec<usize> = (1..runs.len()).collect();
-            gaps.sort_by_key(|at| runs[*at].start.0 - runs[at - 1].end.0);
-            gaps.truncate(runs.len() - limit);
-            gaps.sort_unstable();
-            for at in gaps {
-                if let Some(start) = self.runs.remove(&(id, runs[at - 1].end)) {
-                    self.runs.insert((id, runs[at].end), start);
-                }
-            }
-        }
+        self.runs.of(track.id).iter().cloned().chain(Some(track.start..track.end))
     }
 }
 
@@ -330,8 +299,8 @@ mod tests {
             index.add(Slot(*slot), &event.encode());
             index.bytes += GAP_BYTES;
         }
-        index.merge_runs(100);
-        assert!((80..=100).contains(&index.runs.len()), "{}", index.runs.len());
+        index.runs.merge(100);
+        assert!((80..=100).contains(&index.runs.count()), "{}", index.runs.count());
         for (slot, topic) in events {
             let (tracks, slot) = ([&index.topics[topic]], Slot(slot));
             assert_eq!(index.next(&tracks, slot), Some(slot));

@@ -3,7 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `writes`, `reads`, `skips` | the commands; the queries; the room's use of the index |
-//! | `index`, `times` | the slots in which each topic has events; the search for a time |
+//! | `index`, `runs`, `times` | the slots in which each topic has events; the search for a time |
 //! | `cut_tail`, `ended` | the last event that each topic has lost; the topics that have ended |
 //! | `kept`, `producers`, `shares` | events that outlast a cut; sequence numbers; limits per name |
 //!
@@ -16,6 +16,7 @@ mod index;
 mod kept;
 mod producers;
 mod reads;
+mod runs;
 mod shares;
 mod skips;
 mod times;
