@@ -4,7 +4,11 @@
 //! long the round trips are. That check serves only liveness, because another node may have been
 //! elected since an echo was sent. A read is answered after a quorum has echoed a heartbeat *sent
 //! after the read arrived* (Ongaro 6.4). These echoes prove that no other leader had decided
-//! anything newer. All waiting reads share one round of heartbeats. Reads do not depend on clocks.
+//! anything newer.
+//!
+//! All waiting reads share the next round of heartbeats. On a fast link, that begins when the
+//! previous round is confirmed. On a slow one, several rounds are in flight, so that a read takes
+//! about one round trip. Clocks decide only when a round begins, never what it confirms.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,10 +27,10 @@ pub(crate) struct Heartbeats {
     /// The number of decided slots that each connected peer lacked at its last echo.
     lags: BTreeMap<NodeId, u64>,
     next_at: u64,
-    /// Reads that arrived after the current round began.
+    /// Reads that arrived after the latest round began.
     waiting: Vec<(ReadId, Slot)>,
-    /// The current round, with the reads that it will confirm.
-    in_round: Option<(u64, Vec<(ReadId, Slot)>)>,
+    /// The unconfirmed rounds that have reads, ascending.
+    in_flight: VecDeque<(Round, Vec<(ReadId, Slot)>)>,
     /// Confirmed reads that wait until every slot below their index is decided.
     confirmed: Vec<(ReadId, Slot)>,
 }
@@ -46,8 +50,14 @@ struct Echoed {
     incarnation: Incarnation,
 }
 
-/// The number of heartbeat rounds remembered. Echoes of older rounds confirm no read.
+/// The number of heartbeat rounds whose send times are remembered.
 const ROUNDS_MAX: usize = 32;
+
+/// The minimum time between two rounds that are in flight for reads, in ticks.
+const SPACING_MIN: u64 = 4;
+
+/// The number of rounds that reads keep in flight on a slow link.
+const ROUNDS_PER_TRIP: u64 = 8;
 
 impl Heartbeats {
     /// Starts the heartbeats of a newly elected leader. Each promise counts as an echo.
@@ -71,39 +81,56 @@ impl Heartbeats {
             lags: BTreeMap::new(),
             next_at: now,
             waiting: Vec::new(),
-            in_round: None,
+            in_flight: VecDeque::new(),
             confirmed: Vec::new(),
         }
     }
 
     /// Whether a heartbeat is due, either by the clock or because a read waits for a round.
     pub(crate) fn is_due(&self, now: u64) -> bool {
-        now >= self.next_at || (self.in_round.is_none() && !self.waiting.is_empty())
+        now >= self.next_at || (self.has_waiting_reads() && now >= self.next_read_round_at())
+    }
+
+    /// Whether reads wait for the next round to begin.
+    pub(crate) fn has_waiting_reads(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    fn next_read_round_at(&self) -> u64 {
+        let (Some((oldest, _)), Some((newest, _))) =
+            (self.in_flight.front(), self.in_flight.back())
+        else {
+            return 0;
+        };
+        // The rounds in flight span about a round trip, so a slower link gets no more of them.
+        newest.sent_at + SPACING_MIN.max((newest.sent_at - oldest.sent_at) / ROUNDS_PER_TRIP)
     }
 
     /// Begins a heartbeat round and returns its number.
     pub(crate) fn begin(&mut self, now: u64, interval: u64) -> u64 {
         self.round += 1;
-        self.began.push_back(Round { number: self.round, sent_at: now });
+        let round = Round { number: self.round, sent_at: now };
+        self.began.push_back(round);
         if self.began.len() > ROUNDS_MAX {
             self.began.pop_front();
         }
         self.next_at = now + interval;
         // Reads that wait for an earlier round keep it, since any later echo confirms them too. If
         // they moved to each new round, a slow link might never confirm them.
-        if self.in_round.is_none() && !self.waiting.is_empty() {
-            self.in_round = Some((self.round, std::mem::take(&mut self.waiting)));
+        if self.has_waiting_reads() {
+            self.in_flight.push_back((round, std::mem::take(&mut self.waiting)));
         }
         self.round
     }
 
     /// Records an echo of a round of this ballot.
     pub(crate) fn on_echo(&mut self, from: NodeId, round: u64, incarnation: Incarnation) {
+        // A round that was never sent shows that the peer follows, but must confirm no read.
+        let round = if round <= self.round { round } else { 0 };
         let began = self.began.iter().find(|began| began.number == round);
-        // An unknown round counts as round 0: it shows that the peer follows, but confirms no read.
-        let Round { number: round, sent_at } =
-            began.copied().unwrap_or(Round { number: 0, sent_at: 0 });
-        assert!(round <= self.round, "an echo confirms only a round that was sent");
+        // A forgotten round was sent no earlier than the last one that the peer has echoed.
+        let earlier = || self.echoes.get(&from).map_or(0, |echoed| echoed.sent_at);
+        let sent_at = began.map_or_else(earlier, |began| began.sent_at);
         // A late echo must not take back what a newer one has confirmed.
         if self.echoes.get(&from).is_none_or(|echoed| echoed.round < round) {
             self.echoes.insert(from, Echoed { round, sent_at, contact_at: sent_at, incarnation });
@@ -161,29 +188,25 @@ impl Heartbeats {
 
     /// Adds a read that may be answered once every slot below `index` is applied here.
     pub(crate) fn read(&mut self, id: ReadId, index: Slot) {
-        // The read must not join the round in progress, whose echoes may be older than the read.
+        // The read must not join a round in flight, whose echoes may be older than the read.
         self.waiting.push((id, index));
     }
 
     /// Removes and returns the reads that a quorum has confirmed and whose index is decided.
     pub(crate) fn ready(&mut self, decided: Slot) -> Vec<(ReadId, Slot)> {
-        if let Some((round, reads)) = self.in_round.take() {
-            // A newer leader needs the promise of a member of this quorum, which would then not
-            // have echoed. So no newer leader had decided anything when the reads arrived.
-            if self.count(|echoed| echoed.round >= round) >= self.quorum {
-                self.confirmed.extend(reads);
-            } else {
-                self.in_round = Some((round, reads));
-            }
-        }
+        // A newer leader needs the promise of a member of this quorum, which would then not have
+        // echoed. So no newer leader had decided anything when the reads arrived.
+        let is_confirmed = |round| self.count(|echoed| echoed.round >= round) >= self.quorum;
+        let rounds = self.in_flight.iter().take_while(|(it, _)| is_confirmed(it.number)).count();
+        self.confirmed.extend(self.in_flight.drain(..rounds).flat_map(|(_, reads)| reads));
         // The index of a new leader includes adopted slots, which may still be undecided.
         self.confirmed.extract_if(.., |(_, index)| *index <= decided).collect()
     }
 
     /// Returns all waiting reads, for a leader that steps down.
     pub(crate) fn into_reads(self) -> impl Iterator<Item = ReadId> {
-        let in_round = self.in_round.into_iter().flat_map(|(_, reads)| reads);
-        self.waiting.into_iter().chain(in_round).chain(self.confirmed).map(|(id, _)| id)
+        let in_flight = self.in_flight.into_iter().flat_map(|(_, reads)| reads);
+        self.waiting.into_iter().chain(in_flight).chain(self.confirmed).map(|(id, _)| id)
     }
 
     /// Drops the echoes of a node's older stores, because a newer store is known.
@@ -272,11 +295,37 @@ mod tests {
         heartbeats.begin(100, 10);
         heartbeats.read(ReadId(2), Slot(0));
         heartbeats.read(ReadId(3), Slot(0));
-        assert!(!heartbeats.is_due(101), "one round at a time");
+        assert!(!heartbeats.is_due(101), "one round at a time on a fast link");
         heartbeats.on_echo(NodeId(1), 1, STORE);
         assert_eq!(heartbeats.ready(Slot(0)), [(ReadId(1), Slot(0))]);
         heartbeats.begin(102, 10);
         heartbeats.on_echo(NodeId(2), 2, STORE);
         assert_eq!(heartbeats.ready(Slot(0)).len(), 2);
+    }
+
+    /// A read arrives at each tick. Fails if it waits for two round trips, if an older round
+    /// confirms it, if rounds are many, or if echoes of forgotten rounds confirm nothing.
+    #[test]
+    fn a_read_takes_about_one_round_trip() {
+        for trip in [2, 40, 200, 3000] {
+            let mut heartbeats = new_heartbeats();
+            let mut echoes = VecDeque::new();
+            let mut answered = 0;
+            for now in 100..100 + 5 * trip {
+                while let Some((_, round)) = echoes.pop_front_if(|(at, _)| *at <= now) {
+                    heartbeats.on_echo(NodeId(1), round, STORE);
+                }
+                for (ReadId(since), _) in heartbeats.ready(Slot(0)) {
+                    assert!((trip..=trip + 4 + trip / 8).contains(&(now - since)), "{trip}");
+                    answered += 1;
+                }
+                heartbeats.read(ReadId(now), Slot(0));
+                if heartbeats.is_due(now) {
+                    echoes.push_back((now + trip, heartbeats.begin(now, trip)));
+                }
+            }
+            assert!(answered > 3 * trip, "{trip}: {answered} reads");
+            assert!(echoes.len() as u64 <= (trip / 2).min(10), "{trip}: {} rounds", echoes.len());
+        }
     }
 }

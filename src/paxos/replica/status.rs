@@ -132,6 +132,11 @@ impl Replica {
         matches!(&self.leadership, Leadership::Lead(lead) if !lead.commander.is_idle())
     }
 
+    /// Whether reads wait for a heartbeat round that one of the next ticks begins.
+    pub(crate) fn has_waiting_reads(&self) -> bool {
+        matches!(&self.leadership, Leadership::Lead(lead) if lead.heartbeats.has_waiting_reads())
+    }
+
     /// Whether this node runs phase 1.
     #[must_use]
     pub fn is_campaigning(&self) -> bool {
