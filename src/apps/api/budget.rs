@@ -126,7 +126,8 @@ impl Reservation {
 
     /// Returns an answer with this JSON, which counts until it is sent.
     pub(super) fn json(self, value: impl Serialize) -> Result<Response, Error> {
-        let json = serde_json::to_vec(&value).expect("strings and numbers, written to memory");
+        let mut json = Vec::with_capacity(self.0.num_permits().clamp(512, 64 << 10));
+        serde_json::to_writer(&mut json, &value).expect("strings and numbers, written to memory");
         Ok(([(header::CONTENT_TYPE, "application/json")], self.attach(json)?).into_response())
     }
 }

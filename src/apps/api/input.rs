@@ -209,5 +209,7 @@ pub(super) fn check_text(
 
 /// Converts a name or a text of the cluster for JSON. Bytes that are not UTF-8 become U+FFFD.
 pub(super) fn lossy(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
+    // The strict check is many times faster.
+    str::from_utf8(bytes)
+        .map_or_else(|_| String::from_utf8_lossy(bytes).into_owned(), str::to_owned)
 }

@@ -197,13 +197,37 @@ impl Event {
     pub(super) fn new(slot: Slot, event: topics::Event) -> Event {
         let topics::Event { time_ms, topic, sender, data: Data { is_json, bytes } } = event;
         let json = is_json.then(|| RawValue::from_string(lossy(&bytes)).ok()).flatten();
-        let data = json.unwrap_or_else(|| to_raw_value(&lossy(&bytes)).expect("a string"));
+        let data = json.unwrap_or_else(|| json_string(&bytes));
         Event { slot: slot.0, topic, sender: lossy(&sender), time_ms, data }
     }
+}
+
+fn json_string(text: &[u8]) -> Box<RawValue> {
+    // Most texts need no escapes, and serde_json checks that much faster than it encodes them.
+    if memchr::memchr2(b'"', b'\\', text).is_none()
+        && let Ok(quoted) = String::from_utf8([b"\"", text, b"\""].concat())
+        && let Ok(json) = RawValue::from_string(quoted)
+    {
+        return json;
+    }
+    to_raw_value(&lossy(text)).expect("a string")
 }
 
 impl Deletion {
     pub(super) fn new(slot: Slot, topics::Deletion { time_ms, topic }: topics::Deletion) -> Self {
         Deletion { slot: slot.0, topic, time_ms }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    /// Fails if a text that needs an escape is only put in quotes.
+    #[test]
+    fn a_text_stays_text() {
+        for byte in 0..=u8::MAX {
+            let text = [b'a', byte, b'n'];
+            let expected = serde_json::json!(String::from_utf8_lossy(&text)).to_string();
+            assert_eq!(super::json_string(&text).get(), expected);
+        }
     }
 }
