@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
@@ -15,16 +16,15 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::time::timeout;
 
 use super::Gateway;
 use super::caller::Caller;
 use super::error::Error;
 use super::input::lossy;
+use crate::net::http::Heartbeat;
 
-/// The interval between the comments of an idle stream. Python's `httpx` gives up after 5 s of
-/// silence. The comments also reveal a closed connection.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+/// The comments of an idle stream. Python's `httpx` gives up after 5 s of silence.
+const HEARTBEAT: Heartbeat = Heartbeat { bytes: b":\n", interval: Duration::from_secs(2) };
 
 /// The delay before a failed read is retried.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -76,14 +76,12 @@ pub(super) fn respond<F: Future<Output = Option<()>> + Send + 'static>(
         }
     });
     let events = futures_util::stream::unfold(events, async |mut events| {
-        let heartbeat = Some(Bytes::from_static(b":\n"));
-        let next = timeout(HEARTBEAT_INTERVAL, events.recv()).await.unwrap_or(heartbeat)?;
-        Some((Ok::<_, Infallible>(next), events))
+        Some((Ok::<_, Infallible>(events.recv().await?), events))
     });
     // The second header keeps nginx from buffering the events.
     let headers =
         [("content-type", "text/event-stream; charset=utf-8"), ("x-accel-buffering", "no")];
-    (headers, Body::from_stream(events)).into_response()
+    (headers, Extension(HEARTBEAT), Body::from_stream(events)).into_response()
 }
 
 impl Output {

@@ -13,6 +13,7 @@
 //! A request is cancelled soon after its client has hung up. A client that has only shut down its
 //! sending side gets its response.
 
+mod heartbeat;
 mod socket;
 mod stream;
 #[cfg(test)]
@@ -37,6 +38,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::limits::{RateLimit, raise_file_limit};
+pub(crate) use heartbeat::Heartbeat;
 use socket::SharedSocket;
 use stream::LimitedStream;
 
@@ -203,7 +205,7 @@ async fn answer(
         async move {
             tokio::select! {
                 biased;
-                Ok(response) = responding => Ok(response),
+                Ok(response) = responding => Ok(heartbeat::add(response, &socket)),
                 error = socket.hung_up() => Err(error),
             }
         }

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use socket2::SockRef;
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
@@ -43,6 +43,16 @@ impl SharedSocket {
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Socket> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Resolves when the client has closed its sending side, unless it has sent another request.
+    pub(super) async fn end_of_input(&self) {
+        let peek = |context: &mut Context<'_>| {
+            self.lock().stream.poll_peek(context, &mut ReadBuf::new(&mut [0]))
+        };
+        if let Ok(1..) = std::future::poll_fn(peek).await {
+            std::future::pending().await
+        }
     }
 
     /// Resolves when the client cannot get a response any more. Drop the future before writing one.

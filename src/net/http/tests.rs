@@ -20,7 +20,12 @@ async fn start(connections: usize, bytes_per_second: Option<u32>) -> SocketAddr 
         sleep(Duration::from_millis(700)).await;
         "slow"
     };
-    let routes = routes.route("/slow", get(slow));
+    let idle = async || {
+        let heartbeat = Heartbeat { bytes: b"beat", interval: Duration::from_secs(200) };
+        let silence = futures_util::stream::pending::<Result<Bytes, Infallible>>();
+        (axum::Extension(heartbeat), Body::from_stream(silence))
+    };
+    let routes = routes.route("/slow", get(slow)).route("/idle", get(idle));
     let limits = Limits { connections, bytes_per_second, has_streams: false };
     tokio::spawn(serve(listener, routes, limits, CancellationToken::new()));
     address
@@ -98,4 +103,24 @@ async fn a_fast_sender_is_paused() {
     stream.write_all(REQUEST.as_bytes()).await.expect("a request");
     assert!(response(&mut stream).await.ends_with("page"));
     assert!(began.elapsed() >= Duration::from_millis(500));
+}
+
+/// Fails if a closed stream keeps its place until its regular heartbeats, or if a stream ends
+/// because its client has shut down its sending side.
+#[tokio::test]
+async fn the_end_of_the_input_brings_heartbeats_forward() {
+    let address = start(1, None).await;
+    let mut stream = send(address, "GET /idle HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    assert!(response(&mut stream).await.starts_with("HTTP/1.1 200"));
+    stream.shutdown().await.expect("a shutdown");
+    for _ in 0..2 {
+        assert!(response(&mut stream).await.contains("beat"));
+    }
+    drop(stream);
+    let room = async {
+        while !response(&mut send(address, REQUEST).await).await.ends_with("page") {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(Duration::from_secs(120), room).await.expect("the stream has ended");
 }
