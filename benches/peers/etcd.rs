@@ -1,4 +1,4 @@
-//! etcd 3, over gRPC: `KV.Put`, `KV.Range`, and `Maintenance.Status` to find the leader.
+//! etcd 3, over gRPC.
 //!
 //! The few protobuf fields that this takes are written by hand.
 
@@ -6,9 +6,12 @@ use std::path::Path;
 use std::process::Command;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use h2::client::SendRequest;
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{RecvStream, SendStream};
 
+use self::Field::{Data, Number};
 use super::Outcome;
+use super::api::{Api, VALUE};
 use super::load::{Reader, Session};
 use super::servers::{Layout, Links, Server, free_ports, retry};
 use super::tls::{CLIENT, Dialer};
@@ -17,7 +20,7 @@ pub(crate) struct Etcd {
     pub(crate) servers: Vec<Server>,
     /// The ports for clients.
     pub(crate) ports: Vec<u16>,
-    dialer: Dialer,
+    pub(crate) dialer: Dialer,
     _links: Links,
 }
 
@@ -63,8 +66,8 @@ impl Etcd {
     /// Returns the member that reports itself as leader.
     pub(crate) async fn leader(&self) -> Outcome<usize> {
         for member in 0..self.ports.len() {
-            let Ok(mut caller) = self.session(member).await else { continue };
-            let status = caller.call("/etcdserverpb.Maintenance/Status", BytesMut::new()).await;
+            let Ok(caller) = self.session(member).await else { continue };
+            let status = caller.call("/etcdserverpb.Maintenance/Status", &[]).await;
             let Ok(status) = status else { continue };
             // StatusResponse: 1 header, of which 2 is the member's id; 4 the leader's id.
             let own = field(&status, 1).and_then(|header| number(field(header, 2)?));
@@ -84,7 +87,10 @@ impl Etcd {
 pub(crate) struct Caller {
     requests: SendRequest<Bytes>,
     address: String,
-    key: String,
+    /// The key of this client's writes, or of its lock.
+    key: Vec<u8>,
+    lease: u64,
+    watch: Option<(SendStream<Bytes>, RecvStream)>,
 }
 
 impl Caller {
@@ -92,11 +98,17 @@ impl Caller {
         let (requests, connection) = h2::client::handshake(dialer.connect(port).await?).await?;
         tokio::spawn(connection);
         let address = format!("{}://127.0.0.1:{port}", dialer.scheme());
-        Ok(Caller { requests, address, key: uuid::Uuid::new_v4().to_string() })
+        let key = uuid::Uuid::new_v4().to_string().into();
+        Ok(Caller { requests, address, key, lease: 0, watch: None })
     }
 
-    /// Makes a unary call and returns the response message.
-    async fn call(&mut self, method: &str, message: BytesMut) -> Outcome<Bytes> {
+    async fn send(
+        &self,
+        method: &str,
+        fields: &[Field<'_>],
+        is_last: bool,
+    ) -> Outcome<(ResponseFuture, SendStream<Bytes>)> {
+        let message = encode(fields);
         let request = http::Request::post(format!("{}{method}", self.address))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
@@ -107,7 +119,13 @@ impl Caller {
         framed.put_u8(0);
         framed.put_u32(message.len() as u32);
         framed.put(message);
-        body.send_data(framed.freeze(), true)?;
+        body.send_data(framed.freeze(), is_last)?;
+        Ok((response, body))
+    }
+
+    /// Makes a unary call and returns the response message.
+    async fn call(&self, method: &str, fields: &[Field<'_>]) -> Outcome<Bytes> {
+        let (response, _) = self.send(method, fields, true).await?;
         let response = response.await?;
         let early = response.headers().get("grpc-status").cloned();
         let mut answer = BytesMut::new();
@@ -126,31 +144,98 @@ impl Caller {
     }
 }
 
+/// Its request has the fields 1 key, and 2 value.
+const PUT: &str = "/etcdserverpb.KV/Put";
+
+/// Its request has the fields 1 key, and 2 end of the range. It is linearizable by default.
+const RANGE: &str = "/etcdserverpb.KV/Range";
+
 impl Session for Caller {
     async fn write(&mut self, value: Vec<u8>) -> Outcome<()> {
-        let mut put = BytesMut::with_capacity(value.len() + self.key.len() + 8);
-        // PutRequest: 1 key, 2 value.
-        for (number, bytes) in [(1, self.key.as_bytes()), (2, &value)] {
-            put.put_u8(number << 3 | LENGTH_DELIMITED);
-            put_varint(&mut put, bytes.len() as u64);
-            put.put(bytes);
-        }
-        self.call("/etcdserverpb.KV/Put", put).await.map(drop)
+        self.call(PUT, &[Data(1, &self.key), Data(2, &value)]).await.map(drop)
     }
 }
 
 impl Reader for Caller {
     async fn read(&mut self) -> Outcome<()> {
-        // RangeRequest: 1 key. It is linearizable by default.
-        let mut range = BytesMut::new();
-        range.put_u8(1 << 3 | LENGTH_DELIMITED);
-        put_varint(&mut range, self.key.len() as u64);
-        range.put(self.key.as_bytes());
-        self.call("/etcdserverpb.KV/Range", range).await.map(drop)
+        self.call(RANGE, &[Data(1, &self.key)]).await.map(drop)
     }
 }
 
-const LENGTH_DELIMITED: u8 = 2;
+impl Api for Caller {
+    async fn get(&mut self, key: &str) -> Outcome<u64> {
+        let range = self.call(RANGE, &[Data(1, key.as_bytes())]).await?;
+        // RangeResponse: 2 pairs, of which 3 is the revision of the last write.
+        Ok(field(&range, 2).and_then(|pair| number(field(pair, 3)?)).ok_or("no value")?)
+    }
+
+    async fn scan(&mut self, prefix: &str) -> Outcome<usize> {
+        let end = format!("{prefix}~");
+        Ok(self.call(RANGE, &[Data(1, prefix.as_bytes()), Data(2, end.as_bytes())]).await?.len())
+    }
+
+    async fn put(&mut self, key: &str, version: Option<u64>) -> Outcome<bool> {
+        let put = [Data(1, key.as_bytes()), Data(2, VALUE)];
+        let Some(version) = version else { return self.call(PUT, &put).await.map(|_| true) };
+        // Compare: 2 target (the last write), 3 key, 6 revision. RequestOp: 2 put.
+        let compare = encode(&[Number(2, 2), Data(3, key.as_bytes()), Number(6, version)]);
+        let then = encode(&[Data(2, &encode(&put))]);
+        let done = self.call("/etcdserverpb.KV/Txn", &[Data(1, &compare), Data(2, &then)]).await?;
+        Ok(field(&done, 2).is_some())
+    }
+
+    async fn lock(&mut self, name: &str) -> Outcome<()> {
+        if self.lease == 0 {
+            let lease = self.call("/etcdserverpb.Lease/LeaseGrant", &[Number(1, 3600)]).await?;
+            self.lease = field(&lease, 2).and_then(number).ok_or("no lease")?;
+        }
+        let request = [Data(1, name.as_bytes()), Number(2, self.lease)];
+        let grant = self.call("/v3lockpb.Lock/Lock", &request).await?;
+        self.key = field(&grant, 2).ok_or("no key")?.into();
+        Ok(())
+    }
+
+    async fn unlock(&mut self) -> Outcome<()> {
+        self.call("/v3lockpb.Lock/Unlock", &[Data(1, &self.key)]).await.map(drop)
+    }
+
+    async fn watch(&mut self, key: &str, is_lock: bool) -> Outcome<()> {
+        // The keys of a lock have its name as their prefix.
+        let end = if is_lock { format!("{key}~") } else { String::new() };
+        let range = encode(&[Data(1, key.as_bytes()), Data(2, end.as_bytes())]);
+        let (response, requests) =
+            self.send("/etcdserverpb.Watch/Watch", &[Data(1, &range)], false).await?;
+        self.watch = Some((requests, response.await?.into_body()));
+        // The first message confirms the watch.
+        self.event().await
+    }
+
+    async fn event(&mut self) -> Outcome<()> {
+        let (_, events) = self.watch.as_mut().ok_or("no watch")?;
+        let event = events.data().await.ok_or("the watch has ended")??;
+        Ok(events.flow_control().release_capacity(event.len())?)
+    }
+}
+
+/// A field of a message, with its number.
+enum Field<'a> {
+    Number(u8, u64),
+    Data(u8, &'a [u8]),
+}
+
+fn encode(fields: &[Field<'_>]) -> BytesMut {
+    let mut message = BytesMut::with_capacity(512);
+    for field in fields {
+        let (tag, varint, data) = match *field {
+            Number(number, value) => (number << 3, value, &[][..]),
+            Data(number, data) => (number << 3 | 2, data.len() as u64, data),
+        };
+        message.put_u8(tag);
+        put_varint(&mut message, varint);
+        message.put(data);
+    }
+    message
+}
 
 fn put_varint(to: &mut BytesMut, mut value: u64) {
     while value > 0x7f {

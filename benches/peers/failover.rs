@@ -13,7 +13,6 @@ use super::load::{Session, value};
 use super::servers::{self, Layout, retry};
 use super::system::System;
 use super::tables::Tables;
-use super::tls::Dialer;
 use super::{Options, Outcome, etcd, nats, zookeeper};
 
 const CLIENTS: usize = 64;
@@ -33,19 +32,24 @@ const FAULTS: [(Signal, &str); 2] = [
 ];
 
 /// Injects each fault `--kills` times into each system, and prints the gaps.
-pub(crate) async fn run(options: &Options, tables: &mut Tables) -> Outcome<()> {
+pub(crate) async fn run(has_tls: bool, options: &Options, tables: &mut Tables) -> Outcome<()> {
     let (folder, faults) = (servers::folder()?, options.kills);
-    for mut system in System::start_all(folder.path(), Layout::THREE, options).await? {
+    let layout = Layout { has_tls, ..Layout::THREE };
+    for mut system in System::start_all(folder.path(), layout, options).await? {
         let watch = match &system {
             System::Indelible(ours) => {
                 Watch::start(try_join_all((0..CLIENTS).map(|_| ours.roaming())).await?)
             }
-            System::Etcd(it) => Watch::start(Roaming::all(&it.ports, |port| {
-                etcd::Caller::connect(Dialer::default(), port)
-            })),
-            System::ZooKeeper(it) => Watch::start(Roaming::all(&it.ports, |port| {
-                zookeeper::Caller::connect(Dialer::default(), port)
-            })),
+            System::Etcd(it) => {
+                let dialer = it.dialer.clone();
+                let connect = move |port| etcd::Caller::connect(dialer.clone(), port);
+                Watch::start(Roaming::all(&it.ports, connect))
+            }
+            System::ZooKeeper(it) => {
+                let dialer = it.dialer.clone();
+                let connect = move |port| zookeeper::Caller::connect(dialer.clone(), port);
+                Watch::start(Roaming::all(&it.ports, connect))
+            }
             System::Nats(it) => Watch::start(Roaming::all(&it.ports, nats::Caller::connect)),
             System::Echo(_) => continue,
         };
@@ -57,7 +61,7 @@ pub(crate) async fn run(options: &Options, tables: &mut Tables) -> Outcome<()> {
             gaps.sort_unstable();
             let (name, median, longest) = (system.name(), gaps[faults / 2], gaps[faults - 1]);
             println!("{name:<11} {fault}: gap {median:.2?}, at most {longest:.2?} in {faults}");
-            tables.add_gap(fault, name, median);
+            tables.add_gap(format!("{}{fault}", if has_tls { "TLS, " } else { "" }), name, median);
         }
     }
     Ok(())
@@ -139,22 +143,27 @@ impl Watch {
 }
 
 /// A session that goes to the next server when a call fails.
-struct Roaming<S, F> {
+struct Roaming<S, C> {
     ports: Vec<u16>,
     next: usize,
-    connect: fn(u16) -> F,
+    connect: C,
     session: Option<S>,
 }
 
-impl<S, F> Roaming<S, F> {
+impl<S, C: Clone> Roaming<S, C> {
     /// The clients spread over the servers, as the peers' own clients do.
-    fn all(ports: &[u16], connect: fn(u16) -> F) -> Vec<Roaming<S, F>> {
-        let one = |next| Roaming { ports: ports.to_vec(), next, connect, session: None };
+    fn all(ports: &[u16], connect: C) -> Vec<Roaming<S, C>> {
+        let one =
+            |next| Roaming { ports: ports.to_vec(), next, connect: connect.clone(), session: None };
         (0..CLIENTS).map(one).collect()
     }
 }
 
-impl<S: Session, F: Future<Output = Outcome<S>> + Send + 'static> Session for Roaming<S, F> {
+impl<S: Session, C, F> Session for Roaming<S, C>
+where
+    C: Fn(u16) -> F + Send + 'static,
+    F: Future<Output = Outcome<S>> + Send,
+{
     async fn write(&mut self, value: Vec<u8>) -> Outcome<()> {
         let mut session = match self.session.take() {
             Some(session) => session,

@@ -12,9 +12,11 @@
 #![allow(clippy::print_stdout, reason = "the table is what it is for")]
 
 mod alone;
+mod api;
 mod echo;
 mod etcd;
 mod failover;
+mod gateway;
 mod load;
 mod nats;
 mod ours;
@@ -44,14 +46,18 @@ use tempfile::TempDir;
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 /// The parts of the benchmark, with their subjects.
-const PARTS: [(&str, &str); 11] = [
+const PARTS: [(&str, &str); 15] = [
     ("tls", "writes of all sizes, with mutual TLS on every connection"),
     ("short", "writes of 256 bytes, beside a server that only echoes"),
     ("long", "writes of 4 KiB and 64 KiB"),
-    ("reads", "linearizable reads"),
+    ("reads", "reads, which are linearizable except for ZooKeeper's"),
     ("five", "five nodes"),
     ("far", "a round trip of 40 ms between nodes"),
     ("failover", "a leader that is killed, or falls silent"),
+    ("failover-tls", "the same with mutual TLS"),
+    ("api", "registers, locks and watches through the gateway, beside etcd's gRPC"),
+    ("api-far", "the same with a round trip of 40 ms between nodes"),
+    ("api-snapshots", "the same for writes at a fixed rate, across snapshots"),
     ("disks", "slow syncs, of the leader or of all nodes"),
     ("depth", "one connection with 256 requests in flight"),
     ("readers", "16 writers beside 100 readers"),
@@ -61,6 +67,7 @@ const PARTS: [(&str, &str); 11] = [
 const USAGE: &str = "peers [PART..] [--rounds N] [--seconds S] [--clients N,N..] [--kills N] \
                      [--plot FILE.svg] [--peers NAME,NAME..] [--against PROGRAM]";
 
+#[derive(Clone)]
 struct Options {
     parts: Vec<String>,
     rounds: usize,
@@ -173,7 +180,9 @@ async fn run(
         _ => {
             drop(earlier);
             return match part {
-                "failover" => failover::run(options, tables).await,
+                "failover" => failover::run(false, options, tables).await,
+                "failover-tls" => failover::run(true, options, tables).await,
+                "api" | "api-far" | "api-snapshots" => api::run(part, options).await,
                 "disks" => alone::slow_disks(options).await,
                 "depth" => alone::depth(options).await,
                 "readers" => alone::readers(options).await,

@@ -100,6 +100,20 @@ impl Ours {
         command
     }
 
+    /// Starts a gateway that reaches the nodes without delay, and returns it with its port.
+    pub(crate) fn start_gateway(&self) -> Outcome<(Server, u16)> {
+        let mut near = self.cluster.clone();
+        for (member, port) in near.nodes.iter_mut().zip(&self.links.own) {
+            member.address = address(*port);
+        }
+        let file = self.file.with_file_name("near.toml");
+        near.write(&file)?;
+        let port = servers::free_ports(1)?[0];
+        let mut command = Command::new(&self.program);
+        command.arg("web").arg(file).args(["--api", &address(port), "--api-streams=1000"]);
+        Ok((Server::start(command, &self.file.with_file_name("gateway"))?, port))
+    }
+
     pub(crate) async fn status(&self, node: usize) -> Outcome<NodeStatus> {
         let (address, cluster) = (address(self.links.own[node]), self.cluster.identity());
         Ok(Probe::dial(&address, &cluster, Duration::from_secs(5)).await?.status().await?)

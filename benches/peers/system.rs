@@ -61,9 +61,9 @@ impl System {
         Ok(systems)
     }
 
-    /// Whether the system has the requests of this case. Only some have linearizable reads.
+    /// Whether the system has the requests of this case.
     pub(crate) fn supports(&self, case: Case) -> bool {
-        case.bytes.is_some() || matches!(self, System::Indelible(_) | System::Etcd(_))
+        case.bytes.is_some() || !matches!(self, System::Nats(_) | System::Echo(_))
     }
 
     pub(crate) fn name(&self) -> &'static str {
@@ -139,6 +139,9 @@ impl System {
             (System::Etcd(etcd), Some(_)) => run(load, async || etcd.session(leader).await).await,
             (System::Etcd(etcd), None) => {
                 run(load, async || etcd.session(leader).await.map(Reading)).await
+            }
+            (System::ZooKeeper(it), None) => {
+                run(load, async || it.session(leader).await.map(Reading)).await
             }
             (System::ZooKeeper(it), _) => run(load, async || it.session(leader).await).await,
             (System::Nats(nats), _) => run(load, async || nats.session(leader).await).await,

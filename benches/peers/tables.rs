@@ -14,7 +14,7 @@ pub(crate) struct Tables {
     /// The medians of each case, with the part that it belongs to.
     cases: Vec<(&'static str, Vec<Row>)>,
     /// The median gap for each fault and system.
-    gaps: Vec<(&'static str, &'static str, Duration)>,
+    gaps: Vec<(String, &'static str, Duration)>,
 }
 
 impl Tables {
@@ -27,7 +27,7 @@ impl Tables {
         }
     }
 
-    pub(crate) fn add_gap(&mut self, fault: &'static str, system: &'static str, gap: Duration) {
+    pub(crate) fn add_gap(&mut self, fault: String, system: &'static str, gap: Duration) {
         self.add_system(system);
         self.gaps.push((fault, system, gap));
     }
@@ -47,7 +47,7 @@ impl Tables {
             format!("{}, {}", short(row.p50_ms), short(row.p99_ms))
         });
         self.print_costs();
-        let mut faults: Vec<&str> = self.gaps.iter().map(|(fault, ..)| *fault).collect();
+        let mut faults: Vec<&str> = self.gaps.iter().map(|(fault, ..)| fault.as_str()).collect();
         faults.sort_unstable();
         faults.dedup();
         if !faults.is_empty() {
@@ -55,7 +55,7 @@ impl Tables {
         }
         for fault in faults {
             self.print_line(fault, |system| {
-                let (.., gap) = self.gaps.iter().find(|it| (it.0, it.1) == (fault, system))?;
+                let (.., gap) = self.gaps.iter().find(|it| (&*it.0, it.1) == (fault, system))?;
                 Some(format!("{} ms", with_commas(gap.as_secs_f64() * 1e3)))
             });
         }
@@ -130,7 +130,7 @@ fn label(part: &str, case: Case) -> String {
         _ => "",
     };
     let request = match case.bytes {
-        None => "linearizable reads".to_owned(),
+        None => "reads".to_owned(),
         Some(bytes @ ..1024) => format!("{bytes} bytes"),
         Some(bytes) => format!("{} KiB", bytes >> 10),
     };

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use super::Outcome;
-use super::load::Session;
+use super::load::{Reader, Session};
 use super::servers::{Layout, Links, Server, free_ports, retry};
 use super::tls::{CLIENT, Dialer, Stream};
 
@@ -25,7 +25,7 @@ pub(crate) struct ZooKeeper {
     pub(crate) ports: Vec<u16>,
     /// The ports for `srvr`, which have no TLS. Without TLS, they are also those for clients.
     plain_ports: Vec<u16>,
-    dialer: Dialer,
+    pub(crate) dialer: Dialer,
     _links: Links,
 }
 
@@ -178,6 +178,17 @@ impl Session for Caller {
         put_bytes(&mut set, &value);
         set.put_i32(-1);
         self.call(5, &set).await
+    }
+}
+
+impl Reader for Caller {
+    /// The server answers from its own state, so the read is not linearizable.
+    async fn read(&mut self) -> Outcome<()> {
+        // GetDataRequest: path, no watch.
+        let mut get = BytesMut::new();
+        put_bytes(&mut get, self.path.as_bytes());
+        get.put_u8(0);
+        self.call(4, &get).await
     }
 }
 
