@@ -44,6 +44,12 @@ pub(super) enum DriverRequest {
     Ask(PendingQuery),
     #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "it serves the gateway"))]
     Multiplex(Call),
+    #[cfg_attr(not(feature = "cli"), expect(dead_code, reason = "it serves the gateway"))]
+    Watch {
+        query: bytes::Bytes,
+        known: u32,
+        on_changed: oneshot::Sender<()>,
+    },
     End {
         on_ended: oneshot::Sender<()>,
     },
@@ -91,6 +97,8 @@ pub(super) struct Driver {
     holdback: Holdback,
     /// Whether messages to or from the leader wait behind other data on the connection.
     pub(super) is_backlogged: Arc<AtomicBool>,
+    /// Whether the last connected node has backpressure.
+    pub(super) has_backpressure: Arc<AtomicBool>,
     relay: Relay,
     router: Router,
     /// The connection attempt in progress. The current connection stays open meanwhile.
@@ -165,6 +173,7 @@ impl Driver {
             session,
             holdback: Holdback::new(Instant::now()),
             is_backlogged: Arc::default(),
+            has_backpressure: Arc::default(),
             relay,
             router,
             dialer: Attempt::new(None),

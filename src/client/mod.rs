@@ -124,6 +124,7 @@ pub struct Client {
     refusal: watch::Receiver<Option<Refused>>,
     notices: broadcast::Sender<Notice>,
     is_backlogged: Arc<AtomicBool>,
+    has_backpressure: Arc<AtomicBool>,
     gaps: Arc<Gaps>,
     tagging: Tagging,
 }
@@ -311,6 +312,7 @@ impl Client {
         }
         let gaps = driver.gaps();
         let is_backlogged = Arc::clone(&driver.is_backlogged);
+        let has_backpressure = Arc::clone(&driver.has_backpressure);
         tokio::spawn(driver.run());
         let window = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         let last = Arc::new(Mutex::new(after.unwrap_or(0)));
@@ -323,6 +325,7 @@ impl Client {
             refusal,
             notices,
             is_backlogged,
+            has_backpressure,
             gaps,
             tagging,
         }
@@ -537,6 +540,31 @@ impl Client {
                 "The connection to the leader is slow, and other data is ahead".to_owned()
             }
             None => Diagnosis::of(&self.cluster).await.advice(),
+        }
+    }
+
+    /// Whether the node keeps the connection open when its answers pile up.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "it serves the gateway"))]
+    pub(crate) fn has_backpressure(&self) -> bool {
+        self.has_backpressure.load(Ordering::Relaxed)
+    }
+
+    /// Waits until a query may have another answer than this one. Returns `None` if the node cannot
+    /// tell, or if it or its leader is lost.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn changed(&self, query: Bytes, answer: &[u8]) -> Option<()> {
+        let (on_changed, changed) = oneshot::channel();
+        let query = self.tagging.tag(query);
+        let watch = DriverRequest::Watch { query, known: crc32fast::hash(answer), on_changed };
+        let mut status = self.status();
+        let waiting = async {
+            self.requests.send(watch).await.ok()?;
+            changed.await.ok()
+        };
+        tokio::select! {
+            hint = timeout(crate::wire::client::WATCH_TTL, waiting) => hint.unwrap_or(Some(())),
+            // A node without a leader learns of no change.
+            _ = status.wait_for(|it| it.connected.is_none() || it.leader.is_none()) => None,
         }
     }
 

@@ -255,7 +255,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     }
 
     /// Answers a query, unless it asks for entries that are cut or damaged.
-    fn query(&self, query: &[u8]) -> Result<Bytes, Refusal> {
+    pub(crate) fn query(&self, query: &[u8]) -> Result<Bytes, Refusal> {
         // A dropped state has lost its archive, and a stalled one is between two slots.
         if matches!(self.condition(), Condition::Dropped | Condition::Stalled) {
             return Err(Refusal::Busy);

@@ -1,6 +1,7 @@
 //! The messages between clients and nodes, after the hello.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -164,7 +165,21 @@ pub enum ToNode {
         /// An identifier that the answer repeats.
         id: u64,
     },
+    /// Asks for a hint when the answer to a query changes. Answered by `Done`, unless the answer
+    /// stays the same for 30 s. Replaces the connection's earlier watch of this query.
+    #[non_exhaustive]
+    Watch {
+        /// An identifier that the answer repeats.
+        id: u64,
+        /// The query for the state machine.
+        query: Bytes,
+        /// The CRC-32 of the answer that the client has.
+        known: u32,
+    },
 }
+
+/// The time after which both sides forget a [`ToNode::Watch`].
+pub(crate) const WATCH_TTL: Duration = Duration::from_secs(30);
 
 /// The first request of a session. A node rejects it with [`Refusal::UnknownSession`] if an earlier
 /// copy may have begun a session that the cluster has forgotten since.
@@ -283,7 +298,7 @@ pub enum FromNode {
         /// The status of this node.
         status: NodeStatus,
     },
-    /// The answer to `Order`, `Handover` or `SetTimeBack`, or the refusal of `SubscribeRaw`.
+    /// The answer to `Order`, `Handover`, `SetTimeBack` or `Watch`, or the refusal of `SubscribeRaw`.
     Done {
         /// The identifier from the request.
         id: u64,

@@ -368,6 +368,7 @@ fn to_node(examples: &mut Examples) {
         ToNode::Entry { id: 14, slot: Slot(9), from: 5 },
         ToNode::RetentionHold { id: 18 },
         ToNode::Alerts { id: 19 },
+        ToNode::Watch { id: 20, query: request().body, known: 7 },
         ToNode::First(FirstRequest { since: Slot(9), is_post: true, request: request() }),
         multiplexed(SessionCall::Request { since: Slot(9), ttl_ms: 70, body: request().body }),
         multiplexed(SessionCall::KeepAlive { id: 7 }),
@@ -403,6 +404,7 @@ fn to_node(examples: &mut Examples) {
             ToNode::SetTimeBack { .. } => "set time back",
             ToNode::First(_) => "first",
             ToNode::Alerts { .. } => "alerts",
+            ToNode::Watch { .. } => "watch",
             ToNode::Multiplexed { call, .. } => match call {
                 SessionCall::Request { .. } => "multiplexed request",
                 SessionCall::KeepAlive { .. } => "multiplexed keep-alive",

@@ -74,6 +74,9 @@ pub(crate) const FORWARDING: u16 = 6;
 /// The first protocol in which transfers and backups request byte ranges of the archive.
 pub(crate) const RANGES: u16 = 6;
 
+/// The first protocol in which a backlog of answers makes a node stop reading, and not disconnect.
+pub(crate) const BACKPRESSURE: u16 = 6;
+
 /// The first protocol in which a service has versions.
 pub(crate) const VERSIONS: u16 = 6;
 
@@ -113,6 +116,9 @@ pub(crate) const REPAIRS: u16 = 8;
 
 /// The first protocol in which a node verifies a fork check before it stops.
 const FORK_PROBES: u16 = 9;
+
+/// The first protocol in which a node reports that the answer to a query has changed.
+pub(crate) const WATCHES: u16 = 9;
 
 /// The newest protocol that this release supports. Protocols 3 to 8 are released and frozen.
 pub const NEWEST: u16 = 9;
@@ -241,6 +247,7 @@ impl Since for ToNode {
             ToNode::First(_) => FIRST_REQUESTS,
             ToNode::Multiplexed { .. } => MULTIPLEXING,
             ToNode::Alerts { .. } => ALERTS,
+            ToNode::Watch { .. } => WATCHES,
         }
     }
 }

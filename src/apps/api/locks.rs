@@ -3,7 +3,7 @@
 //! The session id is a hash of the caller's name, the lock names and a random id from the caller.
 //! Any gateway can therefore find the session without storing it.
 //!
-//! Invariant: a call returns 200 only after its own keep-alive was acknowledged and a later read
+//! Invariant: a call returns 200 only after its own keep-alive was acknowledged and its own read
 //! showed that the session holds all the locks. The cached reply to the lock request is no proof: a
 //! lock may have been broken since, and a repeated request does not renew the lease.
 
@@ -17,21 +17,23 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use utoipa::{IntoParams, ToSchema};
 
 use super::budget::Reservation;
 use super::caller::Caller;
 use super::error::{Code, Error};
 use super::input::{NoParams, Params, Segments, check_id, check_text, lossy};
+use super::page_window::ITEM_BYTES_MAX;
 use super::rights::{Access, Area};
 use super::service::{CALL_TIMEOUT, ServiceClient, decode, unavailable_for};
-use super::sse::{self, Output, RETRY_DELAY};
+use super::sse::{self, Output};
 use super::unused::{NoVersion, UnusedBody};
-use super::{Gateway, digest};
+use super::{Gateway, digest, watches};
 use crate::client::{self, ErrorKind, MultiplexedSession};
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::client::TTL_DEFAULT;
+use crate::services::lock::confirm::{Confirmed, confirm};
 use crate::services::lock::markers::is_marker;
 use crate::services::lock::messages::{NAME_BYTES_MAX, NAMES_MAX};
 use crate::services::lock::{self, Answer, Ask, By, Mode, Question, Said, ServiceMessage, names};
@@ -44,9 +46,6 @@ const WAIT_MAX: Duration = Duration::from_secs(8);
 
 /// The interval at which a waiting call polls its hold, since another call may get the notice.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The interval at which a stream reads its lock. Grants leave no entries to subscribe to.
-const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The maximum length of a hold's label. The lock service stores it with the caller's name.
 const LABEL_BYTES_MAX: usize = 100;
@@ -301,34 +300,35 @@ pub(super) async fn show(
     };
     let locks = gateway.locks()?;
     if !sse::is_wanted(&headers) {
-        return Ok(Json(read(locks, &name, token).await?).into_response());
+        let query = Question::Show { name: name.clone() }.encode();
+        let answer = locks.query_bytes(query, ITEM_BYTES_MAX).await?;
+        return Ok(Json(shown(&answer, &name, token)?).into_response());
     }
-    let permit = gateway.streams.enter()?;
-    Ok(sse::respond(gateway, caller, permit, move |gateway, output| async move {
-        watch(gateway.locks().ok()?, &name, token, output).await
-    }))
+    let permit = gateway.streams.enter_soon().await?;
+    Ok(sse::respond(gateway, caller, permit, move |gateway, to| watch(gateway, name, token, to)))
 }
 
 /// Sends the state of a lock whenever it differs from the last one.
-async fn watch(locks: &ServiceClient, name: &Bytes, token: Option<u64>, to: Output) -> Option<()> {
+async fn watch(gateway: Arc<Gateway>, name: Bytes, token: Option<u64>, to: Output) -> Option<()> {
+    let (watcher, mut answers) = tokio::sync::watch::channel(None);
+    let _task = watches::join(&gateway, Question::Show { name: name.clone() }.encode(), watcher);
     let mut sent = String::new();
     loop {
-        let state = read(locks, name, token).await.ok().map(|lock| sse::data(&lock));
+        answers.changed().await.ok()?;
+        let lock = answers.borrow_and_update().as_ref().and_then(|it| shown(it, &name, token).ok());
+        let state = lock.map(|lock| sse::data(&lock));
         to.report(state.is_some()).await?;
-        let delay = if state.is_some() { WATCH_INTERVAL } else { RETRY_DELAY };
         // After `unavailable`, the client gets the state even if it is the same.
         let state = state.unwrap_or_default();
         if !state.is_empty() && state != sent {
             to.send(format!("data: {state}\n\n")).await?;
         }
         sent = state;
-        sleep(delay).await;
     }
 }
 
-async fn read(locks: &ServiceClient, name: &Bytes, token: Option<u64>) -> Result<Lock, Error> {
-    let answer = locks.query_page(Question::Show { name: name.clone() }.encode()).await?;
-    let Answer::Show { holder, waiting, left_out } = answer else {
+fn shown(answer: &[u8], name: &Bytes, token: Option<u64>) -> Result<Lock, Error> {
+    let Answer::Show { holder, waiting, left_out } = decode(answer)? else {
         return Err(Error::unexpected());
     };
     let current = token.map(|token| holder.as_ref().is_some_and(|it| it.token == Slot(token)));
@@ -398,30 +398,18 @@ impl<'a> Hold<'a> {
         Err(refusal)
     }
 
-    /// Renews the lease, and then checks that the session holds all its locks.
+    /// Renews the lease, and checks that the session holds all its locks.
     async fn renew(&self) -> Result<Json<Grant>, Error> {
-        self.call(self.session.keep_alive()).await?;
-        let mine = Question::Mine { session: self.session.id(), after: None };
-        // All names of a request fit into one page.
-        let Answer::Mine { mut held, waits, .. } = self.locks.query(mine.encode()).await? else {
-            return Err(Error::unexpected());
-        };
-        if let Some(lock::Wait { ahead, .. }) = waits {
-            return Err(Code::Waiting.with(format!(
+        let keep_alive = self.call(self.session.keep_alive());
+        let ask = |question: Question| self.locks.query(question.encode());
+        match confirm(self.session.id(), &self.names, keep_alive, ask).await? {
+            Confirmed::Held(hold) => Ok(Json(Grant { token: hold.token.0, ttl_ms: hold.ttl_ms })),
+            Confirmed::Waiting(wait) => Err(Code::Waiting.with(format!(
                 "the hold is number {} in the queue: repeat the call to keep that place, or \
                  DELETE the hold",
-                ahead + 1
-            )));
-        }
-        let has_all = held.len() == self.names.len();
-        let (name, token) = held.pop().filter(|_| has_all).ok_or_else(over)?;
-        // The session has the time to live of its first call, which may differ from this call's.
-        match self.locks.query(Question::Check { name, token }.encode()).await? {
-            Answer::Check { current: true, holder: Some(holder) } => {
-                Ok(Json(Grant { token: token.0, ttl_ms: holder.ttl_ms }))
-            }
-            Answer::Check { .. } => Err(over()),
-            _ => Err(Error::unexpected()),
+                wait.ahead + 1
+            ))),
+            Confirmed::Lost => Err(over()),
         }
     }
 

@@ -5,7 +5,8 @@
 //! | `topics`, `lines`, `stream`, `hook`, `locks`, `polls` | the routes |
 //! | `sse`, `position`, `slack` | server-sent events; read positions; Slack's messages as text |
 //! | `start`, `deadline` | the parameters `last` and `since_ms`; the deadlines of keyed calls |
-//! | `budget` | the memory that answers and streams share |
+//! | `budget`, `page_window` | the memory that answers and streams share; the reads in flight |
+//! | `watches` | the reads that the watchers of a lock share |
 //! | `openapi` | the OpenAPI document, generated from the routes |
 //! | `input`, `charset`, `caller`, `error` | the parts of a request, its sender, and the errors |
 //! | `unused`, `keys` | input that a route ignores or refuses; idempotency keys |
@@ -33,6 +34,7 @@ mod keys;
 mod lines;
 mod locks;
 mod openapi;
+mod page_window;
 mod polls;
 mod position;
 mod refusals;
@@ -45,8 +47,10 @@ mod stream;
 mod tokens;
 mod topics;
 mod unused;
+mod watches;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -68,6 +72,7 @@ use self::service::ServiceClient;
 use self::stream::Feed;
 use self::tokens::Tokens;
 pub(crate) use self::tokens::{TokenFile, TokenFileError};
+use self::watches::Watches;
 use super::web::guard::Guard;
 use super::web::monitor::GatewayMonitor;
 use crate::cluster::{self, Cluster};
@@ -97,6 +102,7 @@ struct Gateway {
     /// The same lines with ids that do not name the log.
     plain_line_feed: Feed,
     topic_feed: Feed,
+    watches: Watches,
     /// The current tokens; `None` if callers need none.
     tokens: Option<watch::Receiver<Tokens>>,
     guard: Guard,
@@ -144,6 +150,7 @@ pub(crate) async fn serve(
         line_feed: Feed::default(),
         plain_line_feed: Feed::default(),
         topic_feed: Feed::default(),
+        watches: Watches::default(),
         tokens: tokens.as_ref().map(TokenFile::subscribe),
         guard: Guard::new(hosts, &[]),
         monitor: monitor.clone(),
@@ -276,6 +283,15 @@ impl Limit {
 
     fn enter(&self) -> Result<OwnedSemaphorePermit, Error> {
         Arc::clone(&self.permits).try_acquire_owned().map_err(|_| Code::Limit.with(&self.refusal))
+    }
+
+    /// Like `enter`, but waits a moment: a stream that was just closed may still count.
+    async fn enter_soon(&self) -> Result<OwnedSemaphorePermit, Error> {
+        const WAIT: Duration = Duration::from_millis(200);
+        match tokio::time::timeout(WAIT, Arc::clone(&self.permits).acquire_owned()).await {
+            Ok(Ok(permit)) => Ok(permit),
+            _ => self.enter(),
+        }
     }
 }
 

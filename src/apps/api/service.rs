@@ -4,8 +4,7 @@
 //! A request is never sent again after its call has failed or its caller has hung up. A late copy
 //! could arrive after the request's idempotency key has expired.
 //!
-//! A semaphore limits the page queries in flight, so that their answers never overflow the node's
-//! send queue. A call that waits for a permit times out only if no pages arrive meanwhile.
+//! A call that waits for room in the [`PageWindow`] times out only if no pages arrive meanwhile.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,6 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::deadline::LogClock;
 use super::end_of_log::{EndOfLog, Reading};
 use super::error::{Code, Error};
+use super::page_window::{PAGE_BYTES_MAX, PageWindow};
 use super::position::LogName;
 use crate::client::{
     self, Client, ClientStatus, ClusterIdentity, ErrorKind, Lease, MultiplexedSession, Options,
@@ -31,10 +31,6 @@ use crate::wire::codec;
 
 /// The time that a call waits for the cluster before it fails.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The maximum number of pages in flight. A page has about 256 KiB, and nodes before release 0.4.0
-/// close a connection that has a backlog of 4 MiB.
-const PAGES_MAX: usize = 12;
 
 /// The minimum timeout of a page query once it has its permit. After an outage, queued calls have
 /// no time left. Without this minimum, every query would fail while the queue is full.
@@ -61,8 +57,7 @@ pub(super) struct ServiceClient {
     writer: Shared,
     /// A separate client for queries, so that long answers do not delay commands.
     reader: Shared,
-    /// Limits the page queries in flight.
-    pages: Semaphore,
+    pages: PageWindow,
     /// The time at which the last page arrived.
     page_at: Mutex<Instant>,
     log: Mutex<Option<CachedLogName>>,
@@ -86,16 +81,14 @@ type Shared = Mutex<Option<Arc<Client>>>;
 
 impl ServiceClient {
     pub(super) fn new(name: &'static str, cluster: &Cluster) -> ServiceClient {
-        let (writer, reader) = (None.into(), None.into());
-        let (pages, page_at) = (Semaphore::new(PAGES_MAX), Instant::now().into());
         ServiceClient {
             name,
             cluster: cluster.clone(),
             clock: LogClock::start(),
-            writer,
-            reader,
-            pages,
-            page_at,
+            writer: None.into(),
+            reader: None.into(),
+            pages: PageWindow::new(),
+            page_at: Instant::now().into(),
             log: None.into(),
             naming: Semaphore::new(1),
             end: EndOfLog::default(),
@@ -114,7 +107,7 @@ impl ServiceClient {
 
     /// Returns a handle to the session with this id, which shares the reader's connection.
     pub(super) fn multiplexed(&self, id: ClientId, ttl: Duration) -> MultiplexedSession {
-        self.client(&self.reader, Duration::ZERO).multiplexed(self.name, id, ttl)
+        self.reader().multiplexed(self.name, id, ttl)
     }
 
     /// Sends a command, and returns its slot and the reply.
@@ -126,28 +119,35 @@ impl ServiceClient {
 
     /// Performs a linearizable read whose answer is short.
     pub(super) async fn query<A: DeserializeOwned>(&self, query: Bytes) -> Result<A, Error> {
-        let client = self.client(&self.reader, Duration::ZERO);
+        let client = self.reader();
         decode(&call_shared(&self.reader, &client, CALL_TIMEOUT, client.query(query)).await?)
     }
 
     /// Performs a linearizable read whose answer may be a full page.
     pub(super) async fn query_page<A: DeserializeOwned>(&self, query: Bytes) -> Result<A, Error> {
+        decode(&self.query_bytes(query, PAGE_BYTES_MAX).await?)
+    }
+
+    /// Performs a linearizable read whose answer has at most about this size.
+    pub(super) async fn query_bytes(&self, query: Bytes, bytes_max: usize) -> Result<Bytes, Error> {
         let start = Instant::now();
         let time_left = || CALL_TIMEOUT.saturating_sub(start.max(*lock(&self.page_at)).elapsed());
-        let mut permit = std::pin::pin!(self.pages.acquire());
+        let entering = self.pages.enter(bytes_max, || self.reader().has_backpressure());
+        let mut permit = std::pin::pin!(entering);
         let _permit = loop {
-            let client = self.client(&self.reader, Duration::ZERO);
+            let client = self.reader();
             match client.within(time_left(), &mut permit).await {
                 Some(permit) => break permit,
                 None if time_left().is_zero() => return Err(unavailable(&client)),
                 None => (),
             }
         };
-        let client = self.client(&self.reader, Duration::ZERO);
+        let client = self.reader();
         let limit = time_left().max(PAGE_TIMEOUT_MIN);
         let page = call_shared(&self.reader, &client, limit, client.query(query)).await?;
         *lock(&self.page_at) = Instant::now();
-        decode(&page)
+        self.pages.on_answer(page.len());
+        Ok(page)
     }
 
     /// Returns the headers that name the log in the answer to a write, which has succeeded even if
@@ -162,7 +162,7 @@ impl ServiceClient {
 
     /// Returns the name of the log, from the cache if possible.
     pub(super) async fn log_name(&self) -> Result<LogName, Error> {
-        let client = self.client(&self.reader, Duration::ZERO);
+        let client = self.reader();
         let cached = || {
             let log = lock(&self.log);
             let log = log.as_ref().filter(|it| it.reader.same_channel(&client.status()))?;
@@ -187,7 +187,7 @@ impl ServiceClient {
 
     /// Returns the name of the log, and a slot above that of every acknowledged command.
     pub(super) async fn end_of_log(&self) -> Result<(LogName, Slot), Error> {
-        let client = self.client(&self.reader, Duration::ZERO);
+        let client = self.reader();
         let asking = async { Ok(self.end.read(&self.cluster, &client).await) };
         let Reading { status, id_state, reader } =
             call_shared(&self.reader, &client, CALL_TIMEOUT, asking).await?;
@@ -199,6 +199,10 @@ impl ServiceClient {
         let expires = Instant::now() + if is_partial { PARTIAL_LOG_NAME_TTL } else { LOG_NAME_TTL };
         *lock(&self.log) = Some(CachedLogName { name: name.clone(), reader, expires });
         Ok((name, status.applied))
+    }
+
+    pub(super) fn reader(&self) -> Arc<Client> {
+        self.client(&self.reader, Duration::ZERO)
     }
 
     fn client(&self, shared: &Shared, ttl: Duration) -> Arc<Client> {

@@ -1,9 +1,11 @@
 //! Serves the session on one open connection: passes messages between the handle, the session and
 //! the node, and runs the timers for retries, pings and timeouts.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Driver, DriverRequest, End, REMOVED};
@@ -14,7 +16,7 @@ use crate::client::router::CONNECT_TIMEOUT;
 use crate::client::session::{Action, Awaited, Session};
 use crate::paxos::NodeId;
 use crate::wire::client::{FromNode, NodeStatus, Refusal, ToNode};
-use crate::wire::protocol::MULTIPLEXING;
+use crate::wire::protocol::{BACKPRESSURE, MULTIPLEXING, WATCHES};
 
 /// The timeout for closing a connection on which the node sends pings but no answers. Such a
 /// connection works in one direction only.
@@ -58,6 +60,8 @@ pub(super) struct Connection<'d> {
     resends: u32,
     /// Whether a request was sent on this connection.
     is_used: bool,
+    /// The callers of the watches, by id. A watch is never resent, and ends with its connection.
+    watches: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
 impl<'d> Connection<'d> {
@@ -66,6 +70,7 @@ impl<'d> Connection<'d> {
         driver.router.on_connected((link.node, link.protocol()), link.leader, link.round_trip, now);
         driver.holdback.on_connected(link.round_trip, now);
         driver.session.on_handshake(link.leader, link.introduction.decided);
+        driver.has_backpressure.store(link.protocol() >= BACKPRESSURE, Ordering::Relaxed);
         Connection {
             driver,
             choice_watch: ChoiceWatch::new(&link, now),
@@ -77,6 +82,7 @@ impl<'d> Connection<'d> {
             resend_at: None,
             resends: 0,
             is_used: false,
+            watches: BTreeMap::new(),
         }
     }
 
@@ -206,6 +212,13 @@ impl<'d> Connection<'d> {
             self.on_barrier(*id, status, now);
             return None;
         }
+        if let FromNode::Done { id, result } = &message {
+            if let Some(on_changed) = self.watches.remove(id).filter(|_| result.is_ok()) {
+                // The caller may have stopped waiting.
+                let _ = on_changed.send(());
+            }
+            return None;
+        }
         match self.driver.on_session_message(message, now) {
             Action::Continue => (),
             Action::Answered => {
@@ -312,6 +325,13 @@ impl<'d> Connection<'d> {
                 relay.report_to(observer);
             } else if let DriverRequest::Leave { on_left } = request {
                 *leaving = Some(on_left);
+            } else if let DriverRequest::Watch { query, known, on_changed } = request {
+                if self.link.protocol() >= WATCHES {
+                    let id = fastrand::u64(..);
+                    self.watches.retain(|_, caller| !caller.is_closed());
+                    self.watches.insert(id, on_changed);
+                    messages.push(ToNode::Watch { id, query, known });
+                }
             } else if let Some(message) = to_message(session, request, now) {
                 if let ToNode::Subscribe { from } = message {
                     holdback.on_subscribed(from);
@@ -427,6 +447,7 @@ fn to_message(session: &mut Session, request: DriverRequest, now: Instant) -> Op
         DriverRequest::CopyTo(_)
         | DriverRequest::HashBy(_)
         | DriverRequest::ReportTo(_)
+        | DriverRequest::Watch { .. }
         | DriverRequest::Leave { .. } => None,
     }
 }

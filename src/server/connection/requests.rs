@@ -24,6 +24,7 @@ use crate::node::{Event, NodeInput};
 use crate::paxos::{Change, ClientId, Digest, Members, Request, RequestNumber, Slot};
 use crate::rsm::call::Call;
 use crate::server::event_loop::jobs::{Job, PageFilter};
+use crate::server::event_loop::watches::Watch;
 use crate::server::membership::reconfiguration::current_members;
 use crate::server::{Shared, alerts};
 use crate::wire::client::{FirstRequest, FromNode, NoChange, Order, Refusal, SnapshotPart, ToNode};
@@ -100,6 +101,12 @@ impl RequestHandler {
                 // A short query may have a long answer, so it counts towards the window already.
                 self.replies.expect_answer();
                 Action::Forward(Event::Query { id, body }.into())
+            }
+            ToNode::Watch { id, query, known } => {
+                let replies = self.replies.clone();
+                let watch = Watch { id, query, known, replies, since: Instant::now() };
+                jobs.push(Job::Watch(watch), bytes).await?;
+                Action::Ignore
             }
             ToNode::Pulse => {
                 // Without this, the last sessions of a client that has fallen idle would stay.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
+use super::watches::Watch;
 use crate::node::{Event, NodeInput, Page};
 use crate::paxos::{Change, ClientId, Members, NodeId, Slot};
 use crate::rsm::ArchiveError;
@@ -41,6 +42,8 @@ pub(crate) enum Job {
     Page(Slot, PageFilter, oneshot::Sender<Option<Page>>),
     /// A call of the node, for a request that is answered within one turn of the loop.
     Call(NodeCall),
+    /// A client's watch of a query.
+    Watch(Watch),
     /// A request for the alerts that the event loop knows.
     Alerts(oneshot::Sender<Vec<Alert>>),
     /// An order to inject a fault. The connection has already checked `--allow-faults`.

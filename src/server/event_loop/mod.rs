@@ -12,7 +12,8 @@
 //! `batching` groups client requests into commits. `peer_network` sends messages over the
 //! connections in `peers`. `progress` publishes the node's state to client tasks, and
 //! `snapshot_writer` persists snapshots. `fault_injection` executes the orders of `--allow-faults`,
-//! and `empty_slots` logs the effect of `--leave-slot-empty`. `refusals` reports a lack of room.
+//! and `empty_slots` logs the effect of `--leave-slot-empty`. `refusals` reports a lack of room,
+//! and `watches` a changed answer to a query.
 
 pub(super) mod batching;
 mod empty_slots;
@@ -25,6 +26,7 @@ pub(super) mod progress;
 mod refusals;
 pub(super) mod snapshot_writer;
 pub(super) mod threads;
+pub(super) mod watches;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -64,6 +66,7 @@ use progress::Publisher;
 use refusals::Refusals;
 use snapshot_writer::SnapshotWriter;
 use threads::FinishedCommit;
+use watches::Watches;
 
 const LOG_TARGET: &str = "indelible::server::drive";
 
@@ -129,6 +132,7 @@ pub(super) struct EventLoop {
     queued: VecDeque<(Instant, ClientId, RequestNumber)>,
     queries: BTreeMap<u64, (u64, ReplyQueue)>,
     last_query_id: u64,
+    watches: Watches,
     tick: Duration,
     last_tick: Instant,
     last_beat: Instant,
@@ -204,6 +208,7 @@ impl EventLoop {
             queued: VecDeque::new(),
             queries: BTreeMap::new(),
             last_query_id: 0,
+            watches: Watches::default(),
             tick: (election / ELECTION_TICKS_MIN).clamp(Duration::from_millis(1), TICK_MAX),
             last_tick: Instant::now(),
             last_beat: Instant::now(),
@@ -292,7 +297,10 @@ impl EventLoop {
             self.inbox.take(turn);
             return true;
         }
-        let is_waiting = self.network.has_delayed_decide() || !self.batcher.is_empty();
+        let is_waiting = self.network.has_delayed_decide()
+            || !self.batcher.is_empty()
+            || self.node.replica().has_waiting_reads()
+            || self.watches.has_unchecked(self.node.applied());
         let timeout = if is_waiting { DECIDE_DELAY } else { self.tick };
         let waited = self.inbox.wait(turn, timeout);
         // No jobs without a timeout mean that the queue is closed.
@@ -351,6 +359,7 @@ impl EventLoop {
                 let _ = answer.send(page);
             }),
             Job::Call(call) => self.defer(|this| call.run(&mut this.node)),
+            Job::Watch(watch) => self.watches.add(watch),
             Job::Alerts(answer) => self.defer(|this| {
                 let past =
                     this.alert_watch.alerts(this.node.replica().config().node, Instant::now());
@@ -399,6 +408,7 @@ impl EventLoop {
         self.send_queued_notices();
         self.flush();
         self.publish();
+        self.watches.check(self.node.applied(), |query| self.node.query(query).ok());
         self.leadership_transfers.answer(&self.node);
         self.reconfigurations.answer(&self.node);
         for work in std::mem::take(&mut self.deferred) {
@@ -650,6 +660,7 @@ impl EventLoop {
             self.node.clock_status().inspect(|status| self.clock_log.log(status));
             self.book.set_versions(self.node.service_versions());
             self.book.set_needs_time_checks(self.node.executor().needs_time_checks());
+            self.watches.expire(self.last_beat);
             self.refusals.log(&self.node);
             self.repair_log.log(&self.node);
             let unlinked = self.network.traffic().filter(|(_, traffic)| !traffic.is_connected);

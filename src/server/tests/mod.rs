@@ -255,3 +255,19 @@ async fn a_server_runs_as_the_member_whose_store_it_has() {
     let why = run.expect_err("refused").to_string();
     assert!(why.contains("not to node 1 of cluster \"hall\""), "{why}");
 }
+
+/// Fails if a watcher must poll, or misses a change before or after its watch has arrived.
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn a_changed_answer_is_reported() {
+    let running = TestServers::start(1);
+    let client = Client::open(&running.cluster, ClientId(7));
+    client.call("first".into()).await.expect("answered");
+    let answer = client.query(Bytes::new()).await.expect("answered");
+    let changed = || tokio::time::timeout(TEST_TIMEOUT, client.changed(Bytes::new(), &answer));
+    let mut early = std::pin::pin!(changed());
+    tokio::time::timeout(Duration::from_millis(300), &mut early).await.expect_err("no change");
+    client.call("second".into()).await.expect("answered");
+    assert_eq!((early.await, changed().await), (Ok(Some(())), Ok(Some(()))));
+    running.stop().await;
+}

@@ -1,11 +1,12 @@
 //! Lock holds through the HTTP API in the recommended shape, and on a `lock` cluster without TLS.
 
 use indelible::cluster::Service;
+use indelible::paxos::NodeId;
 use libtest_mimic::Failed;
 use serde_json::json;
 
 use super::http_client::{ApiGateway, Http};
-use super::running;
+use super::{formatted, running};
 use crate::support::exit::BUSY;
 use crate::support::{Run, TestCluster, only, options, until};
 
@@ -87,8 +88,10 @@ async fn holds(cluster: &TestCluster) -> Result<ApiGateway, Failed> {
 
 /// Fails if replicas with one name look alike, if a label hides the caller's name, or if a stream
 /// misses a change of the holder or repeats a state.
-pub(super) async fn watch() -> Result<(), Failed> {
-    let cluster = running("all", 1).await?;
+pub(super) async fn watch(node_program: &str) -> Result<(), Failed> {
+    let mut cluster = formatted("all", 1)?;
+    cluster.set_program_of(NodeId(0), node_program.as_ref());
+    cluster.up().await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
     let mut stream = http.stream("/v1/locks/lead").await?;
@@ -96,7 +99,9 @@ pub(super) async fn watch() -> Result<(), Failed> {
     for (label, shown) in [("web-1", "web-1"), ("x%20(by%20root)", "x (by root)")] {
         let hold = "/v1/locks/lead/holds/".to_owned() + label;
         let grant = http.send(&format!("PUT {hold}?ttl_ms=600000&label={label}"), "{}").await?.ok();
+        let mut late = http.stream("/v1/locks/lead").await?;
         let holder = &stream.event().await?.data["holder"];
+        assert_eq!(&late.event().await?.data["holder"], holder, "a new stream is current");
         let expected = json!([shown, "api", grant["token"]]);
         assert_eq!(json!([holder["label"], holder["by"], holder["token"]]), expected);
         http.call(&format!("DELETE {hold}")).await?;

@@ -39,7 +39,7 @@ use self::http_client::ApiGateway;
 use crate::support::exit::{CONFIG, MISSING, USAGE};
 use crate::support::need::Need::{Browser, Program, Released, Root};
 use crate::support::released::release;
-use crate::support::{Run, TIMEOUT, TestCluster, only, options, test, test_if, until};
+use crate::support::{PROGRAM, Run, TIMEOUT, TestCluster, only, options, test, test_if, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     let mut tests = vec![
@@ -59,7 +59,10 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
         test("api::a_gateway_serves_only_the_expected_cluster", positions::expected_id),
         test("api::positions_in_cut_history_are_gone", positions::cut_history),
-        test("api::replicas_watch_who_leads", locks::watch),
+        test("api::replicas_watch_who_leads", || locks::watch(PROGRAM)),
+        test_if("api::watchers_poll_earlier_members", &[Released(release("0.6.0"))], || {
+            locks::watch(release("0.6.0").program)
+        }),
         test("api::slow_streams_miss_nothing_and_delay_nobody", slow_streams),
         test("api::chat_and_poll_clusters_serve_their_routes", single_services),
         test("api::without_a_majority_calls_fail_and_streams_wait", no_majority),

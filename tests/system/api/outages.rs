@@ -19,16 +19,21 @@ pub(super) async fn streams() -> Result<(), Failed> {
     let mut cluster = running("all", 3).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let mut stream = gateway.http.follow("?from=0").await?;
+    let mut lock = gateway.http.stream("/v1/locks/lead").await?;
+    lock.event().await?;
     gateway.http.key("1").append("before").await?;
     assert_eq!(stream.event().await?.data["text"], "before");
     let leader = cluster.wait_for_leader().await?;
     let others = [1, 2].map(|step| NodeId((leader.0 + step) % 3));
     others.iter().for_each(|node| cluster.stop(*node));
     until_report(&mut stream, "unavailable").await?;
+    while lock.next_of_any_kind().await?.ok_or("the stream has ended")?.name != "unavailable" {}
     others.iter().for_each(|node| cluster.resume(*node));
     until_report(&mut stream, "available").await?;
     gateway.http.key("2").append("after").await?;
     assert_eq!(stream.event().await?.data["text"], "after");
+    gateway.http.call("PUT /v1/locks/lead/holds/1?ttl_ms=600000").await?.ok();
+    while lock.event().await?.data["holder"].is_null() {}
     Ok(())
 }
 
@@ -72,6 +77,9 @@ pub(super) async fn burst() -> Result<(), Failed> {
 /// timeout of a call. Fails if that wait counts although the cluster answers.
 pub(super) async fn long_queue() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
+    // Short pages would not wait for their turn.
+    let lines = format!("{}\n", "x".repeat(25_000)).repeat(12);
+    cluster.command("chat --name=ann").run_with(lines)?.success()?;
     let node: SocketAddr = cluster.address(NodeId(0)).parse()?;
     let link = Throttle::between(
         SocketAddr::new(node.ip(), 0),
@@ -87,7 +95,7 @@ pub(super) async fn long_queue() -> Result<(), Failed> {
     gateway.http.call("GET /v1/lines").await?.ok();
     let reads = (0..240).map(|_| gateway.http.try_send("GET /v1/lines", b""));
     for answer in try_join_all(reads).await? {
-        answer.ok();
+        assert_eq!(answer.status, 200, "{:.200}", answer.body);
     }
     Ok(())
 }

@@ -6,12 +6,16 @@ pub(super) mod read;
 pub(super) mod write;
 
 use super::error::{Code, Error};
-use super::service::ServiceClient;
+use super::page_window::{ITEM_BYTES_MAX, PAGE_BYTES_MAX};
+use super::service::{ServiceClient, decode};
 use crate::services::all::topics::{self, Answer, Query, Refusal, SELECTED_MAX, Selection};
 
 /// Sends a query about topics. An answer that refuses the query becomes an error.
 pub(super) async fn ask(service: &ServiceClient, query: Query) -> Result<Answer, Error> {
-    match service.query_page(query.encode()).await? {
+    let is_one = |names: &[String]| matches!(names, [name] if !name.ends_with('*'));
+    let is_register = matches!(&query, Query::Last { topics, .. } if is_one(&topics.0));
+    let bytes_max = if is_register { ITEM_BYTES_MAX } else { PAGE_BYTES_MAX };
+    match decode(&service.query_bytes(query.encode(), bytes_max).await?)? {
         Answer::Unreadable => Err(Code::Unsupported.with(
             "topics and `since_ms` need version 2 of the service, which is not active: upgrade \
              and start all members of the cluster",

@@ -1,8 +1,13 @@
 //! Tests that no session ends while its client holds the lease.
 
+use bytes::Bytes;
+use futures_util::FutureExt;
+
 use super::cluster::{Cluster, ELECTION, request};
 use crate::node::{Event, Output};
-use crate::paxos::{ClientId, Message, Request};
+use crate::paxos::{ClientId, Message, Request, Slot};
+use crate::services::lock::confirm::{Confirmed, confirm};
+use crate::services::lock::{Answer, Hold, Question};
 
 const CLIENT: ClientId = ClientId(1);
 
@@ -81,4 +86,36 @@ fn a_session_does_not_expire_right_behind_its_request() {
     cluster.await_reply(0, ALL, &leased(2));
     cluster.write(0, ALL);
     assert_is_open(&cluster, 0);
+}
+
+/// Sends a gateway's keep-alive and read to node 0, and returns whether they confirm a grant. These
+/// nodes run no service, so the session counts as the holder of a lock until its end is applied.
+fn confirms_a_grant(cluster: &mut Cluster, id: u64) -> bool {
+    let read = Event::Query { id, body: Bytes::new() };
+    cluster.handle(0, [Event::KeepAlive { client: CLIENT, id }, read]);
+    cluster.exchange(ALL);
+    assert_is_open(cluster, 0);
+    assert!(cluster.outputs(0).contains(&Output::Answer { id, result: Ok(Bytes::new()) }));
+    let is_renewed = cluster.outputs(0).contains(&Output::Alive { client: CLIENT, id });
+    let keep_alive = async { if is_renewed { Ok(()) } else { Err("a timeout") } };
+    let hold =
+        Hold { session: CLIENT, label: "l".into(), token: Slot(1), since_ms: 0, ttl_ms: TTL };
+    let ask = |question| {
+        std::future::ready(Ok(match question {
+            Question::Check { .. } => Answer::Check { current: false, holder: Some(hold.clone()) },
+            _ => Answer::Mine { held: vec![("a".into(), hold.token)], next: None, waits: None },
+        }))
+    };
+    let confirmed = confirm(CLIENT, &["a".into()], keep_alive, ask).now_or_never();
+    confirmed == Some(Ok(Confirmed::Held(hold)))
+}
+
+/// Fails if a read alone confirms a grant: it still shows a session whose end is proposed.
+#[test]
+fn no_grant_is_reported_without_a_live_lease() {
+    let mut cluster = stalled();
+    assert!(confirms_a_grant(&mut cluster, 1));
+    let slot = cluster.replica(0).decided();
+    cluster.run_until(ALL, "an expiry", |it| it.replica(0).state().vote(slot).is_some());
+    assert!(!confirms_a_grant(&mut cluster, 2));
 }
