@@ -92,6 +92,8 @@ mod status;
 mod step;
 mod storage;
 pub(crate) mod strangers;
+#[cfg(test)]
+mod testing;
 mod time_checks;
 #[doc(hidden)]
 pub mod trace;

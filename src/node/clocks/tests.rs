@@ -1,18 +1,13 @@
 //! Tests of log time under wrong clocks, on three nodes that exchange messages in memory.
 
-use std::collections::BTreeMap;
-
 use super::*;
-use crate::node::step::testing::drive;
-use crate::node::{Event, Node, NodeInput, RecoveredFiles, Settings};
-use crate::paxos::doubles::SharedWal;
-use crate::paxos::{ClientId, Envelope, Incarnation, RequestNumber, Timing};
+use crate::node::testing::{STEP_MS, TestCluster, request};
+use crate::node::{Event, Settings};
+use crate::paxos::{ClientId, RequestNumber};
 use crate::rsm::{Archive, Context};
 use crate::wire::protocol::NEWEST;
 
 const YEAR_MS: i64 = 365 * 86_400_000;
-
-const STEP_MS: u64 = 5;
 
 /// The deadline of one poll. Any command that holds a duration opens the poll.
 #[derive(Default)]
@@ -47,31 +42,14 @@ impl StateMachine for Polls {
     fn restore(&mut self, _snapshot: &[u8]) {}
 }
 
-struct TestCluster {
-    nodes: BTreeMap<u16, Node<SharedWal, Polls>>,
-    offsets_ms: [i64; 3],
-    now_ms: u64,
-    messages: Vec<Envelope>,
-    requests: u64,
-}
-
-impl TestCluster {
+impl TestCluster<Polls> {
     /// Starts three nodes, of which node 0 leads. The `released` ones neither report nor correct.
-    fn new(offsets_ms: [i64; 3], released: &[u16]) -> TestCluster {
-        let (nodes, messages) = (BTreeMap::new(), Vec::new());
-        let mut cluster = TestCluster { nodes, offsets_ms, now_ms: 1 << 40, messages, requests: 0 };
+    fn with_clocks(offsets_ms: [i64; 3], released: &[u16]) -> Self {
+        let mut cluster = Self::new(100);
+        cluster.offsets_ms = offsets_ms;
         for id in 0..3 {
-            let config = Config::new(NodeId(id), Incarnation(1), 3, Timing::from_election(100));
-            let files = RecoveredFiles::default();
-            let (log, machine) = (SharedWal::default(), Polls::default());
-            let node = if released.contains(&id) {
-                Node::open(config, log, files, machine)
-            } else {
-                let settings = Settings::new(cluster.clock(id), None);
-                Node::open_with(config, log, files.into(), machine, settings)
-            };
-            let node = node.expect("opens");
-            cluster.nodes.insert(id, node);
+            let settings = Settings::new(cluster.clock(id), None);
+            cluster.start(id, Polls::default(), (!released.contains(&id)).then_some(settings));
             for peer in (0..3).filter(|peer| *peer != id) {
                 let protocol = if released.contains(&peer) { REPORTS - 1 } else { NEWEST };
                 cluster.handle(id, Event::Speaks(NodeId(peer), protocol));
@@ -82,45 +60,14 @@ impl TestCluster {
         cluster
     }
 
-    fn clock(&self, id: u16) -> u64 {
-        self.now_ms.saturating_add_signed(self.offsets_ms[usize::from(id)])
-    }
-
-    fn handle(&mut self, id: u16, input: impl Into<NodeInput>) {
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        let sent = &mut self.messages;
-        // A node of the adapter stands for an earlier release.
-        let outcome = match (node.clocks.trusts_timestamps, input.into()) {
-            (true, NodeInput::Event(event)) => node.handle([event], sent),
-            (true, NodeInput::Tick { elapsed, clock_ms }) => {
-                node.handle([Event::Tick { elapsed }, Event::Clock(clock_ms)], sent)
-            }
-            (_, input) => drive(node, input, &[], sent),
-        };
-        outcome.expect("memory takes all");
-    }
-
-    fn run(&mut self, millis: u64) {
-        for _ in 0..millis / STEP_MS {
-            self.now_ms += STEP_MS;
-            for id in 0..3 {
-                self.handle(id, NodeInput::Tick { elapsed: STEP_MS, clock_ms: self.clock(id) });
-            }
-            for envelope in std::mem::take(&mut self.messages) {
-                self.handle(envelope.to.0, Event::Message(envelope));
-            }
-        }
-    }
-
     /// Sends a command through a node, and returns how far log time is then ahead, in seconds.
     fn send(&mut self, through: u16, command: &[u8]) -> i64 {
-        self.requests += 1;
-        let (client, number) = (ClientId(1), RequestNumber(self.requests));
-        let (time_ms, body) = (self.clock(through), command.to_vec().into());
-        let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms, body };
-        self.handle(through, Event::Post(request));
+        let client = ClientId(1);
+        let number = self.nodes[&0].executor.sessions().last(client).map_or(1, |last| last.0 + 1);
+        let request = request(client.0, number, command.to_vec());
+        self.handle(through, Event::Post(Request { time_ms: self.clock(through), ..request }));
         self.run(50);
-        assert_eq!(self.nodes[&0].executor.sessions().last(client), Some(number));
+        assert_eq!(self.nodes[&0].executor.sessions().last(client), Some(RequestNumber(number)));
         self.nodes[&0].executor.time_ms().wrapping_sub(self.now_ms).cast_signed() / 1000
     }
 
@@ -140,10 +87,6 @@ impl TestCluster {
         let status = self.status();
         status.offsets_ms.iter().filter_map(|offset| status.clock_warning(*offset)).collect()
     }
-
-    fn set_time_back(&mut self) -> Result<(), String> {
-        self.nodes.get_mut(&0).expect("runs").set_time_back()
-    }
 }
 
 /// Fails if a request or a wake-up carries the time of one clock, whether that clock is wrong from
@@ -154,7 +97,8 @@ fn one_wrong_clock_neither_moves_nor_stops_log_time() {
         for jumps in [false, true] {
             let mut offsets_ms = [0; 3];
             offsets_ms[usize::from(wrong)] = offset_ms;
-            let mut cluster = TestCluster::new(if jumps { [0; 3] } else { offsets_ms }, &[]);
+            let mut cluster =
+                TestCluster::with_clocks(if jumps { [0; 3] } else { offsets_ms }, &[]);
             cluster.offsets_ms = offsets_ms;
             assert_eq!(cluster.send(wrong, &[]), 0);
             cluster.open_poll(3000);
@@ -172,14 +116,14 @@ fn one_wrong_clock_neither_moves_nor_stops_log_time() {
 /// Fails if the last report of a dead member counts for ever, or if one of two clocks is blamed.
 #[test]
 fn the_earlier_of_two_clocks_decides() {
-    let mut cluster = TestCluster::new([0, 0, YEAR_MS], &[]);
+    let mut cluster = TestCluster::with_clocks([0, 0, YEAR_MS], &[]);
     cluster.nodes.remove(&2);
     cluster.run(11_000);
     cluster.offsets_ms[0] = YEAR_MS;
     cluster.run(50);
     assert_eq!(cluster.send(0, &[]), 0);
     assert!(cluster.warnings()[0].contains("that of node 1, and no majority of clocks agrees"));
-    assert!(cluster.set_time_back().is_err_and(|why| why.contains("no majority agree")));
+    assert!(cluster.node(0).set_time_back().is_err_and(|why| why.contains("no majority agree")));
 }
 
 /// Fails if a released member stops log time, if its timestamp passes the leader unchecked, if a
@@ -189,22 +133,22 @@ fn released_members_neither_stop_nor_move_log_time() {
     for (released, wrong) in [(&[1, 2][..], 1), (&[2], 0), (&[2], 2), (&[0], 1)] {
         let mut offsets_ms = [0; 3];
         offsets_ms[usize::from(wrong)] = YEAR_MS;
-        let mut cluster = TestCluster::new(offsets_ms, released);
+        let mut cluster = TestCluster::with_clocks(offsets_ms, released);
         assert_eq!(cluster.send(wrong, &[]), 0, "{released:?}, {wrong}");
     }
-    let refused = TestCluster::new([0; 3], &[2]).set_time_back();
+    let refused = TestCluster::with_clocks([0; 3], &[2]).node(0).set_time_back();
     assert!(refused.is_err_and(|why| why.ends_with("upgrade, start or remove node 2")));
 }
 
 /// Fails if log time stays ahead, if that is not reported, or if a deadline is not moved with it.
 #[test]
 fn a_poll_keeps_its_remaining_time_when_log_time_is_set_back() {
-    let mut cluster = TestCluster::new([YEAR_MS; 3], &[]);
+    let mut cluster = TestCluster::with_clocks([YEAR_MS; 3], &[]);
     cluster.open_poll(3000);
     cluster.offsets_ms = [0; 3];
     cluster.run(5000);
     assert!(cluster.status().log_warning().is_some_and(|it| it.contains("is 365 days ahead")));
-    assert_eq!(cluster.set_time_back(), Ok(()));
+    assert_eq!(cluster.node(0).set_time_back(), Ok(()));
     cluster.run(2500);
     assert!(cluster.has_open_poll() && cluster.status().log_warning().is_none());
     cluster.run(1000);
@@ -214,7 +158,7 @@ fn a_poll_keeps_its_remaining_time_when_log_time_is_set_back() {
 /// Fails if a report that waited in a queue is taken for a slow clock.
 #[test]
 fn a_late_report_blames_no_clock() {
-    let mut cluster = TestCluster::new([0; 3], &[]);
+    let mut cluster = TestCluster::with_clocks([0; 3], &[]);
     let mut paused = cluster.nodes.remove(&1).expect("runs");
     paused.peers.reports.expire_timer();
     let late = paused.due_reports();

@@ -1,17 +1,11 @@
 //! Tests of refusals and evictions, on three nodes that exchange messages in memory.
 
-use std::collections::BTreeMap;
-
 use super::*;
-use crate::node::step::testing::drive;
-use crate::node::{Event, Node, NodeInput, Output, Settings, StoredFiles};
-use crate::paxos::doubles::SharedWal;
-use crate::paxos::{ClientId, Envelope, Incarnation, RequestNumber, Timing};
+use crate::node::testing::{STEP_MS, TestCluster, request};
+use crate::node::{Event, NodeInput, Settings};
+use crate::paxos::ClientId;
 use crate::rsm::{Archive, Context};
-use crate::wire::client::Outcome;
 use crate::wire::protocol::NEWEST;
-
-const STEP_MS: u64 = 5;
 
 /// Counts lines, and replies to any other command with as many mebibytes as the command has bytes.
 #[derive(Default)]
@@ -47,59 +41,19 @@ impl StateMachine for Lines {
     }
 }
 
-#[derive(Default)]
-struct TestCluster {
-    nodes: BTreeMap<u16, Node<SharedWal, Lines>>,
-    messages: Vec<Envelope>,
-    /// The clients that are connected to each node.
-    clients: [Vec<ClientId>; 3],
-    /// The refusal in the last reply of the leader; `None` until a reply arrives.
-    refusal: Option<Option<Shortage>>,
-}
-
-impl TestCluster {
+impl TestCluster<Lines> {
     /// Starts three nodes, of which node 0 leads, and node 2 speaks this protocol.
-    fn new(protocol: u16) -> TestCluster {
-        let mut cluster = TestCluster::default();
+    fn speaking(protocol: u16) -> Self {
+        let mut cluster = Self::new(100);
+        cluster.has_stopped_clocks = true;
         for id in 0..3 {
-            let config = Config::new(NodeId(id), Incarnation(1), 3, Timing::from_election(100));
-            let (log, files) = (SharedWal::default(), StoredFiles::default());
-            let node =
-                Node::open_with(config, log, files, Lines::default(), Settings::new(1, None));
-            let node = node.expect("opens");
-            cluster.nodes.insert(id, node);
+            cluster.start(id, Lines::default(), Some(Settings::new(cluster.now_ms, None)));
             for (peer, protocol) in (0..).zip([NEWEST, NEWEST, protocol]) {
                 cluster.handle(id, Event::Speaks(NodeId(peer), protocol));
             }
         }
         cluster.run(1500);
         cluster
-    }
-
-    fn node(&mut self, id: u16) -> &mut Node<SharedWal, Lines> {
-        self.nodes.get_mut(&id).expect("runs")
-    }
-
-    fn handle(&mut self, id: u16, input: impl Into<NodeInput>) {
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        let clients = &self.clients[usize::from(id)];
-        for output in drive(node, input, clients, &mut self.messages).expect("memory takes all") {
-            if let Output::Reply { outcome: Outcome::Applied(reply), .. } = output
-                && node.replica.is_leading()
-            {
-                self.refusal = Some(Shortage::of_stand_in(&reply));
-            }
-        }
-    }
-
-    fn run(&mut self, millis: u64) {
-        for _ in 0..millis / STEP_MS {
-            (0..3)
-                .for_each(|id| self.handle(id, NodeInput::Tick { elapsed: STEP_MS, clock_ms: 1 }));
-            for envelope in std::mem::take(&mut self.messages) {
-                self.handle(envelope.to.0, Event::Message(envelope));
-            }
-        }
     }
 
     fn set_short(&mut self, id: u16, is_short: bool) {
@@ -109,12 +63,7 @@ impl TestCluster {
 
     /// Sends the first request of a session to the leader, and returns its refusal.
     fn send(&mut self, client: u128, ttl_ms: u64, body: &'static str) -> Option<Shortage> {
-        let leader = self.nodes.values().find_map(Node::leader).expect("a leader").0;
-        let (client, number, body) = (ClientId(client), RequestNumber(1), Bytes::from(body));
-        let request = Request { client, number, low_water: number, ttl_ms, time_ms: 0, body };
-        self.handle(leader, Event::Request(request));
-        self.run(50);
-        self.refusal.take().expect("a reply")
+        Shortage::of_stand_in(&self.call(Request { ttl_ms, ..request(client, 1, body) }, 50))
     }
 }
 
@@ -122,7 +71,7 @@ impl TestCluster {
 /// applied, or if a retry at another leader hides the refusal.
 #[test]
 fn lines_need_a_majority_with_space() {
-    let mut cluster = TestCluster::new(NEWEST);
+    let mut cluster = TestCluster::speaking(NEWEST);
     cluster.set_short(2, true);
     assert_eq!(cluster.send(1, 0, "line"), None);
     cluster.set_short(1, true);
@@ -139,7 +88,7 @@ fn lines_need_a_majority_with_space() {
 /// Fails if the last majority fills its disks.
 #[test]
 fn a_member_that_is_down_has_no_space() {
-    let mut cluster = TestCluster::new(NEWEST);
+    let mut cluster = TestCluster::speaking(NEWEST);
     cluster.set_short(0, true);
     cluster.nodes.remove(&2);
     cluster.run(4000);
@@ -149,12 +98,12 @@ fn a_member_that_is_down_has_no_space() {
 /// Fails if a stand-in is proposed that a member would pass to its state machine.
 #[test]
 fn nothing_is_refused_beside_an_earlier_release() {
-    let mut cluster = TestCluster::new(SHORTAGES - 1);
+    let mut cluster = TestCluster::speaking(SHORTAGES - 1);
     (0..2).for_each(|id| cluster.set_short(id, true));
     assert_eq!(cluster.send(1, 0, "line"), None);
 }
 
-impl TestCluster {
+impl TestCluster<Lines> {
     /// Runs for some seconds, in which these clients are connected to the nodes 0, 1 and 2.
     fn run_with_clients(&mut self, seconds: u64, clients: [&[u128]; 3]) {
         self.clients = clients.map(|ids| ids.iter().copied().map(ClientId).collect());
@@ -173,7 +122,7 @@ impl TestCluster {
 /// an owner goes, of a client at any node, or of one that returns before the next request.
 #[test]
 fn only_abandoned_sessions_are_evicted() {
-    let mut cluster = TestCluster::new(NEWEST);
+    let mut cluster = TestCluster::speaking(NEWEST);
     (0..6).for_each(|client| assert_eq!(cluster.send(client, 0, "5 MiB"), None));
     cluster.run_with_clients(9, [&[], &[], &[]]);
     assert_eq!(cluster.sessions_after_request(100), [0, 1, 2, 3, 4, 5]);
@@ -190,18 +139,11 @@ fn only_abandoned_sessions_are_evicted() {
 #[test]
 fn a_leased_session_is_refused_for_good() {
     const HOUR_MS: u64 = 3_600_000;
-    let mut cluster = TestCluster::new(NEWEST);
+    let mut cluster = TestCluster::speaking(NEWEST);
     cluster.node(0).limits.session_bounds.sessions = 2;
     (0..3).for_each(|client| assert_eq!(cluster.send(client, 0, ""), None));
     (3..5).for_each(|client| assert_eq!(cluster.send(client, HOUR_MS, ""), None));
-    let request = |number| Request {
-        client: ClientId(5),
-        number: RequestNumber(number),
-        low_water: RequestNumber(1),
-        ttl_ms: HOUR_MS,
-        time_ms: 0,
-        body: Bytes::from("line"),
-    };
+    let request = |number| Request { ttl_ms: HOUR_MS, ..request(5, number, "line") };
     // The second request overtakes the first, and must not be applied in the refused session.
     cluster.handle(0, Event::Request(request(2)));
     assert_eq!(cluster.send(5, HOUR_MS, "line"), Some(Shortage::Sessions));

@@ -1,87 +1,36 @@
 //! Tests of activations, on three nodes that exchange messages in memory.
 
-use bytes::Bytes;
-
 use super::*;
-use crate::node::{Event, Node, Output, RecoveredFiles};
-use crate::paxos::doubles::SharedWal;
-use crate::paxos::{ClientId, Envelope, Incarnation, Request, RequestNumber, Timing};
+use crate::node::testing::{TestCluster, request};
 use crate::rsm::versions::testing::Counter;
-use crate::wire::client::Outcome;
 
-const ELECTION_TICKS: u64 = 100;
+const ELECTION_MS: u64 = 100;
 
-#[derive(Default)]
-struct TestCluster {
-    logs: [SharedWal; 3],
-    nodes: BTreeMap<NodeId, Node<SharedWal, Counter>>,
-    messages: Vec<Envelope>,
-    replies: Vec<String>,
-    errors: Vec<String>,
-}
+/// The time in which the cluster gets over any change.
+const SETTLE_MS: u64 = 10 * ELECTION_MS;
 
-impl TestCluster {
+impl TestCluster<Counter> {
     /// Starts nodes whose programs know these versions.
-    fn knowing(newest: [u32; 3]) -> TestCluster {
-        let mut cluster = TestCluster::default();
-        (0..).zip(newest).for_each(|(node, newest)| cluster.start(node, newest));
-        cluster.run();
+    fn knowing(newest: [u32; 3]) -> Self {
+        let mut cluster = Self::new(ELECTION_MS);
+        (0..).zip(newest).for_each(|(node, newest)| cluster.start_knowing(node, newest));
+        cluster.run(SETTLE_MS);
         cluster
     }
 
-    fn start(&mut self, node: u16, newest: u32) {
-        let (log, id) = (self.logs[usize::from(node)].clone(), NodeId(node));
-        let config = Config::new(id, Incarnation(1), 3, Timing::from_election(ELECTION_TICKS));
-        self.nodes.remove(&id);
-        match Node::open(config, log, RecoveredFiles::default(), Counter::knowing(newest)) {
-            Ok(mut started) => {
-                for (peer, running) in &mut self.nodes {
-                    running.on_version(id, newest);
-                    started.on_version(*peer, running.service_versions().newest);
-                }
-                self.nodes.insert(id, started);
-            }
-            Err(error) => self.errors.push(error.to_string()),
+    fn start_knowing(&mut self, id: u16, newest: u32) {
+        self.start(id, Counter::knowing(newest), None);
+        let Some(mut started) = self.nodes.remove(&id) else { return };
+        for (peer, running) in &mut self.nodes {
+            running.on_version(NodeId(id), newest);
+            started.on_version(NodeId(*peer), running.service_versions().newest);
         }
-    }
-
-    fn handle(&mut self, id: NodeId, event: Event) {
-        let Some(node) = self.nodes.get_mut(&id) else { return };
-        let is_leading = node.replica().is_leading();
-        match node.handle([event], &mut self.messages) {
-            Ok(outputs) => {
-                for output in outputs.into_iter().filter(|_| is_leading) {
-                    if let Output::Reply { outcome: Outcome::Applied(reply), .. } = output {
-                        self.replies.push(String::from_utf8_lossy(&reply).into_owned());
-                    }
-                }
-            }
-            Err(error) => {
-                self.errors.push(error.to_string());
-                self.nodes.remove(&id);
-            }
-        }
-    }
-
-    /// Runs the cluster for ten election timeouts.
-    fn run(&mut self) {
-        for _ in 0..ELECTION_TICKS * 2 {
-            (0..3).for_each(|node| self.handle(NodeId(node), Event::Tick { elapsed: 5 }));
-            for envelope in std::mem::take(&mut self.messages) {
-                self.handle(envelope.to, Event::Message(envelope));
-            }
-        }
+        self.nodes.insert(id, started);
     }
 
     /// Sends a request to the leader, and returns the reply.
     fn send(&mut self, number: u64, body: &'static str) -> String {
-        let leader = self.nodes.values().find_map(Node::leader).expect("a leader");
-        let (client, number, low_water) = (ClientId(1), RequestNumber(number), RequestNumber(1));
-        let body = Bytes::from(body);
-        let request = Request { client, number, low_water, ttl_ms: 0, time_ms: 0, body };
-        self.handle(leader, Event::Request(request));
-        self.run();
-        self.replies.pop().expect("a reply")
+        String::from_utf8_lossy(&self.call(request(1, number, body), SETTLE_MS)).into_owned()
     }
 
     fn versions(&self) -> Vec<u32> {
@@ -97,8 +46,8 @@ fn a_version_waits_for_the_last_member() {
     let refusal = "this command needs version 2 of the service, which was not active: ";
     assert_eq!(cluster.send(1, "tag"), format!("{refusal}upgrade node 2, and send it again"));
     assert_eq!((cluster.send(2, "add").as_str(), cluster.versions()), ("ok", vec![1; 3]));
-    cluster.start(2, 3);
-    cluster.run();
+    cluster.start_knowing(2, 3);
+    cluster.run(SETTLE_MS);
     assert_eq!(cluster.versions(), [2; 3]);
     assert_eq!(cluster.send(1, "tag"), format!("{refusal}send it again"));
     assert_eq!(cluster.send(3, "tag"), "ok");
@@ -109,10 +58,10 @@ fn a_version_waits_for_the_last_member() {
 #[test]
 fn a_member_that_is_down_prevents_the_activation() {
     let mut cluster = TestCluster::knowing([2, 1, 2]);
-    cluster.nodes.remove(&NodeId(2));
-    cluster.run();
-    cluster.start(1, 2);
-    cluster.run();
+    cluster.nodes.remove(&2);
+    cluster.run(SETTLE_MS);
+    cluster.start_knowing(1, 2);
+    cluster.run(SETTLE_MS);
     assert!(cluster.send(1, "tag").ends_with(": start or remove node 2, and send it again"));
     assert_eq!(cluster.versions(), [1; 2]);
 }
@@ -122,14 +71,16 @@ fn a_member_that_is_down_prevents_the_activation() {
 #[test]
 fn an_older_program_stops_at_the_activation() {
     let mut cluster = TestCluster::knowing([2, 2, 1]);
+    cluster.errors = Some(Vec::new());
     cluster.nodes.values_mut().for_each(|node| node.on_version(NodeId(2), 2));
-    cluster.run();
+    cluster.run(SETTLE_MS);
     assert_eq!(cluster.versions(), [2; 2]);
-    cluster.start(2, 1);
-    cluster.run();
+    cluster.start_knowing(2, 1);
+    cluster.run(SETTLE_MS);
     let named = |why: &String| why.contains("this program knows only versions up to 1: upgrade");
-    assert!(cluster.errors.len() == 2 && cluster.errors.iter().all(named), "{:?}", cluster.errors);
-    cluster.start(2, 2);
-    cluster.run();
+    let errors = cluster.errors.take().unwrap_or_default();
+    assert!(errors.len() == 2 && errors.iter().all(named), "{errors:?}");
+    cluster.start_knowing(2, 2);
+    cluster.run(SETTLE_MS);
     assert_eq!(cluster.versions(), [2; 3]);
 }
