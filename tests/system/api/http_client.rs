@@ -1,4 +1,4 @@
-//! A gateway as a process, and a minimal HTTP client for it.
+//! A gateway as a process, and the calls and streams of its API.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,10 +9,11 @@ use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 use serde_json::Value;
 use socket2::{SockFilter, SockRef};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+pub(crate) use crate::support::http::{Answer, Http};
 use crate::support::{Child, PROGRAM, Run, TIMEOUT, TestCluster, command, until};
 
 /// A process of `indelible web --api`. It keeps its port over restarts.
@@ -22,22 +23,6 @@ pub(crate) struct ApiGateway {
     command: Command,
     log: PathBuf,
     _ports: Ports,
-}
-
-/// A client that opens a connection for each call.
-#[derive(Clone)]
-pub(crate) struct Http {
-    pub(crate) address: String,
-    /// Header lines, each with its line end.
-    headers: String,
-}
-
-#[derive(Debug)]
-pub(crate) struct Answer {
-    pub(crate) status: u16,
-    /// The status line and the headers, in lower case.
-    pub(crate) head: String,
-    pub(crate) body: String,
 }
 
 /// An open stream of events.
@@ -80,7 +65,7 @@ impl ApiGateway {
         command.current_dir(cluster.folder());
         command.arg(cluster.cluster_file()).stdout(Stdio::null()).stderr(File::create(&log)?);
         command.envs(variables.iter().copied());
-        let (process, http) = (command.start()?, Http { address, headers: String::new() });
+        let (process, http) = (command.start()?, Http::new(address));
         let mut gateway = ApiGateway { process, http, command, log, _ports: ports };
         gateway.wait_for_port().await?;
         Ok(gateway)
@@ -108,15 +93,6 @@ impl ApiGateway {
 }
 
 impl Http {
-    /// Returns a client that also sends this header.
-    pub(crate) fn with(&self, header: &str) -> Http {
-        Http { address: self.address.clone(), headers: format!("{}{header}\r\n", self.headers) }
-    }
-
-    pub(crate) fn bearer(&self, secret: &str) -> Http {
-        self.with(&format!("Authorization: Bearer {secret}"))
-    }
-
     pub(crate) fn key(&self, key: &str) -> Http {
         self.with(&format!("Idempotency-Key: {key}"))
     }
@@ -128,23 +104,9 @@ impl Http {
         request: &str,
         body: &[u8],
     ) -> io::Result<(Answer, EventStream)> {
-        let mut head = format!("{request} HTTP/1.0\r\n{}", self.headers);
-        for (name, value) in [("Host", &self.address), ("Content-Length", &body.len().to_string())]
-        {
-            if !head.contains(&format!("\n{name}:")) {
-                head += &format!("{name}: {value}\r\n");
-            }
-        }
-        let mut socket = BufReader::new(TcpStream::connect(&self.address).await?);
-        socket.write_all(&[head.as_bytes(), b"\r\n", body].concat()).await?;
-        let mut head = String::new();
-        while !head.ends_with("\r\n\r\n") {
-            if timeout(TIMEOUT, socket.read_line(&mut head)).await?? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
-        let status = head[9..12].parse().map_err(io::Error::other)?;
-        Ok((Answer { status, head: head.to_lowercase(), body: String::new() }, EventStream(socket)))
+        let mut connection = self.connect().await?;
+        let answer = connection.begin(&self.encode(request, "1.0", body)).await?;
+        Ok((answer, EventStream(connection.socket)))
     }
 
     /// Makes one call.
@@ -177,19 +139,30 @@ impl Http {
 
     /// Reads the whole log, in pages of this size.
     pub(crate) async fn lines(&self, limit: usize) -> Result<Vec<Value>, Failed> {
-        let (mut lines, mut from) = (Vec::new(), Value::from(0));
+        self.read_all("/v1/lines", Some(0), limit).await
+    }
+
+    /// Reads all pages of lines or events, from this slot on, or from the first that is kept.
+    pub(crate) async fn read_all(
+        &self,
+        path: &str,
+        mut from: Option<u64>,
+        limit: usize,
+    ) -> Result<Vec<Value>, Failed> {
+        let (_, field) = path.rsplit_once('/').ok_or("no path")?;
+        let mut items = Vec::new();
         loop {
-            let page = self.call(&format!("GET /v1/lines?from={from}&limit={limit}")).await?.ok();
-            let new = page["lines"].as_array().ok_or("no lines")?;
-            assert!(
-                new.len() <= limit && (page["more"] == false || page["next"] != from),
-                "{page}"
-            );
-            lines.extend_from_slice(new);
-            from = page["next"].clone();
+            let start = from.map(|slot| format!("&from={slot}")).unwrap_or_default();
+            let page = self.call(&format!("GET {path}?limit={limit}{start}")).await?.ok();
+            let new = page[field].as_array().ok_or("a page lacks its items")?;
+            // The events that were kept from before a gap all come in one page.
+            assert!(new.len() <= limit || field == "events", "{page}");
+            items.extend_from_slice(new);
             if page["more"] == false {
-                return Ok(lines);
+                return Ok(items);
             }
+            assert!(page["next"].as_u64() > from, "{page}");
+            from = page["next"].as_u64();
         }
     }
 
@@ -243,6 +216,17 @@ impl Answer {
 }
 
 impl EventStream {
+    /// Skips to the end of the next line that has this many bytes or more, and parses nothing.
+    pub(crate) async fn skip_long_line(&mut self, bytes: usize) -> Result<(), Failed> {
+        loop {
+            match timeout(TIMEOUT, self.0.read_until(b'\n', &mut Vec::new())).await?? {
+                0 => return Err("the stream has ended".into()),
+                length if length >= bytes => return Ok(()),
+                _ => {}
+            }
+        }
+    }
+
     /// Drops all packets that arrive from now on, as if this machine had lost its power.
     pub(crate) fn vanish(&self) -> io::Result<()> {
         let accept_no_bytes = SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);

@@ -7,12 +7,11 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Measurement, Trial};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::http_client::ApiGateway;
 use super::running;
+use crate::support::http::Connection;
 use crate::support::{TIMEOUT, block_on};
 
 const HOLDS: u32 = 10_000;
@@ -21,9 +20,6 @@ const TTL: Duration = Duration::from_secs(10);
 
 /// The number of connections to the gateway. Each has one call in flight.
 const CONNECTIONS: u32 = 128;
-
-/// The delay before a call is repeated after 503.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The settings of a run.
 #[derive(Clone, Copy)]
@@ -48,15 +44,9 @@ struct Run {
 struct Hold {
     number: u32,
     /// The first answer, with the fencing token. Empty until the hold is acquired.
-    grant: Vec<u8>,
+    grant: String,
     /// The time at which the last successful call was sent.
     renewed_at: Instant,
-}
-
-/// A connection that stays open between calls.
-struct Connection {
-    socket: BufReader<TcpStream>,
-    host: String,
 }
 
 /// Returns the benchmark. It fails if a hold is lost, or gets another fencing token.
@@ -132,9 +122,9 @@ impl Run {
     /// evenly over the interval.
     async fn hold(&self, gateway: &ApiGateway, first: u32) -> Result<(), Failed> {
         let Size { holds, interval, duration, .. } = self.size;
-        let mut connection = Connection::open(&gateway.http.address).await?;
+        let mut connection = gateway.http.connect().await?;
         let numbers = (first..holds).step_by(CONNECTIONS as usize);
-        let new = |number| Hold { number, grant: Vec::new(), renewed_at: self.began };
+        let new = |number| Hold { number, grant: String::new(), renewed_at: self.began };
         let mut own: Vec<Hold> = numbers.map(new).collect();
         for round in 0.. {
             // Every hold is renewed at least once by the new leader.
@@ -143,7 +133,7 @@ impl Run {
                 sleep_until(self.began + interval * round + interval * hold.number / holds).await;
                 self.renew(hold, &mut connection).await?;
                 if is_last {
-                    connection.call(&format!("DELETE {}", hold.path()), 204).await?;
+                    connection.send(&format!("DELETE {}", hold.path()), "").await?.expect(204)?;
                 }
             }
             if is_last {
@@ -158,9 +148,9 @@ impl Run {
         let sent_at = Instant::now();
         if hold.grant.is_empty() {
             let request = format!("PUT {}?ttl_ms={}", hold.path(), self.size.ttl.as_millis());
-            hold.grant = connection.call(&request, 200).await?;
+            hold.grant = connection.send(&request, "").await?.expect(200)?;
         } else {
-            let grant = connection.call(&format!("POST {}", hold.path()), 200).await;
+            let grant = connection.send(&format!("POST {}", hold.path()), "").await?.expect(200);
             let gap = hold.renewed_at.elapsed();
             let at = self.began.elapsed();
             let grant =
@@ -177,46 +167,5 @@ impl Run {
 impl Hold {
     fn path(&self) -> String {
         format!("/v1/locks/job-{}/holds/one", self.number)
-    }
-}
-
-impl Connection {
-    async fn open(address: &str) -> Result<Connection, Failed> {
-        let socket = TcpStream::connect(address).await?;
-        socket.set_nodelay(true)?;
-        Ok(Connection { socket: BufReader::new(socket), host: address.to_owned() })
-    }
-
-    /// Repeats a call while its status is 503. Returns the body if the status is `expected`.
-    async fn call(&mut self, request: &str, expected: u16) -> Result<Vec<u8>, Failed> {
-        let calling = async {
-            loop {
-                match self.call_once(request).await? {
-                    (503, _) => sleep(RETRY_DELAY).await,
-                    (status, body) if status == expected => return Ok(body),
-                    (status, body) => {
-                        let body = String::from_utf8_lossy(&body);
-                        return Err(format!("{request}: {status} {body}").into());
-                    }
-                }
-            }
-        };
-        timeout(TIMEOUT, calling).await.map_err(|_| format!("{request}: no answer in time"))?
-    }
-
-    async fn call_once(&mut self, request: &str) -> Result<(u16, Vec<u8>), Failed> {
-        let sent =
-            format!("{request} HTTP/1.1\r\nHost: {}\r\nContent-Length: 0\r\n\r\n", self.host);
-        self.socket.write_all(sent.as_bytes()).await?;
-        let mut head = String::new();
-        while !head.ends_with("\r\n\r\n") {
-            if self.socket.read_line(&mut head).await? == 0 {
-                return Err(format!("{request}: the gateway has closed the connection").into());
-            }
-        }
-        let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
-        let mut body = vec![0; length.map_or(Ok(0), str::parse)?];
-        self.socket.read_exact(&mut body).await?;
-        Ok((head[9..12].parse()?, body))
     }
 }

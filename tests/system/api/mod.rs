@@ -9,6 +9,7 @@ mod deadlines;
 mod gaps;
 pub(crate) mod http_client;
 mod limits;
+mod line_rates;
 mod locks;
 mod many_holds;
 mod memory;
@@ -102,6 +103,7 @@ pub(crate) fn tests() -> Vec<Trial> {
             &[Program("faketime")],
             deadlines::run,
         ),
+        line_rates::benchmark(),
         topic_rates::benchmark(),
         test("api::locks_have_a_total_limit", limits::locks),
         test_if("api::full_disks_refuse_only_lines_until_a_cut", &[Root], limits::full_disks),

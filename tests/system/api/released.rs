@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::clients::PYTHON;
 use super::gaps::cut;
-use super::http_client::{ApiGateway, Http};
+use super::http_client::ApiGateway;
 use super::python::Installed;
 use super::running;
 use crate::support::need::Need;
@@ -102,33 +102,22 @@ fn recorded(cluster: &TestCluster) -> Result<Value, Failed> {
     Ok(serde_json::from_str(&fs::read_to_string(cluster.path("team.json"))?)?)
 }
 
-/// Reads all pages of a route, from the first slot that is kept.
-async fn read_all(http: &Http, path: &str, field: &str) -> Result<Value, Failed> {
-    let mut items = Vec::new();
-    let mut from = String::new();
-    loop {
-        let page = http.call(&format!("GET {path}?limit=50{from}")).await?.ok();
-        items.extend_from_slice(page[field].as_array().ok_or("a page lacks its items")?);
-        if page["more"] == false {
-            return Ok(json!(items));
-        }
-        from = format!("&from={}", page["next"]);
-    }
-}
-
 async fn goes_on(mut cluster: TestCluster) -> Result<(), Failed> {
     let recorded = recorded(&cluster)?;
     cluster.up().await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
-    assert!(read_all(http, "/v1/lines", "lines").await? == recorded["lines"], "the lines differ");
+    assert!(
+        json!(http.read_all("/v1/lines", None, 50).await?) == recorded["lines"],
+        "the lines differ"
+    );
     // Releases have topics and retention from 0.4.0 on.
     if !recorded["topics"].is_null() {
         assert_eq!(http.call("GET /v1/topics").await?.ok()["topics"], recorded["topics"]);
         // From 0.5.0 on, a kept event from below the cut comes first.
         let events = ["kept", "events"].iter().filter_map(|part| recorded[part].as_array());
         let events: Vec<&Value> = events.flatten().collect();
-        assert_eq!(read_all(http, "/v1/topics/*/events", "events").await?, json!(events));
+        assert_eq!(json!(http.read_all("/v1/topics/*/events", None, 50).await?), json!(events));
         http.call("GET /v1/lines?from=0").await?.fails("410 gone");
         cluster.command("retention").run()?.prints(0, "--max-bytes 10GB")?;
     }

@@ -7,10 +7,8 @@ use std::time::{Duration, Instant};
 use futures_util::future::try_join_all;
 use libtest_mimic::{Failed, Measurement, Trial};
 use serde_json::Value;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
 
-use super::http_client::ApiGateway;
+use super::http_client::{ApiGateway, Http};
 use super::running;
 use super::topics::post;
 use crate::support::block_on;
@@ -31,9 +29,6 @@ struct Size {
     duration: Duration,
     events: u64,
 }
-
-/// A connection that stays open between calls.
-struct Connection(BufReader<TcpStream>, String);
 
 /// Returns the benchmark. As a test, it fails if a producer's event is lost or doubled.
 pub(super) fn benchmark() -> Trial {
@@ -72,7 +67,7 @@ fn verdict(what: &str, ratio: f64, goal: f64) -> String {
 async fn rates(size: Size) -> Result<String, Failed> {
     let cluster = running("all", size.nodes).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
-    let address = &gateway.http.address;
+    let http = &gateway.http;
     let round = (size.duration / 10).min(Duration::from_secs(3));
     let (mut lines, mut events) = (Vec::new(), Vec::new());
     for _ in 0..size.rounds {
@@ -81,7 +76,7 @@ async fn rates(size: Size) -> Result<String, Failed> {
         {
             let start = Instant::now();
             let next = |_, _| (start.elapsed() < round).then(|| request.clone());
-            rates.push(load(address, size, next).await? as f64 / start.elapsed().as_secs_f64());
+            rates.push(load(http, size, next).await? as f64 / start.elapsed().as_secs_f64());
         }
     }
     let [lines, events] = [lines, events].map(|mut rates| {
@@ -97,9 +92,9 @@ async fn rates(size: Size) -> Result<String, Failed> {
         repeats.set(repeats.get() + u64::from(is_running && call.is_multiple_of(100)));
         is_running.then_some(request)
     };
-    let count = load(address, size, numbered).await? - repeats.get();
+    let count = load(http, size, numbered).await? - repeats.get();
     let once = count as f64 / start.elapsed().as_secs_f64();
-    assert_eq!(read(address, "once").await?.0, count, "each event is in the log once");
+    assert_eq!(read(http, "once").await?.0, count, "each event is in the log once");
     let plain = format!("{events:.0} events/s, {lines:.0} lines/s");
     let sustained = format!("{once:.0} events/s exactly once for {:?}", size.duration);
     Ok(verdict(&plain, events / lines, 0.9) + &verdict(&sustained, once / lines, 0.5))
@@ -109,15 +104,15 @@ async fn rates(size: Size) -> Result<String, Failed> {
 async fn rare_reads(size: Size) -> Result<String, Failed> {
     let cluster = running("all", size.nodes).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
-    let (address, begun, total) = (&gateway.http.address, Cell::new(0), size.events + RARE_EVENTS);
+    let (http, begun, total) = (&gateway.http, Cell::new(0), size.events + RARE_EVENTS);
     let next = |_, _| {
         let (number, stride) = (begun.replace(begun.get() + 1), total / RARE_EVENTS);
         let is_rare = number % stride == stride / 2 && number / stride < RARE_EVENTS;
         let topic = if is_rare { "rare".to_owned() } else { format!("other.{}", number % TOPICS) };
         (number < total).then(|| post(&topic))
     };
-    load(address, size, next).await?;
-    let ((rare, short), (all, long)) = (read(address, "rare").await?, read(address, "*").await?);
+    load(http, size, next).await?;
+    let ((rare, short), (all, long)) = (read(http, "rare").await?, read(http, "*").await?);
     assert_eq!((rare, all), (RARE_EVENTS, total));
     let what = format!("{all} events are read in {long:.1?}, and {rare} of them in {short:.1?}");
     Ok(verdict(&what, long.as_secs_f64() / short.as_secs_f64(), 20.0))
@@ -126,14 +121,18 @@ async fn rare_reads(size: Size) -> Result<String, Failed> {
 /// Makes calls on each connection until `next` returns none, and returns their number. `next` gets
 /// the number of the connection, and that of the call from 1 on.
 async fn load(
-    address: &str,
+    http: &Http,
     size: Size,
     next: impl Fn(u64, u64) -> Option<String>,
 ) -> Result<u64, Failed> {
     let client = async |number| {
-        let (mut connection, mut calls) = (Connection::open(address).await?, 0);
+        let (mut connection, mut calls) = (http.connect().await?, 0);
         while let Some(request) = next(number, calls + 1) {
-            connection.call(&request, BODY).await?;
+            // Without a sequence number, a repeated call could add its event twice.
+            match request.contains("seq=") {
+                true => connection.send(&request, BODY).await?.expect(200)?,
+                false => connection.try_send(&request, BODY).await?.expect(200)?,
+            };
             calls += 1;
         }
         Ok::<u64, Failed>(calls)
@@ -142,51 +141,19 @@ async fn load(
 }
 
 /// Reads all events of some topics. Returns their number, and the time spent on the calls.
-async fn read(address: &str, names: &str) -> Result<(u64, Duration), Failed> {
-    let mut connection = Connection::open(address).await?;
+async fn read(http: &Http, names: &str) -> Result<(u64, Duration), Failed> {
+    let mut connection = http.connect().await?;
     let (mut count, mut took, mut from) = (0, Duration::ZERO, Value::from(0));
     loop {
         let request = format!("GET /v1/topics/{names}/events?limit=1000&from={from}");
         let start = Instant::now();
-        let body = connection.call(&request, "").await?;
+        let body = connection.send(&request, "").await?.expect(200)?;
         took += start.elapsed();
-        let mut page: Value = serde_json::from_slice(&body)?;
+        let mut page: Value = serde_json::from_str(&body)?;
         count += page["events"].as_array().ok_or("no events")?.len() as u64;
         if page["more"] == false {
             return Ok((count, took));
         }
         from = page["next"].take();
-    }
-}
-
-impl Connection {
-    async fn open(address: &str) -> Result<Connection, Failed> {
-        let socket = TcpStream::connect(address).await?;
-        socket.set_nodelay(true)?;
-        Ok(Connection(BufReader::new(socket), address.to_owned()))
-    }
-
-    /// Makes a call, and returns the answer's body. Repeats the call after 503, if that is safe.
-    async fn call(&mut self, request: &str, body: &str) -> Result<Vec<u8>, Failed> {
-        let (Connection(socket, host), length) = (self, body.len());
-        let sent =
-            format!("{request} HTTP/1.1\r\nHost: {host}\r\nContent-Length: {length}\r\n\r\n{body}");
-        let mut head = String::new();
-        for _ in 0..if body.is_empty() || request.contains("seq=") { 10 } else { 1 } {
-            socket.write_all(sent.as_bytes()).await?;
-            head.clear();
-            while !head.ends_with("\r\n\r\n") && socket.read_line(&mut head).await? > 0 {}
-            let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
-            let mut answer = vec![0; length.ok_or("no length")?.parse()?];
-            socket.read_exact(&mut answer).await?;
-            if head.starts_with("HTTP/1.1 200") {
-                return Ok(answer);
-            }
-            head += &String::from_utf8_lossy(&answer);
-            if !head.starts_with("HTTP/1.1 503") {
-                break;
-            }
-        }
-        Err(format!("{request}: {head}").into())
     }
 }

@@ -22,15 +22,7 @@ impl Http {
 
     /// Reads all events of these topics.
     pub(super) async fn events(&self, names: &str) -> Result<Vec<Value>, Failed> {
-        let (mut events, mut query) = (Vec::new(), String::new());
-        loop {
-            let page = self.call(&format!("GET /v1/topics/{names}/events{query}")).await?.ok();
-            events.extend_from_slice(page["events"].as_array().ok_or("no events")?);
-            query = format!("?from={}", page["next"]);
-            if page["more"] == false {
-                return Ok(events);
-            }
-        }
+        self.read_all(&format!("/v1/topics/{names}/events"), None, 100).await
     }
 
     /// Returns the data of the events in one page.

@@ -172,10 +172,7 @@ async fn tokens() -> Result<(), Failed> {
 }
 
 async fn lock_cluster(nodes: u16, flags: &[&str]) -> Result<TestCluster, Failed> {
-    let mut cluster = TestCluster::new(options(nodes), only(Service::Lock))?;
-    cluster.set_flags(flags);
-    cluster.up().await?;
-    Ok(cluster)
+    TestCluster::running_as(nodes, flags, only(Service::Lock)).await
 }
 
 /// Restores a backup of locks with the suggested first slot. Checks that the new cluster grants the

@@ -12,9 +12,7 @@ use indelible::paxos::NodeId;
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::exit::{BUSY, CONFIG, DISK, EXISTS, MISSING, UNAVAILABLE, USAGE};
-use crate::support::{
-    Child, PROGRAM, Run, TIMEOUT, TestCluster, command, only, options, test, until,
-};
+use crate::support::{Child, PROGRAM, Run, TIMEOUT, TestCluster, command, only, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -85,8 +83,7 @@ async fn huge_files() -> Result<(), Failed> {
 async fn mistakes() -> Result<(), Failed> {
     let refused = command(PROGRAM, "status").env("INDELIBLE_LOG_FORMAT", "bad").run()?;
     assert_eq!(refused.err.matches("INDELIBLE_LOG_FORMAT=bad").count(), 1);
-    let mut cluster = TestCluster::new(options(1), only(Service::Lock))?;
-    cluster.up().await?;
+    let cluster = TestCluster::running_as(1, &[], only(Service::Lock)).await?;
     let remove = |id: &str| {
         let mut remove = command(PROGRAM, &format!("remove {id} -f"));
         remove.arg(cluster.cluster_file()).env("INDELIBLE_ID", "0").stdin(Stdio::inherit());

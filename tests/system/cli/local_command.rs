@@ -5,8 +5,8 @@
 //! use, if a flag is ignored, or if members share a port.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Lines, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::{BufRead, BufReader, Lines};
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
 
@@ -15,7 +15,7 @@ use libtest_mimic::{Failed, Trial};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::processes::Process;
-use crate::support::{Child, PROGRAM, Run, TIMEOUT, command, data, http, indelible, test, until};
+use crate::support::{Child, PROGRAM, Run, command, data, http, indelible, test, until};
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -164,16 +164,10 @@ async fn mistakes() -> Result<(), Failed> {
 }
 
 /// Sends a GET request with a token to the address in a printed line, and returns the response.
-fn get(printed: &[String], line: &str, path: &str, token: &str) -> Result<String, Failed> {
+fn get(printed: &[String], line: &str, path: &str, token: &str) -> Result<http::Answer, Failed> {
     let line = printed.iter().find(|it| it.starts_with(line)).ok_or("no such line")?;
     let address = line.split('/').nth(2).ok_or("a link")?;
-    let mut socket = TcpStream::connect(address)?;
-    socket.set_read_timeout(Some(TIMEOUT))?;
-    let headers = format!("Host: {address}\r\nAuthorization: Bearer {token}\r\nConnection: close");
-    write!(socket, "GET {path} HTTP/1.1\r\n{headers}\r\n\r\n")?;
-    let mut response = String::new();
-    socket.read_to_string(&mut response)?;
-    Ok(response)
+    http::Http::new(address).bearer(token).fetch(&format!("GET {path}"), "")
 }
 
 /// Fails if SIGHUP ends a `local` that serves the page, or if it ignores a new secret.
@@ -224,12 +218,12 @@ async fn one_command() -> Result<(), Failed> {
     for (text, signal) in [("hello", Signal::INT), ("again", Signal::TERM)] {
         let (local, printed, _lines) = start_with(folder, &line)?;
         assert!(!printed.concat().contains("swordfish"), "{printed:?}");
-        let page = get(&printed, "The room is open", "/", "")?;
-        assert!(page.starts_with("HTTP/1.1 200") && page.contains("<script"), "{page}");
+        let page = get(&printed, "The room is open", "/", "")?.expect(200)?;
+        assert!(page.contains("<script"), "{page}");
         let client = printed.iter().find(|it| it.contains("indelible chat")).ok_or("a client")?;
         typed(folder, client)?.run_with(format!("{text}\n"))?.prints(0, " ann: hello\n")?;
-        assert!(get(&printed, "The API", "/v1/lines", "wrong")?.starts_with("HTTP/1.1 401"));
-        let lines = get(&printed, "The API", "/v1/lines", SECRET)?;
+        get(&printed, "The API", "/v1/lines", "wrong")?.expect(401)?;
+        let lines = get(&printed, "The API", "/v1/lines", SECRET)?.body;
         assert!(lines.contains(&format!("\"{text}\"")), "{lines}");
         typed(folder, &line)?.run()?.fails(69, "perhaps a member of this cluster")?;
         local.stop(signal).await?;

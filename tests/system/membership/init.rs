@@ -33,16 +33,6 @@ pub(crate) fn tests() -> Vec<Trial> {
 const INIT: [&str; 2] = ["--init", "--ballast=0"];
 const ALL: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 
-/// Returns a cluster of three without stores, whose nodes start with `--init`.
-fn without_stores() -> Result<TestCluster, Failed> {
-    let mut cluster = TestCluster::formatted(3)?;
-    for node in ALL {
-        cluster.wipe(node)?;
-        cluster.set_flags_of(node, &INIT);
-    }
-    Ok(cluster)
-}
-
 /// Starts these nodes, and checks that each reports its wait for node 2 alone, and does not vote.
 /// The report comes after several times the timeout of an ordinary empty store.
 async fn wait_for_node_2(cluster: &mut TestCluster, nodes: &[NodeId]) -> Result<(), Failed> {
@@ -71,7 +61,7 @@ async fn is_refused(cluster: &mut TestCluster, node: NodeId) -> Result<(), Faile
 /// Fails if a timeout ends the wait, if a start without `--init` forgets it, if a kill during the
 /// formatting leaves an ordinary store or a stuck folder, or if later starts need all members.
 async fn two_emptied() -> Result<(), Failed> {
-    let mut cluster = without_stores()?;
+    let mut cluster = TestCluster::without_stores(&INIT)?;
     let two = &ALL[..2];
     cluster.up().await?;
     cluster.kill_all(&ALL);
@@ -102,7 +92,7 @@ async fn two_emptied() -> Result<(), Failed> {
 /// is repeated. The last volume has a lower incarnation than the replacement, and so fails if that
 /// refusal gives no remedy.
 async fn one_emptied() -> Result<(), Failed> {
-    let mut cluster = without_stores()?;
+    let mut cluster = TestCluster::without_stores(&INIT)?;
     let victim = NodeId(1);
     cluster.up().await?;
     cluster.send("before\n")?;
@@ -132,7 +122,7 @@ async fn one_emptied() -> Result<(), Failed> {
 
 /// Fails if a member that has joined, or one of a reconfigured cluster, gets an empty store.
 async fn refused() -> Result<(), Failed> {
-    let cluster = without_stores()?;
+    let cluster = TestCluster::without_stores(&INIT)?;
     cluster.node(NodeId(3), "--init").run_async().await?.fails(USAGE, "indelible replace 3")?;
     let file = std::fs::read_to_string(cluster.cluster_file())?;
     replace_file(cluster.cluster_file(), format!("configuration = 2\n{file}"))?;

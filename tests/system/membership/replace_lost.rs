@@ -37,19 +37,9 @@ const REPLACED: &str = "replaced the lost store of node";
 const VOTES: &str = "this member votes from now on";
 const METRIC: &str = "indelible_store_replaced_timestamp_seconds ";
 
-/// Returns a cluster of three without stores, whose nodes start with [`FLAGS`].
-fn without_stores() -> Result<TestCluster, Failed> {
-    let mut cluster = TestCluster::formatted(3)?;
-    for node in ALL {
-        cluster.wipe(node)?;
-        cluster.set_flags_of(node, &FLAGS);
-    }
-    Ok(cluster)
-}
-
 /// Returns a running cluster with the line `kept`, and the monitoring port of [`VICTIM`].
 async fn running() -> Result<(TestCluster, Ports), Failed> {
-    let mut cluster = without_stores()?;
+    let mut cluster = TestCluster::without_stores(&FLAGS)?;
     let ports = Ports::reserve(1)?;
     let http = format!("--http=127.0.0.1:{}", ports.port(0));
     cluster.set_flags_of(VICTIM, &[&FLAGS[..], &[&http]].concat());
@@ -152,7 +142,7 @@ async fn kill_after(cluster: &mut TestCluster, node: NodeId, file: &str) -> Resu
 /// Fails if an interrupted first start counts as a loss, if a founding store that has been refused
 /// with an exit is not replaced, or if an unfinished replacement keeps the node from starting.
 async fn kills() -> Result<(), Failed> {
-    let mut cluster = without_stores()?;
+    let mut cluster = TestCluster::without_stores(&FLAGS)?;
     let mut order = ALL;
     for file in ["lock", "identity", "members"] {
         fastrand::shuffle(&mut order);

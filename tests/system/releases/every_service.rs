@@ -122,7 +122,7 @@ impl Users {
             ]);
             results += &format!("{} 1 0\n", number + 1);
         }
-        let found = self.read(http, "/v1/lines", "lines").await?;
+        let found = http.read_all("/v1/lines", Some(self.first_slot), 100).await?;
         let found = found.iter().filter(|it| it["sender"] != FILLER);
         assert_eq!(found.map(|it| json!([it["sender"], it["text"]])).collect::<Vec<_>>(), lines);
         let has_results = async || Ok(fs::read_to_string(cluster.path("eve.results"))? == results);
@@ -135,25 +135,13 @@ impl Users {
             let repeated = add_event(http, self.visits.len() - 1).await?;
             assert_eq!(repeated, last.event, "a retry finds its event");
         }
-        let events = self.read(http, "/v1/topics/orders,draft/events", "events").await?;
+        let events =
+            http.read_all("/v1/topics/orders,draft/events", Some(self.first_slot), 100).await?;
         let found: Vec<_> = events.iter().map(|it| json!([it["slot"], it["data"]])).collect();
         let orders = self.visits.iter().enumerate().map(|(number, it)| json!([it.event, number]));
         assert_eq!(found, orders.collect::<Vec<_>>());
         assert_eq!(http.call("GET /v1/topics/config/last").await?.ok()["events"][0]["data"], 7);
         Ok(())
-    }
-
-    /// Reads all pages of a route, from the first slot of the visits.
-    async fn read(&self, http: &Http, path: &str, field: &str) -> Result<Vec<Value>, Failed> {
-        let (mut items, mut from) = (Vec::new(), json!(self.first_slot));
-        loop {
-            let page = http.call(&format!("GET {path}?from={from}")).await?.ok();
-            items.extend_from_slice(page[field].as_array().ok_or("a page lacks its items")?);
-            if page["more"] == false {
-                return Ok(items);
-            }
-            from = page["next"].clone();
-        }
     }
 }
 

@@ -12,7 +12,6 @@ use std::process::{self, Command, ExitCode, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use indelible::tools::local::LocalCluster;
 use libtest_mimic::{Failed, Trial};
@@ -22,7 +21,7 @@ use super::locks;
 use crate::Role;
 use crate::support::final_checks::kill_and_audit;
 use crate::support::{
-    Child, PROGRAM, Run, TIMEOUT, TestCluster, exit, indelible, options, scale, test, until,
+    Child, PROGRAM, Run, TIMEOUT, TestCluster, exit, indelible, scale, test, until,
 };
 
 pub(crate) fn tests() -> Vec<Trial> {
@@ -517,8 +516,7 @@ async fn script() -> Result<(), Failed> {
 
 /// Fails if the hash covers a label, a token or the tag of the service, or if it ignores the name.
 async fn routes() -> Result<(), Failed> {
-    let mut all = TestCluster::new(options(3), Cluster::with_all_services)?;
-    all.up().await?;
+    let all = TestCluster::running(3, &[]).await?;
     let script: String = (0..8).map(|name| format!("lock {name}\nunlock {name}\n")).collect();
     let mut runs = Vec::new();
     for (cluster, label) in [(locks::running(3, &[]).await?, "ann"), (all, "bob")] {

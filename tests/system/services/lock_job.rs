@@ -13,7 +13,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use indelible::cluster::{Cluster, Service};
+use indelible::cluster::Service;
 use indelible::paxos::NodeId;
 use indelible::services::lock::client::{LockClient, Terms};
 use indelible::services::lock::{Answer, Question};
@@ -249,8 +249,7 @@ fn nested_job(file: &Path, own: &str, inner: &str) -> Result<Holder, Failed> {
 /// Fails if an inner command publishes no marker or only that of its parent, if the cycle is not
 /// spelled out, or if another command than the last one gives up.
 async fn nested_cycles() -> Result<(), Failed> {
-    let mut cluster = TestCluster::new(options(1), Cluster::with_all_services)?;
-    cluster.up().await?;
+    let cluster = TestCluster::running(1, &[]).await?;
     until_version(&cluster, 3).await?;
     for how in ["", "-w 10m"] {
         close_cycle(&cluster.cluster_file(), how).await?;
@@ -361,8 +360,7 @@ async fn marker_holders(cluster: &TestCluster) -> Result<Vec<Bytes>, Failed> {
 /// Fails if `--script -` waits for the end of its input or ends at a typo, if `-v` names the leader
 /// for each request, or if the printed `unlock` command does not work.
 async fn interactive() -> Result<(), Failed> {
-    let mut cluster = TestCluster::new(options(3), Cluster::with_all_services)?;
-    cluster.up().await?;
+    let cluster = TestCluster::running(3, &[]).await?;
     let file = cluster.cluster_file();
     let lock = format!("{PROGRAM} lock -f {} --ttl 10m --connect-timeout 60s", file.display());
     let mut shell = shell()?;

@@ -6,14 +6,12 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
-use indelible::paxos::{
-    self, AcceptorState, Ballot, ClientId, Incarnation, NodeId, Record, Request, RequestNumber,
-    Run, Slot, Wal,
-};
+use indelible::paxos::{AcceptorState, Incarnation, NodeId, Record, Slot, Wal};
 use indelible::storage::wal::{Identity, Options, Store};
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::processes::peak_memory;
+use crate::support::records::{accepted, ballot};
 use crate::support::{Run as _, TestCluster, data, scale, test};
 
 const COMMAND_BYTES: usize = 16 << 10;
@@ -72,7 +70,7 @@ fn flat() -> Result<(), Failed> {
     let batches = scale::growth_bytes() / batch_bytes;
     let (mut sizes, mut trim) = (Vec::new(), None);
     for batch in 0..batches {
-        let mut records = vec![accepted(batch * BATCH)];
+        let mut records = vec![accepted(batch * BATCH..(batch + 1) * BATCH, COMMAND_BYTES)];
         if batch % (HELD_BYTES / batch_bytes) == 0 {
             records.extend(trim.replace(batch * BATCH).map(trimmed).into_iter().flatten());
         }
@@ -94,25 +92,6 @@ fn flat() -> Result<(), Failed> {
     Ok(())
 }
 
-fn ballot() -> Ballot {
-    Ballot { round: 1, node: NodeId(0), incarnation: Incarnation(1) }
-}
-
 fn trimmed(below: u64) -> Vec<Record> {
     AcceptorState::replay([Record::Promised(ballot())]).trim(Slot(below))
-}
-
-fn accepted(slot: u64) -> Record {
-    let one = RequestNumber(1);
-    let request = |number: u64| Request {
-        client: ClientId(1),
-        number: one,
-        low_water: one,
-        ttl_ms: 0,
-        time_ms: number,
-        body: vec![number as u8; COMMAND_BYTES].into(),
-    };
-    let commands =
-        (slot..slot + BATCH).map(|number| paxos::Command::Request(request(number))).collect();
-    Record::Accepted(Run { ballot: ballot(), after: Slot(slot), first: Slot(slot), commands })
 }

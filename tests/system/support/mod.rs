@@ -23,6 +23,7 @@ pub(crate) mod need;
 pub(crate) mod nginx;
 pub(crate) mod processes;
 mod program;
+pub(crate) mod records;
 pub(crate) mod released;
 pub(crate) mod scale;
 pub(crate) mod simulated_page;

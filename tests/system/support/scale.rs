@@ -8,7 +8,7 @@
 //! `INDELIBLE_SEED=n` repeats a run. The seed is always printed.
 //!
 //! No test asserts a latency. A test with a goal of speed prints its time beside the goal.
-//! `make bench-waits` runs these tests as benchmarks: alone, and with the full counts.
+//! `make measure NAME=waits` runs these tests as benchmarks: alone, and with the full counts.
 
 use std::sync::OnceLock;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{ChildStdout, Stdio};
@@ -18,6 +18,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 use crate::support::browser::Browser;
 use crate::support::checkers::NEEDS;
+use crate::support::http::Http;
 use crate::support::need::Need;
 use crate::support::{Child, Output, Run, TIMEOUT, data, exit, indelible, test, test_if, until};
 
@@ -58,21 +59,6 @@ impl Live {
     /// Returns the folder of the run.
     fn folder(&self) -> Result<PathBuf, Failed> {
         Ok(fs::read_dir(self.data.path())?.next().ok_or("no folder")??.path())
-    }
-
-    /// Sends a request, and returns the answer. The server keeps a socket open.
-    fn get(&self, path: &str, headers: &str) -> Result<String, Failed> {
-        let mut stream = TcpStream::connect(&self.address)?;
-        let host = &self.address;
-        let connection = if headers.is_empty() { "Connection: close\r\n" } else { headers };
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\n{connection}\r\n")?;
-        let mut answer = String::new();
-        if headers.is_empty() {
-            stream.read_to_string(&mut answer)?;
-        } else {
-            BufReader::new(stream).read_line(&mut answer)?;
-        }
-        Ok(answer)
     }
 
     /// Ends the demonstration as Ctrl-C does, and checks that it leaves nothing behind.
@@ -234,17 +220,20 @@ fn same(shown: &Value, store: &Value) -> Result<(), String> {
 /// if the traces of real nodes do not play, or if another file gets no clear answer.
 async fn plays_traces() -> Result<(), Failed> {
     let live = Live::start()?;
-    until("a slot is decided", async || Ok(shows_decision(&live.get("/run.html", "")?))).await?;
+    until("a slot is decided", async || {
+        Ok(shows_decision(&Http::new(&live.address).fetch("GET /run.html", "")?.body))
+    })
+    .await?;
     indelible("demo live --listen").arg(&live.address).run()?.fails(exit::UNAVAILABLE, "")?;
-    let socket = |origin: &str| {
-        let headers = format!(
-            "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
-             Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\nOrigin: http://{origin}\r\n"
-        );
-        live.get("/socket", &headers)
-    };
-    assert!(socket("evil.example")?.contains(" 403 "));
-    assert!(socket(&live.address)?.contains(" 101 "));
+    let upgrade = Http::new(&live.address)
+        .with("Connection: Upgrade")
+        .with("Upgrade: websocket")
+        .with("Sec-WebSocket-Version: 13")
+        .with("Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==");
+    for (origin, status) in [("evil.example", 403), (&live.address, 101)] {
+        let mut connection = upgrade.with(&format!("Origin: http://{origin}")).connect().await?;
+        connection.try_send("GET /socket", "").await?.expect(status)?;
+    }
     let folder = data()?;
     let mut traces = Vec::new();
     for node in 0..5 {

@@ -68,7 +68,7 @@ const SAMPLE: [&str; 7] = [
 pub(crate) const ROLES: &[(&str, crate::Role)] = &[("hosts", role)];
 
 pub(crate) fn tests() -> Vec<Trial> {
-    // These scenarios report the time until clients get answers again, for `make bench-waits`.
+    // For `make measure NAME=waits`, these scenarios report the time until clients get answers.
     let cuts = isolation::names().chain(outage::names()).map(|name| ("cuts::", name));
     let others = lossy::names().chain(steps::names()).chain(polls::names());
     let containers = [&compose::NAMES[..], &kubernetes::NAMES, &[systemd::NAME]].concat();

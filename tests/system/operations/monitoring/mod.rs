@@ -156,7 +156,7 @@ async fn port() -> Result<(), Failed> {
     ] {
         assert!(value(&page, name)? > 0.0, "{name} in\n{page}");
     }
-    assert_eq!(ask(ports.port(leader), "POST", "/livez", TIMEOUT)?.0, 405);
+    assert_eq!(ask(ports.port(leader), "POST /livez", TIMEOUT)?.0, 405);
     let (_, text) = get(ports.port(leader), "/readyz?verbose")?;
     assert!(text.contains(&format!("ok       hears a leader (node {leader})\n")), "{text}");
 
@@ -169,7 +169,7 @@ async fn port() -> Result<(), Failed> {
     assert_eq!(get(port, "/livez")?, (200, "ok\n".to_owned()));
     cluster.stop(NodeId(leader as u16));
     // The signal stops the threads one after the other.
-    let is_silent = async || Ok(ask(port, "GET", "/livez", Duration::from_millis(500)).is_err());
+    let is_silent = async || Ok(ask(port, "GET /livez", Duration::from_millis(500)).is_err());
     until("a stopped process does not answer", is_silent).await
 }
 

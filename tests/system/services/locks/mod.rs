@@ -25,7 +25,7 @@ use libtest_mimic::{Failed, Trial};
 use tokio::sync::Barrier;
 
 use crate::support::final_checks::{kill_and_audit, same_state};
-use crate::support::{TIMEOUT, TestCluster, master, only, options, scale, test};
+use crate::support::{TIMEOUT, TestCluster, master, only, scale, test};
 
 mod model;
 
@@ -68,18 +68,12 @@ async fn blanks() -> Result<(), Failed> {
 
 /// Starts a cluster whose clients in this process use the lock service.
 pub(crate) async fn running(nodes: u16, flags: &[&str]) -> Result<TestCluster, Failed> {
-    let mut cluster =
-        TestCluster::new(options(nodes), |cluster| cluster.with_service(Service::Lock))?;
-    cluster.set_flags(flags);
-    cluster.up().await?;
-    Ok(cluster)
+    TestCluster::running_as(nodes, flags, |cluster| cluster.with_service(Service::Lock)).await
 }
 
 /// Starts a cluster that runs the lock service alone.
 pub(crate) async fn alone(nodes: u16) -> Result<TestCluster, Failed> {
-    let mut cluster = TestCluster::new(options(nodes), only(Service::Lock))?;
-    cluster.up().await?;
-    Ok(cluster)
+    TestCluster::running_as(nodes, &[], only(Service::Lock)).await
 }
 
 fn terms(label: impl Into<String>) -> Terms {

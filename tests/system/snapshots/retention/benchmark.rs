@@ -5,11 +5,10 @@
 
 use std::fs;
 
-use indelible::cluster::Cluster;
 use libtest_mimic::{Failed, Measurement, Trial};
 
 use super::{NODES, audit, retain, size};
-use crate::support::{Run, TIMEOUT, TestCluster, block_on, final_checks, options, until};
+use crate::support::{Run, TIMEOUT, TestCluster, block_on, final_checks, until};
 
 /// The share of the rate without retention that a cluster with a policy should reach.
 const GOAL: f64 = 0.9;
@@ -37,8 +36,7 @@ pub(super) fn benchmark() -> Trial {
 async fn run(limit: u64, is_test: bool) -> Result<Option<f64>, Failed> {
     let mut clusters = Vec::new();
     for _ in 0..if is_test { 1 } else { 2 } {
-        let mut cluster = TestCluster::new(options(3), Cluster::with_all_services)?;
-        cluster.up().await?;
+        let cluster = TestCluster::running(3, &[]).await?;
         clusters.push(cluster);
     }
     retain(&clusters[0], &format!("--max-bytes={limit}"))?;

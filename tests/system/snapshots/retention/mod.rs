@@ -203,7 +203,6 @@ async fn refusals() -> Result<(), Failed> {
     until("node 2 is known", async || Ok(beyond().await?.err.contains("the log ends at"))).await?;
     cluster.command("retention --max-bytes=10").run()?.fails(USAGE, "Add a unit")?;
 
-    let mut polls = TestCluster::new(options(1), only(Service::Poll))?;
-    polls.up().await?;
+    let polls = TestCluster::running_as(1, &[], only(Service::Poll)).await?;
     polls.command("retention --max-age=1d").run()?.fails(CONFIG, "owes its clients").map(drop)
 }

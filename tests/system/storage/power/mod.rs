@@ -19,14 +19,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use indelible::paxos::{
-    AcceptorState, Ballot, ClientId, Command as Slotted, Incarnation, NodeId, Record, Request,
-    RequestNumber, Run, Slot, Wal,
-};
+use indelible::paxos::{AcceptorState, Incarnation, NodeId, Record, Slot, Wal};
 use indelible::storage::wal::{ClusterFacts, CommitMode, Identity, Options, Store};
 use libtest_mimic::{Failed, Trial};
 
 use crate::support::need::{self, Need};
+use crate::support::records::{self, ballot};
 use crate::support::{Child, Run as _, scale};
 
 /// The tools and rights that the tests need.
@@ -142,25 +140,9 @@ fn trimmed(below: u64) -> Vec<Record> {
     AcceptorState::replay([Record::Promised(ballot())]).trim(Slot(below))
 }
 
-fn ballot() -> Ballot {
-    Ballot { round: 1, node: NodeId(0), incarnation: Incarnation(1) }
-}
-
 /// Returns an acceptance that is large enough to make files grow and segments fill.
 fn accepted(number: u64) -> Record {
-    let one = RequestNumber(1);
-    let request = Request {
-        client: ClientId(1),
-        number: one,
-        low_water: one,
-        ttl_ms: 0,
-        time_ms: number,
-        body: vec![number as u8; 20_000].into(),
-    };
-    let (after, first) = (Slot(number), Slot(number));
-    let ballot = ballot();
-    let commands = vec![Slotted::Request(request)];
-    Record::Accepted(Run { ballot, after, first, commands })
+    records::accepted(number..number + 1, 20_000)
 }
 
 /// The log of the controls: a plain file with appended lines.

@@ -64,7 +64,16 @@ pub(crate) struct TestCluster {
 impl TestCluster {
     /// Starts a cluster whose nodes have these flags, and waits until it is ready.
     pub(crate) async fn running(nodes: u16, flags: &[&str]) -> Result<TestCluster, Failed> {
-        let mut cluster = TestCluster::formatted(nodes)?;
+        TestCluster::running_as(nodes, flags, |cluster| cluster).await
+    }
+
+    /// Like [`TestCluster::running`]. `shape` changes the cluster file.
+    pub(crate) async fn running_as(
+        nodes: u16,
+        flags: &[&str],
+        shape: impl FnOnce(Cluster) -> Cluster,
+    ) -> Result<TestCluster, Failed> {
+        let mut cluster = TestCluster::new(options(nodes), shape)?;
         cluster.set_flags(flags);
         cluster.up().await?;
         Ok(cluster)
@@ -75,13 +84,20 @@ impl TestCluster {
         TestCluster::new(options(nodes), |cluster| cluster)
     }
 
+    /// Returns a cluster of three without stores, whose nodes start with these flags.
+    pub(crate) fn without_stores(flags: &[&str]) -> Result<TestCluster, Failed> {
+        let mut cluster = TestCluster::formatted(3)?;
+        for node in (0..3).map(NodeId) {
+            cluster.wipe(node)?;
+            cluster.set_flags_of(node, flags);
+        }
+        Ok(cluster)
+    }
+
     /// Like [`TestCluster::running`], for a test that names slots. With `all`, the supervisor of
     /// polls writes to the log, too.
     pub(crate) async fn chat_alone(nodes: u16, flags: &[&str]) -> Result<TestCluster, Failed> {
-        let mut cluster = TestCluster::new(options(nodes), only(Service::Chat))?;
-        cluster.set_flags(flags);
-        cluster.up().await?;
-        Ok(cluster)
+        TestCluster::running_as(nodes, flags, only(Service::Chat)).await
     }
 
     /// Like [`TestCluster::formatted`], with any options. `shape` changes the cluster file.

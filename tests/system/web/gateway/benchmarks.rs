@@ -7,14 +7,13 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
-use indelible::cluster::Cluster;
 use libtest_mimic::{Failed, Measurement, Trial};
 use serde_json::{Value, json};
 
 use super::room::member;
 use super::tab::{Tab, Web};
 use crate::support::processes::peak_memory;
-use crate::support::{Run, TestCluster, block_on, options};
+use crate::support::{Run, TestCluster, block_on};
 
 pub(super) fn tests() -> Vec<Trial> {
     let measured = |took: Duration| Some(Measurement { avg: took.as_nanos() as u64, variance: 0 });
@@ -28,12 +27,6 @@ pub(super) fn tests() -> Vec<Trial> {
     ]
 }
 
-async fn room(nodes: u16) -> Result<TestCluster, Failed> {
-    let mut cluster = TestCluster::new(options(nodes), Cluster::with_all_services)?;
-    cluster.up().await?;
-    Ok(cluster)
-}
-
 fn verdict(is_met: bool) -> &'static str {
     if is_met { "met" } else { "missed" }
 }
@@ -44,7 +37,7 @@ async fn many_tabs(is_test: bool) -> Result<Duration, Failed> {
     const LINES_EACH: usize = 4;
     const GOAL_MB: u64 = 150;
     let count = if is_test { 12 } else { 250 };
-    let cluster = room(if is_test { 1 } else { 3 }).await?;
+    let cluster = TestCluster::running(if is_test { 1 } else { 3 }, &[]).await?;
     let web = Web::of(&[&cluster], "")?;
     let names: Vec<String> = (0..count).map(|number| format!("student {number}")).collect();
     let mut tabs = try_join_all(names.iter().map(|name| member(&web, name))).await?;
@@ -92,7 +85,7 @@ async fn long_room(is_test: bool) -> Result<Duration, Failed> {
     let (sizes, rounds) = if is_test { ([300, 3000], 1) } else { ([1000, 1_000_000], 21) };
     let mut rooms = Vec::new();
     for size in sizes {
-        let cluster = room(1).await?;
+        let cluster = TestCluster::running(1, &[]).await?;
         let lines: Vec<String> = (1..size).map(|number| format!("line {number:07}")).collect();
         cluster.command("chat").run_with(lines.join("\n") + "\nthe end\n")?.success()?;
         rooms.push((cluster, [const { Vec::new() }; 3]));

@@ -67,8 +67,7 @@ fn assert_says(text: &Value, part: &str) {
 /// The gateway reaches only one node of three. Fails if the WebSocket does not report the lost
 /// majority, or if the page still waits after the other nodes are back.
 async fn lost_majority() -> Result<(), Failed> {
-    let mut cluster = TestCluster::new(options(3), Cluster::with_all_services)?;
-    cluster.up().await?;
+    let mut cluster = TestCluster::running(3, &[]).await?;
     let web = Web::of(&[&cluster], "")?;
     let mut tab = web.tab(json!({})).await?;
     tab.when("state", |state| state["leader"].is_u64()).await?;
@@ -142,7 +141,8 @@ async fn join_code() -> Result<(), Failed> {
     let mut command = indelible("web --others 127.0.0.77:7080 --log debug");
     command.env("INDELIBLE_CLUSTER_FILE", cluster.cluster_file());
     let web = Web::start(&cluster, command.env("INDELIBLE_JOIN_CODE_FILE", cluster.path("code")))?;
-    assert!(!web.http("GET /", "").await?.contains("127.0.0.77"));
+    let page = web.http("GET /", "").await?;
+    assert!(!page.head.contains("127.0.0.77") && !page.body.contains("127.0.0.77"));
 
     let mut stranger = web.tab(json!({ "name": "eve", "pass": "" })).await?;
     // The gateway may have closed the connection already.
@@ -192,7 +192,7 @@ async fn proxy() -> Result<(), Failed> {
     let flags = "--host room.example --user-header x-user --trusted-proxy";
     let web = Web::of(&[&cluster], &format!("{flags} 127.0.0.0/8"))?;
     let foreign = "Origin: https://hall.example:8443\r\n";
-    let script = web.http("GET /room.js", foreign).await?;
+    let script = web.http("GET /room.js", foreign).await?.head;
     let tag = script.lines().find_map(|line| line.strip_prefix("etag: ")).ok_or("no script")?;
     let cached = format!("If-None-Match: W/{tag}\r\n");
     let stripped = "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n";
@@ -203,11 +203,8 @@ async fn proxy() -> Result<(), Failed> {
         ("GET /socket", stripped, 400, ""),
         ("GET /chat/", "", 404, "proxy_pass"),
     ] {
-        let response = web.http(request, headers).await?;
-        assert!(
-            response.contains(&format!(" {status} ")) && response.contains(expected),
-            "{response}"
-        );
+        let body = web.http(request, headers).await?.expect(status)?;
+        assert!(body.contains(expected), "{body}");
     }
     web.wait_for_log("--host hall.example:8443").await?;
     web.wait_for_log("does not forward WebSockets").await?;

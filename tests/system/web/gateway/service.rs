@@ -66,8 +66,7 @@ async fn outage() -> Result<(), Failed> {
     let (logged, outages) = (web.log().len(), metric(api, "outages_total")?);
     web.child.signal(Signal::HUP)?;
     for path in ["/livez", "/readyz", "/metrics"] {
-        let response = web.http(&format!("GET {path}"), "Host: balancer.example\r\n").await?;
-        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+        web.http(&format!("GET {path}"), "Host: balancer.example\r\n").await?.expect(200)?;
     }
 
     cluster.kill(NodeId(0));

@@ -10,7 +10,6 @@ use futures_util::{SinkExt, StreamExt};
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -20,6 +19,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
 use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async_with_config};
 
+use crate::support::http::{Answer, Http};
 use crate::support::{Child, Run, TIMEOUT, TestCluster, indelible, until};
 
 /// A running `indelible web`. Dropping this value kills it.
@@ -59,16 +59,11 @@ impl Web {
         until(text, async || Ok(self.log().contains(text))).await
     }
 
-    /// Sends a request with these header lines, and returns the whole response.
-    pub(crate) async fn http(&self, request: &str, headers: &str) -> Result<String, Failed> {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.port)).await?;
-        let host = format!("Host: 127.0.0.1:{}\r\nConnection: close", self.port);
-        stream
-            .write_all(format!("{request} HTTP/1.1\r\n{headers}{host}\r\n\r\n").as_bytes())
-            .await?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await?;
-        Ok(response)
+    /// Sends a request with these header lines.
+    pub(crate) async fn http(&self, request: &str, headers: &str) -> Result<Answer, Failed> {
+        let http = Http::new(format!("127.0.0.1:{}", self.port));
+        let http = headers.lines().fold(http, |http, header| http.with(header));
+        http.connect().await?.try_send(request, "").await
     }
 
     /// Opens a tab whose hello has these fields, beside those of a new session.

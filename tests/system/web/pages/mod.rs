@@ -16,7 +16,7 @@ use crate::support::gateway::Gateway;
 use crate::support::need::Need;
 use crate::support::simulated_page::SimulatedPage;
 use crate::support::{
-    Run, TIMEOUT, TestCluster, checkers, data, indelible, only, options, scale, test, test_if,
+    Run, TIMEOUT, TestCluster, checkers, data, indelible, only, scale, test, test_if,
 };
 
 mod daily;
@@ -76,16 +76,12 @@ pub(crate) fn tests() -> Vec<Trial> {
 /// Starts a cluster of this service alone.
 async fn running(service: Service, nodes: u16) -> Result<TestCluster, Failed> {
     let shape = |it: Cluster| Cluster { election: ELECTION_DEFAULT, ..only(service)(it) };
-    let mut cluster = TestCluster::new(options(nodes), shape)?;
-    cluster.up().await?;
-    Ok(cluster)
+    TestCluster::running_as(nodes, &[], shape).await
 }
 
 /// Starts a cluster that runs all services.
 async fn running_all(nodes: u16) -> Result<TestCluster, Failed> {
-    let mut cluster = TestCluster::new(options(nodes), Cluster::with_all_services)?;
-    cluster.up().await?;
-    Ok(cluster)
+    TestCluster::running(nodes, &[]).await
 }
 
 /// Waits until a node leads, kills it, and returns its id.

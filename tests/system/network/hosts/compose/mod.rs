@@ -6,8 +6,6 @@ mod engine;
 mod live;
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -16,8 +14,9 @@ use serde_json::json;
 
 use super::image::{DOCKERFILE, ROOT};
 use super::{Scenario, id_in};
+use crate::support::http::Http;
 use crate::support::need::Need;
-use crate::support::{Run, TIMEOUT, command, data, entries, exit, until};
+use crate::support::{Run, command, data, entries, exit, until};
 use engine::{Engine, OWNER, give};
 
 const REPEAT: &str = "compose::is_safe_to_repeat";
@@ -183,17 +182,12 @@ fn tools(engine: &Engine) -> Result<(), Failed> {
 async fn settings(mut engine: Engine) -> Result<(), Failed> {
     const SECRET: &str = "6f1c0a7be2d94c58a3f07d1e9b24c685";
     let get = |engine: &Engine, port: u16, path: &str, secret: &str| {
-        let mut stream = TcpStream::connect((engine.address("page"), port))?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        let headers = format!("Host: class.example\r\nAuthorization: Bearer {secret}\r\n");
-        stream.write_all(format!("GET {path} HTTP/1.0\r\n{headers}\r\n").as_bytes())?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok::<_, Failed>(answer)
+        let http = Http::new(format!("{}:{port}", engine.address("page")));
+        http.with("Host: class.example").bearer(secret).fetch(&format!("GET {path}"), "")
     };
     engine.up().await?;
-    assert!(get(&engine, 7080, "/", "")?.contains("INDELIBLE_WEB_HOST=class.example"));
-    assert!(get(&engine, 7080, "/livez", "")?.contains(" 200 "));
+    assert!(get(&engine, 7080, "/", "")?.body.contains("INDELIBLE_WEB_HOST=class.example"));
+    assert_eq!(get(&engine, 7080, "/livez", "")?.status, 200);
     assert!(get(&engine, 7081, "/livez", "").is_err());
 
     engine.stop("page").await?;
@@ -205,10 +199,10 @@ async fn settings(mut engine: Engine) -> Result<(), Failed> {
     assert_eq!([&ports[0]["host_ip"], &ports[1]["host_ip"]], ["0.0.0.0", "127.0.0.1"]);
     assert_eq!(ports[1]["published"], "7081");
     engine.up().await?;
-    assert!(get(&engine, 7080, "/", "")?.contains(" 200 "));
-    assert!(get(&engine, 7081, "/v1/lines", SECRET)?.contains(" 200 "));
-    assert!(get(&engine, 7081, "/v1/lines", "wrong")?.contains(" 401 "));
-    let is_ready = async || Ok(get(&engine, 7081, "/readyz", "")?.contains(" 200 "));
+    assert_eq!(get(&engine, 7080, "/", "")?.status, 200);
+    assert_eq!(get(&engine, 7081, "/v1/lines", SECRET)?.status, 200);
+    assert_eq!(get(&engine, 7081, "/v1/lines", "wrong")?.status, 401);
+    let is_ready = async || Ok(get(&engine, 7081, "/readyz", "")?.status == 200);
     until("the API is ready", is_ready).await?;
     let log = engine.log("page");
     assert!(!log.contains("http://0.0.0.0") && !log.contains(SECRET), "{log}");

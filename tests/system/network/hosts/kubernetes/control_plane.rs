@@ -1,7 +1,6 @@
 //! The real etcd, API server and controllers of Kubernetes, on the loopback of this namespace.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,8 +9,9 @@ use libtest_mimic::Failed;
 use serde_json::{Value, json};
 
 use super::super::image::{self, ROOT};
+use crate::support::http::Http;
 use crate::support::need::KUBERNETES;
-use crate::support::{Child, Run, TIMEOUT, command, until};
+use crate::support::{Child, Run, command, until};
 
 const ETCD: &str = "etcd --data-dir=etcd --unsafe-no-fsync \
     --listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://127.0.0.1:2379";
@@ -61,7 +61,7 @@ impl ControlPlane {
             .wait("the API server listens", || TcpStream::connect("127.0.0.1:6443").is_ok())
             .await?;
         plane.serve("kubectl proxy --port=8001")?;
-        let has = |path: &str| http(PROXY, &format!("GET {path}"), &[], "").is_ok_and(is_success);
+        let has = |path: &str| Http::new(PROXY).is_ok(path);
         plane.wait("the API server is ready", || has("/readyz")).await?;
         plane.serve(CONTROLLERS)?;
         plane.run(
@@ -120,41 +120,11 @@ pub(super) fn call(method: &str, path: &str, body: &Value) -> Result<Option<Valu
     let kind = if method == "PATCH" { "merge-patch+json" } else { "json" };
     let request = format!("{method} /api/v1/namespaces/room/{path}");
     let body = if body.is_null() { String::new() } else { body.to_string() };
-    let answer = http(PROXY, &request, &[&format!("Content-Type: application/{kind}")], &body)?;
+    let http = Http::new(PROXY).with(&format!("Content-Type: application/{kind}"));
+    let answer = http.fetch(&request, &body)?;
     match answer.status {
-        200..300 => Ok(Some(serde_json::from_str(&answer.text)?)),
+        200..300 => Ok(Some(serde_json::from_str(&answer.body)?)),
         404 | 409 => Ok(None),
-        _ => Err(format!("{request}: {}", answer.text).into()),
+        _ => Err(format!("{request}: {}", answer.body).into()),
     }
-}
-
-pub(super) struct Answer {
-    pub(super) status: u16,
-    pub(super) text: String,
-}
-
-pub(super) fn is_success(answer: Answer) -> bool {
-    answer.status == 200
-}
-
-/// Sends a request such as `GET /`. Without a header `Host`, it names the address.
-pub(super) fn http(
-    address: &str,
-    request: &str,
-    headers: &[&str],
-    body: &str,
-) -> Result<Answer, Failed> {
-    let mut head = format!("{request} HTTP/1.0\r\nContent-Length: {}\r\n", body.len());
-    if !headers.iter().any(|header| header.starts_with("Host:")) {
-        head += &format!("Host: {address}\r\n");
-    }
-    head.extend(headers.iter().flat_map(|header| [header, "\r\n"]));
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.write_all(format!("{head}\r\n{body}").as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let status = answer.split(' ').nth(1).ok_or("no status")?.parse()?;
-    let text = answer.split_once("\r\n\r\n").ok_or("no text")?.1.to_owned();
-    Ok(Answer { status, text })
 }

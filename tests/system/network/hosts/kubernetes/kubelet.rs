@@ -16,7 +16,8 @@ use serde_json::{Value, json};
 
 use super::super::network::Hosts;
 use super::container::{self, list, text};
-use super::control_plane::{call, get, http, is_success};
+use super::control_plane::{call, get};
+use crate::support::http::Http;
 use crate::support::{Child, Run, command};
 
 /// The time between the probes of a ready pod. Other pods are probed in each round.
@@ -92,7 +93,7 @@ impl Kubelet {
     /// Returns the text of a member's `/readyz`, if its pod answers.
     pub(super) fn readiness(&self, name: &str) -> Option<String> {
         let address = format!("{}:9700", self.running.get(name)?.ip());
-        Some(http(&address, "GET /readyz", &[], "").ok()?.text)
+        Some(Http::new(address).fetch("GET /readyz", "").ok()?.body)
     }
 
     /// Returns what all pods have written, including those that have ended.
@@ -199,7 +200,6 @@ impl Pod {
     fn passes(&self, probe: &str) -> bool {
         let Some(probe) = self.object["spec"]["containers"][0].get(probe) else { return true };
         let address = format!("{}:{}", self.ip(), probe["httpGet"]["port"]);
-        let request = format!("GET {}", text(&probe["httpGet"]["path"]));
-        http(&address, &request, &[], "").is_ok_and(is_success)
+        Http::new(address).is_ok(text(&probe["httpGet"]["path"]))
     }
 }

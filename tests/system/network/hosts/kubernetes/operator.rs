@@ -9,8 +9,9 @@ use libtest_mimic::Failed;
 use super::super::image::{self, ROOT};
 use super::super::network::Hosts;
 use super::container::read;
-use super::control_plane::{Answer, ControlPlane, get, http};
+use super::control_plane::{ControlPlane, get};
 use super::kubelet::Kubelet;
+use crate::support::http::{Answer, Http};
 use crate::support::{Run, command, until};
 
 pub(super) const PAGE: &str = include_str!("../../../../../docs/kubernetes.md");
@@ -114,7 +115,7 @@ impl Operator {
         });
         let address = address.await.map_err(|it| format!("{it:?}\n{}", self.kubelet.logs()))?;
         let host = format!("Host: indelible:{port}");
-        http(&address, request, &[&host, &format!("Authorization: Bearer {secret}")], body)
+        Http::new(address).with(&host).bearer(secret).fetch(request, body)
     }
 
     /// Appends a line through the API, and returns all lines.
@@ -122,7 +123,7 @@ impl Operator {
         let secrets = read("secrets", "indelible-tokens")?.ok_or("no such Secret")?;
         let token = secrets["tokens"].split(' ').nth(1).ok_or("no token")?;
         let sent = self.call(7081, "POST /v1/lines", token, line).await?;
-        assert!(sent.status < 300, "{}\n{}", sent.text, self.kubelet.logs());
-        Ok(self.call(7081, "GET /v1/lines?from=0", token, "").await?.text)
+        assert!(sent.status < 300, "{}\n{}", sent.body, self.kubelet.logs());
+        Ok(self.call(7081, "GET /v1/lines?from=0", token, "").await?.body)
     }
 }
