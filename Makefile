@@ -18,10 +18,8 @@ RELEASES := tests/released/releases.txt
 
 .PHONY: build run demo test unit-tests integration-tests doc-tests test-again test-build \
 	test-subject seeds cases lint lint-scripts tools \
-	quick check licenses soak sim api-schema bench-api bench-room bench-retention bench-topics \
-	bench-holds bench-failover \
-	sabotage bench bench-growth bench-transfer bench-scrub bench-state bench-waits bench-peers \
-	bench-check rivals man released released-all dist clean help
+	quick check licenses soak sim api-schema sabotage bench measure \
+	man released released-all dist clean help
 
 ## Builds the release program, target/release/indelible (the default).
 build:
@@ -54,6 +52,8 @@ TEST_ENV = MAKEFLAGS= INDELIBLE_COUNTS=$(COUNTS) NEXTEST_TEST_THREADS=4 \
 LEAN_BUILD = CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
 TEST = $(TEST_ENV) $(LEAN_BUILD) INDELIBLE_PROGRAM=$(CURDIR)/$(BINARY) $(CARGO) test --locked
 OTHER_TESTS = --test '*' --examples
+# Without optimisation, the simulator's own scenarios take minutes. `seeds` runs it optimised.
+SKIP_SLOW = -- $(foreach part,faults run tests topics twins world,--skip sim::$(part)::)
 
 ifeq ($(COUNTS),full)
 # cargo-nextest prints the duration of each test. Optimisation saves the unit tests more time than
@@ -64,15 +64,14 @@ UNIT_TESTS = $(TEST_ENV) $(LEAN_BUILD) $(CARGO) \
 BUILD_TESTS = $(UNIT_TESTS) --no-run && $(TEST) $(OTHER_TESTS) --no-run
 else
 UNIT_TESTS = $(TEST) --lib
-# Without optimisation, the simulator's own scenarios take minutes. `seeds` runs it optimised.
-SLOW_UNIT_TESTS = -- $(foreach part,faults run tests topics twins world,--skip sim::$(part)::)
+UNIT_TEST_FILTER = $(SKIP_SLOW)
 # One command compiles the library with its unit tests and without them at the same time.
 BUILD_TESTS = $(UNIT_TESTS) $(OTHER_TESTS) --no-run
 endif
 
 ## Runs the unit tests: a part of `make test`, with its whole output.
 unit-tests:
-	$(UNIT_TESTS) --no-fail-fast $(SLOW_UNIT_TESTS)
+	$(UNIT_TESTS) --no-fail-fast $(UNIT_TEST_FILTER)
 
 ## Runs the tests in tests and examples: a part of `make test`.
 integration-tests: build
@@ -135,7 +134,8 @@ target/node/package.json: tests/lint/package.json
 
 ## Runs the checks that need neither the release build nor real processes.
 quick: lint
-	$(CARGO) test --locked --lib --test tidy --test golden --test released_paths
+	$(TEST_ENV) $(CARGO) test --locked --lib --test tidy --test golden --test released_paths \
+		$(SKIP_SLOW)
 
 ## Runs all lints, the tests and the cases, and builds the benchmarks.
 check: lint lint-scripts test cases
@@ -171,84 +171,58 @@ sabotage:
 	@INDELIBLE_SABOTAGE_BUGS="$(PATCHES)" INDELIBLE_SABOTAGE_SEEDS="$(SEEDS)" \
 		$(CARGO) test --locked --test tidy -- --ignored --nocapture planted_bugs::runner
 
-## Measures the protocol core, the log and the archive.
+## Measures the throughput of the core, the log and three nodes, with criterion.
 bench:
-	$(BENCH)
+	$(BENCH) --bench throughput
+	@echo "plots: $(or $(CARGO_TARGET_DIR),target)/criterion/report/index.html"
 
-## Measures the cost of a long history: SIZES="10000 100000" messages.
-bench-growth:
-	@$(BENCH) --bench growth -- $(SIZES)
+## Runs one long measurement: NAME=peers. Without a name, lists them.
+measure:
+	@$(or $(MEASURE_$(NAME)),$(LIST_MEASUREMENTS))
+bench-%: ; @$(MAKE) --no-print-directory measure NAME=$*
 
-MEGABYTES ?= 1000
-## Measures `replace` with a long history, idle and beside clients: MEGABYTES=300.
-bench-transfer:
-	@$(BENCH) --bench transfer -- $(MEGABYTES)
+LIST_MEASUREMENTS = echo "make measure NAME=x, where x is one of:"; \
+	awk '/^MEASURE_/ { printf "  %-10s%s\n", substr($$1, 9), text } { text = substr($$0, 2) }' \
+	Makefile; test -z "$(NAME)"
+BUILD = $(MAKE) --no-print-directory build
+# These measurements are system tests, which then run one at a time with their full counts.
+measure: COUNTS := full
+SYSTEM_BENCH = $(BUILD) && $(TEST) --test system -- --bench --format terse
 
-## Measures the rate of writers while the nodes scrub: ROUNDS=9.
-bench-scrub:
-	@$(BENCH) --bench scrub -- $(ROUNDS)
-
-MB ?= 1000
-## Measures writes and recovery with a large state of examples/kv.rs: MB=200.
-bench-state:
-	@$(BENCH) --bench large_state -- $(MB)
-
-## Measures how long clients wait during restarts, reconfigurations and partitions.
-# These are tests of tests/system, run one at a time. The partitions need root.
-bench-waits: COUNTS := full
-bench-waits: build
-	$(TEST) --test system -- --bench --format terse --skip services::all:: --skip web::gateway:: \
-		--skip snapshots::retention:: --skip api::many_holds::
-	$(TEST) --test system -- --test-threads 1 network::hosts::cuts::
-
-## Compares Indelible with its peers (Debian 13: etcd-server, zookeeper, nats-server).
-# Takes about an hour. PART="tls disks" selects parts: see benches/peers/main.rs.
-bench-peers:
-	@$(BENCH) --bench peers -- $(PART)
-
-## Compares instruction counts with benches/instructions.txt (Debian: valgrind).
-# BASELINE=new writes that file again.
-bench-check:
-	@$(BENCH) --bench instructions -- $(if $(BASELINE),--new)
-
-## Compares the lock service with etcd's (Debian: etcd-server, etcd-client).
-# PART=bench or PART=all selects other parts than the scenarios.
-rivals: build
-	@tests/rivals/etcd $(PART)
-
-## Compares the HTTP API with etcd's JSON gateway (Debian: etcd-server, wrk).
-bench-api: build
-	@tests/rivals/http
-
-## Measures chat on `all` against `chat`, 250 tabs, and a room of a million lines.
-bench-room: COUNTS := full
-bench-room: build
-	$(TEST) --test system -- --bench --format terse services::all::the_rate_of_chat
-	$(TEST) --test system -- --bench --format terse web::gateway::
-
-## Measures the memory of nodes whose tables are all full.
-bench-memory: build
-	$(TEST) --test system -- --bench --format terse services::all::memory::
-
-## Measures appends to topics, and reads of a rare one (INDELIBLE_SECONDS, INDELIBLE_EVENTS).
-# After `make tools`, it also measures how soon an idle Python worker starts a job.
-bench-topics: build
-	$(TEST) --test system -- --bench --format terse api::topics::
-
-## Keeps 10,000 holds for three minutes (INDELIBLE_HOLDS, INDELIBLE_SECONDS). Run it as root.
-# Root gets a network namespace with addresses outside 127.x, where closed ports stay blocked.
-bench-holds: build
-	$(TEST) --test system -- --bench --format terse api::many_holds::
-
-## Measures the pause after the leader falls silent, with TLS and without.
-bench-failover: build
-	$(TEST) --test system -- --bench --format terse consensus::failover_pause::
-
-RETAINED_MB ?= 50
-## Writes ten times --max-bytes through three nodes, with kills: RETAINED_MB=200.
-bench-retention: build
-	INDELIBLE_RETAINED_MB=$(RETAINED_MB) $(TEST) --test system -- --bench --format terse \
-		snapshots::retention::
+# Lines through the HTTP API, and the memory of a gateway with 256 streams.
+MEASURE_api = $(SYSTEM_BENCH) api::lines::
+# Instruction counts beside benches/instructions.txt, which BASELINE=new writes (needs valgrind).
+MEASURE_check = $(BENCH) --bench instructions -- $(if $(BASELINE),--new)
+# The pause after the leader falls silent, with TLS and without.
+MEASURE_failover = $(SYSTEM_BENCH) consensus::failover_pause::
+# The cost of a long history: SIZES="10000 100000" messages.
+MEASURE_growth = $(BENCH) --bench growth -- $(SIZES)
+# 10,000 holds for three minutes (INDELIBLE_HOLDS, INDELIBLE_SECONDS). Run it as root.
+MEASURE_holds = $(SYSTEM_BENCH) api::many_holds::
+# The memory of nodes whose tables are all full.
+MEASURE_memory = $(SYSTEM_BENCH) services::all::memory::
+# An hour beside etcd-server, zookeeper and nats-server of Debian 13, or PART="tls disks".
+MEASURE_peers = $(BENCH) --bench peers -- $(PART)
+# Ten times --max-bytes through three nodes, with kills: RETAINED_MB=200.
+MEASURE_retention = export INDELIBLE_RETAINED_MB=$(or $(RETAINED_MB),50); \
+	$(SYSTEM_BENCH) snapshots::retention::
+# `lock` beside `etcdctl lock` (Debian: etcd-server, etcd-client): PART=scenarios or bench.
+MEASURE_rivals = $(BUILD) && tests/rivals/etcd $(PART)
+# Chat on `all` against `chat`, 250 tabs, and a room of a million lines.
+MEASURE_room = $(SYSTEM_BENCH) services::all::the_rate_of_chat && $(SYSTEM_BENCH) web::gateway::
+# The rate of writers while the nodes scrub: ROUNDS=9.
+MEASURE_scrub = $(BENCH) --bench scrub -- $(ROUNDS)
+# A follower and a backup behind slow links and a fast one: SIZES="8 400" megabytes.
+MEASURE_slow-link = $(BENCH) --bench slow_link -- $(SIZES)
+# Writes and recovery with a large state of examples/kv.rs: MB=200.
+MEASURE_state = $(BENCH) --bench large_state -- $(MB)
+# Appends and reads (INDELIBLE_SECONDS, INDELIBLE_EVENTS); after `make tools`, a Python worker.
+MEASURE_topics = $(SYSTEM_BENCH) api::topics::
+# `replace` with a long history, idle and beside clients: MEGABYTES=300.
+MEASURE_transfer = $(BENCH) --bench transfer -- $(MEGABYTES)
+# How long clients wait during restarts, reconfigurations and, as root, partitions.
+MEASURE_waits = $(SYSTEM_BENCH) --skip services::all:: --skip web::gateway:: --skip api:: \
+	--skip snapshots::retention:: && $(TEST) --test system -- --test-threads 1 network::hosts::cuts::
 
 ## Sends random requests from the OpenAPI document (PyPI: schemathesis).
 api-schema: build

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use indelible::paxos::{NodeId, Slot};
 use indelible::tools::local::LocalCluster;
-use support::{Outcome, TIMEOUT};
+use support::{Outcome, TIMEOUT, follower, number_after};
 
 /// The program's allocator, so that these clients cost as much as those of `chat --batch`.
 #[global_allocator]
@@ -46,33 +46,17 @@ const MESSAGE_BYTES: usize = 100;
 /// The number of messages after which one node is stopped.
 const BEFORE_STOP: u64 = 1000;
 
-struct Costs {
-    memory_bytes: u64,
-    store_bytes: u64,
-    rate: f64,
-    restart: Duration,
-    catch_up: f64,
-}
-
 fn main() -> Outcome<()> {
     let sizes = sizes()?;
     let words: Vec<String> = sizes.iter().map(u64::to_string).collect();
-    println!("{}\nmake bench-growth SIZES=\"{}\"", support::conditions()?, words.join(" "));
+    println!("{}\nmake measure NAME=growth SIZES=\"{}\"", support::conditions()?, words.join(" "));
     println!(
         "| messages | memory of a node | disk a message | acknowledged/s | restart | catch-up/s |"
     );
     println!("|---:|---:|---:|---:|---:|---:|");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     for size in sizes {
-        let costs = runtime.block_on(measure(size))?;
-        println!(
-            "| {size} | {:.1} MB | {:.0} bytes | {:.0} | {:.2} s | {:.0} |",
-            costs.memory_bytes as f64 / 1e6,
-            costs.store_bytes as f64 / size as f64,
-            costs.rate,
-            costs.restart.as_secs_f64(),
-            costs.catch_up,
-        );
+        runtime.block_on(measure(size))?;
     }
     Ok(())
 }
@@ -86,7 +70,8 @@ fn sizes() -> Outcome<Vec<u64>> {
     Ok(if given.is_empty() { SIZES.to_vec() } else { given })
 }
 
-async fn measure(size: u64) -> Outcome<Costs> {
+/// Prints one row.
+async fn measure(size: u64) -> Outcome<()> {
     let mut cluster = support::start(3, &[]).await?;
     send(&cluster, BEFORE_STOP).await?;
     let late = follower(&mut cluster).await?;
@@ -96,20 +81,20 @@ async fn measure(size: u64) -> Outcome<Costs> {
     let catch_up = missed as f64 / comes_back(&mut cluster, late).await?.as_secs_f64();
     let rate = send(&cluster, size / 10).await?;
     cluster.ready(TIMEOUT).await?;
-    let nodes = [NodeId(0), NodeId(1), NodeId(2)];
-    let memory =
-        nodes.iter().map(|node| resident_bytes(&cluster, *node)).collect::<Result<_, _>>()?;
-    let disk =
-        nodes.iter().map(|node| disk_bytes(&cluster.store(*node))).collect::<Result<_, _>>()?;
-    let (memory, disk): (Vec<u64>, Vec<u64>) = (memory, disk);
-    let restart = restart(&mut cluster).await?;
-    Ok(Costs {
-        memory_bytes: memory.into_iter().max().unwrap_or_default(),
-        store_bytes: disk.iter().sum::<u64>() / disk.len() as u64,
-        rate,
-        restart,
-        catch_up,
-    })
+    let mut memory_mb = 0.0;
+    let mut disk = 0;
+    for node in (0..3).map(NodeId) {
+        let process = cluster.process_id(node).ok_or("the node does not run")?;
+        let kibibytes = number_after(&format!("/proc/{process}/status"), "VmRSS:")?;
+        memory_mb = f64::max(memory_mb, kibibytes * 1024.0 / 1e6);
+        disk += disk_bytes(&cluster.store(node))?;
+    }
+    let restart = restart(&mut cluster).await?.as_secs_f64();
+    println!(
+        "| {size} | {memory_mb:.1} MB | {:.0} bytes | {rate:.0} | {restart:.2} s | {catch_up:.0} |",
+        disk as f64 / 3.0 / size as f64,
+    );
+    Ok(())
 }
 
 /// Returns the median time of several restarts. Each restart is at another distance from the last
@@ -132,12 +117,6 @@ async fn send(cluster: &LocalCluster, count: u64) -> Outcome<f64> {
     support::send(cluster, CLIENTS, MESSAGE_BYTES, count).await
 }
 
-async fn follower(cluster: &mut LocalCluster) -> Outcome<NodeId> {
-    let leader = cluster.leader().await.ok_or("nobody leads")?;
-    let alive = cluster.alive();
-    alive.into_iter().find(|node| *node != leader).ok_or_else(|| "no follower is alive".into())
-}
-
 /// Starts a node, and returns the time until it has applied as much as the others.
 async fn comes_back(cluster: &mut LocalCluster, node: NodeId) -> Outcome<Duration> {
     let others = cluster.statuses().await;
@@ -151,15 +130,6 @@ async fn comes_back(cluster: &mut LocalCluster, node: NodeId) -> Outcome<Duratio
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
     Ok(started.elapsed())
-}
-
-/// Returns the resident memory of a node, as counted by the kernel.
-fn resident_bytes(cluster: &LocalCluster, node: NodeId) -> Outcome<u64> {
-    let id = cluster.process_id(node).ok_or("it never ran")?;
-    let status = fs::read_to_string(format!("/proc/{id}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).ok_or("no VmRSS")?;
-    let kibibytes: u64 = line.trim().trim_end_matches("kB").trim().parse()?;
-    Ok(kibibytes * 1024)
 }
 
 /// Returns the size of all files below a path, in blocks rather than lengths: files may have holes.

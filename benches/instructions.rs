@@ -4,25 +4,23 @@
 //! `valgrind --tool=callgrind` with two amounts, and the difference is counted. So starting the
 //! program costs nothing.
 //!
-//! `make bench-check` (Debian: valgrind) fails if a count exceeds the baseline by more than 5 %.
-//! Another compiler can also change the counts: `make bench-check BASELINE=new` writes a new
-//! baseline.
+//! `make measure NAME=check` (Debian: valgrind) fails if a count exceeds the baseline by more than
+//! 5 %. Another compiler can also change the counts: `BASELINE=new` writes a new baseline.
 
 #![allow(clippy::print_stdout, reason = "the counts are the result")]
 
-#[path = "core/cluster.rs"]
+#[path = "throughput/cluster.rs"]
 mod cluster;
+#[path = "../tests/system/support/records.rs"]
+mod records;
+mod support;
 
 use std::error::Error;
 use std::hint::black_box;
 use std::process::{Command, ExitCode};
 
-use cluster::Cluster;
-use indelible::paxos::{
-    Ballot, ClientId, Command as Slotted, Envelope, Incarnation, NodeId, Record, Request,
-    RequestNumber, Run, Slot, Wal,
-};
-use indelible::storage::wal::{Identity, Options, Store};
+use cluster::{COMMAND_BYTES, Cluster};
+use indelible::paxos::{Envelope, Wal};
 use indelible::wire::frame;
 
 const BASELINE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/instructions.txt");
@@ -35,8 +33,6 @@ const TOLERANCE: f64 = 0.05;
 
 /// The number of commands in each batch, frame and commit.
 const COMMANDS: u64 = 16;
-
-const COMMAND_BYTES: usize = 256;
 
 /// A kind of work: its name, the function that repeats it, and the number of repetitions.
 type Work = (&'static str, fn(u64), u64);
@@ -105,37 +101,18 @@ fn code(times: u64) {
 fn decide(times: u64) {
     let mut cluster = Cluster::elected();
     (0..times).for_each(|_| cluster.decide(COMMANDS));
-    black_box(cluster.steps);
+    black_box(&cluster);
 }
 
 /// Commits accepted commands to a store on disk.
 fn commit(times: u64) {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
-    let path = folder.path().join("store");
-    let identity = Identity::new("bench", NodeId(0), Incarnation(1));
-    Store::format(&path, &identity, Options { ballast_bytes: 0 }).expect("formatted");
-    let mut store = Store::open(&path).expect("opens");
+    let mut store = support::new_store(&folder.path().join("store")).expect("opens");
     for first in (0..times).map(|number| number * COMMANDS) {
-        store.commit(&[accepted(first)]).expect("committed");
+        let record = records::accepted(first..first + COMMANDS, COMMAND_BYTES);
+        store.commit(&[record]).expect("committed");
     }
     drop(folder);
     // A clean stop would move the commits to sled.
     std::process::exit(0);
-}
-
-fn accepted(first: u64) -> Record {
-    let one = RequestNumber(1);
-    let command = |slot| {
-        Slotted::Request(Request {
-            client: ClientId(1),
-            number: one,
-            low_water: one,
-            ttl_ms: 0,
-            time_ms: slot,
-            body: vec![slot as u8; COMMAND_BYTES].into(),
-        })
-    };
-    let ballot = Ballot { round: 1, node: NodeId(0), incarnation: Incarnation(1) };
-    let commands = (first..first + COMMANDS).map(command).collect();
-    Record::Accepted(Run { ballot, after: Slot(first), first: Slot(first), commands })
 }

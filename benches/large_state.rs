@@ -96,7 +96,7 @@ fn main() -> Outcome<()> {
         return runtime.block_on(run_node(NodeId(id.parse()?), store.as_ref(), file.as_ref()));
     }
     let state_mb = support::numbers()?.first().copied().unwrap_or(STATE_MB).max(1);
-    println!("{}\nmake bench-state MB={state_mb}", support::conditions()?);
+    println!("{}\nmake measure NAME=state MB={state_mb}", support::conditions()?);
     runtime.block_on(async { timeout(2 * TIMEOUT, measure(state_mb)).await? })?;
     check(state_mb)
 }
@@ -434,7 +434,6 @@ fn value(key: usize, version: u32) -> String {
 
 /// Returns the highest resident memory of a process.
 fn peak_mb(process: &str) -> Outcome<u64> {
-    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).ok_or("no VmHWM")?;
-    Ok(line.trim_end_matches("kB").trim().parse::<u64>()? * 1024 / 1_000_000)
+    let kibibytes = support::number_after(&format!("/proc/{process}/status"), "VmHWM:")?;
+    Ok(kibibytes as u64 * 1024 / 1_000_000)
 }

@@ -4,7 +4,7 @@
 //! and then pauses for 250 ms, however long the history is. So each round compares the rate during
 //! a pass with the rate in its quiet parts, in which no scrubber has run for a while.
 //!
-//! `cargo bench --bench scrub -- ROUNDS` selects the number of rounds. Other load on the machine
+//! `make measure NAME=scrub ROUNDS=9` selects the number of rounds. Other load on the machine
 //! affects the results.
 
 #![allow(clippy::print_stdout, reason = "the table is what it is for")]

@@ -12,7 +12,7 @@
 //!
 //! The rows of 40 MB/s fetch 400 MB; their goal is at most 1.43, or 0.7 of the link.
 //!
-//! `cargo bench --bench slow_link -- SLOW FAST` selects the megabytes for the slow links and for
+//! `make measure NAME=slow-link SIZES="8 400"` selects the megabytes for the slow links and for
 //! the fast one, and 0 skips these rows. `INDELIBLE_BENCH_DIR` selects the folder, and
 //! `INDELIBLE_PROGRAM` another program.
 
@@ -25,11 +25,8 @@ mod throttle;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use indelible::client::{Client, Probe};
 use indelible::paxos::NodeId;
-use indelible::services::chat::Message;
-
 use indelible::tools::local::LocalCluster;
 use indelible::tools::local::ports::Ports;
 use support::{Outcome, TIMEOUT};
@@ -133,7 +130,7 @@ async fn measure(case: &Case, missed: u64) -> Outcome<()> {
             return Err(format!("the follower does not catch up:\n{}", cluster.log(SLOW)).into());
         }
         if (written as f64) < began.elapsed().as_secs_f64() * messages_per_second * case.writes {
-            write(&client).await?;
+            support::write(&client, MESSAGE_BYTES as usize).await?;
             written += 1;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -149,13 +146,6 @@ async fn measure(case: &Case, missed: u64) -> Outcome<()> {
         link.carried() as f64 / 1e6,
         seconds * messages_per_second / messages,
     );
-    Ok(())
-}
-
-async fn write(client: &Client) -> Outcome<()> {
-    let text = Bytes::from(vec![b'x'; MESSAGE_BYTES as usize]);
-    let message = Message { sender: Bytes::from_static(b"bench"), text };
-    client.submit(message.encode()).await?.reply().await?;
     Ok(())
 }
 

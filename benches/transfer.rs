@@ -142,8 +142,7 @@ impl Traffic {
 
 /// Removes the store of a follower, and returns that follower.
 async fn wipe_follower(cluster: &mut LocalCluster) -> Outcome<NodeId> {
-    let leader = cluster.leader().await.ok_or("nobody leads")?;
-    let follower = NodeId((leader.0 + 1) % 3);
+    let follower = support::follower(cluster).await?;
     cluster.wipe(follower)?;
     Ok(follower)
 }

@@ -10,6 +10,9 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
 use indelible::client::Client;
+use indelible::paxos::{Incarnation, NodeId};
+use indelible::services::chat::Message;
+use indelible::storage::wal::{self, Identity, Store};
 use indelible::tools::load::{Amount, Load, Work};
 use indelible::tools::local::{LocalCluster, Options};
 
@@ -51,6 +54,13 @@ pub(crate) fn number_after(path: &str, name: &str) -> Outcome<f64> {
     Ok(number.ok_or_else(|| format!("no {name} in {path}"))?.parse()?)
 }
 
+/// Formats a store, and opens it.
+pub(crate) fn new_store(path: &Path) -> Outcome<Store> {
+    let identity = Identity::new("bench", NodeId(0), Incarnation(1));
+    Store::format(path, &identity, wal::Options { ballast_bytes: 0 })?;
+    Ok(Store::open(path)?)
+}
+
 /// Starts a chat cluster whose nodes have these flags, and waits until it is ready.
 pub(crate) async fn start(nodes: u16, flags: &[&str]) -> Outcome<LocalCluster> {
     let mut cluster = LocalCluster::format(Options {
@@ -65,6 +75,18 @@ pub(crate) async fn start(nodes: u16, flags: &[&str]) -> Outcome<LocalCluster> {
     cluster.start_all()?;
     cluster.ready(TIMEOUT).await?;
     Ok(cluster)
+}
+
+/// Returns a node of three that does not lead.
+pub(crate) async fn follower(cluster: &mut LocalCluster) -> Outcome<NodeId> {
+    Ok(NodeId((cluster.leader().await.ok_or("nobody leads")?.0 + 1) % 3))
+}
+
+/// Sends one chat message of this length, and waits for its acknowledgement.
+pub(crate) async fn write(client: &Client, bytes: usize) -> Outcome<()> {
+    let message = Message { sender: "bench".into(), text: vec![b'x'; bytes].into() };
+    client.submit(message.encode()).await?.reply().await?;
+    Ok(())
 }
 
 /// Returns a load of `count` chat messages of `bytes` bytes, under the default name of `chat`.

@@ -12,7 +12,7 @@ use indelible::paxos::{
 
 const MEMBERS: u16 = 3;
 const LEADER: NodeId = NodeId(0);
-const BODY_BYTES: usize = 256;
+pub(crate) const COMMAND_BYTES: usize = 256;
 
 /// More ticks than an election takes.
 const TICKS_MAX: u64 = 1000;
@@ -21,8 +21,6 @@ const TICKS_MAX: u64 = 1000;
 pub(crate) struct Cluster {
     nodes: Vec<(Replica, Persister<NullWal>)>,
     flying: VecDeque<Envelope>,
-    /// The number of inputs that the replicas have processed.
-    pub(crate) steps: u64,
     next: u64,
 }
 
@@ -36,7 +34,7 @@ impl Cluster {
             (replica, Persister::new(NullWal))
         };
         let nodes = (0..MEMBERS).map(node).collect();
-        let mut cluster = Cluster { nodes, flying: VecDeque::new(), steps: 0, next: 0 };
+        let mut cluster = Cluster { nodes, flying: VecDeque::new(), next: 0 };
         // A new store votes once the others have answered that they do not know it.
         for node in (0..MEMBERS).map(NodeId) {
             cluster.turn(node, vec![Input::Tick { elapsed: 1 }]);
@@ -80,7 +78,6 @@ impl Cluster {
     fn turn(&mut self, at: NodeId, mut inputs: Vec<Input>) {
         let (replica, persister) = &mut self.nodes[usize::from(at.0)];
         loop {
-            self.steps += inputs.len() as u64 + 1;
             let mut steps = inputs.into_iter().chain([Input::Flush]);
             let first = replica.step(steps.next().expect("a flush at least"));
             let mut effects = steps.fold(first, |fx, input| fx.then(replica.step(input)));
@@ -100,7 +97,7 @@ impl Cluster {
 
 /// Returns a proposal from a new client, so that sessions do not affect the result.
 fn proposal(index: u64) -> Input {
-    static BODY: [u8; BODY_BYTES] = [7; BODY_BYTES];
+    static BODY: [u8; COMMAND_BYTES] = [7; COMMAND_BYTES];
     let one = RequestNumber(1);
     let request = Request {
         client: ClientId(u128::from(index)),
