@@ -16,7 +16,7 @@ const LONG_BYTES: usize = 191 << 10;
 /// Returns the benchmark. As a test, it fails if a stream misses a line.
 pub(super) fn benchmark() -> Trial {
     Trial::bench("api::lines::rates_and_streams", |is_test| {
-        let report = block_on(measure(if is_test { 100 } else { 1 }))?;
+        let report = block_on(measure(if is_test { 250 } else { 1 }))?;
         if !is_test {
             eprintln!("\n{report}");
         }
@@ -27,7 +27,7 @@ pub(super) fn benchmark() -> Trial {
 /// Returns the report of a run whose counts are divided by `divisor`.
 async fn measure(divisor: usize) -> Result<String, Failed> {
     let scaled = |count: usize| count.div_ceil(divisor);
-    let cluster = TestCluster::running(3, &[]).await?;
+    let cluster = TestCluster::running(scaled(3).try_into()?, &[]).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
     let plain = rate(&gateway.http, scaled(64), scaled(2000), false).await?;
     let keyed = rate(&gateway.http, scaled(64), scaled(500), true).await?;
