@@ -51,11 +51,10 @@ impl Deadlines {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
 
     use crate::node::{Event, Node, RecoveredFiles};
     use crate::paxos::doubles::SharedWal;
-    use crate::paxos::{ClientId, Config, Incarnation, NodeId, Request, RequestNumber, Timing};
+    use crate::paxos::{Config, Incarnation, NodeId, Request, Timing};
     use crate::rsm::{Archive, Context, StateMachine};
 
     /// A state machine with one deadline, which its last command sets. A wake-up clears the
@@ -117,14 +116,7 @@ mod tests {
 
     /// Sends a command that a client sent at `time_ms`, and that sets the deadline to `due`.
     fn set(node: &mut Alone, number: u64, time_ms: u64, due: u64) {
-        let request = Request {
-            client: ClientId(1),
-            number: RequestNumber(number),
-            low_water: RequestNumber(1),
-            ttl_ms: 0,
-            time_ms,
-            body: Bytes::copy_from_slice(&due.to_le_bytes()),
-        };
+        let request = Request { time_ms, ..Request::sample(1, number, due.to_le_bytes().to_vec()) };
         handle(node, [Event::Request(request)]);
     }
 

@@ -245,13 +245,15 @@ pub(crate) mod testing {
 
     /// A request of client 1 with this request number, as a command.
     pub(crate) fn command(number: u64) -> Command {
-        Command::Request(Request {
-            client: ClientId(1),
-            number: RequestNumber(number),
-            low_water: RequestNumber(1),
-            ttl_ms: 0,
-            time_ms: 0,
-            body: bytes::Bytes::new(),
-        })
+        Command::Request(Request::sample(1, number, ""))
+    }
+
+    impl Request {
+        /// A request without a lease or a time, whose client may repeat any earlier request.
+        pub(crate) fn sample(client: u128, number: u64, body: impl Into<bytes::Bytes>) -> Request {
+            let (client, number) = (ClientId(client), RequestNumber(number));
+            let low_water = RequestNumber(1);
+            Request { client, number, low_water, ttl_ms: 0, time_ms: 0, body: body.into() }
+        }
     }
 }

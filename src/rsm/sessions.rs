@@ -368,14 +368,7 @@ mod tests {
     use super::*;
 
     fn request(number: u64, low_water: u64) -> Request {
-        Request {
-            client: ClientId(5),
-            number: RequestNumber(number),
-            low_water: RequestNumber(low_water),
-            ttl_ms: 0,
-            time_ms: 0,
-            body: Bytes::new(),
-        }
+        Request { low_water: RequestNumber(low_water), ..Request::sample(5, number, "") }
     }
 
     /// Returns the table as a restore from a snapshot builds it.

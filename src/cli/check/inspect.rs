@@ -243,19 +243,12 @@ fn describe(command: &Command) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::{ClientId, Record, Request, RequestNumber};
+    use crate::paxos::{Record, Request};
     use crate::services::chat::Message;
 
     fn said(number: u64) -> Command {
         let message = Message { sender: "ann".into(), text: number.to_string().into() };
-        Command::Request(Request {
-            client: ClientId(1),
-            number: RequestNumber(number + 1),
-            low_water: RequestNumber(1),
-            ttl_ms: 0,
-            time_ms: 0,
-            body: message.encode(),
-        })
+        Command::Request(Request::sample(1, number + 1, message.encode()))
     }
 
     /// A node crashed after persisting a received snapshot, but before recording it in its log.

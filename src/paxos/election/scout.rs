@@ -127,7 +127,7 @@ impl Scout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::command::{ClientId, Request, RequestNumber};
+    use crate::paxos::command::Request;
     use crate::paxos::message::Seal;
 
     fn ballot(round: u64) -> Ballot {
@@ -135,17 +135,7 @@ mod tests {
     }
 
     fn command(name: &'static str) -> Command {
-        let one = RequestNumber(1);
-        let body = name.as_bytes().into();
-        let client = ClientId(0);
-        Command::Request(Request {
-            client,
-            number: one,
-            low_water: one,
-            ttl_ms: 0,
-            time_ms: 0,
-            body,
-        })
+        Command::Request(Request::sample(0, 1, name))
     }
 
     type Listed = &'static [(u64, u64, &'static str)];

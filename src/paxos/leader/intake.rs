@@ -282,14 +282,7 @@ mod tests {
     use super::*;
 
     fn request(client: u128, number: u64) -> Request {
-        Request {
-            client: ClientId(client),
-            number: RequestNumber(number),
-            low_water: RequestNumber(1),
-            ttl_ms: 0,
-            time_ms: 0,
-            body: bytes::Bytes::from_static(b"x"),
-        }
+        Request::sample(client, number, "x")
     }
 
     fn take(intake: &mut Intake, client: u128, number: u64) -> Result<(), Rejection> {

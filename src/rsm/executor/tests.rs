@@ -45,14 +45,7 @@ fn executor(held: u8, archives: bool) -> Executor<Silent> {
 
 fn apply(executor: &mut Executor<Silent>, slots: std::ops::Range<u64>) {
     for slot in slots {
-        let request = Request {
-            client: ClientId(1),
-            number: RequestNumber(slot + 1),
-            low_water: RequestNumber(1),
-            ttl_ms: 0,
-            time_ms: 0,
-            body: Bytes::from_static(b"x"),
-        };
+        let request = Request::sample(1, slot + 1, "x");
         executor.apply(Slot(slot), &Command::Request(request));
     }
 }

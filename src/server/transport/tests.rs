@@ -22,8 +22,7 @@ use super::outgoing::{Answer, Outgoing, QUEUE_BYTES_MAX, dial};
 use crate::cluster::Member;
 use crate::node::Event;
 use crate::paxos::{
-    Accept, Ballot, ClientId, Command, Envelope, Incarnation, Message, NodeId, PreVote, Request,
-    RequestNumber, Run, Slot,
+    Accept, Ballot, Command, Envelope, Incarnation, Message, NodeId, PreVote, Request, Run, Slot,
 };
 use crate::wire::drop::Loss;
 use crate::wire::frame;
@@ -180,14 +179,7 @@ async fn a_peer_that_does_not_read_costs_bounded_memory_and_then_its_connection(
     let stopped = answer(&listener).await;
     let body = bytes::Bytes::from(vec![7; 128 << 10]);
     let accept = |number| {
-        let request = Request {
-            client: ClientId(1),
-            number: RequestNumber(number),
-            low_water: RequestNumber(1),
-            ttl_ms: 0,
-            time_ms: 0,
-            body: body.clone(),
-        };
+        let request = Request::sample(1, number, body.clone());
         let ballot = Ballot { round: 1, node: NodeId(0), incarnation: Incarnation(1) };
         let (after, first, commands) = (Slot(0), Slot(0), vec![Command::Request(request)]);
         let run = Run { ballot, after, first, commands };

@@ -1,8 +1,6 @@
 //! Tests clients that send one request and leave. Afterwards no member may keep their sessions, or
 //! decide a late copy of a request again.
 
-use bytes::Bytes;
-
 use crate::node::Event;
 use crate::paxos::{ClientId, NodeId, Request, RequestNumber};
 use crate::sim::faults::scenario::Scenario;
@@ -16,17 +14,8 @@ const FIRST: u128 = 1000;
 const VISITORS: u128 = 30;
 
 fn request(visitor: u128) -> Request {
-    Request {
-        client: ClientId(visitor),
-        number: RequestNumber(1),
-        low_water: RequestNumber(1),
-        ttl_ms: 0,
-        time_ms: 0,
-        body: Bytes::from(crate::sim::world::state_machine::message(
-            ClientId(visitor),
-            RequestNumber(1),
-        )),
-    }
+    let body = crate::sim::world::state_machine::message(ClientId(visitor), RequestNumber(1));
+    Request::sample(visitor, 1, body)
 }
 
 /// Runs the world until a node leads, and returns this node.

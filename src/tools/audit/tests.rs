@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::*;
 use crate::paxos::testing::ballot;
 use crate::paxos::{
-    AcceptorState, Ballot, Chain, ClientId, Command, Digest, Incarnation, MemberEntry, Members,
-    NodeId, PValue, Record, Request, RequestNumber, Run, Slot,
+    AcceptorState, Ballot, Chain, Command, Digest, Incarnation, MemberEntry, Members, NodeId,
+    PValue, Record, Request, Run, Slot,
 };
 use crate::rsm::{ArchiveStore, MemoryArchive};
 use crate::services::chat::Message;
@@ -19,14 +19,7 @@ const STORE: u64 = 7;
 /// Creates request `number` of one client, with the number as its text.
 fn numbered(number: u64) -> Command {
     let message = Message { sender: "ann".into(), text: number.to_string().into() };
-    Command::Request(Request {
-        client: ClientId(1 << 96),
-        number: RequestNumber(number),
-        low_water: RequestNumber(1),
-        ttl_ms: 0,
-        time_ms: 0,
-        body: message.encode(),
-    })
+    Command::Request(Request::sample(1 << 96, number, message.encode()))
 }
 
 fn promised(round: u64, node: u16) -> Record {
