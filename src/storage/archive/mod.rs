@@ -28,19 +28,7 @@
 //! - Opening syncs the changes that a killed process may have left visible but not durable.
 //! - **After a failed write or sync, all later writes fail.**
 //!
-//! Plain files suit an archive better than a database. The table compares segments with sled and
-//! redb, for a million entries of 100 bytes in batches of 64, a sync every 50,000 entries, and
-//! pages of 256 KiB from random slots:
-//!
-//! | | append, with its sync | page | open | on disk |
-//! |---|---:|---:|---:|---:|
-//! | segments | 1.1 us an entry | 2.7 ms | 1.2 ms | 116 bytes an entry |
-//! | sled 0.34 | 11.4 times that | 1.7 times | 47 times | 255 bytes |
-//! | redb 4.6 | 2.0 times that | 0.7 times | 3.0 times | 116 bytes |
-//!
-//! The numbers are medians of alternating blocks in one run of `cargo bench --bench archive`, on
-//! two shared, busy cores with ext4 on a virtual disk. On an idle machine, a page takes 0.25 ms.
-//! redb reads a little faster, but appends at half the speed, and appends block the event loop.
+//! `docs/architecture.md` says why the archive is in plain files, and not in a database.
 
 mod disk_archive;
 mod file;
