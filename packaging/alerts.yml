@@ -67,7 +67,7 @@ groups:
         expr: up * on (job, instance) group_left (cluster, service) indelible:node == 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} does not answer. Start it again before another one fails."
+          summary: "{{ $labels.instance }} does not answer. Find out why before another one fails."
       - alert: IndelibleNodeRestarts
         expr: >
           changes(process_start_time_seconds[15m])

@@ -5,10 +5,14 @@
 //! refuses. An address is blamed only if another cluster answers there, and a majority is missing.
 
 use super::admin::{self, MemberReport};
-use super::link::LinkError;
+use super::link::{LinkError, SLOW_LOOKUP};
 use crate::cluster::{Cluster, LOST_MAJORITY};
+use crate::net::dns;
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::Role;
+
+/// The remedy for addresses that leave members out, or have them under other ids.
+pub(crate) const LIST_ALL: &str = "give the addresses of all members, each under its own id";
 
 /// The state of the voting members.
 #[derive(Debug)]
@@ -20,6 +24,10 @@ pub(crate) struct Diagnosis {
     /// The number of members that answer, and whose votes count.
     voters: usize,
     leader: Option<Leader>,
+    /// Whether the cluster has more members than this client has addresses.
+    lacks_addresses: bool,
+    /// The address of a member whose name has resolved late.
+    slow_name: Option<String>,
 }
 
 /// The member that reports itself as leader.
@@ -31,13 +39,14 @@ struct Leader {
 }
 
 /// Returns the error that explains why too few members have answered, or `None` if they are down
-/// or have lost their stores. A member that refuses has answered, so its store is not lost.
+/// or have lost their stores. A member that refuses has answered, so its store is not lost. One
+/// whose name has not resolved was never asked.
 pub(crate) fn obstacle<'e>(
     errors: impl IntoIterator<Item = &'e LinkError>,
 ) -> Option<&'e LinkError> {
-    let refusals = errors.into_iter().filter(|error| matches!(error, LinkError::Refused(..)));
-    // A refusal by a member holds at any address, so it comes before another cluster.
-    refusals.min_by_key(|error| error.is_other_cluster())
+    let obstacles = errors.into_iter().filter(|it| !it.is_silence() && !it.is_empty_store());
+    // A refusal by a member holds at any address, so it comes before the faults of one address.
+    obstacles.min_by_key(|error| (error.is_unresolved(), error.is_other_cluster()))
 }
 
 impl Diagnosis {
@@ -47,7 +56,7 @@ impl Diagnosis {
         Diagnosis::of_reports(&cluster, &reports)
     }
 
-    fn of_reports(cluster: &Cluster, reports: &[MemberReport]) -> Diagnosis {
+    pub(crate) fn of_reports(cluster: &Cluster, reports: &[MemberReport]) -> Diagnosis {
         let mut failed = Vec::new();
         let mut answers = Vec::new();
         // Learners report too, but do not count towards a quorum.
@@ -59,6 +68,12 @@ impl Diagnosis {
         }
         // A deposed leader may not have noticed its successor yet.
         let leader = answers.iter().filter(|it| it.role == Role::Leader).max_by_key(|it| it.ballot);
+        // After a reconfiguration, the members tell the client the addresses that it lacks.
+        let introductions = reports.iter().filter_map(|it| it.introduction.as_ref());
+        let newest = introductions.max_by_key(|it| it.configuration.is_some());
+        let founders =
+            newest.filter(|it| it.configuration.is_none()).and_then(|it| it.members.as_ref());
+        let slow = reports.iter().find(|it| it.status.is_ok() && dns::is_slow(&it.member.address));
         Diagnosis {
             members: answers.len() + failed.len(),
             quorum: cluster.quorum(),
@@ -66,6 +81,8 @@ impl Diagnosis {
             voters: answers.iter().filter(|it| it.votes).count(),
             leader: leader
                 .map(|it| Leader { node: it.node, hole: it.holes.first().map(|(from, _)| *from) }),
+            lacks_addresses: founders.is_some_and(|all| all.0.len() > cluster.nodes.len()),
+            slow_name: slow.map(|it| it.member.address.clone()),
         }
     }
 
@@ -85,6 +102,10 @@ impl Diagnosis {
     pub(crate) fn advice(&self) -> String {
         let Diagnosis { members, quorum, .. } = *self;
         let answering = members - self.failed.len();
+        // A part of the members shows neither that a majority is missing, nor that nobody leads.
+        if self.lacks_addresses && (self.leader.is_none() || !self.has_majority()) {
+            return format!("The cluster has more members than the {members} given: {LIST_ALL}");
+        }
         if !self.has_majority() {
             return self.advice_without_majority();
         }
@@ -93,16 +114,21 @@ impl Diagnosis {
                 "node {node} has left slot {slot} empty. Later slots wait until the next view \
                  fills it"
             ),
-            Some(Leader { node: NodeId(node), hole: None }) => {
-                format!("their leader, node {node}, is slow or has only just taken over")
-            }
+            Some(Leader { node: NodeId(node), hole: None }) => match &self.slow_name {
+                Some(address) => format!("{address} was reached late, because {SLOW_LOOKUP}"),
+                None => format!("their leader, node {node}, is slow or has only just taken over"),
+            },
             None if self.voters < quorum => format!(
                 "only {} of them vote. A new store votes once all other members have answered, and \
                  a replaced store once it has caught up: each node logs what it waits for",
                 self.voters
             ),
-            None => "nobody leads. An election is under way, or the nodes cannot reach each other"
-                .to_owned(),
+            None => match obstacle(self.failed.iter().map(|(_, error)| error)) {
+                // The leader may be the member that this client cannot ask.
+                Some(error) if !error.is_other_cluster() => format!("none of them leads. {error}"),
+                _ => "nobody leads. An election is under way, or the nodes cannot reach each other"
+                    .to_owned(),
+            },
         };
         format!("{answering} of {members} nodes answer, but {cause}")
     }
@@ -154,7 +180,16 @@ mod tests {
         };
         let failed = (0..).zip(members.chars());
         let failed = failed.filter_map(|(id, letter)| Some((NodeId(id), error(letter)?))).collect();
-        Diagnosis { members: 3, quorum: 2, failed, voters: 2, leader }.advice()
+        Diagnosis {
+            members: 3,
+            quorum: 2,
+            failed,
+            voters: 2,
+            leader,
+            lacks_addresses: false,
+            slow_name: None,
+        }
+        .advice()
     }
 
     /// Fails if disaster recovery is advised where a majority runs, or before a start of the nodes,

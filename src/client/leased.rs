@@ -19,7 +19,10 @@ use crate::wire::service_message::ServiceMessage;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// No answer arrived in time.
-    #[error("{}. {}", no_quorum_within(*.0), crate::cluster::LOST_MAJORITY)]
+    #[error(
+        "no quorum answered within {} (see `indelible status -f FILE`)",
+        humantime::format_duration(*.0)
+    )]
     Silent(Duration),
     /// The session has ended. The locks of the session are free or belong to another session.
     #[error(
@@ -63,12 +66,6 @@ impl Error {
             kind => kind.may_have_been_applied(),
         }
     }
-}
-
-/// Returns the first sentence of [`Error::Silent`]: the symptom, without the advice.
-pub(crate) fn no_quorum_within(timeout: Duration) -> String {
-    let timeout = humantime::format_duration(timeout);
-    format!("no quorum answered within {timeout} (see `indelible status -f FILE`)")
 }
 
 impl From<super::Error> for Error {

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{self, Instant};
 use tokio_util::codec::{Decoder, FramedRead, LengthDelimitedCodec};
 
+use crate::net::dns;
 use crate::net::tls::{self, BoundId, Certificate, Failed, Peer, ReadHalf, Tls, WriteHalf};
 use crate::paxos::NodeId;
 use crate::wire::client::{FromNode, ToNode};
@@ -25,6 +26,10 @@ use crate::wire::reason::{BY_CLIENT, Reason, with_address};
 
 /// The reason in the error for a node that runs on an empty store.
 pub(super) const EMPTY_STORE: &str = "its store is empty, and has no vote";
+
+/// The ends of the errors for a host name that resolves too late, or not at all.
+pub(super) const SLOW_LOOKUP: &str = "the lookup of its name is slow: check the name servers";
+const FAILED_LOOKUP: &str = "check the name and the name servers. A stopped container has no name";
 
 /// The reason why a connection could not be opened, or has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,9 +61,15 @@ impl LinkError {
         matches!(self, LinkError::Unreachable(_, why) if why == EMPTY_STORE)
     }
 
-    /// Whether no node has answered at all.
-    pub(super) fn is_silence(&self) -> bool {
-        !matches!(self, LinkError::Refused(..)) && !self.is_empty_store()
+    /// Whether the lookup of the host name has kept the client from asking the node.
+    pub(crate) fn is_unresolved(&self) -> bool {
+        let LinkError::Unreachable(_, why) = self else { return false };
+        why == SLOW_LOOKUP || why.ends_with(FAILED_LOOKUP)
+    }
+
+    /// Whether the node was asked, and has not answered at all.
+    pub(crate) fn is_silence(&self) -> bool {
+        !matches!(self, LinkError::Refused(..)) && !self.is_empty_store() && !self.is_unresolved()
     }
 
     /// Whether the node belongs to another cluster.
@@ -241,8 +252,12 @@ async fn connect(
 ) -> Result<(Reader, Writer, Option<Certificate>), LinkError> {
     let unreachable = |why: String| LinkError::Unreachable(address.to_owned(), why);
     let dialled = time::timeout(timeout, tls::connect(address, tls)).await;
-    let stream = dialled.map_err(|_| unreachable("no connection in time".to_owned()))?;
+    let late = || if dns::is_slow(address) { SLOW_LOOKUP } else { "no connection in time" };
+    let stream = dialled.map_err(|_| unreachable(late().to_owned()))?;
     let stream = stream.map_err(|error| match error {
+        Failed::Io(error) if dns::is_unresolved(address) => {
+            unreachable(format!("{error}: {FAILED_LOOKUP}"))
+        }
         Failed::Io(error) => unreachable(error.to_string()),
         Failed::Distrusted(why) => LinkError::by_client(address, &why),
         Failed::Plain | Failed::Refused(_) => {

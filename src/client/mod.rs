@@ -75,6 +75,8 @@ use crate::wire::client::Entry;
 use crate::wire::drop::Loss;
 use crate::wire::frame::BODY_BYTES_MAX;
 
+#[cfg(feature = "cli")]
+pub(crate) use diagnosis::LIST_ALL;
 pub(crate) use diagnosis::{Diagnosis, obstacle};
 pub use directory::expect_id;
 #[cfg(feature = "cli")]

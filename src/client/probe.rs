@@ -18,6 +18,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 
+use super::diagnosis::LIST_ALL;
 use super::directory::{Directory, current};
 use super::identity::ClusterIdentity;
 use super::link::{Dialing, Link, LinkError};
@@ -25,7 +26,7 @@ use super::{Page, Present, View};
 use crate::cluster::{ALL, Cluster, Member};
 use crate::paxos::{Change, ClientId, Digest, Members, NodeId, Slot};
 use crate::wire::client::{
-    FromNode, NoChange, NodeStatus, Order, Refusal, Role, ToNode, is_lost_at,
+    FromNode, NoChange, NodeStatus, Order, Refusal, Role, ToNode, is_lost_at, lost,
 };
 use crate::wire::cluster_id::Affiliation;
 use crate::wire::introduction::{self, Connections};
@@ -57,8 +58,8 @@ enum PageAnswer {
     Page(Page),
     /// The page's first entry does not fit into a frame.
     EntryTooLong,
-    /// The client may not read the raw archive, for this reason.
-    Denied(String),
+    /// The client may not read the raw archive, or the node has lost the page.
+    Failed(LinkError),
     /// The page is cut, and the history begins at this slot.
     Gone {
         first: Slot,
@@ -146,8 +147,8 @@ impl Probe {
             Ok(probe) if probe.link.node == member.id => return Ok(probe),
             // The address may have passed to another member, which must not get the commands.
             Ok(probe) => {
-                let why = format!("{} answers there", probe.link.node);
-                LinkError::Unreachable(member.address.clone(), why)
+                let why = format!("it is node {}, not node {}", probe.link.node.0, member.id.0);
+                LinkError::by_client(&member.address, &format!("{why}: {LIST_ALL}"))
             }
             Err(error) => error,
         };
@@ -460,15 +461,18 @@ impl Probe {
         if self.due != Some(from) {
             self.link.writer.enqueue(&question);
         }
+        let address = self.address.clone();
         // Pages of an earlier subscription may still arrive, so the slots must match.
         let as_answer = |message| match message {
             FromNode::Entries { first, next, entries } if first == from && next > first => {
                 Some(PageAnswer::Page(Page { first, next, entries }))
             }
             FromNode::EntryTooLong { slot } if slot == from => Some(PageAnswer::EntryTooLong),
-            FromNode::Done { id: 0, result: Err(why) } => Some(PageAnswer::Denied(why)),
+            FromNode::Done { id: 0, result: Err(why) } => {
+                Some(PageAnswer::Failed(LinkError::Refused(address.clone(), why)))
+            }
             FromNode::Lost(slots) if is_lost_at(&slots, from) => {
-                Some(PageAnswer::Denied(crate::wire::client::lost(&slots)))
+                Some(PageAnswer::Failed(LinkError::Broken(address.clone(), lost(&slots))))
             }
             FromNode::Gone { first } if first > from => Some(PageAnswer::Gone { first }),
             _ => None,
@@ -483,9 +487,9 @@ impl Probe {
                 self.due = None;
                 Ok(None)
             }
-            PageAnswer::Denied(why) => {
+            PageAnswer::Failed(error) => {
                 self.first_slot = Slot(0);
-                Err(self.broken(&why))
+                Err(error)
             }
             PageAnswer::Gone { first } => {
                 self.first_slot = first;

@@ -10,7 +10,7 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::AsFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::net::TcpStream;
@@ -100,12 +100,24 @@ struct Lookups {
     last: Option<Vec<SocketAddr>>,
     /// The address of the last connection, if the name has several.
     reached: Option<SocketAddr>,
+    /// Whether the last lookup has taken longer than [`LOOKUP_TIMEOUT`].
+    was_slow: bool,
 }
 
 static NAMES: Mutex<BTreeMap<String, Lookups>> = Mutex::new(BTreeMap::new());
 
 fn names() -> MutexGuard<'static, BTreeMap<String, Lookups>> {
     NAMES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether this process has asked for the name in HOST:PORT, and has never got an address.
+pub(crate) fn is_unresolved(address: &str) -> bool {
+    names().get(address).is_some_and(|lookups| lookups.last.is_none())
+}
+
+/// Whether the lookups of the name in HOST:PORT can explain a timeout.
+pub(crate) fn is_slow(address: &str) -> bool {
+    names().get(address).is_some_and(|lookups| lookups.last.is_none() || lookups.was_slow)
 }
 
 async fn resolve_with(name: &str, system: impl Fn(&str) -> Answer + Send + 'static) -> Answer {
@@ -141,6 +153,7 @@ fn start_lookup(
     let thread = std::thread::Builder::new().name("lookup".to_owned());
     let of_thread = name.to_owned();
     thread.spawn(move || {
+        let start = Instant::now();
         let found = match system(&of_thread) {
             Ok(found) if found.is_empty() => {
                 Err((io::ErrorKind::NotFound, "no machine has this name".to_owned()))
@@ -151,6 +164,7 @@ fn start_lookup(
         let mut all = names();
         let lookups = all.entry(of_thread).or_default();
         lookups.current = None;
+        lookups.was_slow = start.elapsed() > LOOKUP_TIMEOUT;
         if let Ok(found) = &found {
             lookups.last = Some(found.clone());
         }

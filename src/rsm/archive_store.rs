@@ -76,11 +76,7 @@ pub enum ArchiveError {
         source: io::Error,
     },
     /// Stored data is missing or was changed.
-    #[error(
-        "{}: the archive is damaged: {what}. Move the folder of the store away, keep it, and bring \
-         the node back with `indelible replace ID -f FILE --store DIR`",
-        path.display()
-    )]
+    #[error("{}: the archive is damaged: {what}", path.display())]
     Damaged {
         /// The file or folder.
         path: PathBuf,

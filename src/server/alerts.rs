@@ -5,6 +5,7 @@
 //! No message has the name of a role, because scripts search the output of `status` for those.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::Shared;
@@ -13,6 +14,7 @@ use super::output::repair_log;
 use super::output::status_log::TRANSFER_FAILS;
 use crate::net::tls::Tls;
 use crate::paxos::{NodeId, Slot};
+use crate::storage::wal::{SET_ASIDE, Store};
 use crate::wire::client::Alert;
 
 /// The share of a table above which it is almost full.
@@ -85,11 +87,14 @@ pub(super) struct AlertWatch {
     repaired_at: Option<Instant>,
     /// The time at which the store was made, if it has replaced a lost one.
     replaced_at: Option<SystemTime>,
+    /// The folder of the store.
+    folder: Option<PathBuf>,
 }
 
 impl AlertWatch {
-    pub(super) fn new(replaced_at: Option<SystemTime>) -> AlertWatch {
-        AlertWatch { replaced_at, ..AlertWatch::default() }
+    pub(super) fn new(folder: Option<PathBuf>) -> AlertWatch {
+        let replaced_at = folder.as_deref().and_then(Store::replaced_at);
+        AlertWatch { replaced_at, folder, ..AlertWatch::default() }
     }
 
     pub(super) fn on_sync(&mut self, duration: Duration) {
@@ -160,6 +165,11 @@ impl AlertWatch {
         if self.replaced_at.is_some_and(|at| at.elapsed().is_ok_and(|age| age < EVENT_MEMORY)) {
             let remedy = "check that its folder is on a lasting volume";
             add("StoreReplaced", format!("node {node} has just replaced a lost store: {remedy}"));
+        }
+        if self.folder.as_ref().is_some_and(|it| it.join(SET_ASIDE).symlink_metadata().is_ok()) {
+            let state = format!("node {node} keeps an earlier store in its folder {SET_ASIDE}");
+            let remedy = "move that away once the node votes, or --replace-lost cannot act again";
+            add("StoreSetAside", format!("{state}: {remedy}"));
         }
         alerts
     }

@@ -314,7 +314,7 @@ fn open_to_all(own: SocketAddr, tls: Option<&Tls>) -> Option<String> {
     is_open.then(|| {
         format!(
             "{own} takes calls without TLS: whoever reaches it can vote and write (see \
-             `indelible certs make`)"
+             docs/security.md)"
         )
     })
 }

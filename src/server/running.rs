@@ -41,7 +41,6 @@ use crate::node::trace::annotation::Fault;
 use crate::node::{Node, Settings, StoredFiles, Unreadable};
 use crate::paxos::{Config, Timing, Wal};
 use crate::rsm::call::Call;
-use crate::storage::wal::Store;
 use crate::wire::introduction::Members;
 
 const LOG_TARGET: &str = "indelible::server";
@@ -136,7 +135,7 @@ impl Running {
         book.affiliation.report_to(peer_jobs.clone());
         let (id_orders, id_inbox) = mpsc::unbounded_channel();
         let snapshot_writer = start_snapshot_writer(jobs.clone())?;
-        let alert_watch = AlertWatch::new(folder.as_deref().and_then(Store::replaced_at));
+        let alert_watch = AlertWatch::new(folder.clone());
         let space_watch = match folder {
             Some(folder) => Some(disk_space::start(folder, server.min_free, jobs.clone())?),
             None => None,

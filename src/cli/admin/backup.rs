@@ -1,7 +1,6 @@
 //! `indelible backup` and `indelible restore`: write a backup file, and start a cluster from it.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{SignalKind, signal};
@@ -12,13 +11,10 @@ use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::{logging, paths, unanswered, volume};
 use crate::cli::node::{BallastArgs, check_is_new, member};
 use crate::cluster::Cluster;
-use crate::node;
 use crate::paxos::Slot;
 use crate::services::table::ServiceSpec;
-use crate::storage::wal;
 use crate::text::{self, terminal::harmless};
 use crate::tools::backup::{self, Erased, Fetched, Reader, Stores, StoresError, stream};
-use crate::tools::blocking::Blocking;
 
 /// Back up a cluster to a file.
 ///
@@ -127,10 +123,7 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
     }
     let cluster = args.cluster.cluster()?;
     let start = Instant::now();
-    let runtime = crate::cli::runtime()?;
-    let (fetched, erased) = runtime
-        .wait_for(fetch(&cluster, target, args.erase_hidden))
-        .map_err(|failure| runtime.wait_for(unanswered::explained(&cluster, failure)))?;
+    let (fetched, erased) = unanswered::run(&cluster, fetch(&cluster, target, args.erase_hidden))?;
     report(
         target,
         &format!(
@@ -329,13 +322,9 @@ impl From<backup::Error> for Failure {
     fn from(error: backup::Error) -> Failure {
         let status = match error {
             backup::Error::Store(error) => return Failure::from(error),
-            backup::Error::Shelf(error) => {
-                return Failure::from(node::Error::<wal::Error>::Shelf(Arc::new(error)));
-            }
+            backup::Error::Shelf(error) => return Failure::archive(&error),
             // A majority may have answered, so the errors of the others need not be the cause.
-            backup::Error::Unanswered { what, .. } => {
-                return unanswered::no_quorum(&format!("no quorum: {what}"));
-            }
+            backup::Error::Unanswered { what, .. } => return unanswered::no_quorum(&what),
             backup::Error::Refused(refusal) => {
                 return unanswered::by_link(refusal);
             }

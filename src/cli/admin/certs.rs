@@ -188,7 +188,7 @@ fn nodes(args: &NodeArgs) -> Result<(), Failure> {
     let folder = Folder::open(&args.out.out)?;
     let cluster = folder.cluster().ok_or_else(|| {
         let line = "the name of the cluster is not known here: list the members in a cluster \
-                    file, and run `indelible certs make`";
+                    file, and run `indelible certs make` with the same --out";
         Failure::new(Status::Config, line)
     })?;
     let issue = |id: &u16| {
@@ -249,7 +249,7 @@ impl From<Error> for Failure {
             Error::Tls(error) => Failure::from(error),
             Error::NoAuthority(_) => Failure::new(
                 Status::Missing,
-                format!("{error}: `indelible certs make` creates one"),
+                format!("{error}: give --out the folder that has it, or see docs/security.md"),
             ),
             Error::OnlyKey(_) => Failure::new(
                 Status::Missing,

@@ -6,11 +6,10 @@ use crate::cli::common::exit::Failure;
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::table::table;
 use crate::cli::common::unanswered;
-use crate::client::Probe;
 use crate::client::admin::{self, wait_for_leader};
+use crate::client::{ClusterIdentity, Probe};
 use crate::cluster::Cluster;
 use crate::text;
-use crate::tools::blocking::Blocking;
 use crate::wire::clocks::{ClockStatus, WRONG_MS, span};
 
 /// The maximum time to wait for the reports of a majority, and for the command to be applied.
@@ -45,23 +44,20 @@ pub(crate) struct ClockArgs {
 
 pub(crate) fn run(args: &ClockArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    crate::cli::runtime()?.wait_for(async {
-        match execute(&cluster, args.set_back).await {
-            Ok(text) => crate::cli::write_line(&text),
-            Err(failure) => Err(unanswered::diagnosed(&cluster, failure).await),
-        }
-    })
+    crate::cli::write_line(&unanswered::run(&cluster, execute(&cluster, args.set_back))?)
 }
 
 async fn execute(cluster: &Cluster, sets_back: bool) -> Result<String, Failure> {
+    let identity = ClusterIdentity::of(cluster);
     let cluster = &admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
-    let no_leader = || unanswered::no_quorum("no member leads (see `indelible status -f FILE`)");
+    let no_leader = || unanswered::no_quorum("no leader answers (see `indelible status -f FILE`)");
     let (mut leader, _) = wait_for_leader(cluster, None).await.ok_or_else(no_leader)?;
     let unknown = "too few members report their clocks: start or upgrade the others";
     let before = wait_until(&mut leader, |_| true, unknown).await?;
     if !sets_back {
         return Ok(describe(&before));
     }
+    identity.confirm().await.map_err(unanswered::by_link)?;
     if before.log_ahead_ms <= WRONG_MS {
         return Ok("log time is not ahead of the members' clocks: nothing changes".to_owned());
     }

@@ -13,7 +13,6 @@ use crate::client::admin::{self, wait_for_leader};
 use crate::cluster::Cluster;
 use crate::node::Obstacle;
 use crate::paxos::NodeId;
-use crate::tools::blocking::Blocking;
 use crate::wire::client::NodeStatus;
 
 /// The delay before the leader is asked again.
@@ -43,18 +42,13 @@ pub(crate) struct HandoverArgs {
 
 pub(crate) fn run(args: &HandoverArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    crate::cli::runtime()?.wait_for(async {
-        match transfer_leadership(&cluster, args.to).await {
-            Ok(line) => crate::cli::write_line(&line),
-            Err(failure) => Err(unanswered::diagnosed(&cluster, failure).await),
-        }
-    })
+    crate::cli::write_line(&unanswered::run(&cluster, transfer_leadership(&cluster, args.to))?)
 }
 
 async fn transfer_leadership(cluster: &Cluster, to: Option<u16>) -> Result<String, Failure> {
     let cluster = &admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
     let to = to.map(|id| member(cluster, id)).transpose()?;
-    let no_leader = || unanswered::no_quorum("no member leads (see `indelible status -f FILE`)");
+    let no_leader = || unanswered::no_quorum("no leader answers (see `indelible status -f FILE`)");
     let (mut leader, before) = wait_for_leader(cluster, None).await.ok_or_else(no_leader)?;
     if to == Some(before.node) {
         return Ok(format!("{} already", describe_leader(&mut leader, &before).await));

@@ -7,7 +7,6 @@ use crate::cli::node::member;
 use crate::client::{Probe, admin};
 use crate::cluster::Cluster;
 use crate::paxos::NodeId;
-use crate::tools::blocking::Blocking;
 use crate::wire::client::Order;
 
 /// Cut or heal the link between two members.
@@ -47,7 +46,7 @@ pub(crate) fn run(args: &LinkArgs) -> Result<(), Failure> {
         return Err(Failure::new(Status::Usage, "a link has two ends: give two different ids"));
     }
     let cluster = args.cluster.cluster()?;
-    crate::cli::runtime()?.wait_for(change(&cluster, args))?;
+    unanswered::run(&cluster, change(&cluster, args))?;
     let state = if args.action == Action::Cut { "cut" } else { "healed" };
     let (one, other) = (args.one, args.other);
     crate::cli::write_line(&format!("the link between nodes {one} and {other} is {state}"))

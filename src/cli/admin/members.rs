@@ -64,11 +64,12 @@ pub(crate) fn run(args: &MembersArgs) -> Result<(), Failure> {
         (present.cluster.nodes.len(), present.cluster.nodes.len() - silent.len());
     let failure = (answered < present.cluster.quorum()).then(|| {
         let what = format!("{answered} of {members} members answered");
-        unanswered::by_members(&silent, &what)
+        runtime.wait_for(unanswered::explained(&cluster, unanswered::by_members(&silent, &what)))
     });
     match (&args.write, failure) {
         (Some(_), Some(failure)) => Err(failure),
         (Some(path), None) => {
+            super::reconfiguration::check_all_listed(&present)?;
             let id = args.with_id.then(|| runtime.wait_for(settled_id(&present))).transpose()?;
             crate::cli::write_line(&write(path, args.cluster.file(), &present, id)?)
         }

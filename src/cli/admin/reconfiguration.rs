@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::unanswered;
 use crate::cli::node::member;
-use crate::client::Present;
+use crate::client::{LIST_ALL, Present};
 use crate::cluster::Cluster;
 use crate::paxos::members::Impossible;
 use crate::paxos::{Change, Members, NodeId, Slot};
@@ -28,12 +28,8 @@ fn remedy(reason: Reason) -> Option<&'static str> {
         Reason::Rejoining => "Its new store votes once a majority of all members has answered it",
         Reason::FetchingSnapshot => "`indelible status -f FILE` shows how far it is",
         Reason::Holes => "`indelible handover -f FILE` lets a new leader fill them",
-        Reason::LearnerSilent | Reason::MemberSilent => {
-            "Start it first, or bring it back with `indelible replace ID -f FILE --store DIR`"
-        }
-        Reason::MembersSilent => {
-            "Start them first, or bring them back with `indelible replace ID -f FILE --store DIR`"
-        }
+        Reason::LearnerSilent | Reason::MemberSilent => "Start it first, or check its network",
+        Reason::MembersSilent => "Start them first, or check their network",
         _ => return None,
     })
 }
@@ -54,9 +50,7 @@ pub(crate) fn impossible(why: &Impossible) -> Failure {
 pub(crate) fn no_answer(cluster: &Cluster) -> Failure {
     let all = cluster.nodes.iter().map(|member| member.address.as_str());
     let all = all.collect::<Vec<_>>().join(", ");
-    let line =
-        format!("nobody reports the members: none of {all} answers, or all run release 0.1.0");
-    unanswered::no_quorum(&line)
+    unanswered::no_quorum(&format!("none of {all} reports the members (0.1.0 never does)"))
 }
 
 fn with_remedy(reason: Option<Reason>, sentence: &str) -> String {
@@ -100,6 +94,16 @@ impl From<JoinError> for Failure {
     }
 }
 
+/// Refuses addresses that leave out some of the members that the cluster has reported.
+pub(crate) fn check_all_listed(present: &Present) -> Result<(), Failure> {
+    match &present.log {
+        Some((_, all)) if all.voters().count() > present.cluster.nodes.len() => {
+            Err(Failure::new(Status::Usage, format!("the members are {all}: {LIST_ALL}")))
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
 /// Checks that `id` is a voting member, as `replace` requires, and returns its node id.
 pub(crate) fn check_voter(present: &Present, id: u16) -> Result<NodeId, Failure> {
     let usage = |line| Err(Failure::new(Status::Usage, line));
@@ -124,7 +128,6 @@ pub(crate) fn check_voter(present: &Present, id: u16) -> Result<NodeId, Failure>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::LOST_MAJORITY;
     use crate::node::{Obstacle, Unchanged};
 
     /// Fails if a reworded refusal gets no advice, or the wrong advice.
@@ -186,6 +189,6 @@ mod tests {
         assert_eq!(denied.to_string(), "no leader answers: a:1 refuses: ann is denied");
         assert!(denied.is(Status::NotOwner));
         let silent = failure("a:1 does not answer: no greeting in time");
-        assert!(silent.is(Status::Unavailable) && silent.to_string().ends_with(LOST_MAJORITY));
+        assert!(silent.is(Status::Unavailable) && silent.quorum_symptom().is_some());
     }
 }

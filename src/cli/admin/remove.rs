@@ -10,10 +10,9 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::unanswered;
 use crate::cli::write_line;
-use crate::client::admin;
+use crate::client::{ClusterIdentity, admin};
 use crate::cluster::Cluster;
 use crate::paxos::{Ballot, Change, Members, NodeId, Slot};
-use crate::tools::blocking::Blocking;
 
 /// Remove a member from a cluster permanently.
 ///
@@ -53,16 +52,16 @@ pub(crate) fn run(args: &RemoveArgs, matches: &ArgMatches) -> Result<(), Failure
         let line = "nothing has changed. To name a member, type `indelible remove ID`";
         return Err(Failure::new(Status::Failed, line));
     }
-    let runtime = crate::cli::runtime()?;
-    let removed = runtime.wait_for(remove(&cluster, NodeId(args.id)));
-    removed.map_err(|failure| runtime.wait_for(unanswered::explained(&cluster, failure)))
+    unanswered::run(&cluster, remove(&cluster, NodeId(args.id)))
 }
 
 async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
+    let identity = ClusterIdentity::of(cluster);
     let present = admin::discover(cluster).await.map_err(unanswered::by_link)?;
     let Some((_, members)) = &present.log else {
         return Err(reconfiguration::no_answer(cluster));
     };
+    identity.confirm().await.map_err(unanswered::by_link)?;
     let members = if members.has_removed(node) {
         write_line(&format!("node {} is no member any more: members {members}", node.0))?;
         members.clone()

@@ -8,11 +8,10 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::{confirm, unanswered};
 use crate::cli::write_line;
-use crate::client::{LinkError, Probe, admin};
+use crate::client::{ClusterIdentity, LinkError, Probe, admin};
 use crate::cluster::Cluster;
 use crate::paxos::{Retain, RetentionPolicy, Slot};
 use crate::text::terminal::harmless;
-use crate::tools::blocking::Blocking;
 use crate::wire::client::NoChange;
 use crate::wire::clocks::span;
 use crate::wire::reason::Reason;
@@ -103,12 +102,7 @@ impl RetentionArgs {
 
 pub(crate) fn run(args: &RetentionArgs) -> Result<(), Failure> {
     let cluster = args.cluster.cluster()?;
-    crate::cli::runtime()?.wait_for(async {
-        match retain(&cluster, args.order()).await {
-            Ok(kept) => write_line(&describe(&kept)),
-            Err(failure) => Err(unanswered::diagnosed(&cluster, failure).await),
-        }
-    })
+    write_line(&describe(&unanswered::run(&cluster, retain(&cluster, args.order()))?))
 }
 
 /// The history of a cluster, and the reason why its cuts wait.
@@ -119,10 +113,12 @@ struct Kept {
 
 /// Carries out the order, if there is one, and returns the history after it.
 async fn retain(cluster: &Cluster, order: Option<Retain>) -> Result<Kept, Failure> {
+    let identity = ClusterIdentity::of(cluster);
     let cluster = admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
     let mut leader = Leader { cluster, probe: None };
     let before = leader.kept().await?;
     let Some(order) = order else { return Ok(before) };
+    identity.confirm().await.map_err(unanswered::by_link)?;
     if order == Retain::Resume && before.hold.is_none() {
         write_line("No cut waits.")?;
         return Ok(before);
@@ -207,7 +203,7 @@ impl Leader {
             }
             sleep(POLL_INTERVAL).await;
         }
-        Err(unanswered::no_quorum("no member leads (see `indelible status -f FILE`)"))
+        Err(unanswered::no_quorum("no leader answers (see `indelible status -f FILE`)"))
     }
 }
 

@@ -8,8 +8,8 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::table::table;
 use crate::cli::common::unanswered;
-use crate::client::ClusterIdentity;
 use crate::client::admin::{self, MemberReport};
+use crate::client::{ClusterIdentity, Diagnosis};
 use crate::cluster::Member;
 use crate::paxos::{NodeId, Slot};
 use crate::text::terminal::harmless;
@@ -105,7 +105,9 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     if answers < cluster.quorum() {
         let what = format!("{answers} of {} members answered", cluster.members());
         let errors = reports.iter().filter_map(|report| report.status.as_ref().err());
-        return Err(unanswered::by_members(errors, &what));
+        let failure = unanswered::by_members(errors, &what);
+        let Some(symptom) = failure.quorum_symptom() else { return Err(failure) };
+        return Err(unanswered::with_advice(symptom, &Diagnosis::of_reports(&cluster, &reports)));
     }
     match mix_up.or_else(|| alerts.first().map(|(_, alert)| harmless(alert.message.as_bytes()))) {
         Some(first) if args.check => Err(Failure::new(Status::Failed, first)),

@@ -12,7 +12,11 @@ use crate::cli::common::address;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cluster::Cluster;
 use crate::net::http;
+use crate::net::limits::raise_file_limit;
 use crate::server::transport::listener;
+
+/// The connections that streams must leave for other calls, unless that is over half of all.
+const CALL_CONNECTIONS: u64 = 512;
 
 #[derive(clap::Args)]
 pub(crate) struct ApiArgs {
@@ -32,11 +36,10 @@ pub(crate) struct ApiArgs {
     #[arg(requires = "api", conflicts_with = "tokens")]
     api_tokens: Option<String>,
     /// The most streams that the API keeps open. Each takes a connection, and the API uses at most
-    /// half of `ulimit -Hn`
+    /// half of `ulimit -Hn`. By default 256, or fewer if that limit is below 1024
     #[arg(long, env = "INDELIBLE_API_STREAMS", value_name = "COUNT", requires = "api")]
-    #[arg(default_value_t = api::STREAMS_DEFAULT)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
-    api_streams: u16,
+    api_streams: Option<u16>,
 }
 
 /// The API's listening socket and tokens, before serving starts.
@@ -93,7 +96,20 @@ impl ApiArgs {
             );
             return Err(Failure::new(Status::Usage, line));
         }
-        Ok(Some(Api { listener, address, tokens, streams_max: self.api_streams.into() }))
+        Ok(Some(Api { listener, address, tokens, streams_max: self.streams_max()?.into() }))
+    }
+
+    /// Returns the limit on streams. Refuses one with which they could lock out writes.
+    fn streams_max(&self) -> Result<u16, Failure> {
+        let connections = raise_file_limit() / 2;
+        let room = connections - CALL_CONNECTIONS.min(connections / 2);
+        let room = u16::try_from(room).unwrap_or(u16::MAX);
+        let streams = self.api_streams.unwrap_or(api::STREAMS_DEFAULT.min(room));
+        if streams > room {
+            let line = format!("--api-streams {streams}: raise `ulimit -Hn`, which allows {room}");
+            return Err(Failure::new(Status::Usage, line));
+        }
+        Ok(streams)
     }
 }
 

@@ -9,7 +9,6 @@ mod traces;
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
@@ -163,7 +162,7 @@ fn audit(
     match audit::compare_as(service, members, &books, acknowledged) {
         Ok(proof) => Ok(proof),
         Err(Failed::Refuted(refuted)) => Err(Ended::Refuted(refuted)),
-        Err(Failed::Shelf(error)) => Err(node::Error::<wal::Error>::Shelf(Arc::new(error)).into()),
+        Err(Failed::Shelf(error)) => Err(Failure::archive(&error).into()),
         Err(replaced @ Failed::Replaced { .. }) => {
             Err(Failure::new(Status::Config, replaced).into())
         }

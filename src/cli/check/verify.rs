@@ -9,7 +9,9 @@ use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::{paths, unanswered};
 use crate::cli::write_line;
+use crate::tools::blocking::Blocking;
 use crate::tools::verify::{Error, Found, StateVerdict, Verdict, verify};
+use crate::wire::reason::Reason;
 
 /// Compare the executed logs of members: files that `node --log-file` wrote, or running members.
 ///
@@ -28,8 +30,8 @@ use crate::tools::verify::{Error, Found, StateVerdict, Verdict, verify};
 /// For an application's own service, `verify` compares the hashes of the replicas' states instead,
 /// at the newest slot that they share.
 ///
-/// Exit status 0 if the logs are identical or prefixes of the longest, 1 if they differ, and 69 if
-/// no majority of the cluster answered, or a member broke off.
+/// Exit status 0 if the logs are identical or prefixes of the longest, 1 if they differ, 69 if no
+/// majority answered or a member broke off, and 77 if the client lacks the permission.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -81,9 +83,12 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     };
     write_line(&report)?;
     // A difference takes precedence over a log that could not be read.
-    match difference {
-        Some(line) => Err(Failure::new(Status::Failed, line)),
-        None => unread.map_or(Ok(()), |error| Err(error.into())),
+    if let Some(line) = difference {
+        return Err(Failure::new(Status::Failed, line));
+    }
+    match (unread.map(Failure::from), &cluster) {
+        (Some(failure), Some(it)) => Err(runtime.wait_for(unanswered::explained(it, failure))),
+        (failure, _) => failure.map_or(Ok(()), Err),
     }
 }
 
@@ -92,6 +97,9 @@ impl From<Error> for Failure {
         match &error {
             Error::Open { path, error } => Failure::file(path, error),
             Error::Read { .. } => Failure::new(Status::Disk, error),
+            Error::BrokenOff { error, .. } if Reason::parse(error).is_some() => {
+                unanswered::by_reason(error)
+            }
             Error::NoCommonSlot | Error::BrokenOff { .. } => {
                 Failure::new(Status::Unavailable, error)
             }

@@ -77,22 +77,21 @@ pub struct Failure {
     code: u8,
     /// `None` if the reason was printed already.
     line: Option<String>,
-    /// If the line blames a missing quorum: its first sentence, to which a diagnosis can add
-    /// better advice.
-    quorum_symptom: Option<String>,
+    /// Whether the line blames a missing quorum, so that a diagnosis should add the cause.
+    blames_quorum: bool,
 }
 
 impl Failure {
     /// Returns a failure with this status and reason.
     pub fn new(status: Status, line: impl fmt::Display) -> Failure {
         let line = line.to_string().replace('\n', " ");
-        Failure { code: status as u8, line: Some(line), quorum_symptom: None }
+        Failure { code: status as u8, line: Some(line), blames_quorum: false }
     }
 
     /// Returns a failure whose reason was printed already.
     #[must_use]
     pub fn silent(code: u8) -> Failure {
-        Failure { code, line: None, quorum_symptom: None }
+        Failure { code, line: None, blames_quorum: false }
     }
 
     /// Returns the same failure with one more sentence.
@@ -106,14 +105,14 @@ impl Failure {
         Failure { code, ..self }
     }
 
-    /// Records that the failure blames a missing quorum, for this symptom.
-    pub(crate) fn blaming_quorum(self, symptom: &str) -> Failure {
-        Failure { quorum_symptom: Some(symptom.to_owned()), ..self }
+    /// Records that the failure blames a missing quorum.
+    pub(crate) fn blaming_quorum(self) -> Failure {
+        Failure { blames_quorum: true, ..self }
     }
 
     /// Returns the symptom, if the failure blames a missing quorum.
     pub(crate) fn quorum_symptom(&self) -> Option<&str> {
-        self.quorum_symptom.as_deref()
+        self.line.as_deref().filter(|_| self.blames_quorum)
     }
 
     /// Whether the failure has this exit status.
@@ -139,6 +138,16 @@ impl Failure {
         let is_missing = error.kind() == io::ErrorKind::NotFound;
         let status = if is_missing { Status::Missing } else { Status::Disk };
         Failure::new(status, access::line(path, error))
+    }
+
+    /// Returns the failure for an archive that cannot be read or written.
+    pub(crate) fn archive(error: &ArchiveError) -> Failure {
+        match error {
+            ArchiveError::Io { path, source } => {
+                Failure::new(Status::Disk, verdict::line(path, source))
+            }
+            ArchiveError::Damaged { .. } => Failure::new(Status::Disk, error),
+        }
     }
 
     pub(crate) fn report(&self) -> ExitCode {
@@ -238,11 +247,13 @@ impl From<node::Error<wal::Error>> for Failure {
     fn from(error: node::Error<wal::Error>) -> Failure {
         match error {
             node::Error::Log(error) => Failure::from(error),
-            node::Error::Shelf(error) => match &*error {
-                ArchiveError::Io { path, source } => {
-                    Failure::new(Status::Disk, verdict::line(path, source))
-                }
-                ArchiveError::Damaged { .. } => Failure::new(Status::Disk, error),
+            node::Error::Shelf(error) => match *error {
+                ArchiveError::Io { .. } => Failure::archive(&error),
+                // A node repairs most damage. Only that which has stopped it needs a new store.
+                ArchiveError::Damaged { .. } => Failure::archive(&error).and(
+                    "Move the folder of the store away, keep it, and bring the node back with \
+                     `indelible replace ID -f FILE --store DIR`",
+                ),
             },
             node::Error::Replaced(_)
             | node::Error::Unadmitted { .. }

@@ -149,7 +149,9 @@ impl RemoteArgs {
         };
         match &self.certs {
             Some(folder) => {
-                tls::install(&cluster, Tls::read(mode, folder, &cluster, self.cluster.file())?);
+                let tls = Tls::read(mode, folder, &cluster, self.cluster.file())?;
+                tls.warn_of_expiry();
+                tls::install(&cluster, tls);
             }
             None if self.tls.is_some() => {
                 let line = "--tls prefer and --tls require need a certificate: give --certs DIR";

@@ -1,10 +1,20 @@
 //! Builds the error message and exit status for a request that was refused or timed out.
 
 use super::exit::{Failure, Status};
-use crate::client::{Client, Diagnosis, Error, ErrorKind, LinkError, Refused, leased, obstacle};
-use crate::cluster::{Cluster, LOST_MAJORITY};
+use crate::client::{Client, Diagnosis, Error, ErrorKind, LinkError, Refused, obstacle};
+use crate::cluster::Cluster;
 use crate::text::terminal::harmless;
+use crate::tools::blocking::Blocking;
 use crate::wire::reason::{Kind, Reason};
+
+/// Runs the calls of a command to their end. A failure is [`explained`].
+pub(crate) fn run<T>(
+    cluster: &Cluster,
+    calls: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let runtime = crate::cli::runtime()?;
+    runtime.wait_for(calls).map_err(|failure| runtime.wait_for(explained(cluster, failure)))
+}
 
 /// Returns the failure for unanswered requests: the refusal, if any, or else a diagnosis.
 pub(crate) async fn by_client(cluster: &Cluster, refusal: Option<&Refused>, what: &str) -> Failure {
@@ -26,7 +36,7 @@ fn status_of_diagnosis(diagnosis: &Diagnosis) -> Status {
     status_of(reason, false)
 }
 
-/// If `failure` blames a lost majority, asks the members for the real cause and corrects the
+/// If `failure` blames a lost majority, asks the members for the real cause and adds the
 /// advice. Returns other failures unchanged.
 pub(crate) async fn diagnosed(cluster: &Cluster, failure: Failure) -> Failure {
     let Some(symptom) = failure.quorum_symptom() else { return failure };
@@ -43,26 +53,15 @@ pub(crate) async fn explained(cluster: &Cluster, failure: Failure) -> Failure {
     with_advice(symptom, &Diagnosis::of(cluster).await)
 }
 
-fn with_advice(symptom: &str, diagnosis: &Diagnosis) -> Failure {
+/// Returns the failure with this symptom, and the cause and the remedy that the diagnosis finds.
+pub(crate) fn with_advice(symptom: &str, diagnosis: &Diagnosis) -> Failure {
     let advice = harmless(diagnosis.advice().as_bytes());
     Failure::new(status_of_diagnosis(diagnosis), format!("{symptom}. {advice}"))
 }
 
-/// Returns the failure of a command that found no majority, with the remedies.
+/// Returns the failure of a command that found no majority. Only a diagnosis adds a remedy.
 pub(crate) fn no_quorum(symptom: &str) -> Failure {
-    let line = format!("{symptom}. Start the nodes that are down first. {LOST_MAJORITY}");
-    Failure::new(Status::Unavailable, line).blaming_quorum(symptom)
-}
-
-/// Prepares the failure for the `error` of a lock or poll client to be [`diagnosed`], if that error
-/// is a timeout.
-pub(crate) fn blame_quorum_if_timed_out(failure: Failure, error: &leased::Error) -> Failure {
-    match error {
-        leased::Error::Silent(timeout) => {
-            failure.blaming_quorum(&leased::no_quorum_within(*timeout))
-        }
-        _ => failure,
-    }
+    Failure::new(Status::Unavailable, symptom).blaming_quorum()
 }
 
 /// Returns the failure of a command that asked each member and got these errors.
@@ -153,6 +152,7 @@ pub(crate) fn refused(refused: &Refused, what: &str) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::leased;
     use crate::rsm::Caller;
 
     /// Fails if a known cause is reported as a missing quorum, or if the exit status suggests a
@@ -166,8 +166,7 @@ mod tests {
         let dead = LinkError::Unreachable("b:1".to_owned(), "no".to_owned());
         let full = LinkError::Refused("a:1".to_owned(), "it is full\u{1b}".to_owned());
         let nobody = by_members([&dead], "0 of 2").to_string();
-        let start = "Start the nodes that are down first";
-        assert_eq!(nobody, format!("no quorum: 0 of 2. {start}. {LOST_MAJORITY}"));
+        assert_eq!(nobody, "no quorum: 0 of 2");
         let both = by_members([&dead, &full], "0 of 2");
         assert_eq!(both.to_string(), "a:1 refuses: it is full\\u{1b}: 0 of 2");
     }
@@ -176,13 +175,13 @@ mod tests {
     #[test]
     fn only_a_missing_quorum_is_diagnosed() {
         let silent = leased::Error::Silent(std::time::Duration::from_secs(2));
-        let plain = || Failure::new(Status::Unavailable, &silent);
-        assert_eq!(plain().quorum_symptom(), None);
+        let plain = Failure::new(Status::Unavailable, &silent);
+        assert_eq!(plain.quorum_symptom(), None);
         let symptom = "no quorum answered within 2s (see `indelible status -f FILE`)";
-        let timed_out = blame_quorum_if_timed_out(plain(), &silent);
+        let timed_out = Failure::from(silent);
         assert_eq!(timed_out.quorum_symptom(), Some(symptom));
-        assert_eq!(timed_out.to_string(), format!("{symptom}. {LOST_MAJORITY}"));
-        assert_eq!(blame_quorum_if_timed_out(plain(), &leased::Error::Over).quorum_symptom(), None);
+        assert_eq!(timed_out.to_string(), symptom);
+        assert_eq!(Failure::from(leased::Error::Over).quorum_symptom(), None);
         assert_eq!(no_quorum("no member leads").quorum_symptom(), Some("no member leads"));
     }
 

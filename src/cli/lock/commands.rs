@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::SessionArgs;
 use super::output::{Output, by_object, hold_line, hold_object, text, waiter_line, waiter_object};
 use crate::cli::common::exit::{Failure, Status};
-use crate::cli::common::unanswered::diagnosed;
+use crate::client::{ClusterIdentity, LinkError};
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::client::{Error, LockClient};
 use crate::services::lock::markers::is_marker;
@@ -117,7 +117,7 @@ pub(crate) struct BreakArgs {
 
 pub(crate) fn run_unlock(args: &UnlockArgs) -> Result<(), Failure> {
     let token = Slot(args.token);
-    with_session(&args.common, async |client, output| {
+    with_session(&args.common, async |client, output, _| {
         let name = resolve(&client, output, &args.name).await?;
         let session = Some(args.session);
         let unlock = Ask::Unlock { name: name.clone(), token: Some(token), session };
@@ -131,8 +131,12 @@ pub(crate) fn run_unlock(args: &UnlockArgs) -> Result<(), Failure> {
 
 pub(crate) fn run_break(args: &BreakArgs) -> Result<(), Failure> {
     let token = Slot(args.token);
-    with_session(&args.common, async |client, output| {
+    with_session(&args.common, async |client, output, identity| {
         let name = resolve(&client, output, &args.name).await?;
+        // A read makes the session choose its cluster before anything changes.
+        query(&client, output, &Question::Check { name: name.clone(), token }).await?;
+        let refused = |error: LinkError| output.ended(Status::Config, &error.to_string());
+        identity.confirm().await.map_err(refused)?;
         let (reason, label) = (Bytes::from(args.reason.clone()), client.terms().label.clone());
         let request = Ask::Break { name: name.clone(), token, reason, label };
         let said = change(&client, output, &request).await?;
@@ -145,7 +149,7 @@ pub(crate) fn run_break(args: &BreakArgs) -> Result<(), Failure> {
 
 pub(crate) fn run_check(args: &CheckArgs) -> Result<(), Failure> {
     let token = Slot(args.token);
-    with_session(&args.common, async |client, output| {
+    with_session(&args.common, async |client, output, _| {
         let name = resolve(&client, output, &args.name).await?;
         match query(&client, output, &Question::Check { name: name.clone(), token }).await? {
             Answer::Check { current: true, .. } => {
@@ -160,7 +164,7 @@ pub(crate) fn run_check(args: &CheckArgs) -> Result<(), Failure> {
 }
 
 pub(crate) fn run_show(args: &ShowArgs) -> Result<(), Failure> {
-    with_session(&args.common, async |client, output| {
+    with_session(&args.common, async |client, output, _| {
         let name = resolve(&client, output, &args.name).await?;
         let answer = query(&client, output, &Question::Show { name: name.clone() }).await?;
         let Answer::Show { holder, waiting, left_out } = answer else {
@@ -194,7 +198,7 @@ pub(crate) fn run_show(args: &ShowArgs) -> Result<(), Failure> {
 
 pub(crate) fn run_ls(args: &LsArgs) -> Result<(), Failure> {
     let prefix = Bytes::copy_from_slice(args.prefix.as_bytes());
-    with_session(&args.common, async |client, output| {
+    with_session(&args.common, async |client, output, _| {
         if args.breaks {
             list_breaks(&client, output).await
         } else {
@@ -273,12 +277,13 @@ async fn resolve(client: &LockClient, output: Output, given: &OsStr) -> Result<B
 /// Opens a session, calls `run` with it, and ends it.
 fn with_session(
     args: &SessionArgs,
-    run: impl AsyncFnOnce(LockClient, Output) -> Result<(), Failure>,
+    run: impl AsyncFnOnce(LockClient, Output, ClusterIdentity) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let cluster = args.cluster()?;
+    let cluster = &args.cluster()?;
+    let identity = ClusterIdentity::of(cluster);
     let runtime = crate::cli::runtime()?;
-    let done = runtime.wait_for(async { run(args.open(&cluster)?, args.output()).await });
-    let done = done.map_err(|failure| runtime.wait_for(diagnosed(&cluster, failure)));
+    let done = runtime.wait_for(async { run(args.open(cluster)?, args.output(), identity).await });
+    let done = done.map_err(|failure| runtime.wait_for(args.output().diagnosed(cluster, failure)));
     runtime.shutdown_background();
     done
 }

@@ -280,6 +280,7 @@ pub(super) fn run(args: LockArgs) -> Result<(), Failure> {
     if !args.command.is_empty() && front.is_none() {
         return front::run(args.session.output());
     }
+    let output = Output { has_command: front.is_some(), ..args.session.output() };
     let runtime = super::runtime()?;
     let done = runtime.wait_for(async {
         if let Some(script) = &args.script {
@@ -287,7 +288,7 @@ pub(super) fn run(args: LockArgs) -> Result<(), Failure> {
         }
         hold(&args, &cluster, front).await
     });
-    let done = done.map_err(|failure| runtime.wait_for(unanswered::diagnosed(&cluster, failure)));
+    let done = done.map_err(|failure| runtime.wait_for(output.diagnosed(&cluster, failure)));
     runtime.shutdown_background();
     done
 }

@@ -15,6 +15,7 @@ use super::descendants::Process;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::{logging, shell, unanswered};
 use crate::cli::write_line;
+use crate::cluster::Cluster;
 use crate::net::tls;
 use crate::paxos::{ClientId, NodeId, Slot};
 use crate::services::lock::client::{Error, LockClient, Outcome};
@@ -97,15 +98,25 @@ impl Output {
         self.failure(Status::Usage, line, &json!({ "result": "refused", "why": line }))
     }
 
-    /// Returns the failure of a call that got no answer.
+    /// Returns the failure of a call that got no answer. A timeout awaits [`Output::diagnosed`].
     pub(super) fn failed(self, error: &Error) -> Failure {
-        let status = Status::from(error);
-        let object =
-            json!({ "result": "failed", "status": status as u8, "why": error.to_string() });
-        let line = harmless(error.to_string().as_bytes());
-        let failure = self.failure(status, &line, &object);
-        // In JSON mode the error is printed already, and the failure may be that of the printing.
-        if self.json { failure } else { unanswered::blame_quorum_if_timed_out(failure, error) }
+        match error {
+            Error::Silent(_) => unanswered::no_quorum(&error.to_string()),
+            _ => self.ended(Status::from(error), &error.to_string()),
+        }
+    }
+
+    /// Adds the cause to the failure of a timeout. Returns other failures unchanged.
+    pub(super) async fn diagnosed(self, cluster: &Cluster, failure: Failure) -> Failure {
+        let needs_object = self.json && failure.quorum_symptom().is_some();
+        let failure = unanswered::diagnosed(cluster, failure).await;
+        if needs_object { self.ended(Status::Unavailable, &failure.to_string()) } else { failure }
+    }
+
+    /// Returns a failure that is no answer of the lock service.
+    pub(super) fn ended(self, status: Status, why: &str) -> Failure {
+        let object = json!({ "result": "failed", "status": status as u8, "why": why });
+        self.failure(status, &harmless(why.as_bytes()), &object)
     }
 
     /// Returns a failure with `line` as its message. In JSON mode, prints `object` instead, on

@@ -16,7 +16,6 @@ use crate::paxos::{Change, Incarnation, MemberEntry, NodeId, Slot};
 use crate::server::membership::joining::callback;
 use crate::server::{self, Newcomer};
 use crate::storage::wal::Store;
-use crate::tools::blocking::Blocking;
 
 /// Add a member to a running cluster, and run it.
 ///
@@ -72,8 +71,7 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), Failure> {
             return Err(Failure::new(Status::Usage, line));
         };
         let newcomer = Newcomer { node, address, is_witness: args.witness };
-        let runtime = crate::cli::runtime()?;
-        let joined = runtime.wait_for(async {
+        unanswered::run(&cluster, async {
             // Check first, so that a member that cannot run is never added as a learner.
             let listener = args.run.preflight(&own, &newcomer.address).await?;
             let present = check(&own, &newcomer).await?;
@@ -83,8 +81,7 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), Failure> {
                 server::join(&args.store, &present.cluster, &newcomer, options).await?;
             made = Some(store);
             write_line(&learns(node, since))
-        });
-        joined.map_err(|failure| runtime.wait_for(unanswered::explained(&cluster, failure)))?;
+        })?;
     }
     serve(&own, made, &args.run)
 }

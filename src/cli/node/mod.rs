@@ -246,9 +246,9 @@ pub(super) fn member(cluster: &Cluster, id: u16) -> Result<NodeId, Failure> {
         format!("ids are 0 to {}", cluster.members() - 1)
     } else {
         let ids: Vec<String> = ids.iter().map(u16::to_string).collect();
-        format!("its members are {}", ids.join(", "))
+        format!("the members are {}", ids.join(", "))
     };
-    Err(Failure::new(Status::Usage, format!("the cluster has no member {id}: {known}")))
+    Err(Failure::new(Status::Usage, format!("the addresses list no member {id}: {known}")))
 }
 
 /// Reports a wrong id or path, which would otherwise look like a lost store.

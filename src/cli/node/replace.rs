@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::preflight::check_service;
 use super::revive::Own;
 use super::{BallastArgs, RunArgs, serve};
-use crate::cli::admin::reconfiguration::check_voter;
+use crate::cli::admin::reconfiguration::{check_all_listed, check_voter};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::{confirm, unanswered};
@@ -87,6 +87,7 @@ pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
     }
     // The members may have changed since the cluster file was written.
     let present = runtime.wait_for(async { Present::ask(&cluster, ASK_TIMEOUT).await });
+    check_all_listed(&present)?;
     check_replaceable(&present, node)?;
     let options = args.ballast.options()?;
     if let Some(member) = present.cluster.member(node)

@@ -99,8 +99,7 @@ async fn replace(
         let kept = Store::set_aside(store)?;
         tracing::warn!(
             target: LOG_TARGET,
-            "the old store is now in {}. Remove it once this member votes again: while it is \
-             there, no other store is set aside",
+            "the old store is now in {}",
             kept.display()
         );
     }

@@ -24,6 +24,7 @@ use super::screen::Screen;
 use super::status::no_quorum;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::lock::interrupted;
+use crate::client::Diagnosis;
 use crate::cluster::Cluster;
 use crate::services::poll::client::{
     Error, PollClient, ResultError, Results, StoredResult, Terms, Vote,
@@ -374,9 +375,11 @@ impl Voter {
         match error {
             Error::Silent(_) => {
                 if !std::mem::replace(&mut self.is_silent, true) {
-                    let since = no_quorum(&self.cluster).await;
+                    let (since, diagnosis) =
+                        tokio::join!(no_quorum(&self.cluster), Diagnosis::of(&self.cluster));
                     let why = since.unwrap_or_else(|| error.to_string());
-                    self.screen.print(&format!("{why}; still asking"))?;
+                    let advice = harmless(diagnosis.advice().as_bytes());
+                    self.screen.print(&format!("{why}; still asking. {advice}"))?;
                 }
                 Ok(())
             }

@@ -129,11 +129,11 @@ impl SessionArgs {
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let status = match &error {
+            Error::Silent(_) => return unanswered::no_quorum(&error.to_string()),
             Error::Refused(refused) => unanswered::status(refused),
             error => unanswered::status_of_kind(error.kind()).unwrap_or(Status::Internal),
         };
-        let failure = Failure::new(status, harmless(error.to_string().as_bytes()));
-        unanswered::blame_quorum_if_timed_out(failure, &error)
+        Failure::new(status, harmless(error.to_string().as_bytes()))
     }
 }
 

@@ -133,6 +133,39 @@ impl ClusterIdentity {
         Some(describe_doubt(&doubt))
     }
 
+    /// Checks a provisional choice before an order that cannot be undone: fails if an answer
+    /// contradicts it, and warns otherwise. Create `self` before the first connection, and call
+    /// this after it, so that the choice is the one on which that connection rests.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn confirm(&self) -> Result<(), LinkError> {
+        if self.directory.with_choice(|choice| choice.is_final()) {
+            return Ok(());
+        }
+        let census = self.take_census(&self.listed, CONNECT_TIMEOUT).await;
+        let choice = self.directory.with_choice(|choice| choice.clone());
+        if choice.is_final() {
+            return Ok(());
+        }
+        self.follow_choice(&self.listed[0].address)?;
+        let mut errors = census.tally.answers.iter().filter_map(|it| self.admit(it).err());
+        if let Some(error) = errors.find(LinkError::is_other_cluster) {
+            return Err(error);
+        }
+        if let Some(doubt) = choice.doubt().filter(|doubt| !doubt.moved.is_empty()) {
+            let difference = format!(
+                "{}, whose other members are not at the given addresses, so it may be another of \
+                 the same name. Correct the addresses, or give the --cluster-id of your own",
+                by_id(&doubt.evidence)
+            );
+            return Err(self.refusal(&doubt.address, &Objection::OtherCluster(difference)));
+        }
+        tracing::warn!(
+            "no majority of the addresses confirms the cluster, so this order may go to another of \
+             the same name. Correct the addresses, or give --cluster-id"
+        );
+        Ok(())
+    }
+
     /// Makes sure that the process has chosen its cluster. Waits for nobody if it has already.
     pub(crate) async fn identify(&self, timeout: Duration) -> Result<(), Unidentified> {
         let Some(census) = self.census_if_open(timeout).await else { return Ok(()) };

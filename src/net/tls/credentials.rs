@@ -224,8 +224,7 @@ fn without_pair(folder: &Path) -> Error {
     let mut good: Vec<String> = good.map(|folder| folder.display().to_string()).collect();
     good.sort();
     let way = match good.len() {
-        0 => "node.crt, client.crt or tls.crt is missing (`indelible certs make` makes them)"
-            .to_owned(),
+        0 => "node.crt, client.crt or tls.crt is missing (see docs/security.md)".to_owned(),
         1..=SHOWN_MAX => format!("give {}", good.join(" or ")),
         _ => format!("give {} or another one beside these", good[..SHOWN_MAX].join(" or ")),
     };

@@ -66,6 +66,9 @@ const HANDSHAKES_MAX: usize = 64;
 #[doc(hidden)]
 pub const NOTICE: Duration = Duration::from_hours(30 * 24);
 
+/// The remedy for that expiry. On any other machine, `certs make` would create a new authority.
+pub(crate) const RENEW: &str = "renew it where its authority's key is (see docs/security.md)";
+
 /// Whether connections without TLS are allowed, for a process that has a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {

@@ -10,7 +10,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::credentials::{self, Credentials};
-use super::{Error, NOTICE, State, Tls, pem, wrong};
+use super::{Error, NOTICE, RENEW, State, Tls, pem, wrong};
 use crate::cluster::Access;
 use crate::paxos::NodeId;
 
@@ -41,12 +41,14 @@ pub(super) struct Reload {
     due: Instant,
     /// The member that the certificate must belong to.
     pub(super) member: Option<NodeId>,
+    /// The time and the text of the last warning about the expiry.
+    warned: Option<(Instant, String)>,
 }
 
 impl Reload {
     pub(super) fn new(source: &Source) -> Reload {
         let (fingerprint, due) = (source.fingerprint(), Instant::now() + INTERVAL);
-        Reload { fingerprint, error: None, due, member: None }
+        Reload { fingerprint, error: None, due, member: None, warned: None }
     }
 }
 
@@ -134,7 +136,7 @@ impl Tls {
             Some(_) => (),
         }
         let due = now + if error.is_some() { RETRY_INTERVAL } else { INTERVAL };
-        *last = Reload { fingerprint, error, due, member: last.member };
+        *last = Reload { fingerprint, error, due, member: last.member, warned: last.warned.take() };
     }
 
     /// Applies the valid parts of the files. Returns the errors of the invalid parts.
@@ -168,18 +170,20 @@ impl Tls {
 
     /// Reloads the files each minute, and warns daily of a near expiry. Never returns.
     pub(crate) async fn reload_periodically(&self) {
-        let mut warned: Option<(Instant, String)> = None;
         loop {
             let next = self.reload_if_due();
-            if let Some(line) = self.warning(SystemTime::now())
-                && warned
-                    .as_ref()
-                    .is_none_or(|(at, last)| at.elapsed() >= WARNING_INTERVAL || *last != line)
-            {
-                tracing::warn!(target: LOG_TARGET, "{line}");
-                warned = Some((Instant::now(), line));
-            }
+            self.warn_of_expiry();
             tokio::time::sleep_until(next.into()).await;
+        }
+    }
+
+    /// Warns of a near expiry, unless the same warning was logged within the last day.
+    pub(crate) fn warn_of_expiry(&self) {
+        let Some(line) = self.warning(SystemTime::now()) else { return };
+        let warned = &mut self.last_reload().warned;
+        if warned.as_ref().is_none_or(|(at, it)| at.elapsed() >= WARNING_INTERVAL || *it != line) {
+            tracing::warn!(target: LOG_TARGET, "{line}");
+            *warned = Some((Instant::now(), line));
         }
     }
 
@@ -189,8 +193,8 @@ impl Tls {
         let expiry = &state.credentials.expiry;
         let ends = if expiry.at <= now { "ended" } else { "ends" };
         let remedy = match expiry.issuer {
-            Some(_) => "renew or replace that authority",
-            None => "renew it (indelible certs make)",
+            Some(_) => "renew or replace that authority (see docs/security.md)",
+            None => RENEW,
         };
         (expiry.at <= now + NOTICE).then(|| {
             format!("the certificate in {folder} {ends} on {}: {remedy}", expiry.describe())

@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::cluster::LOST_MAJORITY;
 use crate::node::Event;
 use crate::paxos::{Config, Message, NodeId, Slot};
 use crate::server::erased::ServerNode;
@@ -179,7 +178,7 @@ impl RecoveryLog {
             };
             return format!(
                 "{no_vote}: it needs the reports of {needed} voting members; {has}, and it waits \
-                 for {any}{rest}{cause}. {LOST_MAJORITY}"
+                 for {any}{rest}{cause}"
             );
         }
         let (decided, comes) = (node.replica().decided(), fetching(node));

@@ -57,3 +57,6 @@ pub use sled_log::fatal_line;
 pub use store::Options;
 #[doc(hidden)]
 pub use store::{CommitMode, Recovery, Store};
+
+/// The folder inside a store that holds an unusable earlier store.
+pub(crate) const SET_ASIDE: &str = "set-aside";

@@ -7,13 +7,13 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use super::SET_ASIDE;
 use super::error::Error;
 use super::format::all_files;
 use super::store::{Options, Store, take_lock};
 use crate::storage::disk::space::{STORE_BYTES, Space};
 use crate::storage::disk::{ballast, sync};
 
-const FINISHED: &str = "set-aside";
 const UNFINISHED: &str = "unfinished-set-aside";
 
 impl Store {
@@ -28,7 +28,7 @@ impl Store {
     ///
     /// Returns the obstacle as a clause.
     pub(crate) fn check_set_aside(path: &Path, options: Options) -> Result<(), String> {
-        let earlier = path.join(FINISHED);
+        let earlier = path.join(SET_ASIDE);
         if earlier.symlink_metadata().is_ok() {
             return Err(format!("{} holds an earlier store", earlier.display()));
         }
@@ -49,7 +49,7 @@ impl Store {
     /// Moves the store, or the rest of it. Returns its new folder.
     pub(crate) fn set_aside(path: &Path) -> Result<PathBuf, Error> {
         let _lock = take_lock(path)?;
-        let (unfinished, finished) = (path.join(UNFINISHED), path.join(FINISHED));
+        let (unfinished, finished) = (path.join(UNFINISHED), path.join(SET_ASIDE));
         let move_files = || -> io::Result<()> {
             fs::create_dir_all(&unfinished)?;
             // A power cut must not leave a part of the store without this marker.
@@ -113,7 +113,7 @@ mod tests {
             let left = fs::read_dir(path).expect("a folder").flatten();
             let mut left = Vec::from_iter(left.map(|entry| entry.file_name()));
             left.sort();
-            assert_eq!(left, ["executed.log", "lock", FINISHED]);
+            assert_eq!(left, ["executed.log", "lock", SET_ASIDE]);
             assert_eq!(Store::open(&kept).expect("it is whole").identity(), &identity);
             let refused = Store::check_set_aside(path, NO_BALLAST).expect_err("one is there");
             assert!(refused.ends_with("holds an earlier store"), "{refused}");

@@ -121,7 +121,7 @@ async fn frontier(cluster: &Cluster) -> Result<Slot, Error> {
         }
         if start.elapsed() > PROGRESS_TIMEOUT {
             let errors = answers.into_iter().filter_map(Result::err).collect();
-            let what = "no member leads (see `indelible status -f FILE`)".to_owned();
+            let what = "no leader answers (see `indelible status -f FILE`)".to_owned();
             return Err(Error::Unanswered { what, errors });
         }
         sleep(RETRY_INTERVAL).await;

@@ -52,7 +52,7 @@ pub(crate) enum Error {
     /// A member has answered, but has not sent its whole log.
     #[error("{name} has broken off ({error}). Its log says whether it has met damage")]
     BrokenOff { name: String, error: String },
-    /// Fewer than a majority of the members sent their logs. `errors` has the connection errors.
+    /// Fewer than a majority of the members have answered. `errors` has the connection errors.
     #[error("{answered} of {members} members answered")]
     NoQuorum { answered: usize, members: usize, errors: Vec<LinkError> },
     #[error("the replicas have no hashed slot in common: try again when they have caught up")]
@@ -102,7 +102,7 @@ pub(crate) fn verify(
         sources.extend(live.into_iter().map(|live| Source::Live(Box::new(live))));
     }
     let found = compare::compare(&mut sources);
-    let incomplete = unread_file(&found).or_else(|| no_quorum(&found, cluster.as_ref()?, &sources));
+    let incomplete = unread_file(&found).or_else(|| no_quorum(cluster.as_ref()?, &sources));
     let incomplete = incomplete.or_else(|| broken_off(&found, &sources));
     Ok((Found::Logs(found), incomplete))
 }
@@ -119,9 +119,8 @@ fn broken_off(found: &Comparison, sources: &[Source<'_>]) -> Option<Error> {
     })
 }
 
-fn no_quorum(found: &Comparison, cluster: &Cluster, sources: &[Source<'_>]) -> Option<Error> {
-    let silent = found.logs.iter().filter(|log| log.is_live && log.error.is_some()).count();
-    let (members, answered) = (cluster.nodes.len(), cluster.nodes.len() - silent);
-    let errors = sources.iter().filter_map(Source::link_error).cloned().collect();
+fn no_quorum(cluster: &Cluster, sources: &[Source<'_>]) -> Option<Error> {
+    let errors: Vec<_> = sources.iter().filter_map(Source::link_error).cloned().collect();
+    let (members, answered) = (cluster.nodes.len(), cluster.nodes.len() - errors.len());
     (answered < cluster.quorum()).then_some(Error::NoQuorum { answered, members, errors })
 }

@@ -129,6 +129,10 @@ async fn limit() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
     let mut without_streams = cluster.offline("web --api=127.0.0.1:0 --api-streams=0");
     without_streams.arg(cluster.cluster_file()).run()?.fails(USAGE, "--api-streams")?;
+    let mut many = cluster.offline("web --api=127.0.0.1:0 --api-streams=129");
+    let mut few_files = crate::support::command("sh", "-c");
+    few_files.args(["ulimit -n 512; exec \"$@\"", "sh"]).wrap(many.arg(cluster.cluster_file()));
+    few_files.run_async().await?.fails(USAGE, "which allows 128")?;
 
     let gateway = ApiGateway::start(&cluster, &format!("--api-streams={STREAMS}")).await?;
     let http = &gateway.http;

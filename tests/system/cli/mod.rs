@@ -5,6 +5,7 @@ mod advice;
 mod bad_input;
 mod bench;
 mod demonstrations;
+mod diagnosis;
 mod environment;
 mod extremes;
 mod local_cluster;
@@ -21,6 +22,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         bad_input::tests(),
         bench::tests(),
         demonstrations::tests(),
+        diagnosis::tests(),
         environment::tests(),
         extremes::tests(),
         local_cluster::tests(),

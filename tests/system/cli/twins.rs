@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use indelible::client::{self, Client};
+use indelible::cluster::Cluster;
 use indelible::paxos::NodeId;
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
@@ -12,13 +13,14 @@ use crate::api::http_client::ApiGateway;
 use crate::support::exit::{CONFIG, UNAVAILABLE};
 use crate::support::need::Need;
 use crate::support::{
-    PROGRAM, Run, TestCluster, command, released, replace_file, test, test_if, until,
+    PROGRAM, Run, TestCluster, command, options, released, replace_file, test, test_if, until,
 };
 
 pub(super) fn tests() -> Vec<Trial> {
     let release = [Need::Released(released::release("0.4.0"))];
     vec![
         test("cli::twins::commands_never_mix_clusters", stale_addresses),
+        test("cli::twins::a_final_order_needs_an_undisputed_cluster", final_orders),
         test("cli::twins::a_gateway_yields_to_a_majority", yielding_gateway),
         test("cli::twins::an_emptied_member_is_no_other_cluster", emptied_member),
         test("cli::twins::only_the_expected_cluster_is_used", expected_id),
@@ -79,6 +81,48 @@ async fn stale_addresses() -> Result<(), Failed> {
     let _replace = own.spawn(NodeId(1), &mut own.offline(&replace))?;
     own.wait_for_log(NodeId(1), "this member waits: most addresses are silent").await?;
     assert!(!own.path("new").exists());
+    Ok(())
+}
+
+/// Fails if a command that cannot be undone skips `confirm`, or if that ignores the addresses that
+/// a node reports, gives no warning, or objects to a given id.
+async fn final_orders() -> Result<(), Failed> {
+    let ports = Ports::reserve(2)?;
+    let silent = [0, 1].map(|at| format!("127.0.0.1:{}", ports.port(at))).join(",");
+    let orders = [
+        "retention --before=1",
+        "retention --max-age=1d",
+        "clock --set-back",
+        "lock break door --token=1 --reason=test",
+        "remove 1",
+    ];
+    // A single node knows no other addresses, and so contradicts nothing.
+    for (nodes, text) in [(3, "are not at the given addresses"), (1, "this order may go to")] {
+        let mut twin = TestCluster::plaintext(options(nodes), Cluster::with_all_services)?;
+        twin.expect_faults();
+        twin.up().await?;
+        let id = twin.wait_for_id().await?;
+        let (name, stale) = (twin.cluster().short_name(), twin.address(NodeId(0)));
+        let flags = format!("--cluster-name={name} --service=all --replicas={stale},{silent}");
+        let run = async |order: &str| {
+            until(order, async || {
+                let output = twin.offline(&format!("{order} {flags}")).run()?;
+                Ok((output.status != UNAVAILABLE).then_some(output))
+            })
+            .await
+        };
+        for order in orders {
+            let output = run(order).await?;
+            assert!(output.err.contains(text), "{output:?}");
+            assert_eq!(output.status == CONFIG, nodes == 3, "{output:?}");
+        }
+        let is_unchanged = twin.when_available("retention").await?.out.contains("keep everything");
+        assert_eq!(is_unchanged, nodes == 3);
+        assert_eq!(
+            run(&format!("retention --off --cluster-id={id}")).await?.prints(0, "")?.err,
+            ""
+        );
+    }
     Ok(())
 }
 

@@ -153,7 +153,7 @@ async fn refusals() -> Result<(), Failed> {
     cluster.kill(NodeId(dead));
     sleep(Duration::from_secs(1)).await;
     let why = refused(&cluster, &format!("remove {other}"), UNAVAILABLE).await?;
-    let expected = format!("node {dead} does not answer. Start it first, or bring it back with");
+    let expected = format!("node {dead} does not answer. Start it first, or check its network");
     assert!(why.contains(&expected), "{why}");
     cluster.kill(NodeId(other));
     sleep(Duration::from_secs(1)).await;

@@ -286,7 +286,7 @@ async fn other_stores() -> Result<(), Failed> {
 }
 
 /// Fails if a replaced or a damaged store keeps its member down, or is deleted; if it moves before
-/// a majority is there; or if a second store is set aside.
+/// a majority is there; if a second store is set aside; or if `status` hides the first.
 async fn set_aside() -> Result<(), Failed> {
     let (mut cluster, ports) = running().await?;
     let (store, aside) = (cluster.store(VICTIM), cluster.store(VICTIM).join("set-aside"));
@@ -303,6 +303,12 @@ async fn set_aside() -> Result<(), Failed> {
     until("a second replacement", async || Ok(cluster.log(VICTIM).matches(VOTES).count() == 2))
         .await?;
     assert_eq!(fs::read(aside.join("identity"))?, identity);
+    assert!(!cluster.log(VICTIM).contains("move this folder away"), "it needs no operator");
+    let alerts = || cluster.command("status --check --json --timeout=30s").run();
+    alerts()?.prints(1, "StoreSetAside")?;
+    fs::rename(&aside, cluster.path("kept"))?;
+    assert!(!alerts()?.out.contains("StoreSetAside"));
+    fs::rename(cluster.path("kept"), &aside)?;
 
     cluster.kill(VICTIM);
     fs::remove_file(store.join("high-water"))?;

@@ -17,6 +17,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     let release = [Need::Released(released::release("0.5.0"))];
     vec![
         test("snapshots::damaged_history::one_intact_copy_is_enough", patterns),
+        test("snapshots::damaged_history::a_member_that_heals_advises_no_replacement", heals),
         test("snapshots::damaged_history::the_scrubber_finds_what_nobody_reads", scrubber),
         test("snapshots::damaged_history::without_a_copy_only_those_slots_fail", lost),
         test_if("snapshots::damaged_history::a_repaired_store_opens_with_0_5_0", &release, start),
@@ -78,6 +79,21 @@ async fn wait_until_intact(cluster: &TestCluster, numbers: &[u32]) -> Result<(),
             until("the message is back", async || Ok(find(&store, *number)?.is_some())).await?;
         }
     }
+    Ok(())
+}
+
+/// Fails if the error of a damaged archive has a remedy, although the node goes on.
+async fn heals() -> Result<(), Failed> {
+    let (mut cluster, _writer) = with_old_history().await?;
+    let node = MEMBERS[2];
+    cluster.kill(node);
+    for segment in segments(&cluster.store(node))? {
+        File::options().write(true).open(segment)?.set_len(100)?;
+    }
+    cluster.start(node)?;
+    cluster.wait_for_log(node, "the archive is damaged").await?;
+    cluster.wait_for_vote(node).await?;
+    assert!(!cluster.log(node).contains("indelible replace"), "{}", cluster.log(node));
     Ok(())
 }
 

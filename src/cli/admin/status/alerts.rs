@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::client::admin::MemberReport;
 use crate::cluster::Cluster;
-use crate::net::tls::{NOTICE, date};
+use crate::net::tls::{NOTICE, RENEW, date};
 use crate::paxos::{Limits, NodeId};
 use crate::wire::client::{Alert, NodeStatus};
 use crate::wire::retention::RetentionHold;
@@ -51,12 +51,22 @@ fn statuses(reports: &[MemberReport]) -> impl Iterator<Item = &NodeStatus> {
 fn of_member(report: &MemberReport, reports: &[MemberReport]) -> Vec<Alert> {
     const SEE_LOG: &str = "its log says for what, with --log info";
     let NodeId(node) = report.member.id;
-    let Ok(status) = &report.status else {
-        let remedy = "read its log and exit status, and restart it";
-        return vec![Alert::new(
-            "NodeDown",
-            format!("node {node} is down or unreachable: {remedy}"),
-        )];
+    let status = match &report.status {
+        Ok(status) => status,
+        Err(error) if error.is_silence() => {
+            let state = format!("node {node} is down or unreachable");
+            let remedy = "check its log and the network, and start it if it has ended";
+            return vec![Alert::new("NodeDown", format!("{state}: {remedy}"))];
+        }
+        Err(error) => {
+            // While other names resolve, a missing one is most likely that of a stopped container.
+            let is_gone = error.is_unresolved() && statuses(reports).next().is_some();
+            let name = if is_gone { "NodeDown" } else { "NoStatus" };
+            return vec![Alert::new(
+                name,
+                format!("the status of node {node} is unknown: {error}"),
+            )];
+        }
     };
     let mut alerts = Vec::new();
     let mut add = |name, message| alerts.push(Alert::new(name, message));
@@ -82,7 +92,7 @@ fn of_member(report: &MemberReport, reports: &[MemberReport]) -> Vec<Alert> {
     let ends = report.connections.certificate_ends.map(|at| UNIX_EPOCH + Duration::from_secs(at));
     if let Some(ends) = ends.filter(|ends| *ends <= SystemTime::now() + NOTICE) {
         let ends = format!("the certificate of node {node} ends on {}", date(ends));
-        add("CertificateEnds", format!("{ends}: renew it with `indelible certs make`"));
+        add("CertificateEnds", format!("{ends}: {RENEW}"));
     }
     alerts
 }

@@ -107,7 +107,11 @@ impl fmt::Display for Loss {
             Loss::Refused { by, .. } => {
                 write!(f, "has no store that has voted, but node {} knows an earlier one", by.0)
             }
-            Loss::Unusable(failure) => write!(f, "has an unusable store ({failure})"),
+            Loss::Unusable(failure) => {
+                // The later sentences tell an operator to do what this process is about to do.
+                let line = failure.to_string();
+                write!(f, "has an unusable store ({})", line.split(". ").next().unwrap_or(&line))
+            }
             Loss::PartlySetAside => write!(f, "has an unusable store that is partly set aside"),
         }
     }

@@ -1,0 +1,317 @@
+//! Runs each command that calls a cluster against each common cause of a failure.
+//!
+//! A cell of this table passes if the command works, or if its last line names the true cause. It
+//! fails if the command goes round the diagnosis, or advises a step that the cause does not justify.
+
+use std::ffi::OsString;
+use std::fs;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::join_all;
+use indelible::cluster::Cluster;
+use indelible::paxos::NodeId;
+use indelible::tools::local::Options;
+use indelible::tools::local::ports::Ports;
+use libtest_mimic::{Failed, Trial};
+use tokio::sync::Semaphore;
+
+use crate::support::authority::Authority;
+use crate::support::certificates::{self, VARIABLE};
+use crate::support::need::Need;
+use crate::support::{Run, TestCluster, command, exit, isolation, options, test, test_if, until};
+
+pub(super) fn tests() -> Vec<Trial> {
+    let gcc = [Need::Program("gcc")];
+    vec![
+        test_if("cli::diagnosis::each_command_names_each_cause", &gcc, table),
+        test_if("cli::diagnosis::a_late_or_failed_lookup_is_named", &gcc, lookups),
+        test("cli::diagnosis::a_command_warns_of_its_ending_certificate", ending_certificate),
+    ]
+}
+
+/// The commands that leave the members as they are. Each has a text that shows that the cluster has
+/// served it, if status 0 does not.
+const COMMANDS: &[(&str, Option<&str>)] = &[
+    ("status", None),
+    ("members", None),
+    ("verify", None),
+    ("backup --to=-", None),
+    ("retention --off", None),
+    ("clock --set-back", None),
+    ("handover --to=1", None),
+    ("link heal 0 1", None),
+    ("chat --wait=SECONDSs --tail=0", None),
+    ("chat --wait=SECONDSs --batch=1 --clients=1", None),
+    ("bench --seconds=SECONDS --clients=1", None),
+    ("lock job -- true", None),
+    ("lock ls --json", None),
+    ("lock show door", Some("is free")),
+    ("lock check door 1", Some("is free")),
+    ("lock break door --token=1 --reason=test", Some("is free")),
+    ("unlock door 1 --session=0123456789abcdef0123456789abcdef", Some("is free")),
+    ("poll open Lunch?", None),
+    ("poll close 999999", Some("no poll")),
+    ("poll show 999999", Some("no poll")),
+    ("poll ls", None),
+    ("poll status", None),
+    ("poll client --name=ops --results=FRESH", Some("primary")),
+];
+
+/// The commands that change the members, in an order in which all work while node 2 is down.
+const CHANGES: &[(&str, Option<&str>)] = &[
+    ("replace 2 --store=FRESH --ballast=0 --address=ADDRESS", Some("votes from now on")),
+    ("remove 2", None),
+    ("join 3 --store=FRESH --ballast=0 --address=ADDRESS", Some("is a learner")),
+];
+
+/// The number of commands that run at a time. More would starve the nodes.
+const AT_ONCE: u32 = 6;
+
+const DAY: Duration = Duration::from_hours(24);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    NoCertificate,
+    NoRight,
+    Expired,
+    WrongId,
+    /// The only address is that of this follower, and so has the id 0.
+    OnlyFollower(u16),
+    SlowNameServer,
+    OneDown,
+    TwoDown,
+}
+
+impl Cause {
+    /// The texts that name this cause.
+    fn texts(self) -> &'static [&'static str] {
+        match self {
+            Cause::NoCertificate => &["give --certs"],
+            Cause::NoRight => &["only admins may", "is for node-0"],
+            Cause::Expired => &["the certificate ended on"],
+            Cause::WrongId => &["00000000000000000000000000000001 is expected"],
+            Cause::OnlyFollower(_) => &["the addresses of all members", "the addresses list no"],
+            Cause::SlowNameServer => &["the lookup of its name is slow"],
+            Cause::OneDown => &[],
+            Cause::TwoDown => &["do not answer: 1, 2", "Connection refused", "vote: node 1 at"],
+        }
+    }
+
+    /// The texts that would mislead the operator.
+    fn wrong_texts(self) -> &'static [&'static str] {
+        match self {
+            Cause::TwoDown => &["restart"],
+            Cause::OneDown => &["restart", "lost-majority"],
+            _ => &["restart", "lost-majority", "is down", "Start the", "certs make"],
+        }
+    }
+
+    /// Returns the variables with which a command meets this cause.
+    fn variables(self, cluster: &TestCluster) -> Result<Vec<(&'static str, OsString)>, Failed> {
+        Ok(match self {
+            Cause::NoCertificate => vec![(VARIABLE, "".into())],
+            Cause::NoRight => {
+                let mut member = cluster.offline("");
+                let mut variables = cluster.as_node(NodeId(0), &mut member).get_envs();
+                let folder = variables.find_map(|(name, value)| value.filter(|_| name == VARIABLE));
+                vec![(VARIABLE, folder.ok_or("no certificate")?.into())]
+            }
+            Cause::Expired => {
+                let now = SystemTime::now();
+                Authority::new()?.issue(cluster, "old", now - 2 * DAY..now - DAY)?;
+                vec![(VARIABLE, "old".into())]
+            }
+            Cause::WrongId => vec![("INDELIBLE_CLUSTER_ID", format!("{:032}", 1).into())],
+            Cause::OnlyFollower(node) => {
+                let mut listed = cluster.cluster().clone();
+                listed.nodes.truncate(1);
+                cluster.address(NodeId(node)).clone_into(&mut listed.nodes[0].address);
+                vec![file_variable(cluster, &format!("only-{node}.toml"), &listed)?]
+            }
+            Cause::SlowNameServer => with_names(cluster, "test", 600)?,
+            Cause::OneDown | Cause::TwoDown => Vec::new(),
+        })
+    }
+}
+
+/// Writes a cluster file, and returns the variable that names it.
+fn file_variable(
+    cluster: &TestCluster,
+    name: &str,
+    listed: &Cluster,
+) -> Result<(&'static str, OsString), Failed> {
+    listed.write(&cluster.path(name))?;
+    certificates::name_admin(&cluster.path(name))?;
+    Ok(("INDELIBLE_CLUSTER_FILE", name.into()))
+}
+
+/// Returns the variables that give the members host names, for `slow_lookup.c`.
+fn with_names(
+    cluster: &TestCluster,
+    domain: &str,
+    seconds: u32,
+) -> Result<Vec<(&'static str, OsString)>, Failed> {
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/cli/slow_lookup.c");
+    let library = cluster.path("slow_lookup.so");
+    command("gcc", "-shared -fPIC -o").arg(&library).arg(source).run()?.success()?;
+    let mut listed = cluster.cluster().clone();
+    for member in &mut listed.nodes {
+        member.address = member.address.replace(':', &format!(".{domain}:"));
+    }
+    Ok(vec![
+        file_variable(cluster, &format!("{domain}.toml"), &listed)?,
+        ("LD_PRELOAD", library.into()),
+        ("LOOKUP_SECONDS", seconds.to_string().into()),
+    ])
+}
+
+/// One cause in one cluster.
+struct Row<'a> {
+    cluster: &'a TestCluster,
+    cause: Cause,
+    variables: Vec<(&'static str, OsString)>,
+}
+
+impl Row<'_> {
+    /// Runs a command until it ends, or until a lasting one says whether it works. Returns its
+    /// output, and whether that is right.
+    async fn attempt(
+        &self,
+        line: &str,
+        served: Option<&str>,
+        seconds: u32,
+    ) -> Result<(String, bool), Failed> {
+        let Row { cluster, cause, .. } = *self;
+        let folder = tempfile::tempdir_in(cluster.folder())?;
+        let fresh = folder.path().strip_prefix(cluster.folder())?.join("fresh");
+        let line = line.replace("SECONDS", &seconds.to_string());
+        let mut line = line.replace("FRESH", &fresh.to_string_lossy());
+        let ports = line.contains("ADDRESS").then(|| Ports::reserve(1)).transpose()?;
+        if let Some(ports) = &ports {
+            line = line.replace("ADDRESS", &isolation::address(ports.port(0)));
+        }
+        let mut command = cluster.offline(&line);
+        if ports.is_some() {
+            let id = line.split(' ').nth(1).ok_or("no id")?.parse()?;
+            cluster.as_node(NodeId(id), &mut command);
+        }
+        command.env("INDELIBLE_CLUSTER_FILE", cluster.cluster_file());
+        command
+            .env("INDELIBLE_CONNECT_TIMEOUT", format!("{seconds}s"))
+            .envs(self.variables.clone());
+        let log = folder.path().join("output");
+        let file = fs::File::create(&log)?;
+        command.stdout(file.try_clone()?).stderr(file);
+        let mut child = command.start()?;
+        let is_lasting = line.contains("fresh");
+        let mut text = String::new();
+        let verdict = until(&line, async || {
+            let status = child.try_wait()?;
+            text = String::from_utf8_lossy(&fs::read(&log)?).into_owned();
+            let last = text.lines().last().unwrap_or_default();
+            let is_right = status.is_some_and(|status| status.success())
+                || served.is_some_and(|served| text.contains(served))
+                || cause.texts().iter().any(|it| last.contains(it));
+            Ok((status.is_some() || is_lasting && (is_right || last.contains("still asking")))
+                .then_some(is_right))
+        });
+        let is_right = verdict.await.unwrap_or(false);
+        let misleads = cause.wrong_texts().iter().any(|wrong| text.contains(wrong));
+        Ok((text, is_right && !misleads))
+    }
+
+    /// Returns the report of a failed cell. A busy machine is a second cause of timeouts, so a
+    /// command may try again alone, with longer ones.
+    async fn cell(&self, (line, served): (&str, Option<&str>)) -> Option<String> {
+        static RUNNING: Semaphore = Semaphore::const_new(AT_ONCE as usize);
+        // A command that waits for a lookup costs nothing.
+        let share = u32::from(self.cause != Cause::SlowNameServer);
+        let mut report = format!("{:?}, {line}:\n", self.cause);
+        for (seconds, permits) in [(1, share), (3, share), (10, AT_ONCE), (20, AT_ONCE)] {
+            let _permits = RUNNING.acquire_many(permits).await;
+            match self.attempt(line, served, seconds).await {
+                Ok((_, true)) => return None,
+                Ok((text, false)) => report += &text,
+                Err(failed) => report += failed.message().unwrap_or_default(),
+            }
+        }
+        Some(report)
+    }
+
+    async fn failures(&self) -> Vec<String> {
+        // Changes that work would disturb each other, and the other commands.
+        let (at_once, in_turn) = CHANGES.split_at(if self.cause == Cause::OneDown { 0 } else { 3 });
+        let mut cells = join_all(at_once.iter().chain(COMMANDS).map(|it| self.cell(*it))).await;
+        for change in in_turn {
+            cells.push(self.cell(*change).await);
+        }
+        cells.into_iter().flatten().collect()
+    }
+}
+
+/// Starts a cluster in which node 1 leads, and then kills these nodes.
+async fn cluster_without(down: &[NodeId]) -> Result<TestCluster, Failed> {
+    let mut cluster = TestCluster::new(Options { allow_faults: true, ..options(3) }, |it| it)?;
+    // The followers must remain followers on a busy machine.
+    cluster.set_election(Duration::from_secs(5))?;
+    cluster.expect_faults();
+    cluster.up_led_by_first().await?;
+    cluster.send("hello\n")?;
+    cluster.wait_for_id().await?;
+    cluster.when_available("handover --to=1").await?.success()?;
+    cluster.kill_all(down);
+    Ok(cluster)
+}
+
+async fn table() -> Result<(), Failed> {
+    let healthy = cluster_without(&[]).await?;
+    let one_down = cluster_without(&[NodeId(2)]).await?;
+    let two_down = cluster_without(&[NodeId(1), NodeId(2)]).await?;
+    let mut rows = Vec::new();
+    // The rows with the longest timeouts begin first.
+    for (cluster, cause) in [
+        (&healthy, Cause::SlowNameServer),
+        (&two_down, Cause::TwoDown),
+        (&healthy, Cause::OnlyFollower(0)),
+        (&healthy, Cause::OnlyFollower(2)),
+        (&one_down, Cause::OneDown),
+        (&healthy, Cause::NoCertificate),
+        (&healthy, Cause::WrongId),
+        (&healthy, Cause::NoRight),
+        (&healthy, Cause::Expired),
+    ] {
+        rows.push(Row { cluster, cause, variables: cause.variables(cluster)? });
+    }
+    let failures = join_all(rows.iter().map(Row::failures)).await.concat();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+
+    let mut verify = healthy.command("verify --timeout=30s");
+    healthy.as_node(NodeId(0), &mut verify).run()?.fails(exit::FORBIDDEN, "only admins").map(drop)
+}
+
+/// Fails if the leader is blamed for a lookup that ends during the diagnosis, or if an unknown name
+/// counts as a silent member.
+async fn lookups() -> Result<(), Failed> {
+    let cluster = TestCluster::running(1, &[]).await?;
+    cluster.expect_faults();
+    let variables = with_names(&cluster, "test", 2)?;
+    let late = Row { cluster: &cluster, cause: Cause::SlowNameServer, variables };
+    assert_eq!(late.cell(("lock ls --connect-timeout=1s", None)).await, None);
+
+    let status = cluster.offline("status").envs(with_names(&cluster, "invalid", 0)?).run()?;
+    let status = status.fails(exit::UNAVAILABLE, "the name servers")?;
+    assert!(!status.out.contains("is down") && !status.err.contains("lost-majority"), "{status:?}");
+    Ok(())
+}
+
+/// Fails if only nodes and gateways warn, or if the remedy would create a new authority.
+async fn ending_certificate() -> Result<(), Failed> {
+    let cluster = TestCluster::formatted(1)?;
+    let now = SystemTime::now();
+    for (days, warnings) in [(29, 1), (31, 0)] {
+        Authority::new()?.issue(&cluster, "own", now - DAY..now + days * DAY)?;
+        let err = cluster.command("status --certs=own").run_async().await?.err;
+        assert_eq!(err.matches("renew it where its authority's key is").count(), warnings, "{err}");
+    }
+    Ok(())
+}
