@@ -28,7 +28,7 @@ use super::node_thread::NodeThread;
 use super::output::log_file::LogFile;
 use super::output::log_writer::LogWriter;
 use super::output::slow_snapshots::SlowSnapshots;
-use super::output::trace_file::{self, Annotator, TraceFile};
+use super::output::trace_file::{Annotator, TraceFile};
 use super::stats::recorder::StatsRecorder;
 use super::transport::address_book::AddressBook;
 use super::transport::incoming::Identity;
@@ -286,24 +286,16 @@ fn open_trace(
 ) -> Result<(Option<TraceFile>, Option<Annotator>), LogFileError> {
     let options = &server.options;
     let Some(path) = &options.trace else { return Ok((None, None)) };
-    if let Some(text_of) = server.trace_texts {
-        let annotator = Annotator::open(path, text_of)?;
-        node.listen(Box::new(annotator.clone()));
-        if options.loss.share() > 0.0 {
-            annotator.record_fault(Fault::Loss(options.loss.share()));
-        }
-        if !options.skip_slots.is_empty() {
-            annotator.record_fault(Fault::EmptySlots(options.skip_slots.iter().copied().collect()));
-        }
-        return Ok((None, Some(annotator)));
+    let trace = TraceFile::open(path, server.trace_at_once, server.trace_texts)?;
+    let annotator = Annotator::new(&trace);
+    node.listen(Box::new(annotator.clone()));
+    if options.loss.share() > 0.0 {
+        annotator.record_fault(Fault::Loss(options.loss.share()));
     }
-    if server.trace_at_once {
-        node.listen(trace_file::write_at_once(path)?);
-        return Ok((None, None));
+    if !options.skip_slots.is_empty() {
+        annotator.record_fault(Fault::EmptySlots(options.skip_slots.iter().copied().collect()));
     }
-    let trace = TraceFile::open(path)?;
-    node.listen(trace.observer());
-    Ok((Some(trace), None))
+    Ok((Some(trace), Some(annotator)))
 }
 
 /// Opens the log file, if one is configured. Before the node serves clients, the file is compared

@@ -11,26 +11,29 @@ use std::io::{self, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use serde::Deserialize;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::trace_reader::TraceReader;
 use super::{Error, Options, harness, proof};
+use crate::apps::master::termination_signal;
 use crate::apps::replay::recorder::{DOWN, Recorder};
+use crate::apps::replay::trace_file::Event;
 use crate::apps::web::button_key::ButtonKey;
 use crate::apps::web::guard::Guard;
 use crate::apps::web::live::{self, Feed, NodeState, Press, State};
 use crate::apps::web::site;
 use crate::net::http;
+use crate::node::trace::annotation::{Annotation, Fault};
 use crate::node::trace::{Line, Written};
 use crate::paxos::{NodeId, Slot};
 use crate::tools::blocking::Blocking;
 use crate::tools::load::storm::Storm;
+use crate::tools::local::journal::now_us;
 use crate::tools::local::{self, LocalCluster};
 use crate::wire::client::Order;
 use links::Links;
@@ -98,12 +101,7 @@ pub async fn play(
 ) -> Result<(), Error> {
     let listener = TcpListener::bind(listen).map_err(|error| Error::Listen(listen, error))?;
     let address = listener.local_addr()?;
-    let mut signals = [
-        signal(SignalKind::interrupt())?,
-        signal(SignalKind::terminate())?,
-        signal(SignalKind::hangup())?,
-    ];
-    let [interrupt, terminate, hangup] = &mut signals;
+    let mut interrupted = std::pin::pin!(termination_signal()?);
     let (feed, ending) = (Arc::new(Feed::default()), CancellationToken::new());
     let (sender, mut presses) = mpsc::unbounded_channel();
     let key = (!address.ip().to_canonical().is_loopback()).then(ButtonKey::random);
@@ -124,9 +122,7 @@ pub async fn play(
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            _ = interrupt.recv() => break,
-            _ = terminate.recv() => break,
-            _ = hangup.recv() => break,
+            () = &mut interrupted => break,
             Some(button) = presses.recv() => match button {
                 Button::SendOne => live.send_one(),
                 Button::Press(press) => live.on_press(press).await?,
@@ -319,10 +315,8 @@ impl<'o> Live<'o> {
     fn cut(&mut self, node: Option<NodeId>, is_cut: bool) {
         let Some(node) = node else { return };
         self.links.cut(node, is_cut, &self.up);
-        self.read_traces(now_us());
-        let unreachable = self.links.unreachable(&harness::replicas(&self.cluster));
         let does = if is_cut { "is cut off from the others" } else { "reaches the others again" };
-        self.recorder.cut(now_us(), unreachable, format!("Node {} {does}.", node.0));
+        self.caption(format!("Node {} {does}.", node.0));
     }
 
     fn send_one(&mut self) {
@@ -378,16 +372,24 @@ impl<'o> Live<'o> {
                 );
                 *trace = TraceReader::new(trace.path().with_extension("ended"), false);
             }
-            while let Some((us, line)) = trace.events.pop_front_if(|(us, _)| *us <= until_us) {
-                events.push((us, node, line));
+            while let Some((us, event)) = trace.events.pop_front_if(|(us, _)| *us <= until_us) {
+                events.push((us, node, event));
             }
         }
         events.sort_by_key(|(us, _, _)| *us);
-        for (us, node, line) in events {
-            if let Line::Recorded(_, Written::Imported { .. }) = line {
+        for (us, node, event) in events {
+            if let Event::Line(Line::Recorded(_, Written::Imported { .. }), _) = event {
                 self.wiped.remove(&node);
             }
-            self.recorder.record_line(us, node, &line);
+            match event {
+                Event::Line(line, details) => {
+                    self.recorder.record_detailed(us, node, &line, details.as_ref());
+                }
+                // A node gets the settings of all its links again and again. Only a cut is news.
+                Event::Annotation(Annotation::Fault(Fault::LinkLoss { to, percent }))
+                    if self.recorder.cut_from(node).contains(&to) == (percent == 100) => {}
+                Event::Annotation(it) => self.recorder.record_annotation(us, node, &it),
+            }
         }
     }
 
@@ -438,10 +440,4 @@ impl<'o> Live<'o> {
         let (rate, is_lossy) = (self.rate, self.links.is_lossy());
         self.feed.set(State { nodes, rate, is_lossy, news: summary, is_bad });
     }
-}
-
-/// Returns the system time in microseconds, the clock that the traces use.
-fn now_us() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    since.as_micros() as u64
 }

@@ -7,13 +7,15 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
+use crate::apps::replay::trace_file::Event;
 use crate::node::trace::Line;
+use crate::node::trace::annotation::{Annotation, Details, Entry};
 
 /// Maximum bytes of already-read trace data that may still occupy disk space.
 const READ_BYTES_MAX: u64 = 4 << 20;
 
 /// An incremental reader of one node's trace file.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct TraceReader {
     path: PathBuf,
     file: Option<File>,
@@ -25,15 +27,15 @@ pub(super) struct TraceReader {
     rest: Vec<u8>,
     us: u64,
     start: Option<Line>,
+    details: Option<Details>,
     /// Events with their times, not yet merged with the events of other nodes.
-    pub(super) events: VecDeque<(u64, Line)>,
+    pub(super) events: VecDeque<(u64, Event)>,
 }
 
 impl TraceReader {
     /// Follows a file that need not exist yet.
     pub(super) fn new(path: PathBuf, frees: bool) -> TraceReader {
-        let (rest, events) = (Vec::new(), VecDeque::new());
-        TraceReader { path, file: None, frees, read: 0, freed: 0, rest, us: 0, start: None, events }
+        TraceReader { path, frees, ..TraceReader::default() }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -54,15 +56,19 @@ impl TraceReader {
         let end = self.rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         let lines: Vec<u8> = self.rest.drain(..end).collect();
         for line in lines.split_inclusive(|byte| *byte == b'\n') {
-            let line = Line::read(line).map_err(io::Error::other)?;
-            match line {
-                Line::At(us) => {
+            let mut event = None;
+            match Entry::read(line).map_err(io::Error::other)? {
+                Entry::Line(Line::At(us)) => {
                     self.us = self.us.max(us);
-                    self.events.extend(self.start.take().map(|start| (self.us, start)));
+                    event = self.start.take().map(|start| Event::Line(start, self.details.take()));
                 }
-                Line::Started(_) => self.start = Some(line),
-                line => self.events.push_back((self.us, line)),
+                // The details and the time of a start follow it.
+                Entry::Line(start @ Line::Started(_)) => self.start = Some(start),
+                Entry::Line(line) => event = Some(Event::Line(line, self.details.take())),
+                Entry::Annotation(Annotation::Details(details)) => self.details = Some(details),
+                Entry::Annotation(annotation) => event = Some(Event::Annotation(annotation)),
             }
+            self.events.extend(event.map(|event| (self.us, event)));
         }
         if self.frees && self.read > self.freed + READ_BYTES_MAX {
             let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;

@@ -21,7 +21,7 @@ use std::path::PathBuf;
 use tokio::sync::mpsc;
 
 pub use room::Error;
-pub(crate) use streams::Script;
+pub(crate) use streams::{Script, termination_signal};
 
 use crate::text::{Cause, Unreadable};
 use crate::tools::local::driven::TEXT_BYTES_MAX;
@@ -67,7 +67,7 @@ pub(crate) async fn run_with(
     journal: Option<&mut Journal>,
 ) -> Result<(), Error> {
     let mut lines = streams::lines(script.input).map_err(Error::System)?;
-    let asked = streams::termination_signal().map_err(Error::System)?;
+    let asked = termination_signal().map_err(Error::System)?;
     let mut master = Master {
         options,
         script_name: script.name,

@@ -102,7 +102,7 @@ pub(super) async fn stdout_closed() {
 /// # Errors
 ///
 /// If no signal handler can be installed.
-pub(super) fn termination_signal() -> io::Result<impl Future<Output = ()>> {
+pub(crate) fn termination_signal() -> io::Result<impl Future<Output = ()>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hang_up = signal(SignalKind::hangup())?;

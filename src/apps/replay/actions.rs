@@ -98,14 +98,15 @@ impl MessageSummary {
         }
         self.yes = details.yes;
         self.bound = details.watermark;
-        if details.values.len() > NAMED_VALUES_MAX {
+        let Some(values) = &details.values else { return };
+        if values.len() > NAMED_VALUES_MAX {
             return;
         }
         let name = |value: &Value| narration::quoted(&value.text);
         let vote = |it: &Value| Cell(it.slot, it.ballot.map(|it| it.to_string()), name(it));
         match &*self.kind {
-            "Promise" => self.votes = Some(details.values.iter().map(vote).collect()),
-            "Accept" | "CatchUp" => self.commands = Some(details.values.iter().map(name).collect()),
+            "Promise" => self.votes = Some(values.iter().map(vote).collect()),
+            "Accept" | "CatchUp" => self.commands = Some(values.iter().map(name).collect()),
             _ => {}
         }
     }

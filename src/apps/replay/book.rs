@@ -93,7 +93,7 @@ pub const BOOK: &[Chapter] = &[
         title: "What a new leader finds",
         scenes: &[
             scene!("09_phase_1_adopts", "It may be decided, so it stays"),
-            scene!("11_leftovers_of_older_ballots", "Only the highest ballot counts"),
+            scene!("11_leftovers_of_older_ballots", "Old votes: where we differ from the papers"),
             scene!("10_holes_become_noops", "An empty slot before a full one"),
             scene!("12_a_promise_lists_from_the_mark", "What a promise reports"),
             scene!("16_a_campaigner_catches_up", "First learn, then lead"),

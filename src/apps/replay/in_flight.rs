@@ -1,7 +1,7 @@
 //! Infers from the traces of real nodes whether each message arrived or was lost.
 //!
-//! An ordinary trace records sent messages and injected losses, but no arrivals and no other
-//! losses. Both are inferred from the receiver's next actions:
+//! A trace of an earlier release has sent messages and injected losses, but no arrivals and no
+//! other losses. Both are inferred from the receiver's next actions:
 //!
 //! - A message has arrived if its receiver has acted since. A message to a dead node never arrives.
 //! - A proposal has arrived if its receiver votes for it, or asks for an earlier proposal.

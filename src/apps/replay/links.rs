@@ -9,9 +9,20 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::node::trace::annotation::Receipt;
 use crate::paxos::NodeId;
 
-/// The messages in flight, by receiver and sender, oldest first.
+/// The number of early receipts that a link keeps. Some messages are in no trace.
+const EARLY_MAX: usize = 1000;
+
+/// The links, by receiver and sender.
 #[derive(Debug, Default)]
-pub(super) struct Links(BTreeMap<NodeId, BTreeMap<NodeId, VecDeque<SentMessage>>>);
+pub(super) struct Links(BTreeMap<(NodeId, NodeId), Link>);
+
+#[derive(Debug, Default)]
+struct Link {
+    /// The messages in flight, oldest first.
+    sent: VecDeque<SentMessage>,
+    /// The checksums of receipts that precede their messages, as the receiver's clock is behind.
+    early: VecDeque<u32>,
+}
 
 #[derive(Debug)]
 pub(super) struct SentMessage {
@@ -25,25 +36,38 @@ pub(super) struct SentMessage {
 
 impl Links {
     pub(super) fn send(&mut self, from: NodeId, to: NodeId, message: SentMessage) {
-        self.0.entry(to).or_default().entry(from).or_default().push_back(message);
+        self.0.entry((to, from)).or_default().sent.push_back(message);
+    }
+
+    /// Returns whether the receipt of a message has come before it.
+    pub(super) fn take_early_receipt(&mut self, from: NodeId, to: NodeId, checksum: u32) -> bool {
+        let early = &mut self.0.entry((to, from)).or_default().early;
+        let Some(at) = early.iter().position(|it| *it == checksum) else { return false };
+        early.drain(..=at);
+        true
     }
 
     /// Returns the received message, and the arrows of the lost messages before it. Returns `None`
-    /// if no trace has the message.
+    /// if no trace has had the message so far.
     pub(super) fn receive(
         &mut self,
         node: NodeId,
         receipt: Receipt,
     ) -> Option<(SentMessage, Vec<u64>)> {
-        let link = self.0.get_mut(&node)?.get_mut(&receipt.from)?;
-        let earlier = link.iter().position(|message| message.checksum == receipt.checksum)?;
-        let lost = link.drain(..earlier).filter_map(|message| message.id).collect();
-        Some((link.pop_front()?, lost))
+        let Link { sent, early } = self.0.entry((node, receipt.from)).or_default();
+        let Some(earlier) = sent.iter().position(|it| it.checksum == receipt.checksum) else {
+            early.push_back(receipt.checksum);
+            early.drain(..early.len().saturating_sub(EARLY_MAX));
+            return None;
+        };
+        early.clear();
+        let lost = sent.drain(..earlier).filter_map(|message| message.id).collect();
+        Some((sent.pop_front()?, lost))
     }
 
     /// Removes the messages to a node that has ended. Returns their arrows.
     pub(super) fn lose(&mut self, node: NodeId) -> Vec<u64> {
-        let links = self.0.remove(&node).unwrap_or_default();
-        links.into_values().flatten().filter_map(|message| message.id).collect()
+        let links = self.0.extract_if(.., |(to, _), _| *to == node);
+        links.flat_map(|(_, link)| link.sent).filter_map(|message| message.id).collect()
     }
 }

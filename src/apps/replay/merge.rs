@@ -44,6 +44,8 @@ struct Merge {
     folding: Folding,
     overview: Overview,
     has_estimates: bool,
+    /// Whether the traces have the texts of commands, without which no overview explains a slot.
+    has_texts: bool,
     recorder: Recorder,
     journal: Journal,
     /// The number of the journal's steps that are recorded.
@@ -79,6 +81,7 @@ pub(super) fn run(mut traces: Vec<TraceFile>, journal: Journal) -> Result<Run, E
         folding: Folding::new(),
         overview,
         has_estimates: false,
+        has_texts: false,
         recorder: Recorder::new(&roles),
         journal,
         steps: 0,
@@ -99,7 +102,9 @@ pub(super) fn run(mut traces: Vec<TraceFile>, journal: Journal) -> Result<Run, E
     let Merge { mut folding, mut overview, mut recorder, has_estimates, .. } = merge;
     folding.add(&recorder.take(u64::MAX));
     overview.explain_all();
-    let outcome = overview.outcome(&recorder.running(), recorder.leader());
+    let running = recorder.running();
+    let has_cut_links = running.iter().any(|node| !recorder.cut_from(*node).is_empty());
+    let outcome = overview.outcome(&running, recorder.leader(), has_cut_links);
     Ok(Run { begin_us, steps: folding.finish(), overview, outcome, has_estimates })
 }
 
@@ -153,13 +158,15 @@ impl Merge {
         if was_taking_over || matches!(annotation, Annotation::Fault(_) | Annotation::StepDown(_)) {
             self.folding.mark_notable(self.recorder.last_step());
         }
-        let when = self.when(us);
-        self.overview.record_annotation(when, node, annotation);
+        if self.has_texts {
+            self.overview.record_annotation(self.when(us), node, annotation);
+        }
     }
 
     fn record_line(&mut self, us: u64, node: NodeId, line: &Line, details: Option<&Details>) {
         if let Line::Started(_) = line {
             self.has_estimates |= !details.is_some_and(|details| details.has_receipts);
+            self.has_texts |= details.is_some_and(|details| details.values.is_some());
             let exits = &mut self.journal.exits;
             let exit = exits.iter().position(|it| it.node == node && it.noticed_us >= us);
             let cause = exit.map(|at| exits.remove(at).cause);

@@ -17,8 +17,8 @@
 //! | | `merge` | orders their events and those of the run's journal |
 //! | | `overview`, `texts` | explain the outcome, leaders and slots, and name commands |
 //! | | [`recorder`], `steps` | group the events into steps, by their times |
-//! | | `links` | matches the receipts of `--replay` with their messages |
-//! | | `in_flight` | estimates the arrivals for other traces, which have no receipts |
+//! | | `links` | matches the receipts with their messages |
+//! | | `in_flight` | estimates the arrivals for the traces of earlier releases, which have no receipts |
 //! | | `traced_disk` | follows the content of a disk |
 //! | | `folding`, [`recording`] | fold the routine of a long run, and keep the newest steps |
 //! | all | `actions` | describes a message with the values that the source has |
@@ -46,7 +46,7 @@ mod show;
 mod steps;
 pub(crate) mod texts;
 mod timeline;
-mod trace_file;
+pub(crate) mod trace_file;
 mod traced_disk;
 pub mod traces;
 

@@ -1,7 +1,7 @@
 //! The overview of a real run: which node led when, and why each slot holds its value.
 //!
-//! This file collects the facts from annotated traces. `explain` puts them into words, `rows` folds
-//! like slots, and `outcome` sums up the end. Other traces name no takeovers, and get no overview.
+//! This file collects the facts from traces with texts. `explain` puts them into words, `rows`
+//! folds like slots, and `outcome` sums up the end. Other traces get no overview.
 
 mod explain;
 mod outcome;
@@ -144,7 +144,7 @@ impl Overview {
         line: &Line,
         details: Option<&Details>,
     ) {
-        let values = details.map_or(&[][..], |details| &details.values);
+        let values = details.and_then(|details| details.values.as_deref()).unwrap_or_default();
         match line {
             // An unsynced vote may have survived the crash.
             Line::Started(_) => self.count_votes(node, values),
@@ -161,7 +161,7 @@ impl Overview {
                 let promised = sent.claim.as_ref().and_then(|claim| claim.promised);
                 match (&*sent.kind, promised) {
                     ("Accept", _) => self.add_proposals(when, values),
-                    ("Promise", Some(ballot)) if details.is_some() => {
+                    ("Promise", Some(ballot)) if details.is_some_and(|it| it.values.is_some()) => {
                         let reports = self.reports.entry(ballot).or_default();
                         reports.entry(node).or_insert_with(|| values.to_vec());
                     }

@@ -3,8 +3,8 @@
 //! The recorder takes the events of all nodes in time order. Nearly simultaneous actions of several
 //! nodes form one step, unless one action causes another. A wait for the disk ends a node's step.
 //!
-//! The trace of `--replay` has each receipt, role and decision at its time (`annotations`). For an
-//! ordinary trace, the recorder estimates them from the node's actions. There, a leader sends
+//! A trace has each receipt, role and decision at its time (`annotations`). For that of an earlier
+//! release, the recorder estimates them from the node's actions. There, a leader sends
 //! `Decide` before its own sync ends, and traces the decided slots only after the sync. The page
 //! shows the decision in the step of the `Decide`.
 
@@ -42,8 +42,8 @@ pub struct Recorder {
     /// The messages whose arrival is estimated, and those whose receipts will be recorded.
     in_flight: InFlight,
     links: Links,
-    /// The arrows of messages that a later receipt has shown to be lost, until the next step.
-    overtaken: Vec<(NodeId, u64)>,
+    /// The ends of arrows that the next step shows.
+    arrow_ends: Vec<(NodeId, What)>,
     steps: Steps,
 }
 
@@ -111,7 +111,7 @@ impl Recorder {
             nodes,
             in_flight: InFlight::default(),
             links: Links::default(),
-            overtaken: Vec::new(),
+            arrow_ends: Vec::new(),
             steps: Steps::default(),
         }
     }
@@ -122,14 +122,14 @@ impl Recorder {
     }
 
     /// Like [`Recorder::record_line`], with the details from the line's annotation.
-    pub(super) fn record_detailed(
+    pub(crate) fn record_detailed(
         &mut self,
         us: u64,
         node: NodeId,
         line: &Line,
         details: Option<&Details>,
     ) {
-        let values = details.map_or(&[][..], |details| &details.values);
+        let values = details.and_then(|details| details.values.as_deref()).unwrap_or_default();
         if usize::from(node.0) >= self.nodes.len() {
             return;
         }
@@ -146,6 +146,8 @@ impl Recorder {
             Line::Synced(_) => self.sync(us, node),
             Line::Sent(sent) if sent.to != node => self.send(us, node, sent, details, false),
             Line::Lost(lost) => self.send(us, node, lost, details, true),
+            // The core has decided these slots earlier, and an annotation has said so.
+            Line::Decided(_) | Line::Executed(..) if self.node(node).has_receipts => {}
             Line::Decided(slot) => self.decide(us, node, *slot, slot.next()),
             Line::Executed(first, end) => self.decide(us, node, *first, *end),
             Line::Installed(below) => {
@@ -319,7 +321,9 @@ impl Recorder {
         if self.node(to).has_receipts
             && let Some(checksum) = details.and_then(|it| it.checksum)
         {
-            if !is_lost {
+            if !is_lost && self.links.take_early_receipt(node, to, checksum) {
+                self.arrow_ends.extend(id.map(|id| (to, What::Got(id))));
+            } else if !is_lost {
                 self.links.send(node, to, SentMessage { checksum, kind, t, id });
             }
         } else if let Some(id) = id {
@@ -485,6 +489,11 @@ impl Recorder {
         self.ids().into_iter().filter(runs).collect()
     }
 
+    /// Returns the peers to which a node drops all messages.
+    pub(crate) fn cut_from(&self, node: NodeId) -> &[NodeId] {
+        &self.nodes[usize::from(node.0)].cut
+    }
+
     fn ids(&self) -> Vec<NodeId> {
         (0..self.nodes.len() as u16).map(NodeId).collect()
     }
@@ -549,8 +558,8 @@ impl Recorder {
         }
         let frame = is_frame_due.then(|| self.nodes.iter().map(TracedNode::state).collect());
         let t = self.steps.begin(us, frame);
-        for (node, id) in mem::take(&mut self.overtaken) {
-            self.push(t, node, What::Lost(id));
+        for (node, what) in mem::take(&mut self.arrow_ends) {
+            self.push(t, node, what);
         }
         let nodes = &self.nodes;
         for (node, what) in self.in_flight.settle(us, |node| nodes[usize::from(node.0)].seen) {

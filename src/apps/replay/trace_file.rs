@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::traces::Error;
-use crate::node::trace::annotation::{Annotation, Details, Fault};
+use crate::node::trace::annotation::{Annotation, Details, Entry, Fault};
 use crate::node::trace::{LINE_BYTES_MAX, Line};
 use crate::paxos::NodeId;
 use crate::text::{self, ReadError, Reader};
@@ -20,14 +20,9 @@ const PENDING_MAX: u32 = 50_000;
 /// The maximum number of slots in a takeover. A damaged file may name billions.
 const TAKEOVER_SLOTS_MAX: u64 = 1 << 20;
 
-pub(super) enum Event {
+#[derive(Debug)]
+pub(crate) enum Event {
     Line(Line, Option<Details>),
-    Annotation(Annotation),
-}
-
-/// A line of the file.
-enum Entry {
-    Line(Line),
     Annotation(Annotation),
 }
 
@@ -150,15 +145,11 @@ impl TraceFile {
                 return Err(Error::Io { path: self.path.clone(), error });
             }
         };
-        let why = match Line::read(&line) {
-            Ok(line) => return Ok(Some(Entry::Line(line))),
-            Err(why) => why,
-        };
         let number = self.lines.last_line();
-        match serde_json::from_slice(&line) {
-            Ok(annotation) => Ok(Some(Entry::Annotation(annotation))),
+        match Entry::read(&line) {
+            Ok(entry) => Ok(Some(entry)),
             Err(_) if self.lines.next().is_none() => Ok(None),
-            Err(_) => Err(self.wrong(&format!("line {number} is not a line of a trace: {why}"))),
+            Err(why) => Err(self.wrong(&format!("line {number} is not a line of a trace: {why}"))),
         }
     }
 

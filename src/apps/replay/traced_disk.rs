@@ -1,6 +1,6 @@
 //! The disk of a running node, as far as its trace shows it.
 //!
-//! A trace names the slots of each record, but their values only if it has annotations.
+//! A trace names the slots of each record, but their values only if it has texts.
 
 use std::collections::BTreeMap;
 use std::mem;

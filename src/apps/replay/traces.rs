@@ -14,7 +14,7 @@ use super::trace_file::TraceFile;
 use crate::text;
 use crate::tools::local::journal::{Journal, Trace};
 
-/// The statement of what an ordinary trace lacks, or one that release 0.5.0 wrote for `--replay`.
+/// The statement of what the trace of an earlier release lacks.
 const ESTIMATES: &str = " These traces have no arrivals, no roles and no reasons for a step-down. \
                          The ends of the arrows and the roles are estimates, so a decision may \
                          seem to come before its votes.";
@@ -62,7 +62,8 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     let lacks = if run.has_estimates { ESTIMATES } else { "" };
     let comment = format!(
         "This page plays the traces of {names}.{part} The times count from {begin}. The page \
-         leaves out heartbeats and idle time. A trace does not show a kill.{lacks}"
+         leaves out heartbeats and idle time. A trace does not show a kill. Between machines, the \
+         order of the steps is only as exact as their clocks.{lacks}"
     );
     let comment = json!({ "t": first, "note": comment });
     // Without a journal, nothing says who runs at the end.

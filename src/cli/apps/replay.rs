@@ -79,7 +79,7 @@ pub(crate) struct RunPage(PathBuf);
 impl RunPage {
     /// Checks before the run that the page can be written, and that it replaces at most a page.
     pub(crate) fn check(path: &Path) -> Result<RunPage, Failure> {
-        let failed = |error| file_failure(path, &error);
+        let failed = |error| Failure::file(path, &error);
         if path.exists() {
             // The name of the flag suggests an input, so the file may be the user's script.
             if !is_replaceable(path).map_err(failed)? {
@@ -103,7 +103,7 @@ impl RunPage {
 
     pub(crate) fn write(&self, title: &str, journal: Journal) -> Result<(), Failure> {
         let lines = traces::lines_of_run(title, journal).map_err(of_traces)?;
-        fs::write(&self.0, web::page(TITLE, &lines)).map_err(|error| file_failure(&self.0, &error))
+        fs::write(&self.0, web::page(TITLE, &lines)).map_err(|error| Failure::file(&self.0, &error))
     }
 }
 
@@ -133,12 +133,18 @@ fn first_difference(expected: &[u8], got: &[u8]) -> Option<String> {
         Some(line) => format!("\u{201c}{}\u{201d}", shortened(line, OUTPUT_BYTES_MAX)),
         None => "no such line".to_owned(),
     };
-    Some(format!(
+    let mut text = format!(
         "The first difference is in line {}: the solution has {}, and the output has {}.",
         at + 1,
         quoted(expected.get(at)),
         quoted(got.get(at))
-    ))
+    );
+    // The difference may be invisible, or lie behind the quoted part.
+    if let (Some(expected), Some(got)) = (expected.get(at), got.get(at)) {
+        let equal = expected.iter().zip(got).take_while(|(one, other)| one == other).count();
+        text += &format!(" They differ at byte {}.", equal + 1);
+    }
+    Some(text)
 }
 
 /// Whether a path is a regular file that is empty or holds one of our pages.
@@ -186,7 +192,7 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
     let page = web::page(TITLE, &lines);
     if let Some(file) = &args.to {
         volume::warn_if_outside(file);
-        return fs::write(file, page).map_err(|error| file_failure(file, &error));
+        return fs::write(file, page).map_err(|error| Failure::file(file, &error));
     }
     let written = out.write_all(page.as_bytes()).and_then(|()| out.flush());
     written.map_err(|error| Failure::system(&error))
@@ -207,7 +213,7 @@ fn lines(args: &ReplayArgs) -> Result<String, Failure> {
 }
 
 fn play_script(path: &Path) -> Result<String, Failure> {
-    let file = text::read_file(path, SCENE_MIB_MAX).map_err(|error| file_failure(path, &error))?;
+    let file = text::read_file(path, SCENE_MIB_MAX).map_err(|error| Failure::file(path, &error))?;
     let title = path.file_stem().unwrap_or_default().to_string_lossy();
     let lines = from_script::lines(&title, &file);
     lines.map_err(|why| Failure::new(Status::Usage, format!("{}: {why}", path.display())))
@@ -215,15 +221,9 @@ fn play_script(path: &Path) -> Result<String, Failure> {
 
 fn of_traces(error: traces::Error) -> Failure {
     match error {
-        traces::Error::Io { path, error } => file_failure(&path, &error),
+        traces::Error::Io { path, error } => Failure::file(&path, &error),
         traces::Error::Wrong { .. } => Failure::new(Status::Disk, error),
     }
-}
-
-fn file_failure(path: &Path, error: &io::Error) -> Failure {
-    let is_missing = error.kind() == io::ErrorKind::NotFound;
-    let status = if is_missing { Status::Missing } else { Status::Disk };
-    Failure::new(status, format!("{}: {error}", path.display()))
 }
 
 #[cfg(test)]

@@ -1,13 +1,14 @@
-//! Annotations: the lines that a trace has only if it is written for `--replay`.
+//! Annotations: the lines of a trace that only the replay needs, such as receipts and roles.
 //!
-//! They hold what users wrote, so an ordinary trace has none. Only the replay reads them.
+//! They hold what users wrote only if the trace is written for `--replay`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::Line;
 use crate::node::node_message::NodeMessage;
 use crate::paxos::{
-    Ballot, Command, Envelope, Message, NodeId, Observed, Record, Replica, Slot, Takeover,
+    Ballot, Command, Envelope, Message, NodeId, Observed, Record, Replica, Run, Slot, Takeover,
 };
 use crate::stand_in;
 use crate::wire::codec;
@@ -99,19 +100,26 @@ fn checksum(envelope: &Envelope) -> u32 {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Details {
-    /// The last commands in a message, in a record, or on the disk of a starting node.
-    pub(crate) values: Vec<Value>,
+    /// The last commands in a message, in a record, or on the disk of a starting node. `None`
+    /// in a trace without texts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) values: Option<Vec<Value>>,
     /// The answer to a pre-vote.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) yes: Option<bool>,
     /// The watermark of a `Decide`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) watermark: Option<Slot>,
     /// The kind of a message between nodes that a `Transfer` carries.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) kind: Option<String>,
     /// The checksum of a message, by which its [`Receipt`] names it.
     pub(crate) checksum: Option<u32>,
     /// Whether a message is dropped at once, by `--drop-messages` or for lack of a connection.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_dropped: bool,
     /// Whether a starting node will record its receipts, roles and faults. Release 0.5.0 does not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_receipts: bool,
 }
 
@@ -125,49 +133,54 @@ pub(crate) struct Value {
 }
 
 impl Details {
-    /// Returns the details of an event, if its kind has any.
-    pub(crate) fn of(observed: Observed<'_>, text_of: TextOf) -> Option<Details> {
-        let value =
-            |slot, ballot, command: &Command| Value { slot, ballot, text: text(command, text_of) };
-        let consecutive = |first: Slot, ballot, commands: &[Command]| {
-            let slots = (first.0..).map(Slot).zip(commands);
-            last(slots.collect(), |(slot, command)| value(slot, ballot, command))
+    /// Returns the details of an event, if it has any.
+    pub(crate) fn of(observed: Observed<'_>, text_of: Option<TextOf>) -> Option<Details> {
+        let mut details = Details {
+            values: text_of.and_then(|text_of| values(observed, text_of)),
+            has_receipts: matches!(observed, Observed::Started(..)),
+            ..Details::default()
         };
-        let mut details = Details::default();
-        match observed {
-            Observed::Started(_, state, _) => {
-                details.has_receipts = true;
-                let votes = state.votes(Slot(0)).collect();
-                details.values = last(votes, |(slot, it)| value(slot, it.ballot, &it.command));
-            }
-            Observed::Recorded(Record::Accepted(run)) => {
-                details.values = consecutive(run.first, Some(run.ballot), &run.commands);
-            }
-            Observed::Recorded(Record::Learned { first, commands }) => {
-                details.values = consecutive(*first, None, commands);
-            }
-            Observed::Sent(envelope) => match &envelope.message {
-                Message::Accept(it) => {
-                    let run = &it.run;
-                    details.values = consecutive(run.first, Some(run.ballot), &run.commands);
-                }
-                Message::CatchUp(it) => details.values = consecutive(it.first, None, &it.commands),
-                Message::Promise(it) => {
-                    let votes = it.accepted.iter().collect();
-                    details.values = last(votes, |it| value(it.slot, Some(it.ballot), &it.command));
-                }
+        if let Observed::Sent(envelope) = observed {
+            details.checksum = Some(checksum(envelope));
+            match &envelope.message {
                 Message::CanvassAnswer(it) => details.yes = Some(it.yes),
                 Message::Decide(it) => details.watermark = Some(it.watermark),
                 Message::Transfer(it) => details.kind = inner_kind(&it.body).map(str::to_owned),
                 _ => {}
-            },
-            _ => return None,
+            }
         }
-        if let Observed::Sent(envelope) = observed {
-            details.checksum = Some(checksum(envelope));
-        }
-        Some(details)
+        (details != Details::default()).then_some(details)
     }
+}
+
+/// Returns the commands of an event, if its kind has any.
+fn values(observed: Observed<'_>, text_of: TextOf) -> Option<Vec<Value>> {
+    let value =
+        |slot, ballot, command: &Command| Value { slot, ballot, text: text(command, text_of) };
+    let consecutive = |first: Slot, ballot, commands: &[Command]| {
+        let slots = (first.0..).map(Slot).zip(commands);
+        last(slots.collect(), |(slot, command)| value(slot, ballot, command))
+    };
+    let of_run = |run: &Run| consecutive(run.first, Some(run.ballot), &run.commands);
+    Some(match observed {
+        Observed::Started(_, state, _) => {
+            last(state.votes(Slot(0)).collect(), |(slot, it)| value(slot, it.ballot, &it.command))
+        }
+        Observed::Recorded(Record::Accepted(run)) => of_run(run),
+        Observed::Recorded(Record::Learned { first, commands }) => {
+            consecutive(*first, None, commands)
+        }
+        Observed::Sent(envelope) => match &envelope.message {
+            Message::Accept(it) => of_run(&it.run),
+            Message::CatchUp(it) => consecutive(it.first, None, &it.commands),
+            Message::Promise(it) => {
+                let votes = it.accepted.iter().collect();
+                last(votes, |it| value(it.slot, Some(it.ballot), &it.command))
+            }
+            _ => return None,
+        },
+        _ => return None,
+    })
 }
 
 /// Returns the name under which a replay knows the content of a `Transfer`.
@@ -213,5 +226,21 @@ impl Annotation {
     pub(crate) fn write(&self, text: &mut Vec<u8>) {
         serde_json::to_writer(&mut *text, self).expect("an annotation has its JSON");
         text.push(b'\n');
+    }
+}
+
+/// Any line of a trace file.
+#[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the program reads the contents"))]
+pub(crate) enum Entry {
+    Line(Line),
+    Annotation(Annotation),
+}
+
+impl Entry {
+    pub(crate) fn read(text: &[u8]) -> Result<Entry, String> {
+        match Line::read(text) {
+            Ok(line) => Ok(Entry::Line(line)),
+            Err(why) => serde_json::from_slice(text).map(Entry::Annotation).map_err(|_| why),
+        }
     }
 }

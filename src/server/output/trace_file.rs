@@ -1,4 +1,4 @@
-//! The trace file: a record of the node's actions as JSON lines, for `indelible audit`.
+//! The trace file: a record of the node's actions as JSON lines, for `audit` and `replay`.
 //!
 //! The event loop only appends to a buffer in memory, so the trace's disk delays no commit. Another
 //! thread writes the buffer to the file: ten times a second, whenever the buffer is large, and at a
@@ -11,7 +11,7 @@
 //! ends if its disk is too slow, because a trace with a gap would prove nothing.
 //!
 //! `demo live` and `--replay` show the last actions of killed nodes, so their nodes write each line
-//! unbuffered ([`write_at_once`], [`Annotator`]). Written lines survive a kill without a sync.
+//! at once, from the event loop. Written lines survive a kill without a sync.
 
 mod annotator;
 mod formatter;
@@ -25,9 +25,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use super::log_file::{self, Error, Extent};
-use crate::node::trace::Line;
-use crate::node::trace::annotation::TextOf;
-use crate::paxos::{Envelope, Observed, Observer};
+use crate::node::trace::annotation::{Entry, TextOf};
+use crate::storage::disk::mode;
 use crate::text::holes;
 pub(crate) use annotator::Annotator;
 use formatter::Formatter;
@@ -49,75 +48,55 @@ pub(crate) struct TraceFile {
     writer: Option<JoinHandle<()>>,
 }
 
-/// The observer that appends trace lines to the shared buffer, from the event loop.
-struct BufferedObserver(Arc<Shared>);
-
-/// The observer that writes each line itself.
-struct UnbufferedObserver {
-    /// The trace file, or `None` after a write has failed.
-    file: Option<File>,
-    path: PathBuf,
-    formatter: Formatter,
-}
-
-#[derive(Default)]
 struct Shared {
+    file: File,
+    path: PathBuf,
+    /// Whether the event loop writes each line itself. Then there is no thread.
+    is_at_once: bool,
     waiting: Mutex<TraceBuffer>,
     flush_due: Condvar,
 }
 
-#[derive(Default)]
 struct TraceBuffer {
     formatter: Formatter,
     lines: Vec<u8>,
-    state: State,
-}
-
-/// The state of the trace.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum State {
-    /// More lines may follow.
-    #[default]
-    Open,
-    /// The trace is closed, and only the buffered lines remain to be written.
-    Finished,
-    /// The file could not be written.
-    Failed,
+    /// Whether more lines may follow. A stop or a failure ends the trace.
+    is_open: bool,
 }
 
 impl TraceFile {
-    /// Opens the file or creates it, and cuts off a torn end.
+    /// Opens the file or creates it, and cuts off a torn end. With `text_of`, it gets texts.
     ///
     /// # Errors
     ///
     /// If the file cannot be opened, is not a regular file or not a trace, or is written by another
     /// process; or if the thread cannot be started.
-    pub(crate) fn open(path: &Path) -> Result<TraceFile, Error> {
-        let file = open_own(path)?;
-        let shared = Arc::new(Shared::default());
-        let (of_writer, path) = (Arc::clone(&shared), path.to_owned());
-        let thread = std::thread::Builder::new().name("trace".to_owned());
-        let writer = thread.spawn({
-            let path = path.clone();
-            move || of_writer.write_all(file, &path)
+    pub(crate) fn open(
+        path: &Path,
+        is_at_once: bool,
+        text_of: Option<TextOf>,
+    ) -> Result<TraceFile, Error> {
+        let failed = |error| Error::Io { path: path.to_owned(), error };
+        let formatter = Formatter::new(text_of);
+        let shared = Arc::new(Shared {
+            file: open_own(path)?,
+            path: path.to_owned(),
+            is_at_once,
+            waiting: Mutex::new(TraceBuffer { formatter, lines: Vec::new(), is_open: true }),
+            flush_due: Condvar::new(),
         });
-        let writer = Some(writer.map_err(|error| Error::Io { path, error })?);
-        Ok(TraceFile { shared, writer })
+        if text_of.is_some() {
+            // Only the owner of the store may read the texts of commands.
+            mode::set(path).map_err(failed)?;
+        }
+        if is_at_once {
+            return Ok(TraceFile { shared, writer: None });
+        }
+        let of_writer = Arc::clone(&shared);
+        let thread = std::thread::Builder::new().name("trace".to_owned());
+        let writer = thread.spawn(move || of_writer.write_all()).map_err(failed)?;
+        Ok(TraceFile { shared, writer: Some(writer) })
     }
-
-    /// Returns the observer to register at the node.
-    pub(crate) fn observer(&self) -> Box<dyn Observer + Send> {
-        Box::new(BufferedObserver(Arc::clone(&self.shared)))
-    }
-}
-
-/// Opens the file like [`TraceFile::open`], and returns an observer that writes each line at once.
-///
-/// # Errors
-///
-/// In the same cases as [`TraceFile::open`].
-pub(crate) fn write_at_once(path: &Path) -> Result<Box<dyn Observer + Send>, Error> {
-    Ok(Box::new(UnbufferedObserver::open(path, None)?))
 }
 
 /// The beginning of every trace. The rest of that line holds the state from which the node starts.
@@ -151,7 +130,7 @@ fn is_trace(file: &File, whole: u64) -> io::Result<bool> {
     start.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
     let written = line.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     let is_torn = whole == 0 && BEGINNING.starts_with(&line[..written]);
-    let is_line = |line: &[u8]| Line::read(line).is_ok();
+    let is_line = |line: &[u8]| Entry::read(line).is_ok();
     Ok(is_torn
         || line.starts_with(BEGINNING)
         || is_line(&line)
@@ -161,87 +140,11 @@ fn is_trace(file: &File, whole: u64) -> io::Result<bool> {
 /// Writes the buffered lines, and stops the writer thread.
 impl Drop for TraceFile {
     fn drop(&mut self) {
-        self.shared.waiting().finish();
+        self.shared.waiting().is_open = false;
         self.shared.flush_due.notify_one();
         if let Some(writer) = self.writer.take() {
             // A panic of the writer is already logged.
             let _ = writer.join();
-        }
-    }
-}
-
-impl BufferedObserver {
-    fn write(&self, write: impl FnOnce(&mut Formatter, &mut Vec<u8>)) {
-        let mut waiting = self.0.waiting();
-        let TraceBuffer { formatter, lines, state } = &mut *waiting;
-        if *state != State::Open {
-            return;
-        }
-        write(formatter, lines);
-        let bytes = lines.len();
-        if bytes > WAITING_BYTES_MAX {
-            *state = State::Failed;
-            tracing::warn!(
-                target: LOG_TARGET,
-                "the trace file ends here, because its disk is too slow. The node runs on"
-            );
-        }
-        drop(waiting);
-        if bytes >= CHUNK_BYTES {
-            self.0.flush_due.notify_one();
-        }
-    }
-}
-
-impl Observer for BufferedObserver {
-    fn hear(&mut self, observed: Observed<'_>) {
-        self.write(|formatter, lines| formatter.write(observed, lines));
-    }
-
-    fn lose(&mut self, lost: &Envelope) {
-        self.write(|formatter, lines| formatter.write_lost(lost, lines));
-    }
-}
-
-impl UnbufferedObserver {
-    fn open(path: &Path, text_of: Option<TextOf>) -> Result<UnbufferedObserver, Error> {
-        let file = Some(open_own(path)?);
-        Ok(UnbufferedObserver { file, path: path.to_owned(), formatter: Formatter::new(text_of) })
-    }
-
-    fn write(&mut self, write: impl FnOnce(&mut Formatter, &mut Vec<u8>)) {
-        let mut lines = Vec::new();
-        write(&mut self.formatter, &mut lines);
-        self.formatter.finish(&mut lines);
-        let Some(file) = &mut self.file else { return };
-        if let Err(error) = file.write_all(&lines) {
-            warn_of_end(&self.path, &error);
-            self.file = None;
-        }
-    }
-}
-
-impl Observer for UnbufferedObserver {
-    fn hear(&mut self, observed: Observed<'_>) {
-        self.write(|formatter, lines| formatter.write(observed, lines));
-    }
-
-    fn lose(&mut self, lost: &Envelope) {
-        self.write(|formatter, lines| formatter.write_lost(lost, lines));
-    }
-}
-
-fn warn_of_end(path: &Path, error: &io::Error) {
-    tracing::warn!(
-        target: LOG_TARGET,
-        "the trace file {} ends here: {error}. The node runs on", path.display()
-    );
-}
-
-impl TraceBuffer {
-    fn finish(&mut self) {
-        if self.state == State::Open {
-            self.state = State::Finished;
         }
     }
 }
@@ -251,32 +154,60 @@ impl Shared {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Lets `write` append lines, unless the trace has ended.
+    fn append(&self, write: impl FnOnce(&mut Formatter, &mut Vec<u8>)) {
+        let mut waiting = self.waiting();
+        let TraceBuffer { formatter, lines, is_open } = &mut *waiting;
+        if !*is_open {
+            return;
+        }
+        write(formatter, lines);
+        if self.is_at_once {
+            formatter.finish(lines);
+            *is_open = self.flush(lines);
+        } else if lines.len() > WAITING_BYTES_MAX {
+            *is_open = false;
+            tracing::warn!(
+                target: LOG_TARGET,
+                "the trace file ends here, because its disk is too slow. The node runs on"
+            );
+        } else if lines.len() >= CHUNK_BYTES {
+            self.flush_due.notify_one();
+        }
+    }
+
     /// Writes until the last line is written, or an error occurs.
-    fn write_all(&self, mut file: File, path: &Path) {
+    fn write_all(&self) {
         let mut chunk = Vec::new();
+        let is_early = |it: &mut TraceBuffer| it.is_open && it.lines.len() < CHUNK_BYTES;
         loop {
-            let state = {
-                let is_early = |waiting: &mut TraceBuffer| {
-                    waiting.state == State::Open && waiting.lines.len() < CHUNK_BYTES
-                };
-                let waited =
-                    self.flush_due.wait_timeout_while(self.waiting(), FLUSH_INTERVAL, is_early);
-                let (mut waiting, _) = waited.unwrap_or_else(PoisonError::into_inner);
-                let TraceBuffer { formatter, lines, state } = &mut *waiting;
-                formatter.finish(lines);
-                mem::swap(&mut chunk, lines);
-                *state
-            };
-            if let Err(error) = file.write_all(&chunk) {
-                self.waiting().state = State::Failed;
-                warn_of_end(path, &error);
-                return;
-            }
-            chunk.clear();
-            if state != State::Open {
+            let waited =
+                self.flush_due.wait_timeout_while(self.waiting(), FLUSH_INTERVAL, is_early);
+            let (mut waiting, _) = waited.unwrap_or_else(PoisonError::into_inner);
+            let is_last = !waiting.is_open;
+            let TraceBuffer { formatter, lines, .. } = &mut *waiting;
+            formatter.finish(lines);
+            mem::swap(&mut chunk, lines);
+            // The event loop must not wait for this disk.
+            drop(waiting);
+            if !self.flush(&mut chunk) || is_last {
+                self.waiting().is_open = false;
                 return;
             }
         }
+    }
+
+    /// Moves the lines to the file. Returns whether that has succeeded.
+    fn flush(&self, lines: &mut Vec<u8>) -> bool {
+        if let Err(error) = (&self.file).write_all(lines) {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "the trace file {} ends here: {error}. The node runs on", self.path.display()
+            );
+            return false;
+        }
+        lines.clear();
+        true
     }
 }
 
@@ -286,7 +217,10 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
-    use crate::paxos::{AcceptorState, Config, Incarnation, NodeId, Slot, Timing};
+    use crate::node::trace::Line;
+    use crate::paxos::{
+        AcceptorState, Config, Incarnation, NodeId, Observed, Observer, Slot, Timing,
+    };
 
     const LINE: &[u8] = b"{\"synced\":7}\n";
 
@@ -294,7 +228,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("a.trace");
         fs::write(&path, held).expect("writes");
-        let is_opened = TraceFile::open(&path).is_ok();
+        let is_opened = TraceFile::open(&path, false, None).is_ok();
         (is_opened, fs::read(&path).expect("reads"))
     }
 
@@ -303,13 +237,17 @@ mod tests {
     fn a_trace_that_is_written_at_once_has_each_line() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("0.trace");
-        let mut observer = write_at_once(&path).expect("a trace");
+        let trace = TraceFile::open(&path, true, None).expect("a trace");
+        let mut observer = Annotator::new(&trace);
         let config = Config::new(NodeId(0), Incarnation(1), 3, Timing::from_election(80));
         observer.hear(Observed::Started(&config, &AcceptorState::default(), Slot(0)));
         let text = fs::read(&path).expect("reads");
         let lines = text.split_inclusive(|byte| *byte == b'\n');
-        let lines: Vec<Line> = lines.map(|line| Line::read(line).expect("a line")).collect();
-        assert!(matches!(lines[..], [Line::Started(_), Line::At(_)]), "{lines:?}");
+        let lines: Vec<Entry> = lines.map(|line| Entry::read(line).expect("a line")).collect();
+        assert!(matches!(
+            lines[..],
+            [Entry::Line(Line::Started(_)), Entry::Annotation(_), Entry::Line(Line::At(_))]
+        ));
     }
 
     /// Fails if other users can read the texts of commands.
@@ -319,7 +257,7 @@ mod tests {
         let path = folder.path().join("0.replay");
         fs::write(&path, "").expect("writes");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("changed");
-        Annotator::open(&path, |_| None).expect("a trace");
+        TraceFile::open(&path, true, Some(|_| None)).expect("a trace");
         assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);
     }
 
@@ -340,7 +278,8 @@ mod tests {
             assert_eq!(opened(other), (false, other.to_vec()), "{}", other.escape_ascii());
         }
         let torn = [LINE, b"{\"sent\":{\"fr"].concat();
-        for (held, left) in [(&torn[..], LINE), (LINE, LINE), (b"", b"")] {
+        let rotated = b"{\"decided_below\":7}\n";
+        for (held, left) in [(&torn[..], LINE), (LINE, LINE), (rotated, rotated), (b"", b"")] {
             assert_eq!(opened(held), (true, left.to_vec()), "{}", held.escape_ascii());
         }
         for end in 0..BEGINNING.len() {

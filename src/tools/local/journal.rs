@@ -128,6 +128,6 @@ pub(crate) fn shortened(text: &[u8], bytes_max: usize) -> String {
     harmless(&text[..end]) + "\u{2026}"
 }
 
-fn now_us() -> u64 {
+pub(crate) fn now_us() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
 }

@@ -88,7 +88,7 @@ fn graded() -> Result<(), Failed> {
     let out = grade("")?.prints(1, "1 passed, 2 failed")?.out;
     assert_eq!(out.matches("the page of this run is").count(), 1, "{out}");
     let failure = "The case “b” fails. The first difference is in line 1: the solution has \
-                   “0 0: other”, and the output has “0 0: b”.";
+                   “0 0: other”, and the output has “0 0: b”. They differ at byte 6.";
     check_page(&folder.join("run.html"), &[r#""value":"0: b""#, failure])?;
     grade("--only a")?.prints(0, "1 passed, 0 failed")?;
     assert!(!folder.join("run.html").exists());
@@ -119,7 +119,7 @@ fn long_run() -> Result<(), Failed> {
 }
 
 /// Fails if a handover is explained by another reason, if an injected fault is missing, or if the
-/// outcome counts the members that Ctrl-C stops as dead.
+/// outcome counts the members that Ctrl-C stops as dead, or misses the cut link.
 fn causes() -> Result<(), Failed> {
     let folder = data()?;
     let folder = folder.path();
@@ -142,6 +142,7 @@ fn causes() -> Result<(), Failed> {
         "0.1 % of all messages",
         "all of the messages to node 2 from now on",
         "3 of 3, a majority",
+        "Some links are still cut.",
     ];
     check_page(&folder.join("run.html"), &texts)
 }

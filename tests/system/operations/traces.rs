@@ -129,11 +129,16 @@ async fn starts_are_written(cluster: &TestCluster, starts: u16) -> Result<(), Fa
 /// ignored, and a file that is not a trace must be reported.
 fn doctored(cluster: &TestCluster) -> Result<(), Failed> {
     let text = fs::read_to_string(cluster.path("0.trace"))?;
+    assert!(
+        text.contains("{\"receipt\"") && !text.contains("\"values\""),
+        "receipts, but no texts"
+    );
     let whole = &text[..text.rfind('\n').map_or(0, |at| at + 1)];
     let mut lines: Vec<&str> = whole.lines().collect();
-    // A line with the time may be between the two.
+    // The time and the details of the vote may be between the two.
+    let is_event = |line: &&str| !line.starts_with("{\"at\"") && !line.starts_with("{\"details\"");
     let sync_before = |vote: usize| {
-        let sync = vote - if lines[vote - 1].starts_with("{\"at\"") { 2 } else { 1 };
+        let sync = lines[..vote].iter().rposition(is_event)?;
         let is_it = lines[sync].starts_with("{\"synced\"") && lines[vote].contains("\"Accepted\"");
         is_it.then_some((sync, vote))
     };

@@ -212,6 +212,8 @@ fn nine_nodes() -> Result<(), Failed> {
     };
     is_in_sight("#outcome")?;
     assert!(texts(&browser, "#outcome")?[0].contains("9 of 9, a majority"));
+    let blanks = "const it = outcome.firstChild; it.textContent = 'a  b'; return it.innerText";
+    assert_eq!(browser.run(blanks)?, "a  b", "the outcome collapses blanks");
 
     browser.press(&PAGE_DOWN.repeat(2))?;
     browser.wait_for("location.hash === '#traces/3'")?;

@@ -46,14 +46,6 @@ impl Links {
         self.cut.contains(&node)
     }
 
-    /// Returns, for each node in `all`, the nodes that it cannot reach.
-    pub(super) fn unreachable(&self, all: &[NodeId]) -> Vec<Vec<NodeId>> {
-        let lacks = |one: &NodeId| -> Vec<NodeId> {
-            all.iter().copied().filter(|other| self.is_cut(*one, *other)).collect()
-        };
-        all.iter().map(lacks).collect()
-    }
-
     fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
         one != other && (self.are_cut(one) || self.are_cut(other))
     }

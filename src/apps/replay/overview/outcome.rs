@@ -54,16 +54,22 @@ impl Overview {
         &self,
         running: &[NodeId],
         leader: Option<NodeId>,
+        has_cut_links: bool,
     ) -> Vec<Finding> {
         let mut findings = vec![self.majority(running, leader)];
+        if has_cut_links {
+            findings.push(Finding { text: "Some links are still cut.".to_owned(), is_bad: true });
+        }
         findings.extend(self.undecided_slots());
         let messages = self.messages.describe();
         if !messages.is_empty() {
             let text = format!("Sent, but not decided: {}.", first_few(messages));
             findings.push(Finding { text, is_bad: true });
         }
-        if findings.len() == 1 {
-            findings.push(Finding { text: "Nothing is left to decide.".to_owned(), is_bad: false });
+        // No trace shows a request that waits at its client.
+        if findings.iter().all(|finding| !finding.is_bad) {
+            let text = "Each slot that a leader has proposed is decided.".to_owned();
+            findings.push(Finding { text, is_bad: false });
         }
         findings
     }
@@ -74,14 +80,14 @@ impl Overview {
             1 => format!("{} runs", narration::nodes(running)),
             _ => format!("{} run", narration::nodes(running)),
         };
-        let is_bad = running.len() < self.quorum();
+        let is_minority = running.len() < self.quorum();
         let verdict = match leader {
-            _ if is_bad => "no majority, so nothing can be decided".to_owned(),
+            _ if is_minority => "no majority, so nothing can be decided".to_owned(),
             Some(leader) => format!("a majority. Node {} leads", leader.0),
-            None => "a majority. No node leads".to_owned(),
+            None => "a majority. No node leads, so any request waits".to_owned(),
         };
         let text = format!("At the end, {who}: {} of {}, {verdict}.", running.len(), self.members);
-        Finding { text, is_bad }
+        Finding { text, is_bad: is_minority || leader.is_none() }
     }
 
     fn undecided_slots(&self) -> Option<Finding> {

@@ -8,12 +8,7 @@ use crate::node::trace::annotation::{Annotation, Fault, Receipt, Role};
 use crate::paxos::{Ballot, NodeId, Slot, Takeover};
 
 impl Recorder {
-    pub(in crate::apps::replay) fn record_annotation(
-        &mut self,
-        us: u64,
-        node: NodeId,
-        annotation: &Annotation,
-    ) {
+    pub(crate) fn record_annotation(&mut self, us: u64, node: NodeId, annotation: &Annotation) {
         match annotation {
             Annotation::Receipt(receipt) => self.record_receipt(us, node, *receipt),
             Annotation::Takeover(takeover) => self.record_takeover(us, node, takeover),
@@ -36,7 +31,7 @@ impl Recorder {
 
     fn record_receipt(&mut self, us: u64, node: NodeId, receipt: Receipt) {
         let Some((message, lost)) = self.links.receive(node, receipt) else { return };
-        self.overtaken.extend(lost.into_iter().map(|id| (node, id)));
+        self.arrow_ends.extend(lost.into_iter().map(|id| (node, What::Lost(id))));
         let known = self.node(node);
         // A heartbeat has no arrow, but its effects must follow it all the same.
         known.last_cause = known.last_cause.max(message.t);

@@ -1,6 +1,7 @@
 //! Tests with short traces of some nodes.
 
 use super::*;
+use crate::node::trace::annotation::{Annotation, Receipt};
 
 const BALLOT: &str = r#"{"round":0,"node":0,"incarnation":7}"#;
 
@@ -222,4 +223,24 @@ fn a_sentence_has_only_the_values_of_the_trace() {
         let last = nodes.0.take(u64::MAX).pop().map(|moment| moment.what);
         assert_eq!(last, Some(What::Sentence(format!("Node 0 {text}"))));
     }
+}
+
+/// Fails if a message never arrives because its receiver's clock is behind, or if a trace without
+/// texts makes a promise seem empty.
+#[test]
+fn a_receipt_may_precede_its_message() {
+    let mut recorder = Recorder::new(&[DOWN; 2]);
+    let details = Details { has_receipts: true, checksum: Some(7), ..Details::default() };
+    let line = |text: &str| Line::read(text.as_bytes()).expect("a line");
+    for node in [0, 1].map(NodeId) {
+        recorder.record_detailed(0, node, &line(&started("null")), Some(&details));
+    }
+    let receipt = Annotation::Receipt(Receipt { from: NodeId(0), checksum: 7 });
+    recorder.record_annotation(10_000, NodeId(1), &receipt);
+    let promise = line(r#"{"sent":{"to":1,"kind":"Promise"}}"#);
+    recorder.record_detailed(20_000, NodeId(0), &promise, Some(&details));
+    recorder.add_sentence(30_000, "The end.".to_owned());
+    let moments = recorder.take(u64::MAX);
+    assert!(step(&moments, 1, |it| *it == What::Got(0)).is_some(), "{moments:?}");
+    assert_eq!(step_with(&moments, "no vote to report"), None);
 }

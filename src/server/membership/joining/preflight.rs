@@ -39,6 +39,6 @@ pub(crate) fn check_files(
         !comes_later && !is_stream
     };
     log_file.filter(can_be_tried).map(|path| LogFile::open(path, |_| None)).transpose()?;
-    trace.filter(can_be_tried).map(TraceFile::open).transpose()?;
+    trace.filter(can_be_tried).map(|path| TraceFile::open(path, true, None)).transpose()?;
     Ok(())
 }

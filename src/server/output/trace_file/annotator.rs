@@ -1,24 +1,22 @@
-//! Writes the annotated trace of `--replay`, which has the causes of what a node does.
+//! Records in a trace what a node does, with annotations for the causes.
 //!
 //! The node reports its records and roles as to any observer. The event loop adds what only it
 //! knows: the messages that arrive, those that really leave, and the injected faults.
 
-use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
-use super::UnbufferedObserver;
-use crate::node::trace::annotation::{Annotation, Fault, Receipt, Role, TextOf};
+use super::{Shared, TraceFile};
+use crate::node::trace::annotation::{Annotation, Fault, Receipt, Role};
 use crate::paxos::{Ballot, Envelope, Observed, Observer, Replica, Slot};
-use crate::server::output::log_file::Error;
 use crate::server::output::status_log::step_down::Evidence;
-use crate::storage::disk::mode;
 
 /// A handle of an annotated trace. Only the event loop uses it, so its lock is never contended.
 #[derive(Clone)]
 pub(crate) struct Annotator(Arc<Mutex<AnnotatedTrace>>);
 
 struct AnnotatedTrace {
-    output: UnbufferedObserver,
+    output: Arc<Shared>,
     /// The role and the end of the decided slots that were written last.
     role: Role,
     decided: Slot,
@@ -27,20 +25,20 @@ struct AnnotatedTrace {
 }
 
 impl Annotator {
-    /// Opens the file like [`TraceFile::open`](super::TraceFile::open).
-    pub(crate) fn open(path: &Path, text_of: TextOf) -> Result<Annotator, Error> {
-        let output = UnbufferedObserver::open(path, Some(text_of))?;
-        // Annotations hold the texts of commands, which only the owner of the store may read.
-        mode::set(path).map_err(|error| Error::Io { path: path.to_owned(), error })?;
+    pub(crate) fn new(file: &TraceFile) -> Annotator {
+        let output = Arc::clone(&file.shared);
         let trace =
             AnnotatedTrace { output, role: Role::Follower, decided: Slot(0), leadership: None };
-        Ok(Annotator(Arc::new(Mutex::new(trace))))
+        Annotator(Arc::new(Mutex::new(trace)))
     }
 
     /// Records a message to a peer, and calls `queue`, which returns false if it drops the message.
     pub(crate) fn record_send(&self, envelope: &Envelope, queue: impl FnOnce() -> bool) {
-        let output = &mut self.trace().output;
-        output.write(|formatter, lines| formatter.write_sent(envelope, queue, lines));
+        // With a later time, the receipt could seem to come first.
+        let at = Instant::now();
+        let is_dropped = !queue();
+        let output = &self.trace().output;
+        output.append(|formatter, lines| formatter.write_sent(envelope, at, is_dropped, lines));
     }
 
     /// Records that the node is about to handle a peer's message.
@@ -62,14 +60,12 @@ impl Observer for Annotator {
         match observed {
             // The network records these, because it delays or drops some of them.
             Observed::Sent(envelope) if envelope.to != envelope.from => {}
-            // The core has decided these slots earlier, and `inspect` has recorded that.
-            Observed::Decided(_) | Observed::Applied(_) => {}
-            _ => self.trace().output.hear(observed),
+            _ => self.trace().output.append(|formatter, lines| formatter.write(observed, lines)),
         }
     }
 
     fn lose(&mut self, lost: &Envelope) {
-        self.trace().output.lose(lost);
+        self.trace().output.append(|formatter, lines| formatter.write_lost(lost, lines));
     }
 
     fn inspect(&mut self, replica: &Replica) {
@@ -111,7 +107,7 @@ impl AnnotatedTrace {
         }
     }
 
-    fn annotate(&mut self, annotation: &Annotation) {
-        self.output.write(|formatter, lines| formatter.write_annotation(annotation, lines));
+    fn annotate(&self, annotation: &Annotation) {
+        self.output.append(|formatter, lines| formatter.write_annotation(annotation, lines));
     }
 }

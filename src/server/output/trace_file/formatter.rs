@@ -24,7 +24,7 @@ pub(super) struct Formatter {
     stamped: Duration,
     /// The slots that are not written yet.
     executed: Option<Executed>,
-    /// The source of the texts of commands. Without it, the trace has no annotations.
+    /// The source of the texts of commands. Without it, the trace names no command.
     text_of: Option<TextOf>,
 }
 
@@ -35,12 +35,6 @@ struct Executed {
     end: Slot,
     /// Whether the slot `end` is decided, too.
     is_ahead: bool,
-}
-
-impl Default for Formatter {
-    fn default() -> Formatter {
-        Formatter::new(None)
-    }
 }
 
 impl Formatter {
@@ -85,18 +79,17 @@ impl Formatter {
         Line::Lost(Sent::of(lost)).write(lines);
     }
 
-    /// Calls `queue` for a message to a peer, and appends its line, with the time before the call.
-    /// `queue` returns false if it drops the message.
+    /// Appends the line for a message to a peer, which was queued or dropped at the time `at`.
     pub(super) fn write_sent(
         &mut self,
         envelope: &Envelope,
-        queue: impl FnOnce() -> bool,
+        at: Instant,
+        is_dropped: bool,
         lines: &mut Vec<u8>,
     ) {
         self.finish(lines);
-        self.pass_time(self.start.0.elapsed(), lines);
-        let is_dropped = !queue();
-        if let Some(details) = self.details(Observed::Sent(envelope)) {
+        self.pass_time(at - self.start.0, lines);
+        if let Some(details) = Details::of(Observed::Sent(envelope), self.text_of) {
             Annotation::Details(Details { is_dropped, ..details }).write(lines);
         }
         Line::Sent(Sent::of(envelope)).write(lines);
@@ -110,12 +103,8 @@ impl Formatter {
         annotation.write(lines);
     }
 
-    fn details(&self, observed: Observed<'_>) -> Option<Details> {
-        Details::of(observed, self.text_of?)
-    }
-
     fn write_details(&self, observed: Observed<'_>, lines: &mut Vec<u8>) {
-        if let Some(details) = self.details(observed) {
+        if let Some(details) = Details::of(observed, self.text_of) {
             Annotation::Details(details).write(lines);
         }
     }
@@ -201,7 +190,7 @@ mod tests {
     /// Fails if the time is missing after a pause, or if each line has a time.
     #[test]
     fn lines_that_follow_at_once_share_a_time() {
-        let mut formatter = Formatter::default();
+        let mut formatter = Formatter::new(None);
         let mut lines = |stamped| {
             formatter.stamped = stamped;
             written(&mut formatter, &[Observed::Synced]).len()
@@ -216,7 +205,7 @@ mod tests {
     fn only_slots_in_turn_are_joined() {
         use Observed::{Applied, Decided, Synced};
         let mut formatter =
-            Formatter { stamped: Duration::from_secs(3600), ..Formatter::default() };
+            Formatter { stamped: Duration::from_secs(3600), ..Formatter::new(None) };
         let in_turn = [5, 6, 7].map(|it| [Decided(Slot(it)), Applied(Slot(it))]).concat();
         assert_eq!(written(&mut formatter, &in_turn), [Line::Executed(Slot(5), Slot(8))]);
         let then = [Decided(Slot(1)), Applied(Slot(1)), Decided(Slot(2)), Synced];

@@ -14,7 +14,7 @@ fn details(ballot: Ballot, values: &[(u64, &str)]) -> Details {
         ballot: Some(ballot),
         text: (*text).to_owned(),
     };
-    Details { values: values.iter().map(value).collect(), ..Details::default() }
+    Details { values: Some(values.iter().map(value).collect()), ..Details::default() }
 }
 
 fn write(overview: &mut Overview, node: u16, details: &Details) {
@@ -56,7 +56,9 @@ fn each_slot_has_its_history() {
     write(&mut overview, 0, &details(old, &[(3, "b")]));
     overview.record_exit(WHEN, NodeId(0), "Node 0 ends.".to_owned());
     let reports = [(2, details(old, &[(2, "a")])), (0, details(old, &[(2, "a"), (3, "b")]))];
-    overview.reports.insert(new, reports.map(|(node, it)| (NodeId(node), it.values)).into());
+    overview
+        .reports
+        .insert(new, reports.map(|(node, it)| (NodeId(node), it.values.expect("texts"))).into());
     elect(&mut overview, new, 3, &[0, 1]);
     vote(&mut overview, &[1, 2], &details(new, &[(0, NOOP), (1, NOOP), (2, "a"), (3, "c")]));
 
@@ -138,5 +140,17 @@ fn the_outcome_names_what_is_undecided() {
         "Sent, but not decided: \u{201c}a\u{201d} of line 4.",
     ];
     let expected = texts.map(|text| json!({ "text": text, "is_bad": true }));
-    assert_eq!(json!(overview.outcome(&[NodeId(0)], Some(NodeId(0)))), json!(expected));
+    assert_eq!(json!(overview.outcome(&[NodeId(0)], Some(NodeId(0)), false)), json!(expected));
+}
+
+/// Fails if a run without a leader, or with cut links, ends with good news.
+#[test]
+fn the_outcome_warns_if_requests_may_wait() {
+    let flags = |leader, has_cut_links| {
+        let outcome = Overview::new(3).outcome(&[0, 1, 2].map(NodeId), leader, has_cut_links);
+        outcome.iter().map(|finding| json!(finding)["is_bad"] == true).collect::<Vec<_>>()
+    };
+    assert_eq!(flags(Some(NodeId(0)), false), [false, false]);
+    assert_eq!(flags(Some(NodeId(0)), true), [false, true]);
+    assert_eq!(flags(None, false), [true]);
 }
