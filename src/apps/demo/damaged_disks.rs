@@ -4,12 +4,9 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
-use tokio::time::sleep;
-
-use super::harness::{DemoHarness, WAIT_TIMEOUT, print_command, replicas};
-use super::{Error, program, refuted};
+use super::harness::{DemoHarness, print_command, replicas, wait_until};
+use super::{Error, program};
 
 /// The flag with which the replicas soon have history that only their archives hold.
 pub(super) const FLAG: &str = "--snapshot-every=200";
@@ -23,7 +20,8 @@ pub(super) async fn flip_bits(harness: &mut DemoHarness<'_>, program: &Path) -> 
     writeln!(harness.out, "On each disk, a bit flips in the oldest file of the history.")?;
     for (number, node) in (1..).zip(&nodes) {
         let archive = harness.cluster.store(*node).join("archive");
-        wait_for("the history does not grow", || segments(&archive).len() >= SEGMENTS).await?;
+        wait_until("the history does not grow", || Ok(segments(&archive).len() >= SEGMENTS))
+            .await?;
         let path = &segments(&archive)[0];
         let bytes = fs::read(path)?;
         let at = bytes.len() * number / (nodes.len() + 1);
@@ -39,16 +37,13 @@ pub(super) async fn flip_bits(harness: &mut DemoHarness<'_>, program: &Path) -> 
     // On a thread of its own, so that the clients go on.
     let verifying = tokio::task::spawn_blocking(move || program::run(&program, &folder, verify));
     let output = verifying.await.map_err(std::io::Error::other)??;
-    if !output.ok {
-        return Err(refuted(format!("verify says {}", output.err)));
-    }
-    print_command(harness.out, &verify.join(" "), &output.out)?;
+    print_command(harness.out, &verify.join(" "), &output.success("verify")?)?;
     for node in nodes {
         let repair = || {
             let log = harness.cluster.log(node);
             log.lines().find_map(|line| Some(line[line.find("has repaired")?..].to_owned()))
         };
-        wait_for("a replica has not repaired its file", || repair().is_some()).await?;
+        wait_until("a replica has not repaired its file", || Ok(repair().is_some())).await?;
         writeln!(harness.out, "  Replica {} {}.", node.0, repair().unwrap_or_default())?;
     }
     let took = harness.wait_for_progress().await?;
@@ -62,15 +57,4 @@ fn segments(archive: &Path) -> Vec<PathBuf> {
     let mut paths = Vec::from_iter(entries.map(|entry| entry.path()));
     paths.sort();
     paths
-}
-
-async fn wait_for(failure: &str, holds: impl Fn() -> bool) -> Result<(), Error> {
-    let until = Instant::now() + WAIT_TIMEOUT;
-    while !holds() {
-        if Instant::now() > until {
-            return Err(refuted(failure));
-        }
-        sleep(Duration::from_millis(20)).await;
-    }
-    Ok(())
 }

@@ -4,13 +4,9 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
-use super::{Error, program, refuted};
+use super::{Error, program};
 use crate::tools::load::storm::Acknowledgement;
-
-/// Interval between checks of logs that are still growing.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs `indelible verify` on the log files in `folder`, and returns its output.
 ///
@@ -19,35 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// If a log file is neither identical to the longest log nor a prefix of it.
 pub(super) fn verify(program: &Path, folder: &Path, logs: &[String]) -> Result<String, Error> {
     let args = ["verify"].into_iter().chain(logs.iter().map(String::as_str));
-    let output = program::run(program, folder, args)?;
-    if output.ok { Ok(output.out) } else { Err(refuted(format!("verify says {}", output.err))) }
-}
-
-/// Waits until the log files are identical and have `lines` lines. Replicas write with a delay.
-///
-/// # Errors
-///
-/// If the logs diverge, or are not complete within `timeout`.
-pub(super) async fn wait_equal(
-    program: &Path,
-    folder: &Path,
-    logs: &[String],
-    lines: usize,
-    timeout: Duration,
-) -> Result<(), Error> {
-    let until = Instant::now() + timeout;
-    let verdict = format!("identical: {lines} lines");
-    loop {
-        let output = verify(program, folder, logs)?;
-        let last = output.lines().last().unwrap_or_default();
-        if last == verdict {
-            return Ok(());
-        }
-        if Instant::now() > until {
-            return Err(refuted(format!("the executed logs should be {verdict}, but are {last}")));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    program::run(program, folder, args)?.success("verify")
 }
 
 /// Checks that an executed log holds each acknowledged message once, at its slot, and no others.

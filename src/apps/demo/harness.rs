@@ -23,7 +23,6 @@ pub(super) struct DemoHarness<'o> {
     pub(super) cluster: LocalCluster,
     pub(super) storm: Storm,
     pub(super) out: &'o mut dyn Write,
-    flags: Vec<String>,
 }
 
 impl<'o> DemoHarness<'o> {
@@ -35,12 +34,15 @@ impl<'o> DemoHarness<'o> {
         loss: Loss,
         out: &'o mut dyn Write,
     ) -> Result<DemoHarness<'o>, Error> {
+        cluster.set_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>());
         for node in replicas(&cluster) {
-            start(&mut cluster, node, &flags)?;
+            let file = cluster.folder().join(executed(node));
+            cluster.set_flags_of(node, &[&format!("--log-file={}", file.display())]);
+            cluster.start(node)?;
         }
         cluster.ready(WAIT_TIMEOUT).await?;
         let storm = Storm::lossy(cluster.cluster(), CLIENTS, loss);
-        let mut harness = DemoHarness { cluster, storm, out, flags };
+        let mut harness = DemoHarness { cluster, storm, out };
         harness.wait_for_progress().await?;
         Ok(harness)
     }
@@ -72,7 +74,7 @@ impl<'o> DemoHarness<'o> {
     pub(super) async fn restart(&mut self, victims: &[NodeId]) -> Result<(), Error> {
         let started = Instant::now();
         for victim in victims {
-            start(&mut self.cluster, *victim, &self.flags)?;
+            self.cluster.start(*victim)?;
         }
         for victim in victims {
             self.cluster.answers(*victim, WAIT_TIMEOUT).await?;
@@ -90,18 +92,12 @@ impl<'o> DemoHarness<'o> {
         self.print_leader().await
     }
 
-    /// Restarts a replica on its own store.
-    pub(super) fn start(&mut self, node: NodeId) -> Result<(), Error> {
-        start(&mut self.cluster, node, &self.flags)
-    }
-
     /// Replaces a replica whose store is gone, and removes its executed log file.
     pub(super) fn replace(&mut self, node: NodeId) -> Result<(), Error> {
         let file = self.cluster.folder().join(executed(node));
         if file.exists() {
             std::fs::remove_file(file)?;
         }
-        set_flags(&mut self.cluster, node, &self.flags);
         Ok(self.cluster.replace(node)?)
     }
 
@@ -137,6 +133,21 @@ impl<'o> DemoHarness<'o> {
     }
 }
 
+/// Waits until `holds` returns true. After [`WAIT_TIMEOUT`], fails with this text.
+pub(super) async fn wait_until(
+    failure: &str,
+    mut holds: impl FnMut() -> Result<bool, Error>,
+) -> Result<(), Error> {
+    let until = Instant::now() + WAIT_TIMEOUT;
+    while !holds()? {
+        if Instant::now() > until {
+            return Err(refuted(failure));
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    Ok(())
+}
+
 /// Returns all replicas, dead or alive.
 pub(super) fn replicas(cluster: &LocalCluster) -> Vec<NodeId> {
     cluster.cluster().nodes.iter().map(|member| member.id).collect()
@@ -151,18 +162,6 @@ pub(super) fn executed(node: NodeId) -> String {
 pub(super) fn names(nodes: &[NodeId]) -> String {
     let names: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
     format!("replica{} {}", if nodes.len() == 1 { "" } else { "s" }, names.join(", "))
-}
-
-fn start(cluster: &mut LocalCluster, node: NodeId, flags: &[String]) -> Result<(), Error> {
-    set_flags(cluster, node, flags);
-    Ok(cluster.start(node)?)
-}
-
-/// Sets the flags for the next replica that is started.
-fn set_flags(cluster: &mut LocalCluster, node: NodeId, flags: &[String]) {
-    let file = format!("--log-file={}", cluster.folder().join(executed(node)).display());
-    let flags: Vec<&str> = flags.iter().map(String::as_str).chain([file.as_str()]).collect();
-    cluster.set_flags(&flags);
 }
 
 /// Prints a command and its output.

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::harness::{CLIENTS, DemoHarness, print_command};
 use super::{Error, proof, refuted};
 use crate::paxos::NodeId;
-use crate::tools::local::{self, LocalCluster};
+use crate::tools::local::LocalCluster;
 use crate::wire::drop::Loss;
 
 /// The options of the kill demo.
@@ -37,14 +37,8 @@ const LATE_REPLY_GRACE: Duration = Duration::from_millis(400);
 ///
 /// If the cluster cannot be created or does not recover, or if the final audit fails.
 pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> {
-    let cluster = LocalCluster::format(local::Options {
-        nodes: NODES,
-        data: options.data.clone(),
-        keep: options.keep,
-        program: options.program.clone(),
-        allow_faults: false,
-        log: "info".to_owned(),
-    })?;
+    let Options { data, keep, program, .. } = options.clone();
+    let cluster = LocalCluster::format(super::Options { data, keep, program }.local(NODES))?;
     writeln!(out, "{NODES} replicas start, each a process with a ledger of its own.")?;
     writeln!(out, "{CLIENTS} clients send messages; each waits for its answer.\n")?;
     let mut harness = DemoHarness::open(cluster, Vec::new(), Loss::default(), out).await?;

@@ -1,7 +1,7 @@
 //! The demonstration of the lock service: contention, dead and stopped holders, and a deadlock.
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::harness::{WAIT_TIMEOUT, print_command, replicas};
+use super::harness::{WAIT_TIMEOUT, print_command, replicas, wait_until};
 use super::{Error, Options, program, proof, refuted};
 use crate::cluster::{Cluster, Service};
 use crate::paxos::{NodeId, Slot};
@@ -137,7 +137,9 @@ impl<W: Write> LockDemo<'_, W> {
         }
         print_command(self.out, &stale, &output.err)?;
         kill_process(pid, Signal::CONT).map_err(std::io::Error::from)?;
-        let status = wait_for_exit(&mut holder).await?;
+        wait_until("a holder without its lock goes on", || Ok(holder.try_wait()?.is_some()))
+            .await?;
+        let status = holder.wait()?.code().ok_or_else(|| refuted("a holder was killed"))?;
         writeln!(
             self.out,
             "ann goes on (SIGCONT), and reports that the lock was lost: exit status {status}."
@@ -194,15 +196,8 @@ impl<W: Write> LockDemo<'_, W> {
         let all: Vec<NodeId> = replicas(&self.cluster);
         self.cluster.kill_all(&all);
         writeln!(self.out, "\nThe proof. All replicas are killed; what do their disks hold?")?;
-        let stores: Vec<String> =
-            all.iter().map(|node| proof::store(&self.cluster, *node)).collect();
-        let flags = ["audit".to_owned(), "-f".to_owned(), "cluster.toml".to_owned()];
-        let output =
-            program::run(&self.program, self.cluster.folder(), flags.iter().chain(&stores))?;
-        if !output.ok {
-            return Err(refuted(format!("audit says {}\n{}", output.err, output.out)));
-        }
-        print_command(self.out, &format!("audit -f cluster.toml {}", stores.join(" ")), &output.out)
+        let audited = proof::audit(&self.program, &self.cluster, &[])?;
+        print_command(self.out, &audited.command, &audited.said)
     }
 
     /// Runs the `indelible lock` command line `shown`, and waits until it holds the lock.
@@ -213,26 +208,15 @@ impl<W: Write> LockDemo<'_, W> {
         command.arg(words[0]).arg("-f").arg(self.cluster.cluster_file()).args(&words[1..]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let child = command.spawn()?;
-        let until = Instant::now() + WAIT_TIMEOUT;
-        while !self.run(&format!("show {}", words[1]))?.ok {
-            if Instant::now() > until {
-                return Err(refuted("nobody got a lock that was free"));
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
+        let is_held = || Ok(self.run(&format!("show {}", words[1]))?.ok);
+        wait_until("nobody got a lock that was free", is_held).await?;
         Ok(child)
     }
 
     /// Waits until a session is in the queue of a lock.
     async fn wait_for_waiter(&self, name: &str) -> Result<(), Error> {
-        let until = Instant::now() + WAIT_TIMEOUT;
-        while !self.run(&format!("show {name}"))?.out.contains("waits in the queue") {
-            if Instant::now() > until {
-                return Err(refuted("nobody waits"));
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
-        Ok(())
+        let show = format!("show {name}");
+        wait_until("nobody waits", || Ok(self.run(&show)?.out.contains("waits in the queue"))).await
     }
 
     /// Returns the token of a lock's holder.
@@ -243,9 +227,7 @@ impl<W: Write> LockDemo<'_, W> {
     }
 
     fn run(&self, line: &str) -> Result<program::Output, Error> {
-        let file = self.cluster.cluster_file();
-        let mut words: Vec<&std::ffi::OsStr> = line.split(' ').map(AsRef::as_ref).collect();
-        words.splice(1..1, ["-f".as_ref(), Path::new(&file).as_os_str()]);
+        let words = line.split(' ').chain(["-f", "cluster.toml"]);
         Ok(program::run(&self.program, self.cluster.folder(), words)?)
     }
 }
@@ -300,18 +282,4 @@ fn granted_token(outcome: Outcome) -> Result<Slot, Error> {
 #[allow(clippy::needless_pass_by_value)]
 fn failed(error: client::Error) -> Error {
     refuted(error.to_string())
-}
-
-/// Waits for the end of a process, and returns its exit status.
-async fn wait_for_exit(child: &mut Child) -> Result<i32, Error> {
-    let until = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        if let Some(status) = child.try_wait()? {
-            return status.code().ok_or_else(|| refuted("a holder was killed"));
-        }
-        if Instant::now() > until {
-            return Err(refuted("a holder without its lock goes on"));
-        }
-        sleep(Duration::from_millis(20)).await;
-    }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use super::harness::{CLIENTS, DemoHarness, WAIT_TIMEOUT};
+use super::harness::{CLIENTS, DemoHarness, WAIT_TIMEOUT, wait_until};
 use super::kill::prove;
 use super::{Error, Options, damaged_disks, refuted};
 use crate::paxos::NodeId;
@@ -101,14 +101,9 @@ async fn restore_old_copy(harness: &mut DemoHarness<'_>, lost: NodeId) -> Result
     sleep(STEP_INTERVAL * 2).await;
     harness.kill(&[node], "Its store is set back to the copy, and it is started").await?;
     harness.cluster.roll_back(node)?;
-    harness.start(node)?;
-    let until = Instant::now() + WAIT_TIMEOUT;
-    while harness.cluster.is_alive(node) {
-        if Instant::now() > until {
-            return Err(refuted("a store that was set back was not refused"));
-        }
-        sleep(Duration::from_millis(20)).await;
-    }
+    harness.cluster.start(node)?;
+    let has_ended = || Ok(!harness.cluster.is_alive(node));
+    wait_until("a store that was set back was not refused", has_ended).await?;
     let log = harness.cluster.log(node);
     let last_line = log.lines().last().unwrap_or_default();
     if !last_line.contains("the store has lost some") {

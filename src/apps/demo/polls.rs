@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::harness::{WAIT_TIMEOUT, print_command, replicas};
+use super::harness::{WAIT_TIMEOUT, print_command, replicas, wait_until};
 use super::{Error, Options, program, proof, refuted};
 use crate::cluster::Service;
 use crate::paxos::NodeId;
@@ -124,13 +124,8 @@ impl<W: Write> PollDemo<'_, W> {
         self.wait_for("it is missed", "status", |output| output.contains("no backup")).await?;
         self.show("open \"Go on alone?\" --for 1s --wait")?;
         let primary = self.primary()?;
-        let until = Instant::now() + WAIT_TIMEOUT;
-        while !self.cluster.log(primary).contains("is not restarted") {
-            if Instant::now() > until {
-                return Err(refuted("one that is stopped is left alone, and that is said"));
-            }
-            sleep(Duration::from_millis(100)).await;
-        }
+        let is_logged = || Ok(self.cluster.log(primary).contains("is not restarted"));
+        wait_until("one that is stopped is left alone, and that is said", is_logged).await?;
         writeln!(
             self.out,
             "It holds its store, so no second one is started. It goes on (SIGCONT), and joins:"
@@ -152,13 +147,8 @@ impl<W: Write> PollDemo<'_, W> {
         self.clients.insert(0, ann);
         self.show("open \"And now?\" --for 1s --wait")?;
         for (name, _) in CLIENTS {
-            let until = Instant::now() + WAIT_TIMEOUT;
-            while fs::read_to_string(self.results(name))?.lines().count() < 5 {
-                if Instant::now() > until {
-                    return Err(refuted(format!("{name} lacks a result")));
-                }
-                sleep(Duration::from_millis(50)).await;
-            }
+            let has_all = || Ok(fs::read_to_string(self.results(name))?.lines().count() >= 5);
+            wait_until(&format!("{name} lacks a result"), has_all).await?;
         }
         Ok(())
     }
@@ -188,15 +178,8 @@ impl<W: Write> PollDemo<'_, W> {
         self.cluster.kill_all(&all);
         self.revived = None;
         writeln!(self.out, "All are killed; what do their disks hold?")?;
-        let stores: Vec<String> =
-            all.iter().map(|node| proof::store(&self.cluster, *node)).collect();
-        let flags = ["audit", "-f", "cluster.toml"].map(str::to_owned);
-        let output =
-            program::run(&self.program, self.cluster.folder(), flags.iter().chain(&stores))?;
-        if !output.ok {
-            return Err(refuted(format!("audit says {}\n{}", output.err, output.out)));
-        }
-        print_command(self.out, &format!("audit -f cluster.toml {}", stores.join(" ")), &output.out)
+        let audited = proof::audit(&self.program, &self.cluster, &[])?;
+        print_command(self.out, &audited.command, &audited.said)
     }
 
     /// Starts a client whose output goes to a file.
@@ -216,12 +199,10 @@ impl<W: Write> PollDemo<'_, W> {
 
     /// Runs a `poll` command, and shows it with its output.
     fn show(&mut self, line: &str) -> Result<String, Error> {
-        let output = self.run(line)?;
-        if !output.ok {
-            return Err(refuted(format!("poll {line}: {}", output.err)));
-        }
-        print_command(self.out, &format!("poll {line}"), &output.out)?;
-        Ok(output.out)
+        let shown = format!("poll {line}");
+        let output = self.run(line)?.success(&shown)?;
+        print_command(self.out, &shown, &output)?;
+        Ok(output)
     }
 
     fn run(&self, line: &str) -> Result<program::Output, Error> {
@@ -235,8 +216,7 @@ impl<W: Write> PollDemo<'_, W> {
                 words.extend(part.split_whitespace().map(str::to_owned));
             }
         }
-        words.extend(["-f".to_owned(), self.cluster.cluster_file().display().to_string()]);
-        words.push("--connect-timeout=20s".to_owned());
+        words.extend(["-f", "cluster.toml", "--connect-timeout=20s"].map(str::to_owned));
         Ok(program::run(&self.program, self.cluster.folder(), words)?)
     }
 

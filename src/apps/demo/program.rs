@@ -4,7 +4,9 @@
 use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
-use std::process::Command;
+
+use super::{Error, refuted};
+use crate::tools::local::process;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Output {
@@ -15,8 +17,15 @@ pub(super) struct Output {
     pub(super) err: String,
 }
 
-/// Runs the program in `folder` until it exits. The child inherits no `INDELIBLE_` variables,
-/// because they are meant for the demo command.
+impl Output {
+    /// Returns the standard output if the command with this name has succeeded.
+    pub(super) fn success(self, name: &str) -> Result<String, Error> {
+        let Output { ok, out, err } = self;
+        if ok { Ok(out) } else { Err(refuted(format!("{name} says {err}\n{out}").trim_end())) }
+    }
+}
+
+/// Runs the program in `folder` until it exits.
 ///
 /// # Errors
 ///
@@ -26,14 +35,7 @@ pub(super) fn run<A: AsRef<OsStr>>(
     folder: &Path,
     args: impl IntoIterator<Item = A>,
 ) -> io::Result<Output> {
-    let mut command = Command::new(program);
-    command.args(args).current_dir(folder);
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("INDELIBLE_") {
-            command.env_remove(name);
-        }
-    }
-    let output = command.output()?;
+    let output = process::command(program).args(args).current_dir(folder).output()?;
     Ok(Output {
         ok: output.status.success(),
         out: String::from_utf8(output.stdout).map_err(io::Error::other)?,

@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use super::{Error, harness, program, refuted};
-use crate::paxos::NodeId;
+use super::{Error, harness, program};
 use crate::tools::load::storm::Acknowledgement;
 use crate::tools::local::LocalCluster;
 
@@ -38,28 +37,31 @@ pub fn prove(
     check_order(acknowledged).map_err(Error::Refuted)?;
     let lines: String = acknowledged.iter().map(|it| it.line() + "\n").collect();
     fs::write(cluster.folder().join(ACKNOWLEDGED), lines)?;
-    let nodes = harness::replicas(cluster);
-    let stores: Vec<String> = nodes.iter().map(|node| store(cluster, *node)).collect();
-    let flags = ["audit", "-f", "cluster.toml", "--acks", ACKNOWLEDGED];
-    let args: Vec<&str> = flags.into_iter().chain(stores.iter().map(String::as_str)).collect();
-    let said = program::run(program, cluster.folder(), &args)?;
-    if !said.ok {
-        return Err(refuted(format!("audit says {}\n{}", said.err, said.out)));
-    }
-    for store in &stores {
+    let audited = audit(program, cluster, &["--acks", ACKNOWLEDGED])?;
+    for store in &stores(cluster) {
         let entries = program::run(program, cluster.folder(), ["inspect", store, "--entries"])?;
-        if !entries.ok {
-            return Err(refuted(format!("a ledger cannot be read: {}", entries.err)));
-        }
-        check_unique(&entries.out).map_err(Error::Refuted)?;
+        check_unique(&entries.success("inspect")?).map_err(Error::Refuted)?;
     }
-    Ok(Audited { command: args.join(" "), said: said.out })
+    Ok(audited)
 }
 
-/// Returns the name of a store in the run's folder.
-pub(super) fn store(cluster: &LocalCluster, node: NodeId) -> String {
-    let path = cluster.store(node);
-    path.strip_prefix(cluster.folder()).unwrap_or(&path).display().to_string()
+/// Runs `indelible audit` with these further flags on all stores of a stopped cluster.
+pub(super) fn audit(
+    program: &Path,
+    cluster: &LocalCluster,
+    flags: &[&str],
+) -> Result<Audited, Error> {
+    let stores = stores(cluster);
+    let mut args = [&["audit", "-f", "cluster.toml"], flags].concat();
+    args.extend(stores.iter().map(String::as_str));
+    let said = program::run(program, cluster.folder(), &args)?;
+    Ok(Audited { command: args.join(" "), said: said.success("audit")? })
+}
+
+/// Returns the names of the stores in the run's folder.
+fn stores(cluster: &LocalCluster) -> Vec<String> {
+    let name = |node| cluster.store(node).file_name().unwrap_or_default().display().to_string();
+    harness::replicas(cluster).into_iter().map(name).collect()
 }
 
 /// Checks that each slot was acknowledged once, and that each client's messages are in order.

@@ -32,6 +32,17 @@ pub enum Output {
     Pipe,
 }
 
+/// Returns a command without the `INDELIBLE_` variables, which are meant for this process.
+pub(crate) fn command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("INDELIBLE_") {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
 impl Process {
     /// Starts `program` as a child that dies with this process. The child's standard error is
     /// appended to the file `log`.
@@ -48,18 +59,13 @@ impl Process {
         log: &Path,
     ) -> io::Result<Process> {
         let log = File::options().create(true).append(true).open(log)?;
-        let mut command = Command::new(program);
+        let mut command = command(program);
         command.args(args).arg(format!("--tied={}", std::process::id()));
         command.stdin(Stdio::piped()).stderr(log);
         command.stdout(match output {
             Output::Nowhere => Stdio::null(),
             Output::Pipe => Stdio::piped(),
         });
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("INDELIBLE_") {
-                command.env_remove(name);
-            }
-        }
         let mut child = command.spawn()?;
         let stdin = child.stdin.take();
         Ok(Process { child, stdin, ended: None })

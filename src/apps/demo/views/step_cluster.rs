@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use super::succession::{self, View};
 use super::{Ground, Options};
 use crate::apps::demo::harness::{self, DemoHarness, WAIT_TIMEOUT, names, print_command};
-use crate::apps::demo::{Error, executed, program, proof, refuted};
+use crate::apps::demo::{self, Error, executed, program, proof, refuted};
 use crate::cluster::ELECTION_DEFAULT;
 use crate::paxos::NodeId;
 use crate::tools::load::storm::Acknowledgement;
-use crate::tools::local::{self, LocalCluster, Pause};
+use crate::tools::local::{LocalCluster, Pause};
 use crate::wire::client::NodeStatus;
 use crate::wire::drop::Loss;
 
@@ -51,14 +51,8 @@ impl StepContext<'_> {
     /// Starts a fresh cluster, and clients that keep sending messages.
     pub(super) async fn start(&mut self, setting: Setting) -> Result<StepCluster<'_>, Error> {
         let Options { data, keep, program, seed, .. } = self.options;
-        let mut cluster = self.ground.rig(local::Options {
-            nodes: replicas(self.options),
-            data: data.clone(),
-            keep: *keep,
-            program: program.clone(),
-            allow_faults: false,
-            log: "info".to_owned(),
-        })?;
+        let options = demo::Options { data: data.clone(), keep: *keep, program: program.clone() };
+        let mut cluster = self.ground.rig(options.local(replicas(self.options)))?;
         cluster.set_election(setting.election)?;
         let share = self.ground.lose(setting.share)?;
         let loss = Loss::new(share, *seed).ok_or_else(|| refuted("a share lies in 0..=1"))?;
@@ -157,10 +151,7 @@ impl<'a> StepCluster<'a> {
     pub(super) fn print_status(&mut self) -> Result<(), Error> {
         let folder = self.harness.cluster.folder();
         let output = program::run(self.program, folder, ["status", "-f", "cluster.toml"])?;
-        if !output.ok {
-            return Err(refuted(format!("status says {}", output.err)));
-        }
-        print_command(self.harness.out, "status -f cluster.toml", &output.out)
+        print_command(self.harness.out, "status -f cluster.toml", &output.success("status")?)
     }
 
     /// Returns the whole lines of a replica's executed log at this moment.
@@ -194,7 +185,13 @@ impl FinishedStep<'_> {
             nodes.iter().map(|node| harness::executed(*node)).collect()
         };
         let (logs_of_all, logs_of_alive) = (logs(&all), logs(&alive));
-        executed::wait_equal(self.program, &folder, &logs_of_alive, count, WAIT_TIMEOUT).await?;
+        // Replicas write their executed logs with a delay.
+        let verdict = format!("identical: {count} lines");
+        let are_complete = || {
+            let output = executed::verify(self.program, &folder, &logs_of_alive)?;
+            Ok(output.lines().last() == Some(&verdict))
+        };
+        harness::wait_until(&format!("the executed logs are not {verdict}"), are_complete).await?;
         let output = executed::verify(self.program, &folder, &logs_of_all)?;
         print_command(self.out, &format!("verify {}", logs_of_all.join(" ")), &output)?;
         let longest = logs_of_alive.first().ok_or_else(|| refuted("nobody lives"))?;

@@ -10,6 +10,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use super::secrets::{SecretSource, SecretSources};
+use super::usage;
 use crate::apps::web::monitor::GatewayMonitor;
 use crate::apps::web::room::{self, Clusters, Rules, Settings};
 use crate::cli::common::exit::{Failure, Status};
@@ -142,10 +143,6 @@ impl WebPage {
             room::serve_with(self.listener, clusters, self.settings, monitor, ending.clone());
         tokio::join!(serving, ending.run_until_cancelled(self.secrets.follow(monitor)));
     }
-}
-
-fn usage(line: impl std::fmt::Display) -> Failure {
-    Failure::new(Status::Usage, line)
 }
 
 /// Parses `HOST:PORT` or a page URL. A URL is normalized to end with a slash.
