@@ -2,9 +2,10 @@
 //!
 //! A case is a pair of files: `NAME.test` (or `NAME.TEST`) with the commands, and `NAME.sol` with
 //! the expected output. Like the grader, `grade` strips trailing whitespace, sends no final
-//! newline, and waits until no process has the output pipe open. A timeout kills only the shell.
+//! newline, and waits until no process has the output pipe open.
 
 mod capture;
+mod orphans;
 
 use std::fmt::Write as _;
 use std::fs;
@@ -37,7 +38,7 @@ const OUTPUT_MARGIN_BYTES: usize = 1 << 20;
 /// A case is a pair of files: NAME.test has the commands, and NAME.sol the expected output. Both
 /// are in one folder, or they are tests/NAME.test and solutions/NAME.sol. `grade` runs the command
 /// line in the file COMMAND for each case, or `indelible master` if this folder has no such file.
-/// It warns of lines that the master ignores.
+/// It warns of lines that the master ignores. After a case, it kills what that case has started.
 ///
 /// Prints a line for each case: `pass`, `lines` or `FAIL`, and the time it took. `lines` means that
 /// the output has the right set of lines, which the grader accepts. Their order may differ, and
@@ -94,6 +95,12 @@ struct Outcome {
 
 pub(crate) fn run(args: &GradeArgs) -> Result<(), Failure> {
     let system = |error: io::Error| Failure::system(&error);
+    if !orphans::adopt().map_err(system)? {
+        // A new process has no children, so it cannot kill a stranger.
+        let again = Command::new(super::program()?).args(std::env::args_os().skip(1)).status();
+        let code = again.map_err(system)?.code();
+        return Err(Failure::silent(code.map_or(Status::Failed as u8, |code| code as u8)));
+    }
     let cases = cases(&args.paths, &args.only)?;
     let command = command(args)?;
     let page = args.replay.as_deref().map(RunPage::check).transpose()?;

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
+use super::orphans;
+
 /// Interval between checks whether the program has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -70,20 +72,23 @@ impl Capture {
         Ok(end)
     }
 
-    /// Reads standard error until the child ends. Kills the child at the deadline.
+    /// Reads standard error until the child ends or the deadline passes. Then kills what is left.
     pub(super) fn wait(&mut self, child: &mut Child, until: Instant) -> io::Result<()> {
-        while child.try_wait()?.is_none() && Instant::now() < until {
+        // `try_wait` fails if `read` has reaped the child.
+        while let Ok(None) = child.try_wait() {
+            if Instant::now() >= until {
+                let _ = child.kill();
+            }
             self.read(POLL_INTERVAL)?;
         }
-        // The child has usually ended by now.
-        let _ = child.kill();
-        child.wait()?;
+        orphans::kill_all();
         // One piece is more than the report shows.
         self.read(Duration::ZERO)
     }
 
     /// Waits until an open pipe is ready, and reads a piece from each that is.
     fn read(&mut self, timeout: Duration) -> io::Result<()> {
+        orphans::reap();
         let mut open = vec![&mut self.stdout, &mut self.stderr];
         open.retain(|stream| stream.pipe.is_some());
         let pipes = open.iter().filter_map(|stream| stream.pipe.as_ref());
