@@ -55,7 +55,7 @@ pub(crate) mod cli {
 
     #[must_use]
     pub fn main(master: Master<'_>, demo: Demo<'_>) -> ExitCode {
-        run_with(&|it, log| master(it.args, program()?, log), &|args| demo(args, program()?))
+        run_with(&|it, log| master(it.args, program()?, log), &|it| demo(it.args, program()?))
     }
 }
 

@@ -45,17 +45,19 @@ pub use common::exit::{Failure, Status};
 #[doc(hidden)]
 pub use crate::compat::cli::*;
 
-/// Persistent Multi-Paxos nodes with a chat room, locks and polls on top.
+/// A durable Multi-Paxos log with chat, polls, locks, event topics and an HTTP API.
 ///
 /// A cluster is a group of members that agree on a replicated log by consensus. A cluster file
 /// names the members and their addresses. Each member has a store on disk: a write-ahead log and
 /// snapshots. `format` creates the store once, and `node` runs the member. The cluster is available
 /// while a majority of its members runs.
 ///
-/// Clients need only the cluster file (-f FILE) or the addresses (--replicas).
+/// Clients need only the cluster file (-f FILE) or the addresses (--replicas). Programs use topics,
+/// locks and the room through the HTTP API of `web --api`.
 ///
 /// To begin, type `indelible local team --service all --web`, as `make run` does: it runs three
-/// members and their page on this machine. `indelible help COMMAND` explains a command.
+/// members and their page on this machine. `indelible demo kill` shows that crashes lose no
+/// acknowledged message. `indelible help COMMAND` explains a command.
 #[derive(clap::Parser)]
 #[command(name = "indelible", version, max_term_width = 100, after_help = exit::TABLE)]
 struct Cli {
@@ -109,7 +111,7 @@ enum Command {
     Restore(admin::backup::RestoreArgs),
     #[command(about = "Send messages to the chat room, or print its log")]
     Chat(chat::ChatArgs),
-    #[command(about = "Serve the chat room to browsers")]
+    #[command(about = "Serve the chat room to browsers, and the HTTP API with its topics")]
     Web(apps::web::WebArgs),
     #[command(about = "Hold locks while a command runs; list, show, check and break locks")]
     Lock(lock::LockArgs),
@@ -126,7 +128,7 @@ enum Command {
     #[command(about = "Measure the throughput and latency of a cluster")]
     Bench(apps::bench::BenchArgs),
     #[command(about = "Watch servers fail and recover on this machine")]
-    Demo(apps::demo::DemoArgs),
+    Demo(apps::demo::DemoCommand),
     #[command(about = "Drive a test cluster by the commands of a script")]
     Master(apps::master::MasterCommand),
     #[command(about = "Run test cases for `master`, as a grader does")]
@@ -160,7 +162,7 @@ pub fn run() -> ExitCode {
 }
 
 type RunMaster<'f> = &'f dyn Fn(apps::master::MasterCommand, String) -> Result<(), Failure>;
-type RunDemo<'f> = &'f dyn Fn(apps::demo::DemoArgs) -> Result<(), Failure>;
+type RunDemo<'f> = &'f dyn Fn(apps::demo::DemoCommand) -> Result<(), Failure>;
 
 /// Like [`run`], with custom `master` and `demo` handlers, which the released `cli::main` accepts.
 pub(crate) fn run_with(master: RunMaster<'_>, demo: RunDemo<'_>) -> ExitCode {

@@ -10,7 +10,17 @@ use super::program;
 use crate::apps::demo::{self, kill, live, locks, lost_disk, polls, views};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::volume;
+use crate::cli::node::local::commit::CommitArgs;
 use crate::tools::blocking::Blocking;
+use crate::tools::local::local_cluster::COMMIT_FLAG;
+
+#[derive(clap::Args)]
+pub(crate) struct DemoCommand {
+    #[command(flatten)]
+    pub(crate) args: DemoArgs,
+    #[command(flatten)]
+    commit: CommitArgs,
+}
 
 /// Watch servers fail and recover on this machine.
 #[derive(clap::Args, Clone, Debug)]
@@ -164,7 +174,8 @@ pub struct ViewsArgs {
     pub seed: Option<u64>,
 }
 
-pub(crate) fn run(args: DemoArgs) -> Result<(), Failure> {
+pub(crate) fn run(DemoCommand { args, commit }: DemoCommand) -> Result<(), Failure> {
+    COMMIT_FLAG.get_or_init(|| commit.node_flag(matches!(args.play, Play::Kill(_))));
     let (Play::Kill(KillArgs { place, .. })
     | Play::Live(LiveArgs { place, .. })
     | Play::Lock(LockPlayArgs { place })

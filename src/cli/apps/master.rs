@@ -11,8 +11,10 @@ use super::replay::RunPage;
 use crate::apps::master::{self, Script};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::{logging, volume};
+use crate::cli::node::local::commit::CommitArgs;
 use crate::tools::blocking::Blocking;
 use crate::tools::local::journal::Journal;
+use crate::tools::local::local_cluster::COMMIT_FLAG;
 
 /// Drive a test cluster on this machine by the commands in a file or on standard input.
 ///
@@ -42,6 +44,8 @@ pub(crate) struct MasterCommand {
     script: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) args: MasterArgs,
+    #[command(flatten)]
+    commit: CommitArgs,
     /// Write a web page that explains this run, also after Ctrl-C: who led when, why each slot
     /// holds its value, and each step. The page holds the texts of the messages
     #[arg(long, env = "INDELIBLE_REPLAY", value_name = "FILE")]
@@ -73,7 +77,8 @@ fn open_script(path: Option<&Path>) -> Result<Script, Failure> {
 
 /// Runs the master, which needs the main thread. `log` is the log filter of its child processes.
 pub(crate) fn run(command: MasterCommand, log: String) -> Result<(), Failure> {
-    let MasterCommand { script, args, replay } = command;
+    let MasterCommand { script, args, commit, replay } = command;
+    COMMIT_FLAG.get_or_init(|| commit.node_flag(true));
     let script = open_script(script.as_deref())?;
     let page = replay.as_deref().map(RunPage::check).transpose()?;
     let level = EnvFilter::try_new(&log).ok().and_then(|filter| filter.max_level_hint());

@@ -39,8 +39,8 @@ pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
 /// Both ports answer /livez, /readyz and /metrics without a token. Ready means that a majority
 /// answers. SIGHUP reloads the certificates and the files of all secrets.
 ///
-/// A gateway keeps to the cluster that it meets first. Restart it if the cluster is restored or
-/// created again.
+/// A gateway serves the cluster with the given id, or else the one at a majority of the addresses.
+/// It keeps to that cluster, so restart it if the cluster is restored or created again.
 ///
 /// Without --join-code or --user-header, everybody who reaches the page gets in. The page has no
 /// TLS: on an open network, put a reverse proxy in front. Ctrl-C ends the command.

@@ -1,5 +1,6 @@
 //! `indelible local`: a whole cluster on this machine, in one folder.
 
+pub(crate) mod commit;
 mod gateway;
 mod recording;
 mod revival;
@@ -12,6 +13,7 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::commit::CommitArgs;
 use self::gateway::{Gateway, GatewayArgs};
 use super::faults::FaultArgs;
 use super::no_failover;
@@ -42,8 +44,8 @@ use crate::tools::local::process::{Output, Process};
 /// others go on: `local` prints the command that starts it again, and stays while any member runs.
 ///
 /// With --web, `local` also serves the room's page, as `indelible web` does. Give the flags of the
-/// page and of the API at each start: the folder does not keep them. The same holds for the fault
-/// flags, which go to every member.
+/// page and of the API at each start: the folder does not keep them. The same holds for --commit
+/// and the fault flags, which go to every member.
 ///
 /// With --service poll --witness, the cluster has a primary, a backup and a witness, and the
 /// primary restarts a replica that has failed.
@@ -95,6 +97,8 @@ pub(crate) struct LocalArgs {
     /// members, and takes disk space in DIR until the end
     #[arg(long, env = "INDELIBLE_REPLAY", value_name = "FILE")]
     replay: Option<PathBuf>,
+    #[command(flatten)]
+    commit: CommitArgs,
     #[command(flatten)]
     gateway: GatewayArgs,
     #[command(flatten)]
@@ -212,9 +216,9 @@ fn introduce(
     let client = table::of(cluster).example.replace("FILE", &quote_os(file));
     write_line(&format!("In another terminal, type: {client}"))?;
     gateway.lines().try_for_each(|line| write_line(&line))?;
-    // Gateway flags (such as the join code) and fault flags are not saved: users must repeat them.
-    let has_flags = args.restart_delay.is_some() || args.faults.to_flags().next().is_some();
-    let again = match gateway.is_on() || has_flags || args.replay.is_some() {
+    // Gateway flags (such as the join code) and node flags are not saved: users must repeat them.
+    let has_flags = args.restart_delay.is_some() || args.shared_flags().next().is_some();
+    let again = match gateway.is_on() || has_flags {
         true => "The same command".to_owned(),
         false => format!("`indelible local {}`", quote_os(&args.dir)),
     };
@@ -304,12 +308,17 @@ impl LocalArgs {
         Ok(members)
     }
 
+    /// Returns the flags that are the same for all members.
+    fn shared_flags(&self) -> impl Iterator<Item = String> {
+        let record = self.replay.is_some().then_some(journal::NODE_FLAG);
+        let flags = record.into_iter().chain(self.commit.node_flag(false));
+        self.faults.to_flags().chain(flags.map(str::to_owned))
+    }
+
     /// Returns a member's flags other than its id, cluster file, store and logging.
     fn flags_of(&self, cluster: &Cluster, id: u16) -> Result<Vec<OsString>, Failure> {
         let http = self.http_of(id)?.map(|address| ["--http".to_owned(), address]);
-        let record = self.replay.is_some().then(|| journal::NODE_FLAG.to_owned());
-        let words = http.into_iter().flatten().chain(self.faults.to_flags()).chain(record);
-        let words = words.map(OsString::from);
+        let words = http.into_iter().flatten().chain(self.shared_flags()).map(OsString::from);
         Ok(words.chain(revival::flags(self, cluster, NodeId(id))).collect())
     }
 

@@ -7,6 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
+use std::sync::OnceLock;
 use std::thread;
 use std::time::Duration;
 
@@ -19,6 +20,10 @@ use crate::client::Probe;
 use crate::cluster::{self, Cluster, ELECTION_DEFAULT, Member, Service};
 use crate::paxos::NodeId;
 use crate::storage::wal::{self, Identity, Store};
+
+/// The `--commit` flag for the nodes of all clusters of this process. It is no field, because the
+/// options of a cluster, of the master and of the demos are released structs.
+pub(crate) static COMMIT_FLAG: OnceLock<Option<&str>> = OnceLock::new();
 
 /// The options of a cluster on this machine.
 #[derive(Clone, Debug)]
@@ -228,6 +233,7 @@ impl LocalCluster {
         args.push(format!("--store={}", self.store(node).display()));
         args.push(format!("--cluster-file={}", self.cluster_file().display()));
         args.push(format!("--log={}", self.options.log));
+        args.extend(COMMIT_FLAG.get().copied().flatten().map(str::to_owned));
         if self.options.allow_faults {
             args.push("--allow-faults".to_owned());
         }

@@ -1,6 +1,8 @@
 //! Tests of the master program, which runs scripts of commands on a chat cluster.
 
 mod cases;
+mod commit;
+mod grade;
 mod process;
 mod random_scripts;
 mod replay;
@@ -8,6 +10,13 @@ mod replay;
 use libtest_mimic::Trial;
 
 pub(crate) fn tests() -> Vec<Trial> {
-    let parts = [cases::tests(), process::tests(), random_scripts::tests(), replay::tests()];
+    let parts = [
+        cases::tests(),
+        commit::tests(),
+        grade::tests(),
+        process::tests(),
+        random_scripts::tests(),
+        replay::tests(),
+    ];
     parts.into_iter().flatten().collect()
 }

@@ -1,0 +1,19 @@
+//! The flag `--commit` of the commands that start nodes: `local`, `master` and `demo`.
+
+use crate::cli::node::Commit;
+
+#[derive(clap::Args, Clone, Debug)]
+pub(crate) struct CommitArgs {
+    /// Place where the nodes sync each group commit before the reply [default: sled for `master`
+    /// and `demo kill`, otherwise tail]
+    #[arg(long, global = true, env = "INDELIBLE_COMMIT", value_name = "PLACE")]
+    commit: Option<Commit>,
+}
+
+impl CommitArgs {
+    /// Returns the flag for the nodes, which need none for the tail file.
+    pub(crate) fn node_flag(&self, is_sled_default: bool) -> Option<&'static str> {
+        let is_sled = self.commit.map_or(is_sled_default, |commit| commit == Commit::Sled);
+        is_sled.then_some("--commit=sled")
+    }
+}
