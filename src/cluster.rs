@@ -201,6 +201,7 @@ impl Service {
 
     /// Returns the service of the cluster with this identity.
     #[must_use]
+    #[doc(hidden)]
     pub fn of_identity(identity: &str) -> Service {
         let others = Service::ALL.into_iter().filter(|service| !service.is_chat());
         let ends = |service: &Service| identity.ends_with(&service.suffix());
@@ -249,6 +250,7 @@ impl Cluster {
     /// Returns the identity of the cluster, which includes the service. Stores, nodes and clients
     /// of different identities refuse each other.
     #[must_use]
+    #[doc(hidden)]
     pub fn identity(&self) -> String {
         if self.runs_all() { self.name.clone() } else { self.name.clone() + &self.service.suffix() }
     }
@@ -326,6 +328,7 @@ impl Cluster {
     /// # Errors
     ///
     /// If the flags do not describe a cluster.
+    #[doc(hidden)]
     pub fn from_flags(name: &str, peers: &[String]) -> Result<Cluster, Error> {
         let mut nodes = Vec::new();
         for peer in peers {

@@ -78,6 +78,7 @@ impl Storage<Store, DiskArchive> {
     /// # Errors
     ///
     /// Fails like [`open`](Storage::open), and if the store belongs to another node or cluster.
+    #[doc(hidden)]
     pub fn open_as(path: &Path, cluster: &str, node: NodeId) -> Result<Self, Error<wal::Error>> {
         Storage::beside(path, open_log(path, Some((cluster, node))).map_err(Error::Log)?)
     }
@@ -87,6 +88,7 @@ impl Storage<Store, DiskArchive> {
     /// # Errors
     ///
     /// Fails if the archive or the snapshots are damaged, or belong to another store.
+    #[doc(hidden)]
     pub fn beside(path: &Path, mut wal: Store) -> Result<Self, Error<wal::Error>> {
         DiskArchive::format(path).map_err(Arc::new)?;
         let archive =
@@ -118,6 +120,7 @@ impl Storage<Contents, ReadOnlyArchive> {
     /// # Errors
     ///
     /// Fails like [`open`](Storage::open).
+    #[doc(hidden)]
     pub fn read(path: &Path) -> Result<Self, Error<wal::Error>> {
         let wal = Contents::read(path).map_err(Error::Log)?;
         let archive =
@@ -132,6 +135,7 @@ impl<W, S: ArchiveStore + SnapshotStore + Clone + 'static> Storage<W, S> {
     /// # Errors
     ///
     /// Returns the error of the archive store.
+    #[doc(hidden)]
     pub fn found<E>(&self, pace: Pace) -> Result<RecoveredFiles, Error<E>> {
         let snapshots = self.shelf.kept().map_err(Arc::new)?;
         Ok(RecoveredFiles { shelf: Box::new(self.shelf.clone()), snapshots, pace })

@@ -96,6 +96,7 @@ impl Default for Archive {
 impl Archive {
     /// An archive on top of a store, with all entries that the store holds.
     #[must_use]
+    #[doc(hidden)]
     pub fn on(store: Box<dyn ArchiveStore>) -> Archive {
         Archive {
             extent: store.extent(),
@@ -343,7 +344,11 @@ impl Archive {
         page.truncate(fits);
         page
     }
+}
 
+// The node's side. A service that called these methods would damage its history.
+#[doc(hidden)]
+impl Archive {
     /// The extent of all entries.
     #[must_use]
     pub fn extent(&self) -> Extent {

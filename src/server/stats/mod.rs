@@ -184,6 +184,7 @@ impl Meter {
 
     /// Returns the current callers of the server.
     #[must_use]
+    #[doc(hidden)]
     pub fn callers(&self) -> Callers {
         let Some(CallerCounters { limits, refusals }) = self.callers.borrow().clone() else {
             return Callers::default();
