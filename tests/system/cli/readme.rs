@@ -1,23 +1,45 @@
-//! Runs the first session of the README.
+//! Runs the sessions of the README.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::{Failed, Trial};
-use rustix::process::Signal;
 
 use crate::support::need::Need::Program;
 use crate::support::{Run, command, data, http, indelible, test_if};
 
 pub(super) fn tests() -> Vec<Trial> {
-    vec![test_if("cli::readme::the_session_runs", &[Program("curl"), Program("jq")], session)]
+    vec![
+        test_if("cli::readme::the_session_runs", &[Program("curl"), Program("jq")], session),
+        Trial::test("cli::readme::the_demo_prints_what_is_shown", demo),
+    ]
+}
+
+/// Returns the block that begins with this command.
+fn block(command: &str) -> Result<&'static str, Failed> {
+    let mut blocks = include_str!("../../../README.md").split("```");
+    Ok(blocks.find(|it| it.starts_with(&format!("\n$ {command}"))).ok_or("no such session")?)
+}
+
+/// Fails if the README shows a line that the demo does not print, apart from words with digits.
+fn demo() -> Result<(), Failed> {
+    let plain = |line: &str| -> String {
+        line.split(' ').filter(|word| !word.contains(|it: char| it.is_ascii_digit())).collect()
+    };
+    let folder = data()?;
+    let out = indelible("demo kill --kills 0").current_dir(&folder).run()?.success()?;
+    let mut printed = out.lines().map(plain);
+    for shown in block("make demo")?.lines().skip(2).filter(|line| *line != "...") {
+        assert!(printed.any(|line| line == plain(shown)), "{shown} is not in\n{out}");
+    }
+    Ok(())
 }
 
 /// Only ports and process ids are replaced. Fails if a command of the session fails, or if its
 /// output differs from the README in more than digits.
 async fn session() -> Result<(), Failed> {
-    let session = include_str!("../../../README.md").split("```").nth(1).ok_or("no session")?;
+    let session = block("indelible local")?;
     let mut steps = session.split("\n$ ").skip(1).map(|it| it.split_once('\n').unwrap_or((it, "")));
     let plain = |text: &str| text.trim_end().replace(|it: char| it.is_ascii_digit(), "");
     let (folder, ports) = (data()?, Ports::reserve(4)?);
@@ -29,6 +51,7 @@ async fn session() -> Result<(), Failed> {
     let mut local = indelible(&line).current_dir(&folder).stdout(Stdio::piped()).start()?;
     let mut printed = BufReader::new(local.stdout.take().ok_or("a pipe")?).lines();
     let mut replacements = vec![("127.0.0.1:7081".to_owned(), api)];
+    replacements.push(("kill $!".to_owned(), format!("kill {}", local.id())));
     for shown in shown.lines().take_while(|line| *line != "...") {
         let printed = printed.next().ok_or("it ended")??;
         assert_eq!(plain(&printed), plain(shown));
@@ -45,5 +68,6 @@ async fn session() -> Result<(), Failed> {
         let output = shell.arg(line.replace(text, own)).env("no_proxy", "*").run_async().await?;
         assert_eq!(plain(&output.success()?), plain(shown), "{line}");
     }
-    local.stop(Signal::INT).await
+    assert!(local.ended().await?.success(), "the last command stops the cluster");
+    Ok(())
 }

@@ -4,6 +4,7 @@
 mod admin_commands;
 pub(crate) mod kv;
 mod manual;
+mod smallest;
 pub(crate) mod state_machines;
 pub(crate) mod versions;
 
