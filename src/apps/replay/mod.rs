@@ -18,7 +18,7 @@
 //! | | `overview`, `texts` | explain the outcome, leaders and slots, and name commands |
 //! | | [`recorder`], `steps` | group the events into steps, by their times |
 //! | | `links` | matches the receipts with their messages |
-//! | | `in_flight` | estimates the arrivals for the traces of earlier releases, which have no receipts |
+//! | | `in_flight` | estimates the arrivals for the traces of earlier releases |
 //! | | `traced_disk` | follows the content of a disk |
 //! | | `folding`, [`recording`] | fold the routine of a long run, and keep the newest steps |
 //! | all | `actions` | describes a message with the values that the source has |

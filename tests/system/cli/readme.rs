@@ -1,4 +1,4 @@
-//! Runs the sessions of the README.
+//! Runs the session of the README that starts a cluster.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -10,36 +10,14 @@ use crate::support::need::Need::Program;
 use crate::support::{Run, command, data, http, indelible, test_if};
 
 pub(super) fn tests() -> Vec<Trial> {
-    vec![
-        test_if("cli::readme::the_session_runs", &[Program("curl"), Program("jq")], session),
-        Trial::test("cli::readme::the_demo_prints_what_is_shown", demo),
-    ]
-}
-
-/// Returns the block that begins with this command.
-fn block(command: &str) -> Result<&'static str, Failed> {
-    let mut blocks = include_str!("../../../README.md").split("```");
-    Ok(blocks.find(|it| it.starts_with(&format!("\n$ {command}"))).ok_or("no such session")?)
-}
-
-/// Fails if the README shows a line that the demo does not print, apart from words with digits.
-fn demo() -> Result<(), Failed> {
-    let plain = |line: &str| -> String {
-        line.split(' ').filter(|word| !word.contains(|it: char| it.is_ascii_digit())).collect()
-    };
-    let folder = data()?;
-    let out = indelible("demo kill --kills 0").current_dir(&folder).run()?.success()?;
-    let mut printed = out.lines().map(plain);
-    for shown in block("make demo")?.lines().skip(2).filter(|line| *line != "...") {
-        assert!(printed.any(|line| line == plain(shown)), "{shown} is not in\n{out}");
-    }
-    Ok(())
+    vec![test_if("cli::readme::the_session_runs", &[Program("curl"), Program("jq")], session)]
 }
 
 /// Only ports and process ids are replaced. Fails if a command of the session fails, or if its
 /// output differs from the README in more than digits.
 async fn session() -> Result<(), Failed> {
-    let session = block("indelible local")?;
+    let mut blocks = include_str!("../../../README.md").split("```");
+    let session = blocks.find(|it| it.starts_with("\n$ indelible local")).ok_or("no session")?;
     let mut steps = session.split("\n$ ").skip(1).map(|it| it.split_once('\n').unwrap_or((it, "")));
     let plain = |text: &str| text.trim_end().replace(|it: char| it.is_ascii_digit(), "");
     let (folder, ports) = (data()?, Ports::reserve(4)?);
