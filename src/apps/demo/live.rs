@@ -50,8 +50,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay, in microseconds, after which an event is assumed to be in its trace file.
 const TRACE_DELAY_US: u64 = 5_000;
 
-/// Maximum animation steps per refresh. Above this limit, the page gets one summary instead.
-const MOMENTS_MAX: usize = 200;
+/// Maximum moments per refresh, enough for an election. Above it, the page gets one summary.
+const MOMENTS_MAX: usize = 500;
 
 /// Maximum write buffer per browser tab. The first message to a tab holds the whole recording.
 const UNSENT_BYTES_MAX: usize = 16 << 20;
