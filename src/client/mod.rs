@@ -87,11 +87,9 @@ pub use discovery::{Present, View};
 pub use error::{Error, ErrorKind};
 pub(crate) use identity::ClusterIdentity;
 pub use lease::Lease;
-#[doc(hidden)]
 pub use link::LinkError;
 #[cfg(feature = "cli")]
 pub(crate) use multiplexed::MultiplexedSession;
-#[doc(hidden)]
 pub use probe::Probe;
 #[doc(hidden)]
 pub use relay::Way;
@@ -106,6 +104,8 @@ use tagging::Tagging;
 
 #[doc(hidden)]
 pub use crate::compat::client::*;
+#[doc(inline)]
+pub use crate::{paxos::Retain, wire::client::NoChange, wire::retention::RetentionReport};
 
 /// The maximum number of unanswered requests of a client. Further requests wait.
 #[doc(hidden)]
@@ -176,7 +176,7 @@ const NOTICES_MAX: usize = 256;
 pub struct Reply {
     /// The slot at which the request was applied.
     pub slot: Slot,
-    /// The reply of the state machine, or `None` if the cluster no longer keeps it.
+    /// The reply of the state machine, or `None` if this session has received it before.
     pub body: Option<Bytes>,
 }
 
@@ -246,6 +246,7 @@ impl Client {
     /// Like [`Client::open`], but drops the given share of outgoing messages, as fault injection
     /// for tests. The handshake is never dropped.
     #[must_use]
+    #[doc(hidden)]
     pub fn open_lossy(cluster: &Cluster, id: ClientId, loss: Loss) -> Client {
         Client::open_with(cluster, id, Options { loss, ..Options::default() })
     }
@@ -498,6 +499,7 @@ impl Client {
     /// # Errors
     ///
     /// Fails if the client is closed.
+    #[doc(hidden)]
     pub async fn copy_to(&self, nodes: BTreeSet<NodeId>) -> Result<(), Error> {
         self.requests.send(DriverRequest::CopyTo(nodes)).await.map_err(|_| Error::Closed)
     }

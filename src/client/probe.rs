@@ -80,6 +80,7 @@ impl Probe {
     /// # Errors
     ///
     /// Returns a member's refusal, if the refusal is permanent.
+    #[doc(hidden)]
     pub async fn check_admission(cluster: &Cluster) -> Result<(), LinkError> {
         let identity = &ClusterIdentity::of(cluster);
         let dial = |member: &Member| {
@@ -104,6 +105,7 @@ impl Probe {
     /// # Errors
     ///
     /// Fails if the node does not answer within `timeout`, or refuses.
+    #[doc(hidden)]
     pub async fn dial(address: &str, cluster: &str, timeout: Duration) -> Result<Probe, LinkError> {
         let dialing = Dialing { cluster, expected: None, session: None, timeout };
         Ok(Probe::new(Link::dial_with(NEWEST, address, dialing).await?, timeout))
@@ -167,7 +169,10 @@ impl Probe {
         }
         Err(error)
     }
+}
 
+#[doc(hidden)]
+impl Probe {
     /// Connects to the node with this id, also if it has joined since the cluster file was written.
     ///
     /// # Errors

@@ -180,17 +180,19 @@ impl<'c> Server<'c> {
     /// Checks the log file each time that `reopen_log_file` is notified. If the file was moved
     /// away, the log continues in a new one.
     #[must_use]
+    #[doc(hidden)]
     pub fn reopen_log_file(self, reopen_log_file: Arc<Notify>) -> Server<'c> {
         Server { reopen_log_file, ..self }
     }
 
     /// Writes each trace line with a system call of its own, so that a kill loses no line.
     #[must_use]
+    #[doc(hidden)]
     pub fn trace_at_once(self, trace_at_once: bool) -> Server<'c> {
         Server { trace_at_once, ..self }
     }
 
-    /// Annotates the trace for a replay, with these texts of commands. It is then written at once.
+    /// Adds these texts of commands to the trace, for a replay.
     #[cfg(feature = "cli")]
     pub(crate) fn trace_texts(self, trace_texts: Option<TextOf>) -> Server<'c> {
         Server { trace_texts, ..self }

@@ -195,6 +195,7 @@ impl Tls {
 
     /// Returns the present names and rights.
     #[must_use]
+    #[doc(hidden)]
     pub fn access(&self) -> Access {
         self.state().access.clone()
     }
@@ -209,6 +210,7 @@ impl Tls {
     /// # Errors
     ///
     /// Returns the reason as a sentence.
+    #[doc(hidden)]
     pub fn check_member(&self, certificate: &Certificate, node: NodeId) -> Result<(), String> {
         self.state().check_member(certificate, node, SystemTime::now())
     }
@@ -218,6 +220,7 @@ impl Tls {
     /// # Errors
     ///
     /// Returns the reason as a sentence.
+    #[doc(hidden)]
     pub fn check_own(&self, node: NodeId) -> Result<(), Error> {
         self.state().check_own(node, &self.0.source.folder)?;
         self.last_reload().member = Some(node);

@@ -251,6 +251,7 @@ async fn plays_traces() -> Result<(), Failed> {
     let page = replay(&paths)?.success()?;
     assert!(page.contains("leads in ballot"), "the traces show no election");
     assert!(shows_decision(&page), "the traces show no decision");
+    assert!(page.contains(r#""has_estimates":false"#), "the traces lack receipts");
     // This trace covers only a part of the cluster, is torn, and was saved by an editor.
     let mut text = fs::read_to_string(&traces[1])?.replace('\n', "\r\n");
     text.truncate(text.len() - 9);
@@ -275,10 +276,10 @@ async fn plays_traces() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Whether a page shows a majority of votes. The word "decided" proves nothing: a node that
-/// starts alone asks for "what is decided".
+/// Whether a page shows the receipt of a vote, which no estimate does, and a majority. The word
+/// "decided" proves nothing: a node that starts alone asks for "what is decided".
 fn shows_decision(page: &str) -> bool {
-    page.contains("majority: slot")
+    page.contains("gets the vote") && page.contains("majority: slot")
 }
 
 fn replay(traces: &[&Path]) -> Result<Output, Failed> {

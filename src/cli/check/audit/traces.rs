@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::table::table;
+use crate::node::trace::annotation::Entry;
 use crate::node::trace::{LINE_BYTES_MAX, Line};
 use crate::text::terminal::harmless;
 use crate::text::{ReadError, Reader, holes};
@@ -59,8 +60,10 @@ fn check(path: &Path) -> Result<CheckedTrace, Failure> {
             }
             return Ok(CheckedTrace { name, replayed, torn, skipped, broken: None });
         }
-        let read = match Line::read(&line) {
-            Ok(read) if !is_after_hole || matches!(read, Line::Started(_)) => read,
+        let read = match Entry::read(&line) {
+            Ok(Entry::Line(read)) if !is_after_hole || matches!(read, Line::Started(_)) => read,
+            // Like a time, an annotation counts as a line, and no rule concerns it.
+            Ok(Entry::Annotation(_)) if !is_after_hole => Line::At(0),
             Err(why) if !is_after_hole && !holes::has_hole(&line) => {
                 let place = replay.replayed().lines + skipped + 1;
                 let line = format!("{name}: line {place} is not a line of a trace: {why}");
