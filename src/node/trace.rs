@@ -271,12 +271,15 @@ impl Line {
         text.push(b'\n');
     }
 
-    /// Parses a line without its line end.
+    /// Parses a line without its line end. An annotation gives an empty [`Line::Executed`].
     ///
     /// # Errors
     ///
     /// Returns the error message of the JSON parser if the text is not a line.
     pub fn read(text: &[u8]) -> Result<Line, String> {
-        serde_json::from_slice(text).map_err(|error| error.to_string())
+        Ok(match annotation::Entry::read(text)? {
+            annotation::Entry::Line(line) => line,
+            annotation::Entry::Annotation(_) => Line::Executed(Slot(0), Slot(0)),
+        })
     }
 }

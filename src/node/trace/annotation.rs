@@ -238,9 +238,8 @@ pub(crate) enum Entry {
 
 impl Entry {
     pub(crate) fn read(text: &[u8]) -> Result<Entry, String> {
-        match Line::read(text) {
-            Ok(line) => Ok(Entry::Line(line)),
-            Err(why) => serde_json::from_slice(text).map(Entry::Annotation).map_err(|_| why),
-        }
+        serde_json::from_slice(text).map(Entry::Line).or_else(|error| {
+            serde_json::from_slice(text).map(Entry::Annotation).map_err(|_| error.to_string())
+        })
     }
 }

@@ -182,7 +182,7 @@ mod tests {
             let mut text = Vec::new();
             Formatter::new(text_of).write(Observed::Recorded(&record), &mut text);
             let mut lines = text.split_inclusive(|byte| *byte == b'\n');
-            assert_eq!(lines.all(|line| Line::read(line).is_ok()), text_of.is_none());
+            assert!(lines.all(|line| Line::read(line).is_ok()), "released programs read on");
             assert_eq!(String::from_utf8_lossy(&text).contains("secret"), text_of.is_some());
         }
     }
