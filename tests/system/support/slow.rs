@@ -17,6 +17,7 @@ const SLOW: &[&str] = &[
     "api::topics::conditions_hold_under_faults",
     "api::topics::quiet_readers_outlast_cuts",
     "cli::demonstrations::the_restart_of_the_backup",
+    "cli::diagnosis::each_command_names_each_cause",
     "consensus::divergence::where_all_differ_all_end",
     "consensus::kills_in_turn::",
     "library::kv::two_empty_folders_begin_no_second_history",
