@@ -169,7 +169,6 @@ impl World {
 mod tests {
     use super::*;
     use crate::sim::run_many;
-    use crate::test_counts::count;
 
     fn run_seeds(has_time_server: bool) {
         let fits = |seed: &u64| {
@@ -178,7 +177,7 @@ mod tests {
                 && leaps.are_on()
                 && leaps.have_all_leapt(u64::MAX) == has_time_server
         };
-        let findings = run_many((0..).filter(fits).take(count(12, 60)), Some(3), |_| true);
+        let findings = run_many((0..).filter(fits).take(60), Some(3), |_| true);
         assert_eq!(findings.failed, None);
         assert!(findings.total.sum.polls > 0);
     }

@@ -201,10 +201,7 @@ mod tests {
             world.run_with_faults();
             let TopicChecker { outcomes, readers, .. } = &world.parties.locks.checker.topics;
             missing.retain(|it| !outcomes.contains(it) && !readers.outcomes.contains(it));
-            if missing.is_empty() {
-                return;
-            }
         }
-        panic!("no run has the outcomes {missing:?}");
+        assert!(missing.is_empty(), "no run has the outcomes {missing:?}");
     }
 }

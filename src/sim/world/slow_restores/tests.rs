@@ -16,13 +16,16 @@ fn writing(log_bytes: u64) -> World {
     scenario.chunk_bytes = 4096;
     scenario.log_bytes = log_bytes;
     scenario.load.clients = 1;
-    let mut world = World::new(1, scenario, Sinks::default());
-    world.has_late_snapshots = false;
-    world.write_until("slots are decided", |world| world.checks.decided() > 10);
-    world.slow_restores.restore_ticks = ELECTION_TICKS * SLOW_ELECTIONS;
-    world.slow_restores.write_ticks = ELECTION_TICKS * 2;
-    assert!(world.return_until_write(AWAY), "the replica needs a snapshot");
-    world
+    // With some seeds, the replica catches up from the other follower's log.
+    let with_seed = |seed| {
+        let mut world = World::new(seed, scenario.clone(), Sinks::default());
+        world.has_late_snapshots = false;
+        world.write_until("slots are decided", |world| world.checks.decided() > 10);
+        world.slow_restores.restore_ticks = ELECTION_TICKS * SLOW_ELECTIONS;
+        world.slow_restores.write_ticks = ELECTION_TICKS * 2;
+        world.return_until_write(AWAY).then_some(world)
+    };
+    (1..20).find_map(with_seed).expect("the replica needs a snapshot")
 }
 
 fn restoring(log_bytes: u64) -> World {
