@@ -91,12 +91,12 @@ pub(crate) async fn run(part: &str, options: &Options) -> Outcome<()> {
     }
     println!("| case | {} |", Vec::from_iter(systems.iter().map(System::name)).join(" | "));
     for &(label, clients, load) in cases {
-        let mut figures = vec![Vec::new(); systems.len()];
+        let mut results = vec![Vec::new(); systems.len()];
         for (index, system) in (0..options.rounds).flat_map(|_| systems.iter().enumerate()) {
             rustix::fs::sync();
             let leader = system.leader().await?;
             let time = options.plan.measure;
-            figures[index].push(if let System::Etcd(etcd) = system {
+            results[index].push(if let System::Etcd(etcd) = system {
                 let clients = try_join_all((0..clients).map(|_| etcd.session(leader))).await?;
                 measure(system, clients, load, time).await?
             } else {
@@ -104,7 +104,7 @@ pub(crate) async fn run(part: &str, options: &Options) -> Outcome<()> {
                 measure(system, try_join_all((0..clients).map(connect)).await?, load, time).await?
             });
         }
-        let medians = Vec::from_iter(figures.into_iter().map(|it| median(it.into_iter())));
+        let medians = Vec::from_iter(results.into_iter().map(|it| median(it.into_iter())));
         let is_rate = matches!(load, Load::Reads(_) | Load::Scans | Load::CompareAndSet);
         let ratio = |other: f64| if is_rate { medians[0] / other } else { other / medians[0] };
         let others = medians[1..].iter().map(|it| format!(" {it:.1} ({:.2}) |", ratio(*it)));

@@ -298,7 +298,7 @@ pub enum FromNode {
         /// The status of this node.
         status: NodeStatus,
     },
-    /// The answer to `Order`, `Handover`, `SetTimeBack` or `Watch`, or the refusal of `SubscribeRaw`.
+    /// Answers `Order`, `Handover`, `SetTimeBack` or `Watch`, or refuses `SubscribeRaw`.
     Done {
         /// The identifier from the request.
         id: u64,

@@ -33,7 +33,7 @@ use super::{Gateway, digest, watches};
 use crate::client::{self, ErrorKind, MultiplexedSession};
 use crate::paxos::{ClientId, Slot};
 use crate::services::lock::client::TTL_DEFAULT;
-use crate::services::lock::confirm::{Confirmed, confirm};
+use crate::services::lock::client::confirm::{Confirmed, confirm};
 use crate::services::lock::markers::is_marker;
 use crate::services::lock::messages::{NAME_BYTES_MAX, NAMES_MAX};
 use crate::services::lock::{self, Answer, Ask, By, Mode, Question, Said, ServiceMessage, names};

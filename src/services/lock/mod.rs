@@ -56,8 +56,6 @@
 //! a client needs two sessions for two locks that end independently.
 
 pub mod client;
-#[cfg(any(test, feature = "cli"))]
-pub(crate) mod confirm;
 mod machine;
 pub(crate) mod markers;
 #[doc(hidden)]

@@ -6,6 +6,8 @@
 //! The module `acquire` waits for locks, by repeated requests or in the queue.
 
 mod acquire;
+#[cfg(any(test, feature = "cli"))]
+pub(crate) mod confirm;
 
 use std::time::Duration;
 

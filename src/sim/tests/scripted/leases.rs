@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use super::cluster::{Cluster, ELECTION, request};
 use crate::node::{Event, Output};
 use crate::paxos::{ClientId, Message, Request, Slot};
-use crate::services::lock::confirm::{Confirmed, confirm};
+use crate::services::lock::client::confirm::{Confirmed, confirm};
 use crate::services::lock::{Answer, Hold, Question};
 
 const CLIENT: ClientId = ClientId(1);
@@ -97,7 +97,7 @@ fn confirms_a_grant(cluster: &mut Cluster, id: u64) -> bool {
     assert_is_open(cluster, 0);
     assert!(cluster.outputs(0).contains(&Output::Answer { id, result: Ok(Bytes::new()) }));
     let is_renewed = cluster.outputs(0).contains(&Output::Alive { client: CLIENT, id });
-    let keep_alive = async { if is_renewed { Ok(()) } else { Err("a timeout") } };
+    let keep_alive = std::future::ready(is_renewed.then_some(()).ok_or("a timeout"));
     let hold =
         Hold { session: CLIENT, label: "l".into(), token: Slot(1), since_ms: 0, ttl_ms: TTL };
     let ask = |question| {

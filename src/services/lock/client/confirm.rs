@@ -6,8 +6,8 @@
 
 use bytes::Bytes;
 
-use super::{Answer, Hold, Question, Wait};
 use crate::paxos::{ClientId, Slot};
+use crate::services::lock::{Answer, Hold, Question, Wait};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Confirmed {
