@@ -140,7 +140,9 @@ fn doctored(cluster: &TestCluster) -> Result<(), Failed> {
     let sync_before = |vote: usize| {
         let sync = lines[..vote].iter().rposition(is_event)?;
         let is_it = lines[sync].starts_with("{\"synced\"") && lines[vote].contains("\"Accepted\"");
-        is_it.then_some((sync, vote))
+        // A vote that repeats a count of votes needs only an earlier sync.
+        let count = &lines[vote][lines[vote].find("\"pledges\"").filter(|_| is_it)?..];
+        lines[..vote].iter().all(|line| !line.ends_with(count)).then_some((sync, vote))
     };
     let (sync, vote) = (2..lines.len()).find_map(sync_before).ok_or("no vote behind a sync")?;
     lines.swap(sync, vote);
