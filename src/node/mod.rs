@@ -164,6 +164,8 @@ pub struct Node<W, M> {
     held_snapshots: Vec<HeldSnapshot>,
     /// Whether the log was settled after the last message or request.
     is_settled: bool,
+    /// Whether the newest snapshot was ahead of the log's decided slots at the start.
+    was_log_behind: bool,
 
     compaction: Compaction,
     transfers: Transfers,
@@ -248,10 +250,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         check_missing(&state, held, &config)?;
 
         let mut pending_inputs = Vec::new();
+        let was_log_behind = newest.as_ref().is_some_and(|newest| newest.slot() > state.known());
         if let Some(newest) = &newest {
             // A snapshot may be ahead of the log's decided slots, or cover damaged slots. In both
             // cases the snapshot replaces the log up to its slot.
-            if newest.slot() > state.known() {
+            if was_log_behind {
                 pending_inputs.push(Input::Install(newest.slot()));
             }
             // Witnesses trim by the older snapshot, and the core has no record of it. A single
@@ -304,6 +307,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             pending_inputs,
             held_snapshots: Vec::new(),
             is_settled: false,
+            was_log_behind,
             compaction,
             transfers: Transfers::new(pace.chunk_bytes, timing),
             repairs,

@@ -359,6 +359,7 @@ pub(super) fn check_missing<E>(
 mod tests {
     use super::*;
     use crate::node::Node;
+    use crate::node::transfer::TransferMessage;
     use crate::paxos::{Command, Digest, Incarnation, Record, Timing, Wal};
     use crate::rsm::machine::Stateless;
     use crate::rsm::{Sessions, Snapshot};
@@ -390,6 +391,26 @@ mod tests {
         assert!(matches!(found(9), Err(Error::NoSnapshot(Slot(10)))));
         let nothing = replay::<_, ()>(&state, RecoveredFiles::default(), Stateless);
         assert!(matches!(nothing, Err(Error::NoSnapshot(Slot(10)))));
+    }
+
+    /// Fails if an unconfirmed log names the members for a snapshot that it does not reach. Also
+    /// fails if every starting node withholds its snapshot, which a joining member may need.
+    #[test]
+    fn a_snapshot_ahead_of_an_unconfirmed_log_is_not_offered() {
+        let is_offered = |logged| {
+            let mut wal = MemoryWal::default();
+            let learned = Record::Learned { first: Slot(0), commands: vec![Command::Noop; logged] };
+            wal.commit(&[learned]).expect("memory takes all");
+            let config = Config::new(NodeId(0), Incarnation(1), 3, Timing::from_election(400));
+            let mut node = Node::open(config, wal, files(10), Stateless).expect("opens");
+            assert!(node.replica.is_in_rollback_check());
+            let mut actions = Vec::new();
+            node.on_transfer_message(NodeId(1), TransferMessage::WantOffer, &mut actions)
+                .expect("no read error");
+            !actions.is_empty()
+        };
+        assert!(is_offered(10));
+        assert!(!is_offered(9));
     }
 
     /// Fails if the only member of a cluster waits for slots that nobody has, or if a member of

@@ -277,6 +277,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         from: NodeId,
         request: &TransferMessage,
     ) -> Result<Option<TransferMessage>, Arc<ArchiveError>> {
+        // An offer takes its members from the log, which may have lost a reconfiguration. Other
+        // nodes must serve during their check: it may need the answer of a joining receiver.
+        if self.was_log_behind && self.replica.is_in_rollback_check() {
+            return Ok(None);
+        }
         let supply = Supply {
             newest: self.compaction.newest(),
             archive: self.executor.archive(),
