@@ -335,3 +335,27 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         is_any_due
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::testing::{TestCluster, request};
+    use crate::paxos::{Limits, Slot};
+    use crate::rsm::machine::Stateless;
+
+    /// Fails if a hole is filled only after a decision above it, for which this one leaves no room.
+    /// Also fails if it is filled while no command waits.
+    #[test]
+    fn a_request_gets_past_a_hole_that_fills_the_window() {
+        let mut cluster = TestCluster::new(100);
+        (0..3).for_each(|id| cluster.start(id, Stateless, None));
+        cluster.run(1000);
+        let leader = cluster.node(0).leader().expect("a leader").0;
+        let window = Limits::default().window_slots;
+        cluster.handle(leader, Event::Skip(window));
+        cluster.run(200);
+        assert_eq!(cluster.node(leader).replica.holes().len(), 1);
+        cluster.call(request(1, 1, "hello"), 200);
+        assert!(cluster.node(leader).applied() > Slot(window));
+    }
+}

@@ -200,6 +200,10 @@ impl Intake {
         self.waiting.push_back(Waiting::Skip(count));
     }
 
+    pub(crate) fn has_command(&self) -> bool {
+        self.waiting_requests > 0 || self.has_own()
+    }
+
     /// Whether the next entry of the queue is a command.
     pub(crate) fn is_command_next(&self) -> bool {
         matches!(self.waiting.front(), Some(Waiting::Request(_) | Waiting::Own(_)))

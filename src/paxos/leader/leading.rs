@@ -263,6 +263,13 @@ impl Replica {
                 lead.retry(peer, self.now, fx);
             }
         }
+        // Nothing is proposed above a hole that fills the window, so no decision would fill it.
+        let is_wide =
+            |(from, to): &(Slot, Slot)| to.since(*from) >= self.config.limits.window_slots;
+        let is_blocked = lead.commander.holes().iter().any(is_wide) && lead.intake.has_command();
+        if is_blocked && !self.must_leave_hole() {
+            self.fill_holes(fx);
+        }
         self.send_heartbeat_if_due(fx);
     }
 
