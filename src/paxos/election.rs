@@ -35,6 +35,8 @@ use scout::Scout;
 #[derive(Clone, Debug)]
 pub(super) struct Election {
     last_contact: Option<(NodeId, u64)>,
+    /// Whether that node has since sent a message that no leader sends.
+    is_leader_doubted: bool,
     /// The highest ballot seen from a leader or candidate, for reporting the current view.
     view: Option<Ballot>,
     /// The end of the startup grace period. Until then the node refuses pre-votes, because it may
@@ -86,6 +88,7 @@ impl Election {
     pub(super) fn new(config: &Config, promised: Option<Ballot>, now: u64) -> Election {
         let mut election = Election {
             last_contact: None,
+            is_leader_doubted: false,
             view: None,
             grace_until: now,
             deadline: now,
@@ -138,6 +141,7 @@ impl Election {
     /// Restarts the election timer after a leader's heartbeat or a promise to a candidate.
     pub(super) fn on_leader_contact(&mut self, config: &Config, ballot: Ballot, now: u64) {
         self.last_contact = Some((ballot.node, now));
+        self.is_leader_doubted = false;
         self.view = self.view.max(Some(ballot));
         // A late grant must not start a campaign against this leader.
         self.pre_vote = None;
@@ -204,6 +208,12 @@ impl Election {
             self.last_contact = None;
             self.schedule_turn(config, Some(node), now, 0);
         }
+    }
+
+    /// Handles a message that no leader sends. The sender's bytes then no longer prolong its
+    /// leadership. The timeout still runs its course, because the message may be late or a clone's.
+    pub(super) fn doubt(&mut self, node: NodeId) {
+        self.is_leader_doubted |= self.last_contact.is_some_and(|(leader, _)| leader == node);
     }
 
     /// Forgets the leader and makes a pre-vote due at once.
@@ -555,7 +565,7 @@ impl Replica {
         let Some(ballot) = self.view() else { return };
         // The bytes carry no ballot yet, so they can only prolong the contact with a known leader.
         let leads = self.election.recent_leader(&self.config, self.now) == Some(from);
-        if !leads || ballot.node != from {
+        if !leads || ballot.node != from || self.election.is_leader_doubted {
             return;
         }
         self.election.on_leader_contact(&self.config, ballot, self.now);
@@ -569,8 +579,44 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::paxos::message::{Heartbeat, Recall};
     use crate::paxos::testing::ballot;
-    use crate::paxos::{Incarnation, Timing};
+    use crate::paxos::{AcceptorState, Envelope, Incarnation, Input, Message, Timing};
+
+    /// Fails if the rollback check of a restarted leader, on a slow link, keeps its followers from
+    /// electing another. Also fails if one such message deposes a leader that sends heartbeats.
+    #[test]
+    fn only_the_bytes_of_a_leader_prolong_its_leadership() {
+        let leader = NodeId(0);
+        let heartbeat = Message::from(Heartbeat {
+            ballot: ballot(1, 0),
+            round: 1,
+            watermark: Slot(0),
+            decided: Slot(0),
+            digests: Vec::new(),
+        });
+        let recall = Message::from(Recall { incarnation: Incarnation(1), life: 1, address: None });
+        let leader_after = |messages: &[&Message], ticks| {
+            let mut config = Config::new(NodeId(1), Incarnation(1), 3, Timing::from_election(400));
+            config.recalls = false;
+            let mut replica = Replica::recover(config, AcceptorState::default());
+            for message in messages.iter().copied().cloned() {
+                drop(replica.step(Input::Message(Envelope {
+                    from: leader,
+                    to: NodeId(1),
+                    message,
+                })));
+            }
+            for _ in 0..ticks {
+                replica.on_partial_message(leader);
+                drop(replica.step(Input::Tick { elapsed: 100 }));
+            }
+            replica.leader()
+        };
+        assert_eq!(leader_after(&[&heartbeat, &recall], 1), Some(leader));
+        assert_eq!(leader_after(&[&heartbeat, &recall], 20), None);
+        assert_eq!(leader_after(&[&heartbeat, &recall, &heartbeat], 20), Some(leader));
+    }
 
     /// Fails if an election ends the backoff although its leaders decide nothing, or if the backoff
     /// stays after a decision or under a stable leader.

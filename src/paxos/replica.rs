@@ -291,6 +291,9 @@ impl Replica {
         if !is_admitted {
             return;
         }
+        if let Message::Recall(_) | Message::Rejoin(_) | Message::Canvass(_) = envelope.message {
+            self.election.doubt(from);
+        }
         // Before the answer, so that a forked peer takes no decided value.
         self.send_fork_check_if_due(from, &envelope.message, fx);
         // Even without a vote, this node must learn from a pre-vote that it is behind.
