@@ -114,7 +114,7 @@ async fn ask_majority<E>(
             let restored = probes.iter().find_map(Probe::restored);
             let affiliations: Vec<Affiliation> = probes.iter().map(Probe::affiliation).collect();
             return Ok(Succession {
-                newest: known.unwrap_or(Incarnation::NONE),
+                newest: known.max(facts.first_store(node)).unwrap_or(Incarnation::NONE),
                 facts: ClusterFacts { restored, ..facts },
                 id: StoredId::inherited_from(&affiliations, node),
             });

@@ -347,8 +347,10 @@ impl Twins {
         }
         let known = answers.iter().filter_map(|it| replica(it).state().incarnation(place.node));
         let founding = self.sites[&place].machine.as_ref().map(|it| it.disk.store().1);
-        let newest = known.chain(founding).max().unwrap_or(Incarnation::NONE);
         let present = (config.configuration() > 0).then(|| (config.since(), config.present()));
+        let facts = ClusterFacts { present: present.clone(), ..ClusterFacts::default() };
+        let known = known.chain(founding).chain(facts.first_store(place.node));
+        let newest = known.max().unwrap_or(Incarnation::NONE);
         let incarnation = Incarnation(place.side.mark(newest.0 / 2 + self.rng.u64(1..1 << 20)));
         self.log(place, "is replaced", format_args!("with the facts of {source}"));
         let machine = self.store_without_vote(place, incarnation, present, &answers, is_released);

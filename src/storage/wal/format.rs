@@ -78,6 +78,13 @@ pub struct ClusterFacts {
 }
 
 impl ClusterFacts {
+    /// The store with which a node has joined. Members record it only once they know of the
+    /// promotion, so a replacement must exceed it even if none of them reports it.
+    pub(crate) fn first_store(&self, node: NodeId) -> Option<Incarnation> {
+        let (_, members) = self.present.as_ref()?;
+        Some(members.member(node)?.store)
+    }
+
     /// The first records of a store that does not vote yet.
     pub(crate) fn records(&self, own: NodeId) -> Vec<Record> {
         // The member may have voted from a lost store, so this one must recover from its peers.
