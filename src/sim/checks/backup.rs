@@ -83,7 +83,9 @@ impl World {
         let first_voters = (0..self.scenario.members).map(NodeId).collect();
         let made = Stores::new(stores.collect(), Some(first_voters))
             .and_then(|mut stores| stores.recover(SimStateMachine::default));
-        let is_member = |node: &NodeId| self.cluster.is_member(*node);
+        let is_member = |node: &NodeId| {
+            self.cluster.is_member(*node) && self.cluster[*node].disk.inspect(AcceptorState::is_fit)
+        };
         let shortfall = match made {
             Ok((backup, recovered)) => {
                 if recovered.incomplete.is_none() {
@@ -94,7 +96,7 @@ impl World {
             }
             // The second error stands for a gap whose slots may be in a file that cannot be read.
             Err(gap @ (StoresError::Gap { .. } | StoresError::Store(_))) => Some(gap.to_string()),
-            // This error advises to omit removed members and learners. That must help.
+            // This error advises to omit the stores that may not vote. That must help.
             Err(StoresError::Mismatch(why))
                 if why.contains("removed member") && !nodes.iter().all(is_member) =>
             {

@@ -83,10 +83,11 @@ impl Log {
         let is_same = |(node, store)| theirs.get(&node).map(|theirs| *theirs == store);
         let common: Vec<bool> = own.into_iter().filter_map(is_same).collect();
         let is_foreign = !common.is_empty() && !common.contains(&true);
-        // The store of a long-removed member or of a new learner may also have nothing in common,
-        // but no backup needs it.
+        // The store of a long-removed member or one that has yet to vote may also have nothing in
+        // common, but no backup needs it.
         let evidence = "they have no command and no member's store in common. If one of them is \
-                        the store of a removed member, leave it out; likewise that of a learner";
+                        the store of a removed member, leave it out; likewise that of a learner, \
+                        or of a replacement that has not rejoined";
         is_foreign.then(|| evidence.to_owned())
     }
 }
