@@ -214,9 +214,7 @@ impl StateMachine for All {
         let (history, has_index) = (&self.room.history, self.version > Version::V1);
         let answer = |query| self.room.answer(query, archive);
         match query.split_first() {
-            Some((&TOPIC, _)) if has_index => {
-                codec::encode(&self.topics.answer(query, history, archive))
-            }
+            Some((&TOPIC, _)) if has_index => self.topics.answer(query, history, archive),
             Some((&LOCK, ask)) => self.locks.machine().query_in(ask, &self.locks.view(archive)),
             Some((&POLL, ask)) => self.polls.machine().query_in(ask, &self.polls.view(archive)),
             Some((&CHAT, ask)) => codec::encode(&match codec::decode(ask) {

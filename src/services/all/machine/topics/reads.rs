@@ -3,6 +3,7 @@
 //! Events below the first slot of the archive come from the table of kept events, and all others
 //! from the archive.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -18,6 +19,7 @@ use crate::services::all::topics::{
     Answer, Change, Cursor, Deletion, Event, Page, Query, SELECTED_MAX, Search, Selection,
 };
 use crate::services::chat::PAGE_BYTES_MAX;
+use crate::wire::codec;
 
 /// The maximum number of archive reads per query.
 const READS_MAX: usize = 4;
@@ -56,16 +58,17 @@ struct PageBuilder {
 }
 
 impl Topics {
+    /// Returns the encoded [`Answer`] to a query.
     pub(in super::super) fn answer(
         &self,
         query: &[u8],
         history: &History,
         archive: &Archive,
-    ) -> Answer {
+    ) -> Vec<u8> {
         let clamp = |limit: u32| (limit as usize).clamp(1, PAGE_ITEMS_MAX);
-        let Some(query) = Query::decode(query) else { return Answer::Unreadable };
+        let Some(query) = Query::decode(query) else { return codec::encode(&Answer::Unreadable) };
         let reader = |topics| Reader::new(self, history, archive, topics);
-        match &query {
+        codec::encode(&match &query {
             Query::From { topics, .. }
             | Query::Before { topics, .. }
             | Query::List { topics, .. }
@@ -108,8 +111,10 @@ impl Topics {
                 let topics = page.map(|(name, track)| (name.to_owned(), track.last())).collect();
                 Answer::Topics { topics, has_more: later.next().is_some() }
             }
-            Query::Last { topics, after } => self.last(topics, after, history.end(), archive),
-        }
+            Query::Last { topics, after } => {
+                return self.last(topics, after, history.end(), archive);
+            }
+        })
     }
 
     /// Begins the search for a time in an archive that ends at `end`.
@@ -122,27 +127,42 @@ impl Topics {
     }
 
     /// Returns the last events of the first topics whose names come after `after`.
-    fn last(&self, topics: &Selection, after: &str, end: Slot, archive: &Archive) -> Answer {
+    fn last(&self, topics: &Selection, after: &str, end: Slot, archive: &Archive) -> Vec<u8> {
         let mut events = Vec::new();
         let mut bytes = 0;
         let mut reads = 0;
         for (topic, track) in self.index.select_after(topics, after) {
             if events.len() == PAGE_ITEMS_MAX || bytes > PAGE_BYTES_MAX || reads == ENTRY_READS_MAX
             {
-                return Answer::Last { events, has_more: true, end };
+                return encode_last(&events, true, end);
             }
             let entry = match self.tables.kept.get(topic) {
-                Some(kept) => kept.entry.clone(),
+                Some(kept) => Cow::Borrowed(&kept.entry),
                 None => {
                     reads += 1;
-                    archive.entry(track.last()).unwrap_or_default()
+                    Cow::Owned(archive.entry(track.last()).unwrap_or_default())
                 }
             };
             bytes += entry.len();
-            events.extend(Event::decode(&entry).map(|event| (track.last(), event)));
+            if Event::peek(&entry).is_some() {
+                events.push((track.last(), entry));
+            }
         }
-        Answer::Last { events, has_more: false, end }
+        encode_last(&events, false, end)
     }
+}
+
+/// Encodes an [`Answer::Last`] from archive entries. Each is a tag and an encoded event, so a copy
+/// saves decoding and encoding it again.
+fn encode_last(entries: &[(Slot, Cow<'_, Bytes>)], has_more: bool, end: Slot) -> Vec<u8> {
+    const VARIANT: u32 = 7;
+    let mut answer = codec::encode(&(VARIANT, entries.len()));
+    for (slot, entry) in entries {
+        codec::encode_into(&mut answer, slot);
+        answer.extend_from_slice(&entry[1..]);
+    }
+    codec::encode_into(&mut answer, &(has_more, end));
+    answer
 }
 
 impl<'a> Reader<'a> {
