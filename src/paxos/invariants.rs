@@ -263,7 +263,12 @@ fn not_against_a_quorum(
     Ok(())
 }
 
-fn hold(holds: bool, invariant: &'static str, detail: impl FnOnce() -> String) -> Verdict {
+/// Returns an error that names the invariant and the details if `holds` is false.
+pub(crate) fn hold(
+    holds: bool,
+    invariant: &'static str,
+    detail: impl FnOnce() -> String,
+) -> Verdict {
     if holds { Ok(()) } else { Err(Broken { invariant, detail: detail() }) }
 }
 

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use super::membership::Membership;
-use crate::paxos::invariants::{Broken, Verdict};
+use crate::paxos::invariants::{Verdict, hold};
 use crate::paxos::{Ballot, Command, Incarnation, NodeId, Run, Slot};
 
 /// A store of a member.
@@ -161,10 +161,6 @@ fn is_quorum(votes: &[(Store, KnownStores)], quorum: usize) -> bool {
         }
     }
     sets.iter().any(|set| set.len() >= quorum)
-}
-
-fn hold(holds: bool, invariant: &'static str, detail: impl FnOnce() -> String) -> Verdict {
-    if holds { Ok(()) } else { Err(Broken { invariant, detail: detail() }) }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Invariants that model checking verifies in every state, beyond those of `paxos::invariants`.
 
-use crate::paxos::invariants::{Broken, Verdict};
+use crate::paxos::invariants::{Verdict, hold};
 use crate::paxos::{AcceptorState, Ballot, Command, Envelope, Message, Slot};
 
 /// Checks that each campaign uses a new ballot, higher than every promise of its node. The rules
@@ -62,13 +62,4 @@ pub(super) fn is_liveness_message(message: &Message) -> bool {
         message,
         Message::Heartbeat(_) | Message::Echo(_) | Message::Canvass(_) | Message::CanvassAnswer(_)
     )
-}
-
-/// Returns an error that names the invariant and the details if `holds` is false.
-pub(super) fn hold(
-    holds: bool,
-    invariant: &'static str,
-    detail: impl FnOnce() -> String,
-) -> Verdict {
-    if holds { Ok(()) } else { Err(Broken { invariant, detail: detail() }) }
 }

@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use super::node_state::{After, NodeInput, NodeState, request};
 use super::{SearchOptions, global_invariants};
-use crate::paxos::invariants::Broken;
+use crate::paxos::invariants::{Broken, hold};
 use crate::paxos::{AcceptorState, Ballot, Command, Envelope, Message, NodeId, Run, Slot};
 use crate::wire::codec;
 
@@ -142,9 +142,7 @@ impl Interner {
         let outcomes = self.ask(id, &self.facts(id).node_state.clone(), &input)?;
         if let Some(twin) = self.facts(id).twin.clone() {
             let same = self.ask(id, &twin, &input)? == outcomes;
-            global_invariants::hold(same, "search_key", || {
-                format!("twins differ after {input:?}: {twin:?}")
-            })?;
+            hold(same, "search_key", || format!("twins differ after {input:?}: {twin:?}"))?;
         }
         let outcomes: Rc<[Outcome]> = outcomes.into();
         self.node_states[id as usize].known.insert(call.clone(), Rc::clone(&outcomes));

@@ -185,7 +185,7 @@ impl Search {
         for (slot, (known, learned)) in known.iter().zip(learned).enumerate() {
             let detail =
                 || format!("n{node} has {learned} in slot {slot}, where {known} was decided");
-            global_invariants::hold(known == learned, "R1", detail)?;
+            invariants::hold(known == learned, "R1", detail)?;
         }
         if learned.len() <= known.len() {
             return Ok(state.decided);
