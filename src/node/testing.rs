@@ -37,7 +37,8 @@ pub(super) struct TestCluster<M: StateMachine> {
 
 /// Returns a request of a session without a lease, whose client may repeat any earlier request.
 pub(super) fn request(client: u128, number: u64, body: impl Into<Bytes>) -> Request {
-    let (client, number) = (ClientId(client), RequestNumber(number));
+    let client = ClientId(client);
+    let number = RequestNumber(number);
     let low_water = RequestNumber(1);
     Request { client, number, low_water, ttl_ms: 0, time_ms: 0, body: body.into() }
 }

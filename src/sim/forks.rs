@@ -57,7 +57,8 @@ impl Process {
 
     fn write(&mut self) {
         let number = RequestNumber(self.replica.decided().0);
-        let (client, body) = (self.client, bytes::Bytes::new());
+        let client = self.client;
+        let body = bytes::Bytes::new();
         let request = Request { client, number, low_water: number, ttl_ms: 0, time_ms: 0, body };
         self.step(Input::Own(Command::Request(request)));
     }

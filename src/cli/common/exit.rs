@@ -112,7 +112,7 @@ impl Failure {
 
     /// Returns the symptom, if the failure blames a missing quorum.
     pub(crate) fn quorum_symptom(&self) -> Option<&str> {
-        self.line.as_deref().filter(|_| self.blames_quorum)
+        if self.blames_quorum { self.line.as_deref() } else { None }
     }
 
     /// Whether the failure has this exit status.

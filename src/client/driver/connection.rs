@@ -213,7 +213,9 @@ impl<'d> Connection<'d> {
             return None;
         }
         if let FromNode::Done { id, result } = &message {
-            if let Some(on_changed) = self.watches.remove(id).filter(|_| result.is_ok()) {
+            if let Some(on_changed) = self.watches.remove(id)
+                && result.is_ok()
+            {
                 // The caller may have stopped waiting.
                 let _ = on_changed.send(());
             }

@@ -155,7 +155,9 @@ impl Stores {
     ///
     /// If a store is missing, in use or has a damaged log, or if the stores' clusters differ.
     pub fn read(paths: &[impl AsRef<Path>]) -> Result<Stores, StoresError> {
-        let (mut stores, mut locks, mut folders) = (Vec::new(), Vec::new(), Vec::new());
+        let mut stores = Vec::new();
+        let mut locks = Vec::new();
+        let mut folders = Vec::new();
         for path in paths.iter().map(AsRef::as_ref) {
             let contents = Contents::read(path)?;
             let identity = contents.identity().clone();
