@@ -251,7 +251,12 @@ mod tests {
 
     /// Seeds that have found bugs. A change of the simulator shifts what a seed does, so the
     /// lasting checks are the planted bugs in `tests/sabotage`.
-    const FOUND: [(&str, u64); 18] = [
+    const FOUND: [(&str, u64); 23] = [
+        ("a replacement is older than the store of a node that was just promoted", 72001),
+        ("the bytes of a restarted leader keep a follower from voting", 92339),
+        ("a rolled-back log gives the members for a newer snapshot", 46913),
+        ("skipped slots fill the window, and nothing fills them", 37091),
+        ("a backup calls a recovering store foreign, without a remedy", 27627),
         ("a store that catches up stops for the old hash of another node", 85081),
         ("a backup calls a replacement store foreign that has met nobody yet", 87386),
         ("a backup calls the store of a removed member foreign, without a remedy", 48895),

@@ -51,7 +51,13 @@ impl World {
             stores.iter().map(|(node, records, files)| self.read_store(*node, records, files));
         let books = books.collect::<Result<Vec<Book<'_>>, audit::Failed>>();
         let service = table::named(all::NAME).expect("a service of the table");
-        let acknowledged = self.acknowledged(&lines);
+        let mut acknowledged = self.acknowledged(&lines);
+        if self.report.lost {
+            // Damage may have left only stores that do not know the members of the later slots.
+            let known = nodes.iter().map(|it| super::configuration(&self.cluster[*it].disk)).max();
+            acknowledged
+                .retain(|it| Some(self.checks.membership.configuration_of(it.slot)) <= known);
+        }
         let proof = books.and_then(|it| audit::compare_as(service, members, &it, acknowledged));
         if let Err(failed) = proof {
             let exhibits = match &failed {

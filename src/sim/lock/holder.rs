@@ -320,6 +320,16 @@ impl Holder {
                 }
             }
         }
+        // A session whose first request is refused goes on if it has got a lease meanwhile. The
+        // program exits on that error.
+        let first = RequestNumber(1);
+        if self.calls.contains_key(&first)
+            && self.connection.lease().is_some()
+            && self.keeps(session)
+            && self.connection.unanswered().all(|request| request.number != first)
+        {
+            self.die();
+        }
         let (lease, promise) = (self.connection.lease(), self.promise.until());
         assert!(
             lease <= promise,

@@ -62,7 +62,7 @@ fn all_patterns_of_four_damaged_entries_are_repaired() {
             let damaged_on = pattern / 7_usize.pow(place) % 7;
             for node in MEMBERS.into_iter().filter(|node| damaged_on >> node.0 & 1 == 1) {
                 world.cluster[node].archive.damage_entry(*slot, body, pattern);
-                world.cluster[node].archive.skip_scrub();
+                world.cluster[node].archive.postpone_scrub();
                 let (next, page) = world.cluster.running(node).expect("it runs").entries(*slot, 0);
                 assert!(next == *slot && page.is_empty(), "a damaged entry is read, or skipped");
             }
@@ -111,7 +111,7 @@ fn a_cut_waits_for_the_repair_of_the_entries_that_it_reads() {
         order_cut(&mut world, first);
         for (node, (slot, body)) in MEMBERS.into_iter().zip(&entries[13..]) {
             world.cluster[node].archive.damage_entry(*slot, body, 0);
-            world.cluster[node].archive.skip_scrub();
+            world.cluster[node].archive.postpone_scrub();
         }
         let is_stalled = |world: &World| world.cluster.nodes().any(|it| it.executor().is_stalled());
         run_until(&mut world, "a stall", is_stalled);
@@ -141,7 +141,7 @@ fn a_stalled_member_fetches_a_snapshot_if_the_copies_are_cut() {
     for (slot, body) in &entries {
         world.cluster[away].archive.damage_entry(*slot, body, 0);
     }
-    world.cluster[away].archive.skip_scrub();
+    world.cluster[away].archive.postpone_scrub();
     world.restart(away);
     run_until(&mut world, "a stall", |world| {
         world.cluster.running(away).is_some_and(|it| it.executor().is_stalled())
@@ -161,7 +161,7 @@ fn a_transfer_waits_for_the_repair_of_its_source() {
     let (mut world, entries) = cluster_with_history(0);
     for (node, (slot, body)) in MEMBERS[..2].iter().zip(&entries[5..]) {
         world.cluster[*node].archive.damage_entry(*slot, body, 0);
-        world.cluster[*node].archive.skip_scrub();
+        world.cluster[*node].archive.postpone_scrub();
     }
     world.replace(MEMBERS[2], false);
     world.calm();
@@ -178,7 +178,7 @@ fn a_transfer_of_lost_history_is_reported() {
     let (slot, body) = &entries[5];
     for node in &MEMBERS[..2] {
         world.cluster[*node].archive.damage_entry(*slot, body, 0);
-        world.cluster[*node].archive.skip_scrub();
+        world.cluster[*node].archive.postpone_scrub();
     }
     world.replace(MEMBERS[2], false);
     let is_reported = |world: &World| world.cluster.nodes().any(|it| it.is_transfer_failing());

@@ -227,12 +227,6 @@ impl SimArchive {
         state.needs_scrub = true;
     }
 
-    /// Leaves the damage so far to be found by reads.
-    #[cfg(test)]
-    pub(crate) fn skip_scrub(&self) {
-        self.state().needs_scrub = false;
-    }
-
     /// Whether the files hold this entry intact.
     pub(crate) fn has_entry(&self, slot: Slot, body: &[u8]) -> bool {
         self.state().files.find_entry(slot, body).is_some()
@@ -316,7 +310,12 @@ impl ArchiveStore for SimArchive {
     }
 
     fn append_up_to(&mut self, entries: &[(Slot, Bytes)], to: Extent) -> Result<(), ArchiveError> {
-        self.state().store.append_up_to(entries, to)
+        let ArchiveState { store, files, damaged, needs_scrub, .. } = &mut *self.state();
+        // Damage to a segment whose entries were all cut matters again when it gets new ones.
+        if !damaged.is_empty() && !entries.is_empty() {
+            *needs_scrub |= files.paths(".seg").last().is_some_and(|last| damaged.contains(last));
+        }
+        store.append_up_to(entries, to)
     }
 
     fn extent(&self) -> Extent {

@@ -166,7 +166,12 @@ impl Cluster {
         let present = self.present();
         self.iter().filter(|machine| machine.gone.is_none()).all(|machine| {
             let number = machine.node.as_ref().map(|it| it.replica().config().configuration());
-            !present.has_removed(machine.id)
+            // A node that has missed its removal can ask only the peers that it knows.
+            let is_orphan = machine.node.as_ref().is_some_and(|it| {
+                !it.replica().has_left()
+                    && it.replica().config().peers().all(|peer| present.has_removed(peer))
+            });
+            (!present.has_removed(machine.id) || is_orphan)
                 && (present.member(machine.id).is_none() || number == Some(present.number))
         })
     }

@@ -240,6 +240,10 @@ impl SimFiles {
                 let state = &mut *lock(&self.0);
                 state.names.remove(path);
                 state.synced_names.remove(path);
+                // Otherwise the next sync of the folder would make the file's creation durable.
+                for (_, inode) in state.changes.iter_mut().flatten().filter(|it| it.0 == path) {
+                    *inode = None;
+                }
                 "is gone"
             }
             _ => {

@@ -59,7 +59,8 @@ impl Cluster {
         let has_witness = survivors.iter().any(|node| self[*node].is_witness);
         let is_repairable = !has_witness && survivors.iter().any(|node| self[*node].is_repairing());
         let able = self.able_voters().len() + usize::from(is_repairable);
-        let has_quorum = able >= self.quorum() || survivors.iter().any(is_fetching);
+        let are_all_on = survivors.iter().all(|node| self[*node].gone.is_none());
+        let has_quorum = able >= self.quorum() || are_all_on && survivors.iter().any(is_fetching);
         has_quorum && self.is_held_below(decided.unwrap_or_default())
     }
 
