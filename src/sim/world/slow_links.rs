@@ -94,6 +94,13 @@ impl World {
             self.net.chunks.exempt(envelope);
         }
         let route = self.net.route(&mut self.rng, departs, envelope);
+        // A receiver that returns to a source may then take an earlier offer, and begin again.
+        if route.arrivals.is_empty()
+            && let Message::Transfer(transfer) = &envelope.message
+            && decode_transfer(&transfer.body) == Some(TransferMessage::WantOffer)
+        {
+            self.net.chunks.exempt(envelope);
+        }
         for at in route.partial {
             self.effects.insert(Effect::SlowLink);
             self.plan(at - self.now, SimEvent::Input(to, Box::new(NodeInput::Receiving(from))));
