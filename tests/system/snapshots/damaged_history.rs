@@ -191,6 +191,8 @@ async fn start() -> Result<(), Failed> {
     cluster.set_program_of(node, Path::new(released::release("0.5.0").program));
     cluster.restart(&[node]).await?;
     writer.say(60, 100).await?;
+    // The other two can decide these lines before the restarted node has any.
+    final_checks::same_state(&mut cluster, 3).await?;
     cluster.command("verify --timeout=60s").run()?.prints(0, "identical")?;
     final_checks::disks(&mut cluster, &[])
 }
