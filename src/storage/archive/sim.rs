@@ -241,8 +241,10 @@ impl SimFiles {
                 state.names.remove(path);
                 state.synced_names.remove(path);
                 // Otherwise the next sync of the folder would make the file's creation durable.
-                for (_, inode) in state.changes.iter_mut().flatten().filter(|it| it.0 == path) {
-                    *inode = None;
+                for (changed_path, inode) in state.changes.iter_mut().flatten() {
+                    if changed_path == path {
+                        *inode = None;
+                    }
                 }
                 "is gone"
             }
