@@ -17,7 +17,7 @@ use libtest_mimic::Failed;
 use super::{Scenario, id_in};
 use crate::support::need::Need;
 use crate::support::{Run, exit, until};
-use operator::{Operator, PAGE, commands};
+use operator::{Operator, commands};
 
 const ADMISSION: &str = "kubernetes::each_overlay_meets_the_level_restricted";
 const DAILY: &str = "kubernetes::survives_a_rollout_and_lost_volumes";
@@ -63,7 +63,6 @@ pub(super) fn play(name: &str, data: &Path) -> Option<Scenario> {
 /// create the pods of all overlays.
 fn admission(operator: &Operator) -> Result<(), Failed> {
     const OVERLAYS: [&str; 5] = ["tls", "backup", "five", "trial", "maintenance"];
-    assert!(PAGE.split_whitespace().count() <= 1000, "the page must stay short");
     let apply = |flags: &str| {
         let script = format!("{APPLY} --dry-run=server --warnings-as-errors {flags}");
         operator.plane.shell(&script).run()

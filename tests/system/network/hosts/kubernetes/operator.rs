@@ -14,7 +14,7 @@ use super::kubelet::Kubelet;
 use crate::support::http::{Answer, Http};
 use crate::support::{Run, command, until};
 
-pub(super) const PAGE: &str = include_str!("../../../../../docs/kubernetes.md");
+const PAGE: &str = include_str!("../../../../../docs/kubernetes.md");
 
 /// The most pods that run at the same time: five members, three gateways, and two for backups.
 const HOSTS: u16 = 10;
