@@ -272,13 +272,13 @@ pub(super) fn run(args: LockArgs) -> Result<(), Failure> {
         Some(LockCommand::Break(args)) => return run_break(args),
         None => (),
     }
-    let cluster = args.session.cluster()?;
     let front = keeper::front()?;
-    if let Some(hint) = hint(&args) {
-        super::common::logging::print(&hint);
-    }
     if !args.command.is_empty() && front.is_none() {
         return front::run(args.session.output());
+    }
+    let cluster = args.session.cluster()?;
+    if let Some(hint) = hint(&args) {
+        super::common::logging::print(&hint);
     }
     let output = Output { has_command: front.is_some(), ..args.session.output() };
     let runtime = super::runtime()?;

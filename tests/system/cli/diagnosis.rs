@@ -304,14 +304,20 @@ async fn lookups() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if only nodes and gateways warn, or if the remedy would create a new authority.
+/// Fails if only nodes and gateways warn, if both processes of `lock` do, or if the remedy would
+/// create a new authority.
 async fn ending_certificate() -> Result<(), Failed> {
     let cluster = TestCluster::formatted(1)?;
     let now = SystemTime::now();
     for (days, warnings) in [(29, 1), (31, 0)] {
         Authority::new()?.issue(&cluster, "own", now - DAY..now + days * DAY)?;
-        let err = cluster.command("status --certs=own").run_async().await?.err;
-        assert_eq!(err.matches("renew it where its authority's key is").count(), warnings, "{err}");
+        let mut lock = cluster.command("lock --certs=own --connect-timeout=1s job");
+        lock.args(["--", "true"]);
+        for mut command in [cluster.command("status --certs=own"), lock] {
+            let err = command.run_async().await?.err;
+            let found = err.matches("renew it where its authority's key is").count();
+            assert_eq!(found, warnings, "{err}");
+        }
     }
     Ok(())
 }
