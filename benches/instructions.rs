@@ -1,8 +1,8 @@
 //! Compares instruction counts of fixed work with the baseline in `benches/instructions.txt`.
 //!
 //! Unlike times, these counts do not depend on the load of the machine. Each kind of work runs in
-//! `valgrind --tool=callgrind` with two amounts, and the difference is counted. So starting the
-//! program costs nothing.
+//! `valgrind --tool=callgrind`, which counts only what the main thread does within [`repeat`].
+//! The cost of opening a store varies between runs by more than that of all its commits.
 //!
 //! `make measure NAME=check` (Debian: valgrind) fails if a count exceeds the baseline by more than
 //! 5 %. Another compiler can also change the counts: `BASELINE=new` writes a new baseline.
@@ -41,17 +41,16 @@ const WORK: [Work; 3] = [("codec", code, 500), ("protocol", decide, 200), ("comm
 
 fn main() -> Result<ExitCode, Box<dyn Error>> {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    if let [role, name, times] = args.as_slice()
+    if let [role, name] = args.as_slice()
         && role == ROLE
     {
         let work = WORK.iter().find(|work| work.0 == name).ok_or("an unknown kind of work")?;
-        (work.1)(times.parse()?);
+        (work.1)(work.2);
         return Ok(ExitCode::SUCCESS);
     }
     let mut counts = Vec::new();
     for (name, _, times) in WORK {
-        let (once, twice) = (instructions(name, times)?, instructions(name, 2 * times)?);
-        counts.push((name, (twice - once) / times));
+        counts.push((name, instructions(name)? / times));
     }
     if args.iter().any(|arg| arg == "--new") {
         let lines = counts.iter().map(|(name, count)| format!("{name} {count}\n"));
@@ -71,36 +70,46 @@ fn main() -> Result<ExitCode, Box<dyn Error>> {
     Ok(if is_fine { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Counts the instructions of a process that does this work.
-fn instructions(name: &str, times: u64) -> Result<u64, Box<dyn Error>> {
+/// Counts the instructions of all repetitions of this work.
+fn instructions(name: &str) -> Result<u64, Box<dyn Error>> {
     let mut valgrind = Command::new("valgrind");
     valgrind.args(["--tool=callgrind", "--callgrind-out-file=/dev/null"]);
-    valgrind.arg(std::env::current_exe()?).args([ROLE, name, &times.to_string()]);
+    valgrind.arg("--toggle-collect=instructions::repeat");
+    // Valgrind runs one thread at a time, and a spinning one could starve the others for minutes.
+    valgrind.arg("--fair-sched=yes");
+    valgrind.arg(std::env::current_exe()?).args([ROLE, name]);
     let output = valgrind.output().map_err(|error| format!("cannot run valgrind: {error}"))?;
     let printed = String::from_utf8_lossy(&output.stderr);
     let count = printed.lines().find_map(|line| line.split_once("Collected :"));
     match count {
+        Some((_, " 0")) => Err(format!("{name} has not reached `repeat`:\n{printed}").into()),
         Some((_, count)) if output.status.success() => Ok(count.trim().parse()?),
         _ => Err(format!("{name} failed under valgrind:\n{printed}").into()),
     }
+}
+
+/// Calls `work` with the number of each repetition. Valgrind finds this function by its name.
+#[inline(never)]
+fn repeat(times: u64, work: &mut dyn FnMut(u64)) {
+    (0..times).for_each(work);
 }
 
 /// Encodes and decodes the messages of one batch.
 fn code(times: u64) {
     let mut cluster = Cluster::elected();
     let messages = cluster.propose(COMMANDS);
-    for _ in 0..times {
+    repeat(times, &mut |_| {
         for message in messages {
             let frame = frame::seal(black_box(message));
             black_box(frame::open::<Envelope>(&frame)).expect("the same message");
         }
-    }
+    });
 }
 
 /// Decides batches on three replicas in memory.
 fn decide(times: u64) {
     let mut cluster = Cluster::elected();
-    (0..times).for_each(|_| cluster.decide(COMMANDS));
+    repeat(times, &mut |_| cluster.decide(COMMANDS));
     black_box(&cluster);
 }
 
@@ -108,10 +117,11 @@ fn decide(times: u64) {
 fn commit(times: u64) {
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
     let mut store = support::new_store(&folder.path().join("store")).expect("opens");
-    for first in (0..times).map(|number| number * COMMANDS) {
+    repeat(times, &mut |number| {
+        let first = number * COMMANDS;
         let record = records::accepted(first..first + COMMANDS, COMMAND_BYTES);
         store.commit(&[record]).expect("committed");
-    }
+    });
     drop(folder);
     // A clean stop would move the commits to sled.
     std::process::exit(0);
