@@ -423,6 +423,16 @@ fn every_path_that_0_6_has_added_can_be_imported() {
     { use indelible::wire::multiplex::{SessionCall, SessionEvent}; }
 }
 
+/// Fails to compile if an item of release 0.7.0 is renamed, moved or made private without an alias.
+#[test]
+#[rustfmt::skip]
+#[allow(unused_imports)]
+fn every_path_that_0_7_has_added_can_be_imported() {
+    { use indelible::client::{NoChange, Retain, RetentionReport}; }
+    { use indelible::paxos::ForkProbe; }
+    { use indelible::paxos::message::ForkProbe; }
+}
+
 /// Fails to compile if a new private field takes away an auto trait that the release had.
 #[test]
 fn the_archive_may_cross_a_panic_boundary() {

@@ -88,7 +88,7 @@ pub(crate) mod kv_0_3;
 #[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
 pub(super) mod kv_0_4;
 
-// Release 0.6.0 has the same example.
+// Releases 0.6.0 and 0.7.0 have the same example.
 #[rustfmt::skip]
 #[path = "../../released/0.5.0/api/kv_example.rs"]
 #[allow(dead_code, deprecated, unreachable_pub, clippy::all, reason = "kept as it was written")]
