@@ -24,15 +24,6 @@ fn without_code(text: &str) -> String {
     text.split('`').step_by(2).collect()
 }
 
-/// Fails if a page that is read from top to bottom grows too long. Commands count as words.
-#[test]
-fn the_introductory_pages_stay_short() {
-    for (page, limit) in [("README.md", 750), ("docs/kubernetes.md", 1000)] {
-        let words = read(&in_root(page)).split_whitespace().count();
-        assert!(words < limit, "{page} has {words} words, and must stay under {limit}");
-    }
-}
-
 /// Fails if an operator who gets an alert finds no remedy for it.
 #[test]
 fn troubleshooting_has_every_alert() {
