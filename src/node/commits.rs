@@ -1,7 +1,8 @@
 //! Runs a node's steps before, during and after a commit: one synced write to the log.
 //!
-//! Invariant: a snapshot goes to the snapshot writer only after all its slots are committed to the
-//! log. Trimming needs a durable snapshot, so a trim is never ahead of the log either.
+//! Invariant: a node's own snapshot goes to the snapshot writer only after all its slots, and a
+//! decided mark that covers them, are committed to the log. Trimming needs a durable snapshot, so a
+//! trim is never ahead of the log either.
 
 use std::collections::BTreeSet;
 
@@ -177,6 +178,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             }
         });
         let mut effects = steps.reduce(Effects::then).expect("a flush at least");
+        // After a crash, the node could not offer a snapshot that is ahead of its decided mark.
+        if self.held_snapshots.iter().any(|held| held.after.is_none()) {
+            effects = effects.then(self.replica.persist_mark());
+        }
         self.observer.inspect(&self.replica);
         let mut early = self.persister.release_early(&mut effects);
         self.report(&mut early, network);

@@ -219,7 +219,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         // A node that still fetches lost slots takes a snapshot when it has them.
         let is_possible = self.condition() == Condition::Whole
             && !self.compaction.is_writing()
-            && !self.is_repairing();
+            && !self.is_repairing()
+            && !self.replica.is_behind_snapshot();
         if !self.repairs.needs_snapshot || !is_possible {
             return Ok(());
         }

@@ -215,8 +215,11 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let mut posted = Vec::new();
         let mut ends = Vec::new();
         let mut has_proposed = false;
+        let held_snapshots = self.held_snapshots.len();
         for notice in notices {
             match notice {
+                // The snapshot that this node has started with already includes the slot.
+                Notice::Decided(slot, _) if slot < self.replica.startup_snapshot_end() => (),
                 Notice::Decided(slot, command) => {
                     assert!(!self.replica.lacks_state(), "nothing is applied to a dropped state");
                     self.observer.hear(Observed::Decided(slot));
@@ -302,8 +305,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             }
         }
         self.answer_forwarded(outputs);
-        // Any batch of actions ends with a flush. Without one, the commands would wait for a tick.
-        if has_proposed && actions.is_empty() {
+        // Any batch of actions ends with a flush. Without one, the commands would wait for a tick,
+        // and a new snapshot would not wait for its decided mark.
+        let has_new_snapshot = self.held_snapshots.len() > held_snapshots;
+        if (has_proposed || has_new_snapshot) && actions.is_empty() {
             actions.push(Input::Flush.into());
         }
         Ok(actions)

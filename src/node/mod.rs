@@ -86,6 +86,8 @@ mod repair;
 mod reports;
 mod retention_orders;
 mod settings;
+#[cfg(test)]
+mod snapshot_ahead_tests;
 pub(crate) mod snapshot_codec;
 mod snapshots;
 mod status;
@@ -103,7 +105,7 @@ mod witness;
 
 use std::sync::Arc;
 
-use crate::paxos::{Config, Input, Listener, Observed, Observer, Persister, Replica, Wal};
+use crate::paxos::{Config, Input, Listener, Observed, Observer, Persister, Replica, Slot, Wal};
 use crate::rsm::{Executor, StateMachine};
 use clocks::Clocks;
 use cluster_id::IdAgreement;
@@ -117,7 +119,7 @@ use leasing::Leasing;
 use limits::Limits;
 use peers::Peers;
 use reads::Reads;
-use recovery::{Recovered, check_missing, recover, recover_without_state};
+use recovery::{Recovered, check_missing, is_alone, recover, recover_without_state};
 use strangers::Strangers;
 use time_checks::TimeChecks;
 use transfer::Transfers;
@@ -164,8 +166,6 @@ pub struct Node<W, M> {
     held_snapshots: Vec<HeldSnapshot>,
     /// Whether the log was settled after the last message or request.
     is_settled: bool,
-    /// Whether the newest snapshot was ahead of the log's decided slots at the start.
-    was_log_behind: bool,
 
     compaction: Compaction,
     transfers: Transfers,
@@ -250,12 +250,15 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         check_missing(&state, held, &config)?;
 
         let mut pending_inputs = Vec::new();
-        let was_log_behind = newest.as_ref().is_some_and(|newest| newest.slot() > state.known());
+        let mut snapshot_end = Slot(0);
         if let Some(newest) = &newest {
-            // A snapshot may be ahead of the log's decided slots, or cover damaged slots. In both
-            // cases the snapshot replaces the log up to its slot.
-            if was_log_behind {
-                pending_inputs.push(Input::Install(newest.slot()));
+            snapshot_end = newest.slot();
+            // The snapshot replaces the slots of a damaged log. Beyond the decided mark, the log
+            // may lack a reconfiguration, and must learn the slots from a peer if there is one.
+            let replaced =
+                if is_alone(&config) { snapshot_end } else { snapshot_end.min(state.mark()) };
+            if replaced > state.known() {
+                pending_inputs.push(Input::Install(replaced));
             }
             // Witnesses trim by the older snapshot, and the core has no record of it. A single
             // snapshot is not reported, because it may become damaged.
@@ -266,6 +269,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
 
         let timing = config.timing;
         let mut replica = Replica::recover(config, state);
+        replica.start_with_snapshot(snapshot_end);
         // A new store may replace a lost one. It must not vote before all members have answered,
         // however often it restarts.
         if wal.is_founding() {
@@ -307,7 +311,6 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             pending_inputs,
             held_snapshots: Vec::new(),
             is_settled: false,
-            was_log_behind,
             compaction,
             transfers: Transfers::new(pace.chunk_bytes, timing),
             repairs,

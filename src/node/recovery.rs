@@ -8,6 +8,9 @@
 //!
 //! A node that has dropped its snapshots for a transfer (`transfer::stale_state`) starts without a
 //! state.
+//!
+//! A snapshot that is ahead of the log's decided mark restores the state, but does not advance the
+//! log: see `paxos::replica::snapshot_ahead`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -331,6 +334,12 @@ fn rebuild<M: StateMachine, E>(
     Ok((executor, newest))
 }
 
+/// Whether no other node has a copy of the log.
+pub(super) fn is_alone(config: &Config) -> bool {
+    // A learner has a copy of the log too, and the core asks it if there is no other member.
+    config.present().seats.iter().all(|member| member.id == config.node)
+}
+
 /// Checks that decided slots missing from the local log can be fetched from another member.
 ///
 /// # Errors
@@ -341,9 +350,7 @@ pub(super) fn check_missing<E>(
     applied: Slot,
     config: &Config,
 ) -> Result<(), Error<E>> {
-    // A learner has a copy of the log too, and the core asks it if there is no other member.
-    let is_alone = config.present().seats.iter().all(|member| member.id == config.node);
-    if applied >= state.mark() || !is_alone {
+    if applied >= state.mark() || !is_alone(config) {
         return Ok(());
     }
     if applied < state.trimmed() {
@@ -359,32 +366,17 @@ pub(super) fn check_missing<E>(
 mod tests {
     use super::*;
     use crate::node::Node;
+    use crate::node::testing::snapshot_at;
     use crate::node::transfer::TransferMessage;
     use crate::paxos::{Command, Digest, Incarnation, Record, Timing, Wal};
     use crate::rsm::machine::Stateless;
-    use crate::rsm::{Sessions, Snapshot};
     use crate::storage::wal::MemoryWal;
-    use crate::wire::codec;
-
-    fn files(applied: u64) -> RecoveredFiles {
-        let snapshot = Snapshot {
-            applied: Slot(applied),
-            time_ms: 0,
-            hash: applied,
-            checkpoint: None,
-            archive: Extent::default(),
-            sessions: Sessions::default(),
-            machine: Bytes::new(),
-        };
-        let snapshots = vec![(Slot(applied), Bytes::from(codec::encode(&snapshot)))];
-        RecoveredFiles { snapshots, ..RecoveredFiles::default() }
-    }
 
     #[test]
     fn a_snapshot_must_reach_up_to_where_the_log_begins() {
         let state = AcceptorState::default();
         let state = state.clone().then(state.trim(Slot(10)));
-        let found = |applied| replay::<_, ()>(&state, files(applied), Stateless);
+        let found = |applied| replay::<_, ()>(&state, snapshot_at(applied), Stateless);
         let digest = found(10).map(|executor| executor.digest());
         assert_eq!(digest.ok(), Some(Digest { slot: Slot(10), hash: 10 }));
         assert!(found(12).is_ok(), "ahead of the log");
@@ -393,24 +385,27 @@ mod tests {
         assert!(matches!(nothing, Err(Error::NoSnapshot(Slot(10)))));
     }
 
-    /// Fails if an unconfirmed log names the members for a snapshot that it does not reach. Also
-    /// fails if every starting node withholds its snapshot, which a joining member may need.
+    /// Fails if a snapshot advances a log that may lack a reconfiguration, or is offered with the
+    /// members of that log. Also fails if a node withholds a snapshot that its log has reached,
+    /// which a joining member may need, or if the only member waits for a peer.
     #[test]
-    fn a_snapshot_ahead_of_an_unconfirmed_log_is_not_offered() {
-        let is_offered = |logged| {
+    fn a_snapshot_is_offered_only_once_the_log_has_reached_it() {
+        for (members, logged, decided, is_offered) in
+            [(3, 10, 10, true), (3, 9, 9, false), (1, 9, 10, true)]
+        {
             let mut wal = MemoryWal::default();
             let learned = Record::Learned { first: Slot(0), commands: vec![Command::Noop; logged] };
             wal.commit(&[learned]).expect("memory takes all");
-            let config = Config::new(NodeId(0), Incarnation(1), 3, Timing::from_election(400));
-            let mut node = Node::open(config, wal, files(10), Stateless).expect("opens");
-            assert!(node.replica.is_in_rollback_check());
+            let timing = Timing::from_election(400);
+            let config = Config::new(NodeId(0), Incarnation(1), members, timing);
+            let mut node = Node::open(config, wal, snapshot_at(10), Stateless).expect("opens");
+            node.handle([], &mut Vec::new()).expect("no error");
+            assert_eq!((node.replica.decided(), node.applied()), (Slot(decided), Slot(10)));
             let mut actions = Vec::new();
             node.on_transfer_message(NodeId(1), TransferMessage::WantOffer, &mut actions)
                 .expect("no read error");
-            !actions.is_empty()
-        };
-        assert!(is_offered(10));
-        assert!(!is_offered(9));
+            assert_eq!(!actions.is_empty(), is_offered, "{members} members, {logged} slots");
+        }
     }
 
     /// Fails if the only member of a cluster waits for slots that nobody has, or if a member of

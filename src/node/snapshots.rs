@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::condition::Condition;
 use super::node_message::{Action, NodeMessage};
 use super::transfer::{
-    Installing, LocalState, Progress, Room, StoredState, Supply, TransferMessage,
+    Installing, LocalState, Offered, Progress, Room, StoredState, Supply, TransferMessage,
 };
 use super::{Node, Output, SnapshotJob, witness};
 use crate::paxos::{Command, Input, NodeId, Observed, Observer, Slot, StoreMark, Wal};
@@ -175,7 +175,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         // The slots that were decided before the state was dropped are never reported again. A
         // snapshot below them would leave a gap in the applied slots.
         if self.condition() == Condition::Dropped {
-            return self.replica.decided();
+            return self.replica.decided().max(self.replica.startup_snapshot_end());
         }
         self.executor.applied().max(self.compaction.snapshot_slot())
     }
@@ -246,6 +246,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         }
         // A request that this node cannot serve continues here too, and is ignored as an answer.
         let (message, members) = message.without_members();
+        let offered = message.offered_slot();
         match self.transfers.on_answer(from, message, self.executor.archive_mut(), self.now) {
             // This node fetches nothing from the sender, or has sent it no request since the start.
             None => return Ok(()),
@@ -262,10 +263,19 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             // received entries, which do not belong to this node's state.
             Some(Progress::Failed) => self.transfers.abort(self.executor.archive_mut())?,
         }
-        // The members must be durable first: a restart installs the snapshot without its source.
+        // The members must be durable before the snapshot, which is useless without them.
         // Even if this offer has completed the transfer, the job waits for this input's commit.
         if let Some((since, members)) = members {
             actions.push(Input::Members(since, members).into());
+        }
+        // A node whose snapshot is ahead of its log lacked only these members, and needs no data.
+        if let Some(slot) = offered
+            && self.replica.decided() < slot
+            && slot <= self.compaction.snapshot_slot()
+        {
+            actions.push(Input::Install(slot).into());
+            self.replica.catch_up_from(from);
+            self.transfers.forget_failures();
         }
         self.send_transfer_requests(actions);
         Ok(())
@@ -277,13 +287,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         from: NodeId,
         request: &TransferMessage,
     ) -> Result<Option<TransferMessage>, Arc<ArchiveError>> {
-        // An offer takes its members from the log, which may have lost a reconfiguration. Other
-        // nodes must serve during their check: it may need the answer of a joining receiver.
-        if self.was_log_behind && self.replica.is_in_rollback_check() {
-            return Ok(None);
-        }
+        // An offer takes its members from the log, so the log must reach the snapshot.
+        let is_reached = |newest: &&Offered| newest.slot() <= self.replica.decided();
         let supply = Supply {
-            newest: self.compaction.newest(),
+            newest: self.compaction.newest().filter(is_reached),
             archive: self.executor.archive(),
             first_served: self.compaction.first_served(&self.replica),
             operations: self.replica.decided().0.saturating_add(self.reads.count()),

@@ -8,10 +8,11 @@ use super::step::testing::drive;
 use super::{Event, Node, NodeInput, Output, RecoveredFiles, Settings};
 use crate::paxos::doubles::SharedWal;
 use crate::paxos::{
-    ClientId, Config, Envelope, Incarnation, NodeId, Request, RequestNumber, Timing,
+    ClientId, Config, Envelope, Incarnation, NodeId, Record, Request, RequestNumber, Slot, Timing,
 };
-use crate::rsm::StateMachine;
+use crate::rsm::{Extent, Sessions, Snapshot, StateMachine};
 use crate::wire::client::Outcome;
+use crate::wire::codec;
 
 pub(super) const STEP_MS: u64 = 5;
 
@@ -43,6 +44,21 @@ pub(super) fn request(client: u128, number: u64, body: impl Into<Bytes>) -> Requ
     Request { client, number, low_water, ttl_ms: 0, time_ms: 0, body: body.into() }
 }
 
+/// Returns the files of a store whose only snapshot has no state, and this slot as its hash.
+pub(super) fn snapshot_at(applied: u64) -> RecoveredFiles {
+    let snapshot = Snapshot {
+        applied: Slot(applied),
+        time_ms: 0,
+        hash: applied,
+        checkpoint: None,
+        archive: Extent::default(),
+        sessions: Sessions::default(),
+        machine: Bytes::new(),
+    };
+    let snapshots = vec![(Slot(applied), Bytes::from(codec::encode(&snapshot)))];
+    RecoveredFiles { snapshots, ..RecoveredFiles::default() }
+}
+
 impl<M: StateMachine> TestCluster<M> {
     /// Returns a cluster in which no node runs yet.
     pub(super) fn new(election_ms: u64) -> Self {
@@ -63,9 +79,25 @@ impl<M: StateMachine> TestCluster<M> {
 
     /// Starts or restarts a node. Without settings, it runs behind the released adapter.
     pub(super) fn start(&mut self, id: u16, machine: M, settings: Option<Settings>) {
+        self.open(id, machine, RecoveredFiles::default(), settings);
+    }
+
+    /// Starts a node on a store with these log records and files.
+    pub(super) fn start_on(
+        &mut self,
+        id: u16,
+        machine: M,
+        records: Vec<Record>,
+        files: RecoveredFiles,
+    ) {
+        *self.logs[usize::from(id)].records.borrow_mut() = records;
+        self.open(id, machine, files, None);
+    }
+
+    fn open(&mut self, id: u16, machine: M, files: RecoveredFiles, settings: Option<Settings>) {
         let timing = Timing::from_election(self.election_ms);
         let config = Config::new(NodeId(id), Incarnation(1), 3, timing);
-        let (log, files) = (self.logs[usize::from(id)].clone(), RecoveredFiles::default());
+        let log = self.logs[usize::from(id)].clone();
         self.is_adapter[usize::from(id)] = settings.is_none();
         let opened = match settings {
             Some(settings) => Node::open_with(config, log, files.into(), machine, settings),

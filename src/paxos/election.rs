@@ -324,6 +324,9 @@ impl Replica {
 
     /// Whether this node may lead: it votes, is not a witness, and needs no snapshot or log repair.
     pub(crate) fn may_lead(&self) -> bool {
+        if self.awaits_slots_of_snapshot() {
+            return false;
+        }
         // A leader must apply every decided slot, in order to tell new requests from retries.
         let is_intact = !self.is_stranded() && self.has_complete_log();
         self.may_vote() && !self.config.is_witness() && is_intact
@@ -369,7 +372,7 @@ impl Replica {
         // A pre-vote has no ballot. The decided slot shows if the sender knows this configuration.
         let is_current_member =
             self.config.is_member(from) && self.config.since() <= request.decided;
-        let yes = is_free && is_current_member && self.may_vote();
+        let yes = is_free && is_current_member && self.may_vote() && self.may_support_candidates();
         // A refusal is sent too, because its decided slot lets the sender catch up.
         let answer = PreVoteAnswer {
             round: request.round,

@@ -11,6 +11,7 @@ pub(super) mod acceptor;
 pub(super) mod learner;
 pub(super) mod proposer;
 mod reconfiguration;
+mod snapshot_ahead;
 mod snapshot_source;
 pub(super) mod status;
 pub(super) mod trimming;
@@ -37,6 +38,7 @@ use super::stores::dispute::Dispute;
 use super::stores::voting::{self, VotingState};
 use acceptor::Acceptor;
 use learner::Learner;
+use snapshot_ahead::StartupSnapshot;
 use trimming::{Dropping, SnapshotCoverage};
 
 /// An input of a replica.
@@ -110,6 +112,7 @@ pub struct Replica {
     pub(super) state_check: StateCheck,
     pub(super) snapshot_coverage: SnapshotCoverage,
     dropping: Dropping,
+    startup_snapshot: StartupSnapshot,
     /// Whether the current configuration is known to have had a leader. If so, a majority of its
     /// members knows all earlier slots, and the removed nodes are no longer needed.
     pub(super) has_leader: bool,
@@ -144,6 +147,7 @@ impl Replica {
             state_check: StateCheck::default(),
             snapshot_coverage: SnapshotCoverage::default(),
             dropping: Dropping::default(),
+            startup_snapshot: StartupSnapshot::default(),
             has_leader: false,
             removal_poll_due: config.timing.election_ticks,
             receiving: BTreeSet::new(),
@@ -222,6 +226,15 @@ impl Replica {
         fx
     }
 
+    /// Returns the effect of writing the decided mark now, instead of with the next commit.
+    pub(crate) fn persist_mark(&mut self) -> Effects {
+        let mut fx = self.next_effects();
+        if !self.is_stopped() {
+            self.acceptor.raise_mark(self.learner.decided(), &mut fx);
+        }
+        fx
+    }
+
     /// Records that the `Node` has applied all slots below `applied`, with these state hashes.
     pub fn record_applied(&mut self, applied: Slot, passed: impl IntoIterator<Item = Digest>) {
         self.applied = applied;
@@ -250,6 +263,7 @@ impl Replica {
             state_check: _,       // rides on heartbeats
             snapshot_coverage: _, // of witnesses, whose logs are trimmed
             dropping: _,          // no search drops its snapshots
+            startup_snapshot: _,  // no search has snapshots
             has_leader,
             removal_poll_due: _,
             receiving: _,
@@ -343,6 +357,9 @@ impl Replica {
             return;
         }
         self.on_commitments(from, ballot.incarnation, prepare.pledges);
+        if !self.may_support_candidates() {
+            return;
+        }
         let decided = self.learner.decided();
         if self.acceptor.on_prepare(&self.config, from, ballot, decided, fx) {
             // The candidate needs time to finish. A rival campaign would undo its work.

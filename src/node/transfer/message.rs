@@ -69,6 +69,11 @@ impl TransferMessage {
         }
     }
 
+    /// Returns the slot of the snapshot that a plain offer describes.
+    pub(in crate::node) fn offered_slot(&self) -> Option<Slot> {
+        if let TransferMessage::Offer(offer) = self { Some(offer.slot) } else { None }
+    }
+
     /// Returns the slot of the snapshot whose bytes this message requests.
     pub(in crate::node) fn snapshot_to_read(&self) -> Option<Slot> {
         match self {

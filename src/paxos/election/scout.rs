@@ -44,6 +44,11 @@ impl Adopted {
         self
     }
 
+    /// The slot after the last command.
+    pub(crate) fn end(&self) -> Slot {
+        self.mark.plus(self.commands.len() as u64)
+    }
+
     /// The slots that get a no-op.
     pub(crate) fn noops(&self) -> Vec<Slot> {
         let slots = (self.mark.0..).zip(&self.commands);

@@ -34,6 +34,9 @@ impl Replica {
         // Drop the queued requests if another leader may have decided them meanwhile.
         let queued = if scout.saw_no_other_leader() { campaign.intake } else { None };
         let adopted = scout.adopt().up_to_change();
+        if !self.check_adopted_against_snapshot(&adopted) {
+            return;
+        }
         let mut intake = queued.map(|queued| *queued).unwrap_or_default();
         intake.drop_own();
         // Clients will retry the adopted requests, which must not get a second slot.
@@ -44,7 +47,7 @@ impl Replica {
             ballot,
             first: adopted.mark,
             first_from: ahead,
-            adopted_end: adopted.mark.plus(adopted.commands.len() as u64),
+            adopted_end: adopted.end(),
             commander: Commander::new(ballot, self.config.quorum(), adopted.mark),
             noops: adopted.noops(),
             promised_by,

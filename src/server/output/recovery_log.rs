@@ -1,6 +1,7 @@
 //! The progress log of a node that cannot vote yet, because it founds a cluster, joins one, or
 //! replaces a lost store. The log shows which peers the node waits for, and what it is fetching. It
-//! also shows a node that fetches the slots of a damaged file.
+//! also shows a node that fetches the slots of a damaged file, or whose log ends before its
+//! snapshot.
 //!
 //! An operator needs to know whether the recovery advances, or which machine must be started. So
 //! these lines are warnings, which appear even if little is logged.
@@ -36,6 +37,8 @@ pub(crate) struct RecoveryLog {
     founding_due: Option<Instant>,
     /// The time of the last line about a repair, until that has ended.
     repair_logged: Option<Instant>,
+    /// The time of the last line about a log that ends before the snapshot, while it still does.
+    short_log_logged: Option<Instant>,
 }
 
 impl RecoveryLog {
@@ -69,6 +72,7 @@ impl RecoveryLog {
     /// Logs the progress of a node that cannot vote yet, after a change or at regular intervals.
     pub(crate) fn log(&mut self, node: &ServerNode, book: &AddressBook) {
         self.log_repair(node);
+        self.log_short_log(node);
         let config = node.replica().config();
         if let Some(awaited) = node.replica().awaited_founders() {
             self.is_founding = true;
@@ -112,6 +116,28 @@ impl RecoveryLog {
                 node.applied().0,
                 node.replica().state().trimmed().0,
                 fetching(node)
+            );
+        }
+    }
+
+    fn log_short_log(&mut self, node: &ServerNode) {
+        let replica = node.replica();
+        if !replica.ends_before_snapshot() {
+            if self.short_log_logged.take().is_some() {
+                tracing::warn!(target: LOG_TARGET, "the log has caught up with the snapshot");
+            }
+            return;
+        }
+        if self.short_log_logged.is_none_or(|at| at.elapsed() >= REPEAT_INTERVAL) {
+            self.short_log_logged = Some(Instant::now());
+            tracing::warn!(
+                target: LOG_TARGET,
+                "the log ends at slot {}, before the snapshot at slot {}; waiting for a peer that \
+                 has the missing slots. Either a crash interrupted a state transfer, or the log is \
+                 an old copy. If this continues with all members running, keep all data \
+                 directories and see docs/lost-majority.md",
+                replica.state().end().0,
+                replica.startup_snapshot_end().0
             );
         }
     }

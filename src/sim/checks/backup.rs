@@ -57,7 +57,7 @@ impl World {
         // No backup can detect these faults.
         nodes.retain(|node| {
             let disk = &self.cluster[*node].disk;
-            let has_forgotten = disk.is_rotten() || disk.is_rolled_back() || disk.is_reformatted();
+            let has_forgotten = disk.is_rotten() || disk.has_old_log() || disk.is_reformatted();
             !has_forgotten && !self.divergence.may_diverge(*node)
         });
         rng.shuffle(&mut nodes);

@@ -122,11 +122,15 @@ impl Membership {
         // A joining witness may start between two changes. The witness votes only after its log has
         // reached the latest known change (seed 1292).
         let newest = disk.inspect(|image| image.members().map(|(since, _)| since));
-        if newest > Some(mark) || disk.is_rolled_back() {
+        if newest > Some(mark) {
             return;
         }
         let (known, due) = (configuration(disk), self.configuration_of(mark));
         assert_eq!(known, due, "members: {node} has decided {mark}, and knows other members");
+        // An old copy has forgotten the stores that it had met, and never votes.
+        if disk.is_rolled_back() {
+            return;
+        }
         for ((other, store), since) in &self.admitted {
             let counts = since + 2 <= known && *other != node && self.voters(known).contains(other);
             let newest = disk.inspect(|image| image.incarnation(*other));

@@ -287,12 +287,8 @@ impl Checks {
 
     /// Checks that a node's own snapshot at this slot is not ahead of its durable log.
     pub(super) fn check_snapshot(&self, disk: &Disk, end: Slot) {
-        disk.inspect(|image| {
-            for (slot, command) in self.decided.range(image.mark().min(end)..end) {
-                let is_held = image.vote(*slot).is_some_and(|vote| vote.command == *command);
-                assert!(is_held, "a snapshot of {} overtakes its log in slot {slot}", disk.node());
-            }
-        });
+        let mark = disk.inspect(AcceptorState::mark);
+        assert!(end <= mark, "the snapshot of {} at {end} overtakes its mark {mark}", disk.node());
     }
 
     pub(super) fn on_read(&mut self, node: NodeId, id: u64) {

@@ -106,7 +106,7 @@ impl World {
     }
 
     /// Sets up the machine of a new node, unless an earlier attempt did.
-    fn set_up(&mut self, member: &MemberEntry) {
+    pub(crate) fn set_up(&mut self, member: &MemberEntry) {
         let id = member.id;
         if id.0 < self.cluster.count() {
             return;

@@ -8,6 +8,7 @@ mod extreme_settings;
 mod founding;
 mod retention;
 mod scripted;
+mod snapshot_ahead;
 mod spilled_log;
 mod stale_state;
 mod topologies;

@@ -50,6 +50,8 @@ struct DiskState {
     backup: Option<Box<Backup>>,
     /// Whether the store was rolled back to its backup, and so must not count towards a quorum.
     is_rolled_back: bool,
+    /// Whether the backup has replaced the contents, even if other nodes cannot notice that.
+    has_old_log: bool,
     /// Whether the store was formatted as new after a loss, and so must not count in a quorum.
     is_reformatted: bool,
     /// Whether the store is marked as founding: `node --init` created it, and it cannot vote yet.
@@ -177,6 +179,7 @@ impl Disk {
             rot: None,
             backup: None,
             is_rolled_back: false,
+            has_old_log: false,
             is_reformatted: false,
             is_founding: false,
             began_with_init: false,
@@ -270,12 +273,27 @@ impl Disk {
 
     /// Replaces the contents with the backup, although other nodes remember later votes.
     pub(crate) fn roll_back(&self) {
+        self.restore_backup();
+        self.0.borrow_mut().is_rolled_back = true;
+    }
+
+    /// Replaces the contents with the backup, in a way that other nodes need not notice.
+    pub(crate) fn restore_backup(&self) {
         let inner = &mut *self.0.borrow_mut();
-        if let Some(backup) = inner.backup.take() {
-            let Backup { values, high_water, image } = *backup;
-            (inner.values, inner.high_water, inner.image) = (values, high_water, image);
-            inner.is_rolled_back = true;
-        }
+        let Backup { values, high_water, image } = *inner.backup.take().expect("a backup exists");
+        (inner.values, inner.high_water, inner.image) = (values, high_water, image);
+        inner.has_old_log = true;
+    }
+
+    pub(crate) fn has_old_log(&self) -> bool {
+        self.0.borrow().has_old_log
+    }
+
+    /// Takes a backup now, and keeps it until it is restored.
+    #[cfg(test)]
+    pub(crate) fn take_backup(&self) {
+        self.stop_faults();
+        self.0.borrow_mut().take_backup();
     }
 
     pub(crate) fn is_rolled_back(&self) -> bool {
@@ -391,10 +409,14 @@ impl DiskState {
             self.values.remove(&number);
         }
         if self.faults && self.rng.u32(0..BACKUP_INTERVAL) == 0 {
-            let (values, high_water) = (self.values.clone(), self.high_water);
-            self.backup = Some(Box::new(Backup { values, high_water, image: self.image.clone() }));
+            self.take_backup();
         }
         Ok(())
+    }
+
+    fn take_backup(&mut self) {
+        let (values, high_water) = (self.values.clone(), self.high_water);
+        self.backup = Some(Box::new(Backup { values, high_water, image: self.image.clone() }));
     }
 
     fn wait(&mut self) {

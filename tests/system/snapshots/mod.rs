@@ -4,6 +4,7 @@ mod compaction_kills;
 mod damaged_files;
 mod damaged_history;
 mod deleted_files;
+mod old_logs;
 mod retention;
 mod transfers;
 
@@ -26,6 +27,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         damaged_files::tests(),
         damaged_history::tests(),
         deleted_files::tests(),
+        old_logs::tests(),
         retention::tests(),
         transfers::tests(),
     ];
