@@ -119,14 +119,14 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
     // A peer that has found a fork reports no count.
     let evidence = if recorded > held {
         format!(
-            "this store holds {held} promises and votes, but node {by} knows of {recorded}: the \
-             store has lost some"
+            "this store holds {held} promises and votes, but node {by} knows of {recorded}, so \
+             this node must not vote"
         )
     } else if held > 0 {
         format!(
-            "this store has decided other commands than node {by}: an old copy of a store has \
-             formed a majority of earlier members. What they acknowledged since is not in the \
-             cluster's log (`indelible inspect --entries STORE` prints it). The store is a fork"
+            "this store has decided different commands than node {by}, which has a later \
+             membership. Writes that only this store's side acknowledged are not in the other \
+             log (`indelible inspect --entries STORE` prints them). The store is a fork"
         )
     } else {
         return format!(
@@ -136,10 +136,13 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
              restart the members on their true stores"
         );
     };
+    // A clone that has run elsewhere may have seen more votes or changes than the real members.
     format!(
-        "{evidence}, and must not vote again. Keep this folder. If it is an old copy and the \
-         current store still exists, start the node on that one. Otherwise bring the node back \
-         with `indelible replace {node} -f FILE --store DIR`, in a folder that does not exist yet"
+        "{evidence}. Either this store is an old copy, or node {by} is running on a clone; the \
+         nodes cannot tell which. Keep both directories, and compare them with `indelible audit \
+         STORE..`. If node {by} is the clone, stop it and restart this node. If this store is the \
+         copy, start the node on its current store, or run `indelible replace {node} -f FILE \
+         --store DIR` with a new directory if that store is lost"
     )
 }
 
@@ -405,6 +408,19 @@ mod tests {
             node.on_transfer_message(NodeId(1), TransferMessage::WantOffer, &mut actions)
                 .expect("no read error");
             assert_eq!(!actions.is_empty(), is_offered, "{members} members, {logged} slots");
+        }
+    }
+
+    /// Fails if any evidence of a copy leads only to `replace`, which would destroy the votes of an
+    /// intact store that has started next to a clone.
+    #[test]
+    fn the_advice_allows_that_the_peer_is_the_copy() {
+        for (told, held) in [(9, 7), (0, 7), (0, 0)] {
+            let error = Error::<String>::Forgot { node: NodeId(1), by: NodeId(2), told, held };
+            let advice = error.to_string();
+            for text in ["cannot tell which", "clone", "Keep ", "`indelible audit "] {
+                assert!(advice.contains(text), "{advice}");
+            }
         }
     }
 

@@ -106,7 +106,7 @@ async fn restore_old_copy(harness: &mut DemoHarness<'_>, lost: NodeId) -> Result
     wait_until("a store that was set back was not refused", has_ended).await?;
     let log = harness.cluster.log(node);
     let last_line = log.lines().last().unwrap_or_default();
-    if !last_line.contains("the store has lost some") {
+    if !last_line.contains("so this node must not vote") {
         return Err(refuted(format!("it should have told what it forgot, but said: {last_line}")));
     }
     writeln!(harness.out, "  {last_line}")?;

@@ -158,7 +158,7 @@ async fn stale_clone() -> Result<(), Failed> {
     for _ in 0..3 {
         cluster.start(two)?;
         let (status, line) = cluster.wait_for_exit(two).await?;
-        assert!(status == DISK && line.contains("the store has lost some"), "{status}: {line}");
+        assert!(status == DISK && line.contains("must not vote"), "{status}: {line}");
         cluster.send("after\n")?;
         assert!(cluster.ended(zero).is_none() && cluster.ended(one).is_none());
     }

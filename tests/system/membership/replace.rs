@@ -259,7 +259,7 @@ async fn set_back() -> Result<(), Failed> {
         cluster.start(VICTIM)?;
         let (status, line) = cluster.wait_for_exit(VICTIM).await?;
         assert_eq!(status, DISK, "{line}");
-        let says = "the store has lost some, and must not vote again";
+        let says = "so this node must not vote";
         assert!(line.contains(says) && line.contains("indelible replace 1"), "{line}");
     }
     cluster.wipe(VICTIM)?;
@@ -364,7 +364,7 @@ async fn demonstration() -> Result<(), Failed> {
     let expected = [
         "Replica 2 has repaired the slots",
         "the replaced one carries the quorum",
-        "the store has lost some",
+        "so this node must not vote",
         "The proof.",
     ];
     master::demonstration("lost-disk", &expected)
