@@ -9,6 +9,10 @@
 //! All waiting reads share the next round of heartbeats. On a fast link, that begins when the
 //! previous round is confirmed. On a slow one, several rounds are in flight, so that a read takes
 //! about one round trip. Clocks decide only when a round begins, never what it confirms.
+//!
+//! A *periodic* round goes to every member and learner once per heartbeat interval. The extra
+//! rounds for reads can be as fast as the nearest quorum, and would saturate the link to a slower
+//! member. So they skip a member that has many of them unanswered.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,7 +30,10 @@ pub(crate) struct Heartbeats {
     echoes: BTreeMap<NodeId, Echoed>,
     /// The number of decided slots that each connected peer lacked at its last echo.
     lags: BTreeMap<NodeId, u64>,
+    /// The time of the next periodic round. Rounds for reads do not postpone it.
     next_at: u64,
+    /// The rounds for reads that each peer was sent and has not echoed, ascending.
+    unanswered: BTreeMap<NodeId, VecDeque<u64>>,
     /// Reads that arrived after the latest round began.
     waiting: Vec<(ReadId, Slot)>,
     /// The unconfirmed rounds that have reads, ascending.
@@ -59,6 +66,10 @@ const SPACING_MIN: u64 = 4;
 /// The number of rounds that reads keep in flight on a slow link.
 const ROUNDS_PER_TRIP: u64 = 8;
 
+/// The maximum number of unanswered rounds for reads per peer. It must exceed the number that reads
+/// begin within one round trip, or it would delay them on a link with high latency.
+const UNANSWERED_MAX: usize = 32;
+
 impl Heartbeats {
     /// Starts the heartbeats of a newly elected leader. Each promise counts as an echo.
     pub(crate) fn new(
@@ -80,6 +91,7 @@ impl Heartbeats {
             echoes: promised.into_iter().map(echoed).collect(),
             lags: BTreeMap::new(),
             next_at: now,
+            unanswered: BTreeMap::new(),
             waiting: Vec::new(),
             in_flight: VecDeque::new(),
             confirmed: Vec::new(),
@@ -88,7 +100,12 @@ impl Heartbeats {
 
     /// Whether a heartbeat is due, either by the clock or because a read waits for a round.
     pub(crate) fn is_due(&self, now: u64) -> bool {
-        now >= self.next_at || (self.has_waiting_reads() && now >= self.next_read_round_at())
+        self.is_periodic_due(now) || (self.has_waiting_reads() && now >= self.next_read_round_at())
+    }
+
+    /// Whether a round that begins now is a periodic one.
+    pub(crate) fn is_periodic_due(&self, now: u64) -> bool {
+        now >= self.next_at
     }
 
     /// Whether reads wait for the next round to begin.
@@ -114,7 +131,9 @@ impl Heartbeats {
         if self.began.len() > ROUNDS_MAX {
             self.began.pop_front();
         }
-        self.next_at = now + interval;
+        if self.is_periodic_due(now) {
+            self.next_at = now + interval;
+        }
         // Reads that wait for an earlier round keep it, since any later echo confirms them too. If
         // they moved to each new round, a slow link might never confirm them.
         if self.has_waiting_reads() {
@@ -123,10 +142,25 @@ impl Heartbeats {
         self.round
     }
 
+    /// Returns whether to send the latest round, which is for reads, to a peer. If so, counts the
+    /// round as unanswered.
+    pub(crate) fn admit_read_round(&mut self, peer: NodeId) -> bool {
+        let unanswered = self.unanswered.entry(peer).or_default();
+        let has_room = unanswered.len() < UNANSWERED_MAX;
+        if has_room {
+            unanswered.push_back(self.round);
+        }
+        has_room
+    }
+
     /// Records an echo of a round of this ballot.
     pub(crate) fn on_echo(&mut self, from: NodeId, round: u64, incarnation: Incarnation) {
         // A round that was never sent shows that the peer follows, but must confirm no read.
         let round = if round <= self.round { round } else { 0 };
+        // Earlier rounds have arrived or are lost, so the echo of a periodic round clears them all.
+        if let Some(unanswered) = self.unanswered.get_mut(&from) {
+            unanswered.retain(|sent| *sent > round);
+        }
         let began = self.began.iter().find(|began| began.number == round);
         // A forgotten round was sent no earlier than the last one that the peer has echoed.
         let earlier = || self.echoes.get(&from).map_or(0, |echoed| echoed.sent_at);
@@ -322,10 +356,45 @@ mod tests {
                 heartbeats.read(ReadId(now), Slot(0));
                 if heartbeats.is_due(now) {
                     echoes.push_back((now + trip, heartbeats.begin(now, trip)));
+                    // The first round trip has more rounds, the longer it is.
+                    assert!(heartbeats.admit_read_round(NodeId(1)) || trip > 200, "{trip}");
                 }
             }
             assert!(answered > 3 * trip, "{trip}: {answered} reads");
             assert!(echoes.len() as u64 <= (trip / 2).min(10), "{trip}: {} rounds", echoes.len());
         }
+    }
+
+    /// Fails if a silent peer keeps getting rounds for reads, or gets none after it has answered.
+    #[test]
+    fn rounds_for_reads_skip_a_peer_until_it_answers() {
+        let mut heartbeats = new_heartbeats();
+        let (near, far) = (NodeId(1), NodeId(2));
+        let mut sent_to_far = 0;
+        for _ in 0..1000 {
+            let round = heartbeats.begin(100, 50);
+            assert!(heartbeats.admit_read_round(near));
+            heartbeats.on_echo(near, round, STORE);
+            sent_to_far += usize::from(heartbeats.admit_read_round(far));
+        }
+        assert_eq!(sent_to_far, UNANSWERED_MAX);
+        assert!(heartbeats.is_periodic_due(150));
+        let periodic = heartbeats.begin(150, 50);
+        heartbeats.on_echo(far, periodic, STORE);
+        assert!(heartbeats.admit_read_round(far));
+    }
+
+    /// Fails if constant reads postpone the periodic round, which skipped peers depend on.
+    #[test]
+    fn rounds_for_reads_do_not_postpone_the_periodic_round() {
+        let mut heartbeats = new_heartbeats();
+        let mut periodic = Vec::new();
+        for now in 100..250 {
+            if heartbeats.is_periodic_due(now) {
+                periodic.push(now);
+            }
+            heartbeats.begin(now, 50);
+        }
+        assert_eq!(periodic, [100, 150, 200]);
     }
 }

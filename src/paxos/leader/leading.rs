@@ -281,6 +281,7 @@ impl Replica {
         if !lead.heartbeats.is_due(self.now) {
             return;
         }
+        let is_periodic = lead.heartbeats.is_periodic_due(self.now);
         let heartbeat = Heartbeat {
             ballot: lead.ballot,
             round: lead.heartbeats.begin(self.now, self.config.timing.heartbeat_ticks),
@@ -290,12 +291,22 @@ impl Replica {
             decided: self.learner.decided(),
             digests: Vec::new(),
         };
-        // Learners get no proposals. The heartbeat tells them when to catch up.
-        for peer in self.config.peers().chain(self.config.learners()) {
+        let mut send = |peer| {
             let digests = self.state_check.all_for(self.config.node, peer);
             fx.send_early(peer, Heartbeat { digests, ..heartbeat.clone() });
+        };
+        if is_periodic {
+            // Learners get no proposals. The heartbeat tells them when to catch up.
+            self.config.peers().chain(self.config.learners()).for_each(send);
+            self.send_commitments(fx);
+        } else {
+            // Reads need only the echoes of a quorum.
+            for peer in self.config.peers() {
+                if lead.heartbeats.admit_read_round(peer) {
+                    send(peer);
+                }
+            }
         }
-        self.send_commitments(fx);
     }
 
     fn answer_reads(&mut self, fx: &mut Effects) {

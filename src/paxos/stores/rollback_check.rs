@@ -3,8 +3,8 @@
 //! A log can lose its tail or be rolled back without any trace on its disk, for instance if a disk
 //! image is restored. Every promise and vote therefore carries the number of *commitments*
 //! (promises and votes) in the sender's store. Receivers remember the highest count, and write it
-//! with their next commit. The leader sends all counts that it knows with each heartbeat, and a
-//! follower that remembers a higher one sends its own counts to all.
+//! with their next commit. The leader sends all counts that it knows with each periodic
+//! heartbeat, and a follower that remembers a higher one sends its own counts to all.
 //!
 //! A starting node votes only after a quorum, including itself, has answered. No answer may report
 //! more commitments than the store holds. Answers to an earlier run of the process do not count.
