@@ -1,29 +1,25 @@
-"""The public methods, and what `close` does to them."""
+"""The public methods. They check their arguments, and pass the work to the other modules."""
 
 import inspect
 import math
-import os
 import ssl
-import threading
-import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager
-from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
-from .arguments import LOCK, SELECTOR, TOPIC, Names, joined, matching, require, seconds, to_json
-from .errors import Closed
-from .gateways import Gateways, Stop, now, segment
-from .locks import CHECK_INTERVAL, Hold, Holder, Request, parse_holder
-from .reads import OLDEST, Deletion, Event, Hiding, Line, OnProgress, Reader, topic_path
+from .arguments import LOCK, SELECTOR, TOPIC, Names, joined, matching, require, seconds
+from .errors import Closed, Invalid
+from .gateways import Gateways, Request, segment
+from .locks import Hold, Holder, HoldRequest, parse_holder
+from .reads import LINES_PATH, OLDEST, Deletion, Event, Hiding, Line, OnProgress, Reader, topic_path
+from .shutdown import Shutdown
 from .workers import Worker
-from .writes import IfLast, Writer, conditions
+from .writes import IfLast, Writer, conditions, post
 
-# After `close`, the time for which a lock is still renewed, so that its block can end under it.
-GRACE_PERIOD = 10.0
-# The client and the process whose `work` is running.
-_WORKING: ContextVar[object] = ContextVar("working", default=None)
+TIMEOUT_MIN = 0.001
+TTL_MIN = 1
+TTL_MAX = 86_400
 
 
 class Client:
@@ -42,9 +38,8 @@ class Client:
     ) -> None:
         self._gateways = Gateways(gateways, secret, tls)
         self._writer = Writer(self._gateways)
-        self._default_timeout = seconds(timeout, "timeout", 0.001)
-        self._closed_at = math.inf
-        self._holds: dict[Stop, threading.Thread] = {}
+        self._default_timeout = seconds(timeout, "timeout", TIMEOUT_MIN)
+        self._shutdown = Shutdown()
 
     def __enter__(self) -> "Client":  # noqa: PYI034 (`Self` needs Python 3.11)
         return self
@@ -52,15 +47,12 @@ class Client:
     def __exit__(self, _kind: object, error: object, _traceback: object) -> bool:
         """Closes the client, and waits until other threads have ended their jobs and holds."""
         self.close()
-        for abandon, thread in self._holds.copy().items():
-            is_other = thread.is_alive() and thread != threading.current_thread()
-            while is_other and abandon in self._holds and not abandon():
-                time.sleep(CHECK_INTERVAL)
+        self._shutdown.wait_for_other_threads()
         return isinstance(error, Closed)
 
     def close(self) -> None:
         """Tells iterators, workers and holds to end. Any thread or signal handler may call it."""
-        self._closed_at = min(self._closed_at, now())
+        self._shutdown.begin()
         for pool in self._gateways.pools:
             pool.close()
 
@@ -80,8 +72,10 @@ class Client:
         `if_last` is false, and `LockLost` if the cluster has ended the hold `fence`.
         """
         path = topic_path(matching(topic, TOPIC))
-        params = conditions(if_last, fence) | ({"keep": "true"} if keep else {})
-        return self._writer.send("POST", path, params, to_json(data), self._timeout(timeout))
+        params = conditions(if_last, fence)
+        if keep:
+            params["keep"] = "true"
+        return self._writer.send(post(path, params, data), self._timeout(timeout))
 
     def delete(
         self,
@@ -93,18 +87,17 @@ class Client:
     ) -> int:
         """Deletes a topic exactly once, and returns the slot. Conditions are as for `append`."""
         path = f"/v1/topics/{segment(matching(topic, TOPIC))}"
-        params = conditions(if_last, fence)
-        return self._writer.send("DELETE", path, params, b"", self._timeout(timeout))
+        request = Request("DELETE", path, conditions(if_last, fence))
+        return self._writer.send(request, self._timeout(timeout))
 
     def append_line(self, text: str, *, timeout: float | None = None) -> int:
         """Appends a line to the room exactly once, and returns its slot."""
-        body = to_json({"text": text})
-        return self._writer.send("POST", "/v1/lines", {}, body, self._timeout(timeout))
+        return self._writer.send(post(LINES_PATH, {}, {"text": text}), self._timeout(timeout))
 
     def last(self, topic: str, *, timeout: float | None = None) -> Event | None:
         """Returns the last event of a topic, if it has one."""
         topic = matching(topic, TOPIC)
-        return Reader(self._gateways, self._timeout(timeout)).last_events(topic)[0].get(topic)
+        return Reader(self._gateways, self._timeout(timeout)).last(topic)
 
     def follow(
         self,
@@ -120,14 +113,13 @@ class Client:
         while other topics are written. `timeout` limits each outage. After a `Gap`, follow from
         `OLDEST` to get all that the cluster still has.
         """
-        path = topic_path(joined(topics, SELECTOR))
-        return self._reader(timeout).follow(path, position, on_progress)
+        return self._reader(timeout).follow_topics(joined(topics, SELECTOR), position, on_progress)
 
     def follow_lines(
         self, position: str = OLDEST, *, on_progress: OnProgress = None, timeout: float = math.inf
     ) -> Generator[Line | Hiding, None, None]:
         """Like `follow`, for the lines of the room."""
-        return self._reader(timeout).follow("/v1/lines", position, on_progress)
+        return self._reader(timeout).follow_lines(position, on_progress)
 
     def watch(
         self, topics: Names, *, timeout: float = math.inf
@@ -155,19 +147,21 @@ class Client:
         The release, also after a failure, takes at most another `timeout`. Others see the holder
         under `label`, which is the host name by default.
         """
-        seconds(ttl, "ttl", 1, 86_400)
-        request = Request(self._gateways, joined(names, LOCK), ttl, self._stop())
-        abandon = self._stop(GRACE_PERIOD)
-        self._holds[abandon] = threading.current_thread()
-        try:
-            yield from request.hold(wait, label, self._timeout(timeout), abandon)
-        finally:
-            del self._holds[abandon]
+        request = HoldRequest(
+            self._gateways,
+            joined(names, LOCK),
+            ttl=seconds(ttl, "ttl", TTL_MIN, TTL_MAX),
+            timeout=self._timeout(timeout),
+            stop=self._shutdown.stop_at_close(),
+            abandon=self._shutdown.stop_after_grace_period(),
+        )
+        with self._shutdown.track_block(), request.hold(wait, label) as hold:
+            yield hold
 
     def holder(self, name: str, *, timeout: float | None = None) -> Holder | None:
         """Returns who has a lock, if anybody does."""
         path = f"/v1/locks/{segment(matching(name, LOCK))}"
-        return self._gateways.call("GET", path, self._timeout(timeout), parse_holder)[0]
+        return self._gateways.call(Request("GET", path), parse_holder, self._timeout(timeout)).value
 
     def work(
         self,
@@ -184,30 +178,48 @@ class Client:
         the next worker. Returns after `close`, or with `drain` once all earlier jobs are done.
         """
         require(callable(handler), "a function as the handler")
-        with closing(self._worker(topics, group, ttl).jobs(drain)) as jobs:
-            outer = _WORKING.set((self, os.getpid()))
-            try:
-                for job in jobs:
-                    require(not inspect.iscoroutine(handler(job)), "a handler without `async`")
-            finally:
-                _WORKING.reset(outer)
+        # The worker is created first, so that `close` still ends its search for more jobs.
+        worker = self._worker(topics, group, ttl)
+        # A job must be able to finish, under its own lock and with any others that it needs.
+        with self._shutdown.uninterrupted(), closing(worker.jobs(drain)) as jobs:
+            for job in jobs:
+                result = handler(job)
+                if inspect.iscoroutine(result):
+                    # Nothing will run the coroutine, so the job must not be saved as done.
+                    result.close()
+                    raise Invalid("bad_request", "expected a handler without `async`")
 
     def jobs(self, topics: Names, *, group: str, ttl: float = 10.0) -> Generator[Event, None, None]:
         """Like `work`, but a job is done when the loop asks for the next. Close the iterator."""
         return self._worker(topics, group, ttl).jobs(drain=False)
 
     def _worker(self, topics: Names, group: str, ttl: float) -> Worker:
-        names = {it: matching(f"{group}.{it}", TOPIC) for it in joined(topics, TOPIC).split(",")}
-        lock = partial(self.lock, ttl=seconds(ttl, "ttl", 1, 86_400), wait=0)
-        return Worker(names, self._reader(self._default_timeout), lock, self.append)
+        topic_names = joined(topics, TOPIC).split(",")
+        names = {topic: matching(f"{group}.{topic}", TOPIC) for topic in topic_names}
+        lock = partial(self._lock_topic, ttl=seconds(ttl, "ttl", TTL_MIN, TTL_MAX))
+        return Worker(names, self._reader(self._default_timeout), lock, self._save_position)
 
-    def _stop(self, grace: float = 0) -> Stop:
-        # A job must be able to finish, under its own lock and with any others that it needs.
-        is_in_job = _WORKING.get() == (self, os.getpid())
-        return lambda: not is_in_job and now() >= self._closed_at + grace
+    @contextmanager
+    def _lock_topic(self, name: str, ttl: float) -> Iterator[Hold]:
+        request = HoldRequest(
+            self._gateways,
+            name,
+            ttl=ttl,
+            timeout=self._default_timeout,
+            stop=self._shutdown.stop_at_close(),
+            # A `jobs` iterator that nobody resumes or closes would keep its topic locked forever.
+            abandon=self._shutdown.stop_after_grace_period(),
+        )
+        with self._shutdown.track_block(), request.hold(wait=0, label=None) as hold:
+            yield hold
+
+    def _save_position(self, name: str, slot: int, hold: Hold) -> None:
+        self.append(name, slot, keep=True, fence=hold)
 
     def _reader(self, timeout: float) -> Reader:
-        return Reader(self._gateways, seconds(timeout, "timeout"), self._stop())
+        return Reader(self._gateways, seconds(timeout, "timeout"), self._shutdown.stop_at_close())
 
     def _timeout(self, timeout: float | None) -> float:
-        return self._default_timeout if timeout is None else seconds(timeout, "timeout", 0.001)
+        if timeout is None:
+            return self._default_timeout
+        return seconds(timeout, "timeout", TIMEOUT_MIN)

@@ -13,7 +13,8 @@ import time
 import urllib.parse
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from dataclasses import dataclass, field
+from typing import Generic, TypeVar
 
 import httpx
 
@@ -31,7 +32,40 @@ log = logging.getLogger("indelible")
 Result = TypeVar("Result")
 #: Tells whether to give up. It is polled, since a signal handler may not take an event's lock.
 Stop = Callable[[], bool]
-Stream = Generator[tuple[str, str, str], None, None]
+Params = dict[str, str | int]
+
+
+@dataclass(frozen=True)
+class Request:
+    method: str
+    path: str
+    params: Params = field(default_factory=dict)
+    headers: dict[str, str] = field(default_factory=dict)
+    body: bytes | None = None
+
+
+@dataclass(frozen=True)
+class Reply(Generic[Result]):
+    value: Result
+    #: The time at which the successful attempt began.
+    sent_at: float
+
+
+@dataclass(frozen=True)
+class StreamEvent:
+    #: The type of the server-sent event. It is empty for an ordinary event or line.
+    name: str
+    data: str
+    #: The position at which a reader resumes after this event.
+    position: str
+
+
+Stream = Generator[StreamEvent, None, None]
+
+
+def never() -> bool:
+    """The `Stop` of an operation that `close` does not interrupt."""
+    return False
 
 
 def now() -> float:
@@ -71,30 +105,30 @@ class Gateways:
         # A secret that was read from a file often ends with a newline.
         require(not secret or re.fullmatch("[!-~]+", secret.strip()), "one ASCII word as a secret")
         headers = {"Authorization": f"Bearer {secret.strip()}"} if secret else {}
-        self.pools = [Pool(url, tls, headers=headers, timeout=ATTEMPT_TIMEOUT) for url in urls]
+        self.pools = [Pool(url, tls, headers) for url in urls]
         self._current = 0
 
     def call(
         self,
-        method: str,
-        path: str,
-        timeout: float,
+        request: Request,
         parse: Callable[[httpx.Response], Result],
-        stop: Stop = lambda: False,
+        timeout: float,
+        *,
+        stop: Stop = never,
         attempt_timeout: float = ATTEMPT_TIMEOUT,
         is_write: bool = False,
-        **request: Any,
-    ) -> tuple[Result, float]:
-        """Repeats a request. Returns the parsed answer, and the time at which its attempt began."""
+    ) -> Reply[Result]:
+        """Repeats a request until `parse` accepts a response, or `timeout` has passed."""
         retries = Retries(timeout)
         may_have_applied = False
         while not stop():
-            index, sent = self._current, now()
+            index = self._current
+            sent_at = now()
             limit = min(attempt_timeout, retries.time_left())
             try:
-                with _attempt(self.pools[index], method, path, timeout=limit, **request) as answer:
+                with _attempt(self.pools[index], request, limit) as answer:
                     answer.read()
-                    return parse(answer), sent
+                    return Reply(parse(answer), sent_at)
             except Error as error:
                 # A refusal says nothing about an earlier attempt, whose answer was lost.
                 may_have_applied |= is_write and error.may_have_applied
@@ -107,25 +141,27 @@ class Gateways:
         raise Closed("closed", "the client is closed")
 
     def stream(self, path: str, position: str, timeout: float, stop: Stop) -> Stream:
-        """Yields name, data and id of each event after a position, once and in order.
+        """Yields each event after a position, once and in order.
 
         `timeout` limits each outage, from the moment at which it is noticed.
         """
         retries = Retries(timeout)
         while not stop():
-            index, pid = self._current, os.getpid()
+            index = self._current
+            pid = os.getpid()
             headers = {"Accept": "text/event-stream", "Last-Event-ID": position}
+            request = Request("GET", path, headers=headers)
             has_worked = False
             try:
-                with _attempt(self.pools[index], "GET", path, headers=headers) as answer:
+                with _attempt(self.pools[index], request, ATTEMPT_TIMEOUT) as answer:
                     if not answer.headers["content-type"].startswith("text/event-stream"):
                         raise ValueError("the answer is no stream")
                     # A gateway without a majority also answers 200, but cannot name the log.
                     has_worked = "indelible-log" in answer.headers
                     for event in _parse_events(answer.iter_lines(), stop):
                         has_worked = True
-                        position = event["id"]
-                        yield event.get("event", ""), event["data"], position
+                        position = event.position
+                        yield event
                         # A forked child goes on with a connection of its own.
                         if stop() or pid != os.getpid():
                             break
@@ -154,10 +190,20 @@ class Gateways:
 
 
 @contextmanager
-def _attempt(pool: Pool, method: str, path: str, **request: Any) -> Iterator[httpx.Response]:
+def _attempt(pool: Pool, request: Request, timeout: float) -> Iterator[httpx.Response]:
     """Sends a request once. Each failure becomes an `Error`, also one to parse the answer."""
     try:
-        with pool.borrow() as http, http.stream(method, pool.url + path, **request) as answer:
+        with (
+            pool.borrow() as http,
+            http.stream(
+                request.method,
+                pool.url + request.path,
+                params=request.params,
+                headers=request.headers,
+                content=request.body,
+                timeout=timeout,
+            ) as answer,
+        ):
             try:
                 if answer.is_success:
                     yield answer
@@ -179,8 +225,8 @@ def _attempt(pool: Pool, method: str, path: str, **request: Any) -> Iterator[htt
     raise error
 
 
-def _parse_events(lines: Iterable[str], stop: Stop) -> Iterator[dict[str, str]]:
-    """Yields the fields of each complete server-sent event with an id. Raises the failures."""
+def _parse_events(lines: Iterable[str], stop: Stop) -> Iterator[StreamEvent]:
+    """Yields each complete server-sent event with an id. Raises the failures."""
     fields: dict[str, str] = {}
     for line in lines:
         if stop():
@@ -194,5 +240,5 @@ def _parse_events(lines: Iterable[str], stop: Stop) -> Iterator[dict[str, str]]:
         if fields.get("event") == "unavailable":
             raise Unavailable("unavailable", "no majority answers this gateway")
         if "id" in fields:
-            yield fields
+            yield StreamEvent(fields.get("event", ""), fields["data"], fields["id"])
         fields = {}

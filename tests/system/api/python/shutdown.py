@@ -66,7 +66,7 @@ def other_threads() -> None:
 def abandoned_holds() -> None:
     """A closed client that renews the lock of a forgotten iterator for ever."""
     client.append("forgotten", 1)
-    with mock.patch("indelible.client.GRACE_PERIOD", 0), new_client() as worker:
+    with mock.patch("indelible.shutdown.GRACE_PERIOD", 0), new_client() as worker:
         jobs = worker.jobs("forgotten", group="g", ttl=2)
         next(jobs)
     until(lambda: client.holder("g.forgotten") is None)
