@@ -25,6 +25,8 @@ from .errors import Closed, Error, Invalid, Unavailable, from_json
 # A gateway answers within 5 s even without a majority, and an idle stream has a comment every 2 s.
 # A longer silence means that the gateway hangs.
 ATTEMPT_TIMEOUT = 10.0
+# Attempts that are shorter than this would often give up on a healthy gateway.
+ATTEMPT_TIMEOUT_MIN = 1.0
 FIRST_RETRY_DELAY = 0.05
 LAST_RETRY_DELAY = 1.0
 
@@ -119,6 +121,9 @@ class Gateways:
         is_write: bool = False,
     ) -> Reply[Result]:
         """Repeats a request until `parse` accepts a response, or `timeout` has passed."""
+        if len(self.pools) > 1:
+            # A gateway that hangs must leave time for the next one.
+            attempt_timeout = min(attempt_timeout, max(timeout / 2, ATTEMPT_TIMEOUT_MIN))
         retries = Retries(timeout)
         may_have_applied = False
         while not stop():
@@ -145,7 +150,7 @@ class Gateways:
 
         `timeout` limits each outage, from the moment at which it is noticed.
         """
-        retries = Retries(timeout)
+        retries: Retries | None = None
         while not stop():
             index = self._current
             pid = os.getpid()
@@ -168,7 +173,7 @@ class Gateways:
                     raise Unavailable("unavailable", "the stream has ended")
             except Error as error:
                 error.may_have_applied = False
-                if has_worked:
+                if has_worked or retries is None:
                     retries = Retries(timeout)
                 if not stop() and pid == os.getpid():
                     self._fail_over(index, error, retries)

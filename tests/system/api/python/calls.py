@@ -15,7 +15,6 @@ from decimal import Decimal
 from http.server import BaseHTTPRequestHandler
 from unittest import mock
 
-import httpx
 from indelible import (
     END,
     OLDEST,
@@ -378,14 +377,6 @@ def mistakes() -> None:
             assert isinstance(caught.error, Error) and "hunter2" not in str(caught.error)
 
 
-def whole_timeouts() -> None:
-    """An attempt that gets only a share of the call's timeout."""
-    spy = mock.patch.object(httpx.Client, "stream", autospec=True, side_effect=httpx.Client.stream)
-    with mock.patch("indelible.gateways.now", return_value=0), spy as stream:
-        new_client(GATEWAY, GATEWAY, GATEWAY).last("a", timeout=9)
-    assert stream.call_args.kwargs["timeout"] == 9
-
-
 def compare_and_set() -> None:
     """A recipe that overwrites a register which another writer has just created."""
     exec(from_manual("def increment"), recipe := {})  # noqa: S102
@@ -398,4 +389,4 @@ def compare_and_set() -> None:
 # The first check forks, so no other may have left threads before it.
 run(producers, lost_answers, unknown_outcomes, refusals, following, gaps, watching_pages)
 run(limits, locking, working, short_lives, foreign_answers, proxy_variables, mistakes)
-run(whole_timeouts, compare_and_set)
+run(compare_and_set)
