@@ -51,7 +51,11 @@ class Client:
         return isinstance(error, Closed)
 
     def close(self) -> None:
-        """Tells iterators, workers and holds to end. Any thread or signal handler may call it."""
+        """Tells iterators, workers and holds to end. Any thread or signal handler may call it.
+
+        Afterwards, `lock`, `work` and the methods that return iterators raise `Closed`, except
+        inside a running handler of `work`. Writes, `last` and `holder` keep working.
+        """
         self._shutdown.begin()
         for pool in self._gateways.pools:
             pool.close()
@@ -217,7 +221,12 @@ class Client:
         self.append(name, slot, keep=True, fence=hold)
 
     def _reader(self, timeout: float) -> Reader:
-        return Reader(self._gateways, seconds(timeout, "timeout"), self._shutdown.stop_at_close())
+        """Returns the reader for a new iterator or worker."""
+        stop = self._shutdown.stop_at_close()
+        # An iterator that ended at once would make a loop around it spin forever.
+        if stop():
+            raise Closed("closed", "the client is closed")
+        return Reader(self._gateways, seconds(timeout, "timeout"), stop)
 
     def _timeout(self, timeout: float | None) -> float:
         if timeout is None:

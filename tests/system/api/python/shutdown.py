@@ -21,6 +21,7 @@ from support import (
     proxied,
     raises,
     run,
+    take,
     until,
 )
 
@@ -42,6 +43,55 @@ def current_jobs() -> None:
         worker.close()
     assert client.last("g.current").data == slots[1] + 1
     assert client.holder("g.current") is None
+
+
+def calls_after_close() -> None:
+    """An iterator or a worker that returns at once on a closed client, so that a loop spins."""
+    closed = new_client()
+    closed.close()
+    for call in [
+        lambda: closed.work("late", print, group="g"),
+        lambda: closed.work("late", print, group="g", drain=True),
+        lambda: closed.jobs("late", group="g"),
+        lambda: closed.watch("late"),
+        lambda: closed.follow("late"),
+        lambda: closed.follow("late", END),
+        lambda: closed.follow_lines(),
+        lambda: closed.lock("late").__enter__(),
+    ]:
+        with raises(Closed):
+            call()
+
+
+def calls_that_outlast_close() -> None:
+    """`Closed` from a write, from `last` or `holder`, or from an iterator that already exists."""
+    closed = new_client()
+    iterators = [closed.follow("late"), closed.watch("late"), closed.jobs("late", group="g")]
+    closed.close()
+    slot = closed.append("late", 1)
+    assert closed.last("late").slot == slot
+    assert [list(iterator) for iterator in iterators] == [[], [], []]
+    assert closed.append_line("late") < closed.delete("late")
+    assert closed.holder("late") is None
+
+
+def iterators_in_handlers() -> None:
+    """`Closed` inside a running handler, or an exemption that outlasts the handler."""
+    client.append("outer", 1)
+    client.append("inner", 2)
+    worker = new_client()
+    seen = []
+
+    def handler(_: object) -> None:
+        worker.close()
+        seen.extend(take(worker.follow("inner"), 1))
+        seen.extend(take(worker.jobs("inner", group="g", ttl=600), 1))
+        worker.work("inner", seen.append, group="g", ttl=600, drain=True)
+
+    worker.work("outer", handler, group="g", ttl=600)
+    assert [event.data for event in seen] == [2, 2, 2]
+    with raises(Closed):
+        worker.follow("inner")
 
 
 def other_threads() -> None:
@@ -84,7 +134,6 @@ def outages() -> None:
             results = asyncio.gather(*(asyncio.to_thread(list, it) for it in iterators))
             await asyncio.to_thread(until, lambda: len(paths) == 4)
         assert await results == [[]] * 4
-        assert list(reader.follow("a", END)) == []
 
     asyncio.run(main())
 
@@ -131,5 +180,6 @@ def stop_programs(number: int) -> None:
     assert not any(map(client.holder, ["leader", "counter", "mailers.jobs.0"]))
 
 
-run(current_jobs, other_threads, abandoned_holds, outages)
+run(current_jobs, calls_after_close, calls_that_outlast_close, iterators_in_handlers)
+run(other_threads, abandoned_holds, outages)
 run(lambda: stop_programs(signal.SIGTERM), lambda: stop_programs(signal.SIGINT))
