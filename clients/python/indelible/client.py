@@ -10,7 +10,7 @@ from typing import Any
 
 from .arguments import LOCK, SELECTOR, TOPIC, Names, joined, matching, require, seconds
 from .errors import Closed, Invalid
-from .gateways import Gateways, Request, segment
+from .gateways import Gateways, Request, never, segment
 from .locks import Hold, Holder, HoldRequest, parse_holder
 from .reads import LINES_PATH, OLDEST, Deletion, Event, Hiding, Line, OnProgress, Reader, topic_path
 from .shutdown import Shutdown
@@ -45,7 +45,10 @@ class Client:
         return self
 
     def __exit__(self, _kind: object, error: object, _traceback: object) -> bool:
-        """Closes the client, and waits until other threads have ended their jobs and holds."""
+        """Closes the client, and waits until other threads have released their locks.
+
+        A handler of `work` may take any time. For other holds, the wait ends 10 s after `close`.
+        """
         self.close()
         self._shutdown.wait_for_other_threads()
         return isinstance(error, Closed)
@@ -150,6 +153,8 @@ class Client:
         `timeout` seconds. The end of the block raises `LockLost` if the lease has ended before it.
         The release, also after a failure, takes at most another `timeout`. Others see the holder
         under `label`, which is the host name by default.
+
+        After `close`, `Hold.check` raises `Closed`, but the lease is renewed until the block exits.
         """
         request = HoldRequest(
             self._gateways,
@@ -157,7 +162,8 @@ class Client:
             ttl=seconds(ttl, "ttl", TTL_MIN, TTL_MAX),
             timeout=self._timeout(timeout),
             stop=self._shutdown.stop_at_close(),
-            abandon=self._shutdown.stop_after_grace_period(),
+            # The block may not notice `close`, and must not run alongside the next holder.
+            abandon=never,
         )
         with self._shutdown.track_block(), request.hold(wait, label) as hold:
             yield hold

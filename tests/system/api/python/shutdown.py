@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
@@ -113,13 +114,54 @@ def other_threads() -> None:
         future.result()
 
 
+def running_blocks() -> None:
+    """Renewals that end before the block does, or a `with` that waits for that block forever."""
+    ttl = 8
+    has_lock = threading.Event()
+    may_exit = threading.Event()
+
+    def migrate() -> None:
+        with migrator.lock("migration", ttl=ttl):
+            has_lock.set()
+            may_exit.wait()
+
+    with mock.patch("indelible.shutdown.GRACE_PERIOD", 0), ThreadPoolExecutor() as threads:
+        with new_client() as migrator:
+            future = threads.submit(migrate)
+            has_lock.wait()
+        # Without renewals, the lease would expire during this sleep.
+        time.sleep(ttl + 1)
+        holder = client.holder("migration")
+        may_exit.set()
+        future.result()
+    assert holder is not None
+    assert client.holder("migration") is None
+
+
+def slow_handlers() -> None:
+    """A `with` that stops waiting for a handler of `work` after the grace period."""
+    slot = client.append("slow", 1)
+    has_job = threading.Event()
+
+    def handler(_: object) -> None:
+        has_job.set()
+        time.sleep(1)
+
+    with mock.patch("indelible.shutdown.GRACE_PERIOD", 0), ThreadPoolExecutor() as threads:
+        with new_client() as worker:
+            threads.submit(worker.work, "slow", handler, group="g", ttl=600)
+            has_job.wait()
+        assert client.last("g.slow").data == slot + 1
+
+
 def abandoned_holds() -> None:
-    """A closed client that renews the lock of a forgotten iterator for ever."""
+    """A closed client that waits for a forgotten iterator, or renews its lock, forever."""
     client.append("forgotten", 1)
-    with mock.patch("indelible.shutdown.GRACE_PERIOD", 0), new_client() as worker:
-        jobs = worker.jobs("forgotten", group="g", ttl=2)
-        next(jobs)
-    until(lambda: client.holder("g.forgotten") is None)
+    with mock.patch("indelible.shutdown.GRACE_PERIOD", 0), ThreadPoolExecutor() as threads:
+        with new_client() as worker:
+            jobs = worker.jobs("forgotten", group="g", ttl=2)
+            threads.submit(next, jobs).result()
+        until(lambda: client.holder("g.forgotten") is None)
 
 
 def outages() -> None:
@@ -181,5 +223,5 @@ def stop_programs(number: int) -> None:
 
 
 run(current_jobs, calls_after_close, calls_that_outlast_close, iterators_in_handlers)
-run(other_threads, abandoned_holds, outages)
+run(other_threads, running_blocks, slow_handlers, abandoned_holds, outages)
 run(lambda: stop_programs(signal.SIGTERM), lambda: stop_programs(signal.SIGINT))
