@@ -27,6 +27,7 @@ pub(super) fn tests() -> Vec<Trial> {
         test_if("api::python::clients_outlast_forks", &python, || checks("forks.py", PROGRAM)),
         test_if("api::python::programs_end_cleanly", &python, || checks("shutdown.py", PROGRAM)),
         test_if("api::python::workers_handle_jobs", &python, || checks("workers.py", PROGRAM)),
+        test_if("api::python::the_pytest_fixture_works", &python, || checks("fixture.py", PROGRAM)),
         test_if("api::python::calls_work_at_0_5", &with_old, || checks("calls.py", old.program)),
         test_if("api::python::the_programs_outlast_faults", &python, || programs::faults(PROGRAM)),
         test_if("api::python::the_programs_outlast_faults_of_0_5", &with_old, || {

@@ -3,7 +3,9 @@
 import asyncio
 import math
 import os
+import runpy
 import signal
+import sqlite3
 import subprocess
 import sys
 import threading
@@ -201,27 +203,60 @@ def waiters(lock: str) -> int | None:
 
 
 def stop_programs(number: int) -> None:
-    """A program of the manual that a signal ends with an error, with a lock, or not at all."""
-    slot = client.append("jobs.0", 1)
+    """A program of the manual that exits with the wrong status, with a lock, or not at all."""
+    job = client.append("jobs.0", 1)
+    report = client.append("reports", 1)
+    # Without a handler, Ctrl-C raises an exception, after which Python terminates itself.
+    is_ctrl_c = number == signal.SIGINT
+    interrupted = -signal.SIGINT if is_ctrl_c else 143
     with client.lock("counter", ttl=600):
-        printing = [start_block("client.watch("), start_block("client.work(")]
-        printing.append(start("examples/consume.py", "jobs.0", "position", GATEWAY))
-        locking = [start_block("client.lock("), start_block("client.lock(")]
-        locking.append(start("examples/fenced.py", "counter.db", GATEWAY))
+        printing = {
+            start_block("client.watch("): interrupted,
+            start_block("client.work("): 0,
+            start_block("asyncio.run("): -signal.SIGINT if is_ctrl_c else 0,
+            start("examples/consume.py", "jobs.0", "position", GATEWAY): 0,
+        }
+        statuses = printing | {
+            start_block("client.lock("): interrupted,
+            start_block("client.lock("): interrupted,
+            start("examples/fenced.py", "counter.db", GATEWAY): 128 + number,
+        }
         assert all(program.stdout.readline() for program in printing)
         until(lambda: waiters("leader") == waiters("counter") == 1)
-        until(lambda: client.last("mailers.jobs.0").data == slot + 1)
-        for program in printing + locking:
+        until(lambda: client.last("mailers.jobs.0").data == job + 1)
+        until(lambda: client.last("printers.reports").data == report + 1)
+        for program in statuses:
             program.send_signal(number)
-        for program in printing + locking:
+        for program, status in statuses.items():
             errors = program.communicate()[1]
-            # On a busy machine, an attempt may time out, and a lease may end.
-            causes = "Timeout", "hold_over", "not_held", "majority"
-            unexpected = [it for it in errors.splitlines() if not any(c in it for c in causes)]
-            assert (program.returncode, unexpected) == (0, []), errors
-    assert not any(map(client.holder, ["leader", "counter", "mailers.jobs.0"]))
+            assert program.returncode == status, (program.args, program.returncode, errors)
+            if status != -signal.SIGINT:
+                assert not unexpected_lines(errors), errors
+    assert not any(map(client.holder, ["leader", "counter", "mailers.jobs.0", "printers.reports"]))
 
 
+def unexpected_lines(errors: str) -> list[str]:
+    # On a busy machine, an attempt may time out, and a lease may expire.
+    causes = "Timeout", "hold_over", "not_held", "majority"
+    return [line for line in errors.splitlines() if not any(cause in line for cause in causes)]
+
+
+def fenced_database() -> None:
+    """An example that leaves its database open."""
+    database = sqlite3.connect("closed.db")
+    with (
+        mock.patch("sqlite3.connect", return_value=database),
+        mock.patch("signal.signal"),
+        mock.patch("sys.argv", ["fenced.py", "closed.db", GATEWAY]),
+        mock.patch.dict(os.environ, API_SECRET="secret"),
+    ):
+        runpy.run_path("examples/fenced.py", run_name="__main__")
+    with raises(sqlite3.ProgrammingError):
+        database.execute("SELECT 1")
+
+
+# A shell starts background jobs with SIGINT ignored, which the programs would inherit.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 run(current_jobs, calls_after_close, calls_that_outlast_close, iterators_in_handlers)
-run(other_threads, running_blocks, slow_handlers, abandoned_holds, outages)
+run(other_threads, running_blocks, slow_handlers, abandoned_holds, outages, fenced_database)
 run(lambda: stop_programs(signal.SIGTERM), lambda: stop_programs(signal.SIGINT))

@@ -111,10 +111,10 @@ def until(condition: Callable[[], object]) -> None:
         time.sleep(0.02)
 
 
-def from_manual(text: str) -> str:
-    """Returns the first block of Python in the manual that has this text."""
+def from_manual(text: str, language: str = "python") -> str:
+    """Returns the first block of this language in the manual that has this text."""
     manual = (Path(__file__).parents[4] / "docs/python.md").read_text()
-    blocks = (rest.partition("```")[0] for rest in manual.split("```python\n")[1:])
+    blocks = (rest.partition("```")[0] for rest in manual.split(f"```{language}\n")[1:])
     return next(block for block in blocks if text in block)
 
 

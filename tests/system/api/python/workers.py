@@ -2,11 +2,24 @@
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from queue import SimpleQueue
 from unittest import mock
 
-from indelible import Busy, Client, Unavailable
-from support import Proxy, client, from_manual, history, proxied, raises, run, serving, until
+from indelible import Busy, Client, Error, Unavailable
+from support import (
+    GATEWAY,
+    Proxy,
+    client,
+    from_manual,
+    history,
+    http,
+    proxied,
+    raises,
+    run,
+    serving,
+    until,
+)
 
 
 def drain(topic: str, handler) -> None:
@@ -48,6 +61,32 @@ def bad_jobs() -> None:
     client.append("mail", {"to": "ann"})
     drain("mail", recipe["handler"])
     assert (sent, client.last("jobs.failed").data["data"]) == (["ann"], "nobody")
+
+
+def permissions() -> None:
+    """A token in the manual that lacks a permission, or has one that a worker does not need."""
+    name, secret, *words = from_manual("locks topic:", "text").split()
+    tokens = {f"without-{word}": [other for other in words if other != word] for word in words}
+    tokens |= {"only-read": [*words, "read"], "only-write": [*words, "write"]}
+    lines = [" ".join([name, key, *allowed]) for key, allowed in (tokens | {secret: words}).items()]
+    Path("tokens.new").write_text(Path("tokens").read_text() + "\n".join(lines))
+    Path("tokens.new").replace("tokens")
+    headers = {"Authorization": f"Bearer {secret}"}
+    until(lambda: http.get("/v1/locks", headers=headers).is_success)
+
+    client.append("jobs.0", 1)
+    done = []
+
+    def work(key: str) -> None:
+        worker = Client(GATEWAY, secret=key, timeout=60)
+        worker.work("jobs.0", done.append, group="mailers", ttl=600, drain=True)
+
+    for key in tokens:
+        with raises(Error) as caught:
+            work(key)
+        assert caught.error.code == "forbidden", key
+    work(secret)
+    assert [job.data for job in done] == [1]
 
 
 def start(worker: Client, topics: list[str]) -> SimpleQueue:
@@ -100,4 +139,4 @@ def no_streams() -> None:
         assert jobs.get().data == 1
 
 
-run(failures, draining, bad_jobs, waiting, no_streams)
+run(failures, draining, bad_jobs, permissions, waiting, no_streams)
