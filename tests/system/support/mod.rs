@@ -10,6 +10,7 @@ pub(crate) mod browser;
 pub(crate) mod certificates;
 pub(crate) mod checkers;
 pub(crate) mod cluster;
+pub(crate) mod control_groups;
 pub(crate) mod durations;
 pub(crate) mod faults;
 pub(crate) mod final_checks;

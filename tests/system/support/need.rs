@@ -11,6 +11,7 @@ use std::sync::{LazyLock, Mutex};
 
 use libtest_mimic::{Failed, Trial};
 
+use super::control_groups::ControlGroups;
 use super::home::Home;
 use super::released::{self, Release};
 use super::{Run, command, scale, slow};
@@ -50,6 +51,8 @@ pub(crate) enum Need {
     /// A container with its own process ids and its own `/proc`. If none can be created, the tests
     /// already run in a container.
     Container,
+    /// Writable control groups, which most containers lack.
+    ControlGroups,
     /// Network namespaces with configurable interfaces. In a container even user 0 may lack this
     /// right.
     Network,
@@ -77,6 +80,7 @@ impl Need {
             Need::Root => rustix::process::geteuid().is_root(),
             Need::Loop => Path::new("/dev/loop-control").exists(),
             Need::Container => succeeds(&mut container("true")),
+            Need::ControlGroups => ControlGroups::create(&[]).is_ok(),
             Need::Network => {
                 succeeds(Command::new("unshare").args(["--net", "ip", "link", "set", "lo", "up"]))
             }
@@ -105,6 +109,7 @@ impl Need {
             Need::Root => ("root", "run the tests as root"),
             Need::Loop => ("loop devices", HOST),
             Need::Container => ("process namespaces", HOST),
+            Need::ControlGroups => ("writable control groups", HOST),
             Need::Network => ("network namespaces", HOST),
             Need::Browser => ("a chromium that starts", INSTALL),
             Need::Compose => ("Docker Compose 2", INSTALL),
@@ -115,9 +120,10 @@ impl Need {
     }
 
     /// Whether the test may be skipped even with `INDELIBLE_TESTS=all`. A source tree without its
-    /// history cannot build the released programs, and a container may refuse others within it.
+    /// history cannot build the released programs, and a container may refuse others within it,
+    /// or have read-only control groups.
     fn is_optional(self) -> bool {
-        matches!(self, Need::Released(_) | Need::Container | Need::FullCounts)
+        matches!(self, Need::Released(_) | Need::Container | Need::ControlGroups | Need::FullCounts)
     }
 }
 
