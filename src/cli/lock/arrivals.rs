@@ -10,6 +10,7 @@
 //! | the front and the sentinel | Ctrl-C, `kill %1`, `timeout` | [`Reach::Group`] |
 //! | the keeper and the sentinel | `systemctl stop`, a shutdown | [`Reach::All`] |
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,7 +21,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::time::Instant;
 
-use super::descendants::{self, Process};
+use super::descendants::{self, Id, Process};
 use super::keeper::Front;
 use super::signals::{FORWARDED, Signals, not_ignored};
 use crate::cli::common::exit::Failure;
@@ -48,7 +49,7 @@ pub(super) enum Reach {
     Lock,
     /// The process group of the job.
     Group,
-    /// Every process of the job.
+    /// Every process of the job that is in the control group of `lock`.
     All,
 }
 
@@ -60,6 +61,15 @@ pub(super) struct Sent {
     pub(super) at: Instant,
     /// The keeper's descendants at that time.
     pub(super) running: Vec<Process>,
+    /// For [`Reach::All`], the processes that have left the control group of `lock`. The keeper
+    /// fills this in when it acts on the signal.
+    pub(super) outside: BTreeSet<Id>,
+}
+
+impl Sent {
+    pub(super) fn new(signal: Signal, reach: Reach, at: Instant, running: Vec<Process>) -> Sent {
+        Sent { signal, reach, at, running, outside: BTreeSet::new() }
+    }
 }
 
 /// The signals of this process, and the reports of the others if it is a keeper.
@@ -115,7 +125,7 @@ impl Windows {
             return receivers.push(receiver);
         }
         let at = Instant::now();
-        let sent = Sent { signal, reach: Reach::Front, at, running: descendants::running() };
+        let sent = Sent::new(signal, Reach::Front, at, descendants::running());
         self.0.push((sent, vec![receiver]));
     }
 

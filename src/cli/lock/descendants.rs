@@ -88,6 +88,31 @@ impl Process {
     }
 }
 
+#[cfg(test)]
+impl Process {
+    /// Returns a process that started at boot, and is in the group of its session's leader.
+    pub(super) fn example(pid: i32, parent: i32, session: i32) -> Process {
+        Process {
+            id: Id { started: 0, pid },
+            name: "example".to_owned(),
+            parent,
+            group: session,
+            session,
+            masks: Masks::default(),
+            is_nested: false,
+            is_stopped: false,
+            leads_a_terminal: false,
+            has_ended: false,
+        }
+    }
+
+    pub(super) fn started_now(mut self) -> Process {
+        let ticks = self.age().as_millis() as u64 * rustix::param::clock_ticks_per_second() / 1000;
+        self.id.started += ticks;
+        self
+    }
+}
+
 /// Makes this process the new parent of each descendant whose parent ends.
 ///
 /// # Errors
@@ -107,12 +132,28 @@ pub(super) fn reap() -> Vec<(Pid, WaitStatus)> {
     std::iter::from_fn(|| process::wait(WaitOptions::NOHANG).ok().flatten()).collect()
 }
 
+/// Returns the children of this process, including the orphans that it has adopted.
+pub(super) fn children() -> Vec<Id> {
+    let own = process::getpid().as_raw_pid();
+    // The kernel gives orphans to the main thread. Its list is much cheaper to read than every
+    // process of the machine, but needs a kernel with CONFIG_PROC_CHILDREN.
+    let candidates = match std::fs::read_to_string(format!("/proc/{own}/task/{own}/children")) {
+        Ok(list) => list.split_whitespace().filter_map(|pid| pid.parse().ok()).collect(),
+        Err(_) => all_pids(),
+    };
+    let processes = candidates.into_iter().filter_map(Process::without_masks);
+    processes.filter(|it| it.parent == own).map(|it| it.id).collect()
+}
+
+fn all_pids() -> Vec<i32> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect()
+}
+
 /// Returns all descendants of this process that have not ended, each after its parent.
 pub(super) fn running() -> Vec<Process> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids: Vec<i32> = entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
     let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
-    for process in pids.into_iter().filter_map(Process::without_masks) {
+    for process in all_pids().into_iter().filter_map(Process::without_masks) {
         children.entry(process.parent).or_default().push(process);
     }
     let is_keeper = |it: &Process| it.name.as_bytes() == KEEPER.to_bytes();

@@ -9,6 +9,7 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::os::unix::process::CommandExt;
+use std::pin::pin;
 use std::process::Command;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::arrivals::{Arrivals, Reach, Receiver, Sent, WINDOW, Windows};
+use super::control_group;
 use super::descendants::{self, Killer, Process};
 use super::front::{FRONT_VARIABLE, KEEPER, OWN_PROGRAM, REPORTS_VARIABLE};
 use super::nested::{self, HOLDERS_VARIABLE};
@@ -49,6 +51,10 @@ const CHECKS_PER_TTL: u32 = 2;
 
 /// Minimum interval between checks of the job's processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Maximum interval between listings of the keeper's children. A daemon must appear in a listing
+/// before a stop, or it counts as work.
+const LISTING_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The time after the command's end at which a wait for other processes is logged.
 const LONG_WAIT: Duration = Duration::from_secs(3);
@@ -210,12 +216,16 @@ impl Supervisor<'_> {
         let mut ended = signal(SignalKind::child()).map_err(system)?;
         let (mut changes, mut notifications) = (self.client.status(), self.client.notices());
         let check_interval = self.client.terms().ttl / CHECKS_PER_TTL;
-        let mut check_at = Instant::now() + check_interval;
+        let (client, tokens) = (self.client, self.tokens);
+        let next_check = || is_held(client, tokens, Instant::now() + check_interval);
+        // A check outlives the turns of the loop, which can be shorter than a round trip.
+        let mut check = pin!(next_check());
         let started = Instant::now();
         loop {
             self.reap();
             self.enforce_lease();
             self.handle_signals();
+            self.stop.on_children(descendants::children(), Instant::now());
             if let Some((status, at)) = self.end
                 && self.end_remaining(status, at)
             {
@@ -229,8 +239,8 @@ impl Supervisor<'_> {
                 // `changed` cannot fail while the session exists.
                 _ = changes.changed() => (),
                 () = sleep_until(wake) => (),
-                held = is_held(self.client, self.tokens, check_at) => {
-                    check_at = Instant::now() + check_interval;
+                held = &mut check => {
+                    check.set(next_check());
                     if !held {
                         self.terminate("the servers have given it up", Some(KILL_DELAY));
                     }
@@ -277,7 +287,7 @@ impl Supervisor<'_> {
             {
                 // Somebody has stopped the command alone, or it has crashed since the last stop.
                 self.seen.push(signal);
-                self.record(Sent { signal: Signal::TERM, reach: Reach::Lock, at, running: vec![] });
+                self.record(Sent::new(Signal::TERM, Reach::Lock, at, Vec::new()));
             }
             match &mut self.stop.work {
                 Some(work) => remaining = work.end(&remaining, &mut self.killer),
@@ -323,7 +333,7 @@ impl Supervisor<'_> {
     fn next_deadline(&self, started: Instant) -> Instant {
         // Most changes come soon after the start or the end of the command.
         let interval = match self.end {
-            None => started.elapsed() / 4,
+            None => LISTING_INTERVAL.min(started.elapsed() / 4),
             Some((_, at)) => WINDOW.min(at.elapsed() / 10),
         };
         let poll = Instant::now() + interval.max(POLL_INTERVAL);
@@ -409,10 +419,14 @@ impl Supervisor<'_> {
     }
 
     /// Records a signal for the job, and forwards it if it has missed the command.
-    fn record(&mut self, sent: Sent) {
+    fn record(&mut self, mut sent: Sent) {
         let signal = sent.signal;
         self.seen.push(signal);
-        let has_reached = self.stop.on_signal(sent, self.running());
+        let running = self.running();
+        if sent.reach == Reach::All {
+            sent.outside = control_group::outside(&running);
+        }
+        let has_reached = self.stop.on_signal(sent, running);
         if !has_reached && self.end.is_none() {
             // The command may have just exited, but its id is not reused before `wait`.
             let _ = kill_process(self.command, signal);

@@ -2,13 +2,14 @@
 //!
 //! `lock` acquires locks and then runs a command, reads a script (`script`), or prints the tokens.
 //! With a command, `lock` runs as three processes: the shell's child (`front`), the owner of the
-//! session (`keeper`), and a `sentinel`. The command starts through `tied`, and `arrivals` and
-//! `stop` handle its signals. The module `commands` has `unlock`, `ls`, `show`, `check` and
-//! `break`. `nested` ties a command to the commands around it, `search` finds their deadlocks for
-//! version 1 of the service, and `output` formats all output.
+//! session (`keeper`), and a `sentinel`. The command starts through `tied`, and `arrivals`,
+//! `control_group` and `stop` handle its signals. The module `commands` has `unlock`, `ls`, `show`,
+//! `check` and `break`. `nested` ties a command to the commands around it, `search` finds their
+//! deadlocks for version 1 of the service, and `output` formats all output.
 
 mod arrivals;
 mod commands;
+mod control_group;
 mod descendants;
 mod front;
 mod keeper;
@@ -79,10 +80,10 @@ pub(super) use tied::{TiedArgs, run_tied};
 ///
 /// A command that ends by itself may leave processes behind, which keep running without the lock.
 /// If a signal stops the job, the lock is held until the work that was running has ended. Work that
-/// the signal has missed gets SIGTERM. Detached daemons, and what the job starts after the signal,
-/// run on. Another Ctrl-C or `kill` of `lock` kills the work. SIGTERM, SIGHUP, SIGINT, SIGQUIT,
-/// SIGUSR1 and SIGUSR2 are forwarded after half a second, unless the command has got them from
-/// their sender. Signals that are ignored at the start (nohup) stay ignored.
+/// the signal has missed gets SIGTERM. Daemons (setsid -f), and what the job starts after the
+/// signal, run on. Another Ctrl-C or `kill` of `lock` kills the work. SIGTERM, SIGHUP, SIGINT,
+/// SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded after half a second, unless the command has got them
+/// from their sender. Signals that are ignored at the start (nohup) stay ignored.
 ///
 /// A lock may be called `ls`, `show`, `check` or `break`, too: `lock ls -- COMMAND` holds it.
 ///

@@ -100,6 +100,12 @@ impl Masks {
         Masks { ignored: mask("SigIgn:"), handled }
     }
 
+    #[cfg(test)]
+    pub(super) fn example(ignored: &[Signal], handled: &[Signal]) -> Masks {
+        let mask = |signals: &[Signal]| signals.iter().map(|it| 1_u64 << (it.as_raw() - 1)).sum();
+        Masks { ignored: mask(ignored), handled: mask(handled) }
+    }
+
     pub(super) fn ignores(self, signal: Signal) -> bool {
         self.ignored >> (signal.as_raw() - 1) & 1 == 1
     }

@@ -1,13 +1,17 @@
 //! Decides which signals stop a job, and which processes are then its `work`. `docs/locks.md` has
 //! the rules.
 
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rustix::process::{Signal, WaitStatus};
 use tokio::time::Instant;
 
 use super::arrivals::{Reach, Sent, WINDOW};
-use super::descendants::Process;
+use super::descendants::{Id, Process};
 use super::work::{Ending, Work};
 
 /// The signals that are a stop whatever the command does. The others often mean "reload".
@@ -27,6 +31,8 @@ pub(super) struct Stop {
     command: Process,
     /// Since when the command is known to ignore SIGHUP.
     nohup_since: Option<Instant>,
+    /// The keeper's children, each with the time of the first listing that contained it.
+    children: BTreeMap<Id, Instant>,
     /// The latest signal, with its work, if it is a stop only when the command ends of it.
     possible: Option<(Sent, Vec<(Process, Ending)>)>,
     /// `None` until the job is stopped.
@@ -35,7 +41,14 @@ pub(super) struct Stop {
 
 impl Stop {
     pub(super) fn new(front: Process, command: Process) -> Stop {
-        Stop { front, command, nohup_since: None, possible: None, work: None }
+        Stop {
+            front,
+            command,
+            nohup_since: None,
+            children: BTreeMap::new(),
+            possible: None,
+            work: None,
+        }
     }
 
     /// Looks at the command, which must not have been reaped.
@@ -46,11 +59,16 @@ impl Stop {
         self.command = command;
     }
 
+    /// Records a listing of the keeper's children that was complete at the time `at`.
+    pub(super) fn on_children(&mut self, listing: Vec<Id>, at: Instant) {
+        let first_listed = |id: Id| (id, self.children.get(&id).copied().unwrap_or(at));
+        self.children = listing.into_iter().map(first_listed).collect();
+    }
+
     /// Records the work at a signal. Returns whether the command has got that from its sender.
     pub(super) fn on_signal(&mut self, sent: Sent, running: Vec<Process>) -> bool {
         let has_reached = self.has_reached(&sent, &self.command);
-        let with_ending = |it: Process| self.ending(&sent, &it).map(|ending| (it, ending));
-        let work = running.into_iter().filter_map(with_ending).collect();
+        let work = self.work_at(&sent, running);
         if STOPS.contains(&sent.signal) {
             self.possible = None;
             self.work.get_or_insert_default().add(work);
@@ -84,14 +102,38 @@ impl Stop {
         }
     }
 
+    /// Returns the work among the running processes, each of which must follow its parent.
+    fn work_at(&self, sent: &Sent, running: Vec<Process>) -> Vec<(Process, Ending)> {
+        let mut daemons = BTreeSet::new();
+        let mut work = Vec::new();
+        for process in running {
+            // A different session is not enough: `su -c` runs the job itself in one.
+            let is_daemon = self.is_detached(&process)
+                && (self.was_adopted_before(sent, &process) || daemons.contains(&process.parent));
+            if is_daemon {
+                daemons.insert(process.id.pid);
+            }
+            if let Some(ending) = self.ending(sent, &process, is_daemon) {
+                work.push((process, ending));
+            }
+        }
+        work
+    }
+
+    /// Whether a process had lost its parent before a signal. The signal itself can kill a parent
+    /// before the keeper learns of it, so neither the current parent nor a recent listing counts.
+    fn was_adopted_before(&self, sent: &Sent, process: &Process) -> bool {
+        self.children.get(&process.id).is_some_and(|listed| *listed + LAG <= sent.at)
+    }
+
     /// Returns what a stop means for a process; `None` if that is no work.
-    fn ending(&self, sent: &Sent, process: &Process) -> Option<Ending> {
+    fn ending(&self, sent: &Sent, process: &Process, is_daemon: bool) -> Option<Ending> {
         // An inner `lock` applies these rules to its own job, and runs until that has ended.
         if process.is_nested || self.has_started_after(sent, process) {
             return None;
         }
         let is_reached = self.has_reached(sent, process);
-        if self.is_detached(process) {
+        if is_daemon {
             return is_reached.then_some(Ending::Await);
         }
         let goes_on = sent.signal == Signal::HUP || process.masks.ignores(sent.signal);
@@ -120,6 +162,7 @@ impl Stop {
         self.has_reached(sent, process) && !can_survive
     }
 
+    /// Whether a process is in a different Unix session than the job.
     fn is_detached(&self, process: &Process) -> bool {
         process.session != self.front.session && process.session != self.command.session
     }
@@ -129,7 +172,7 @@ impl Stop {
         match sent.reach {
             Reach::Front | Reach::Lock => false,
             Reach::Group => process.group == self.front.group,
-            Reach::All => true,
+            Reach::All => !sent.outside.contains(&process.id),
         }
     }
 }

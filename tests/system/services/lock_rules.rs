@@ -15,6 +15,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use super::lock_command::{Holder, children, command, listed};
 use super::lock_job::descendants;
 use super::locks;
+use crate::support::control_groups::ControlGroups;
 use crate::support::need::Need;
 use crate::support::processes::Process;
 use crate::support::{self, Child, PROGRAM, Run, TestCluster, test, test_if, until};
@@ -27,6 +28,17 @@ pub(crate) fn tests() -> Vec<Trial> {
             "services::lock_rules::each_job_of_process_1",
             &[Need::Root, Need::Container],
             async || table(&[Way::Process1]).await,
+        ),
+        test_if(
+            "services::lock_rules::a_job_under_su_holds_the_lock",
+            &[Need::Root, Need::Program("su")],
+            under_su,
+        ),
+        test("services::lock_rules::only_an_adopted_process_is_a_daemon", daemons),
+        test_if(
+            "services::lock_rules::a_stop_of_the_unit_is_one_signal_inside_and_outside",
+            &[Need::Root, Need::ControlGroups],
+            units,
         ),
         test("services::lock_rules::a_hangup_is_a_stop_if_the_command_ends_of_it", hangups),
         test("services::lock_rules::a_trap_may_be_faster_than_the_keeper", fast_trap),
@@ -46,6 +58,9 @@ const IDLE: &str = "while [ -e run ]; do sleep 0.2; done";
 /// a long clean-up. Its name is hard to parse, and it is too old to be taken for a trap's.
 const SUBJECT: &str = "for s in INT HUP TERM; do trap \"echo $s >>record\" $s; done
     printf 'a) b (c' >/proc/$$/comm; sleep 0.5; : >up";
+
+/// The time after which the keeper has recognized a new daemon, even on a busy machine.
+const RECOGNITION: Duration = Duration::from_secs(3);
 
 /// The ways to start and stop a job.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -272,6 +287,9 @@ async fn compare(cluster: &TestCluster, way: Way, kind: Kind) -> Result<(), Fail
         let name = format!("{program}-{way:?}-{kind:?}");
         let mut job = Job::start(cluster, &name, way, &kind.script())?;
         job.until_file(if kind == Kind::TrapsDaemon { "trapped" } else { "up" }, "").await?;
+        if kind == Kind::Daemon {
+            tokio::time::sleep(RECOGNITION).await;
+        }
         job.stop(way)?;
         job.until_file("up", "").await.map(|()| job)
     };
@@ -288,6 +306,73 @@ async fn compare(cluster: &TestCluster, way: Way, kind: Kind) -> Result<(), Fail
     let Some((outcome, row)) = under_flock(way, kind) else { return Ok(()) };
     assert!(row.is_none_or(|row| MANUAL.contains(&format!("| {row} |"))), "{row:?}");
     stopped("flock").await?.expect(outcome).await
+}
+
+/// `su` kills its shell at the stop, which orphans the subject. Fails if every process in a
+/// different session is a daemon.
+async fn under_su() -> Result<(), Failed> {
+    let cluster = locks::running(1, &[]).await?;
+    // `su` creates no session for root. The other user may lack access to the parent directories,
+    // so the absolute path only identifies the subject.
+    let script = "chmod a+rwx . subject
+        exec su -m -s /bin/sh nobody -c 'sh subject \"$SUBJECT\"; exit'";
+    let check = async |way| {
+        let mut job = Job::start(&cluster, &format!("{way:?}"), way, script)?;
+        job.until_file("up", "").await?;
+        job.stop(way)?;
+        job.expect(Outcome::Holds("TERM\n")).await
+    };
+    try_join_all([Way::Group, Way::Alone].map(check)).await.map(drop)
+}
+
+/// Fails if a different session alone makes a daemon, if a process that the stop has orphaned is
+/// one, if a daemon's descendants are work, or if a trap's service must be adopted to be spared.
+async fn daemons() -> Result<(), Failed> {
+    let cluster = locks::running(1, &[]).await?;
+    let work = Outcome::Holds("TERM\n");
+    let in_trap = "trap 'sleep 1; setsid sh \"$SUBJECT\" &
+        while [ -e run -a ! -e up ]; do sleep 0.2; done; exit 1' TERM; : >trapped";
+    let cases = [
+        ("orphaned", "setsid sh \"$SUBJECT\" &", "up", work),
+        ("attached", "trap 'sleep 2; exit 1' TERM; setsid sh \"$SUBJECT\" &", "up", work),
+        ("daemon", "setsid -f sh \"$SUBJECT\"", "up", Outcome::Free),
+        ("helper", "setsid -f sh -c 'setsid sh \"$SUBJECT\" & wait'", "up", Outcome::Free),
+        ("trap", in_trap, "trapped", Outcome::Free),
+    ];
+    let check = async |(name, start, ready, outcome)| {
+        let mut job = Job::start(&cluster, name, Way::Group, &format!("{start}\n{IDLE}"))?;
+        job.until_file(ready, "").await?;
+        tokio::time::sleep(RECOGNITION).await;
+        job.stop(Way::Group)?;
+        job.until_file("up", "").await?;
+        job.expect(outcome).await
+    };
+    try_join_all(cases.map(check)).await.map(drop)
+}
+
+/// Stops a job as systemd does. Fails if the signal is not forwarded to a process that has left the
+/// unit's control group, or if it is forwarded to one in that group or below it.
+async fn units() -> Result<(), Failed> {
+    let cluster = locks::running(1, &[]).await?;
+    let cases = [
+        ("inside", "unit", Kind::Plain),
+        ("below", "unit/below", Kind::Plain),
+        ("outside", "login", Kind::Plain),
+        ("worker-below", "unit/below", Kind::Worker),
+        ("worker-outside", "login", Kind::Worker),
+    ];
+    let check = async |(name, group, kind): (&str, &str, Kind)| {
+        let groups = ControlGroups::create(&["unit", "unit/below", "login"])?;
+        let job = Job::start(&cluster, name, Way::Group, &kind.script())?;
+        job.until_file("up", "").await?;
+        let front = Process::of(job.child.id()).ok_or("`lock` has exited")?;
+        groups.add("unit", &[vec![front], front.descendants()].concat());
+        groups.add(group, &job.subject());
+        groups.signal(&["unit", "unit/below"], Signal::TERM)?;
+        job.expect(Outcome::Holds("TERM\n")).await?;
+        groups.remove().await
+    };
+    try_join_all(cases.map(check)).await.map(drop)
 }
 
 /// Fails if an ignored hangup or a reload is a stop, or if a hangup with a slow trap is none.
@@ -313,21 +398,52 @@ async fn hangups() -> Result<(), Failed> {
 }
 
 /// The service starts just before the signal, which is how a fast trap looks to the keeper. Fails
-/// if all that runs at the keeper's first look is work. A busy machine may need several attempts.
+/// if all that runs at the keeper's first look is work, even if that happens only now and then.
 async fn fast_trap() -> Result<(), Failed> {
+    const ROUNDS: usize = 10;
+    const ROUNDS_MAX: usize = 3 * ROUNDS;
+    // The service is spared if the keeper learns of the signal within 250 ms of the service's
+    // start, and the keeper acts 500 ms later at the earliest. The rest allows for coarse
+    // timestamps.
+    const PROVABLY_IN_TIME: Duration = Duration::from_millis(720);
     let cluster = locks::running(1, &[]).await?;
-    let script = "trap '' INT; nohup sh \"$SUBJECT\" & kill -INT 0";
-    let mut attempt = 0;
-    until("the service is left alone", async || {
-        attempt += 1;
-        let mut job = Job::start(&cluster, &format!("job-{attempt}"), Way::Group, script)?;
-        until("a decision", async || Ok(!job.child.is_alive() || !job.read("log").is_empty()))
-            .await?;
-        let is_spared = job.read("log").is_empty() && !job.subject().is_empty();
-        fs::remove_file(job.folder.join("run"))?;
-        job.child.ended().await.map(|_| is_spared)
+    let mut spared = 0;
+    for round in 0..ROUNDS_MAX {
+        match terminated_after(&cluster, &format!("job-{round}")).await? {
+            None => spared += 1,
+            // A busy machine can delay the keeper, so a later SIGTERM proves nothing.
+            Some(delay) => assert!(delay > PROVABLY_IN_TIME, "SIGTERM after {delay:?}"),
+        }
+        if spared == ROUNDS {
+            return Ok(());
+        }
+    }
+    Err(format!("the service was spared in only {spared} of {ROUNDS_MAX} rounds").into())
+}
+
+/// Runs a round of [`fast_trap`]. Returns the time from the start of the service to its SIGTERM, or
+/// `None` if it was spared.
+async fn terminated_after(cluster: &TestCluster, name: &str) -> Result<Option<Duration>, Failed> {
+    // The service sends the signal itself, so `nohup` has taken effect by then.
+    let script = "trap 'exit 1' INT; : >began
+        nohup sh -c 'kill -INT 0; exec sh \"$SUBJECT\"' & wait";
+    let mut job = Job::start(cluster, name, Way::Group, script)?;
+    let is_terminated = until("the keeper spares or terminates the service", async || {
+        let has_exited = !job.child.is_alive();
+        let is_terminated = job.read("log").contains("gets SIGTERM");
+        Ok((has_exited || is_terminated).then_some(is_terminated))
     })
-    .await
+    .await?;
+    let delay = if is_terminated {
+        let modified = |file| fs::metadata(job.folder.join(file))?.modified();
+        Some(modified("log")?.duration_since(modified("began")?)?)
+    } else {
+        job.until_file("up", "").await?;
+        None
+    };
+    fs::remove_file(job.folder.join("run"))?;
+    job.child.ended().await?;
+    Ok(delay)
 }
 
 /// A worker that the stop has missed starts the subject while the trap runs. Fails if its next step
