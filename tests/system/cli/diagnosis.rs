@@ -2,6 +2,8 @@
 //!
 //! A cell of this table passes if the command works, or if its last line names the true cause. It
 //! fails if the command goes round the diagnosis, or advises a step that the cause does not justify.
+//! A diagnosis that is wrong half of the time fails each cell that uses it with a chance of 45%, so
+//! it practically always fails its row or its column.
 
 use std::ffi::OsString;
 use std::fs;
@@ -66,6 +68,30 @@ const CHANGES: &[(&str, Option<&str>)] = &[
 
 /// The number of commands that run at a time. More would starve the nodes.
 const AT_ONCE: u32 = 6;
+
+/// A way to run the command of a cell.
+#[derive(Clone, Copy)]
+struct Round {
+    /// The timeouts of the command.
+    seconds: u32,
+    /// Whether no other command may run meanwhile.
+    is_alone: bool,
+    /// The number of runs, all of which must be right.
+    runs: u32,
+}
+
+/// A cell passes with the first round that it passes. A busy machine is a second cause of timeouts,
+/// so later rounds have longer ones, or run alone. They also have more runs, so that a command that
+/// is right only by chance is unlikely to pass them.
+const ROUNDS: &[Round] = &[
+    Round { seconds: 1, is_alone: false, runs: 1 },
+    Round { seconds: 3, is_alone: false, runs: 5 },
+    Round { seconds: 3, is_alone: true, runs: 5 },
+    Round { seconds: 10, is_alone: true, runs: 5 },
+];
+
+/// The only round of a change that works, and therefore cannot be repeated.
+const ONCE: &[Round] = &[Round { seconds: 20, is_alone: true, runs: 1 }];
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -220,20 +246,28 @@ impl Row<'_> {
         Ok((text, is_right && !misleads))
     }
 
-    /// Returns the report of a failed cell. A busy machine is a second cause of timeouts, so a
-    /// command may try again alone, with longer ones.
-    async fn cell(&self, (line, served): (&str, Option<&str>)) -> Option<String> {
+    /// Returns the output of the first run that is wrong, if any.
+    async fn round(&self, (line, served): (&str, Option<&str>), round: Round) -> Option<String> {
         static RUNNING: Semaphore = Semaphore::const_new(AT_ONCE as usize);
         // A command that waits for a lookup costs nothing.
         let share = u32::from(self.cause != Cause::SlowNameServer);
-        let mut report = format!("{:?}, {line}:\n", self.cause);
-        for (seconds, permits) in [(1, share), (3, share), (10, AT_ONCE), (20, AT_ONCE)] {
-            let _permits = RUNNING.acquire_many(permits).await;
-            match self.attempt(line, served, seconds).await {
-                Ok((_, true)) => return None,
-                Ok((text, false)) => report += &text,
-                Err(failed) => report += failed.message().unwrap_or_default(),
+        let _permits = RUNNING.acquire_many(if round.is_alone { AT_ONCE } else { share }).await;
+        for _ in 0..round.runs {
+            match self.attempt(line, served, round.seconds).await {
+                Ok((_, true)) => (),
+                Ok((text, false)) => return Some(text),
+                Err(failed) => return Some(failed.message().unwrap_or_default().to_owned()),
             }
+        }
+        None
+    }
+
+    /// Returns the report of a cell that fails all rounds.
+    async fn cell(&self, command: (&str, Option<&str>), rounds: &[Round]) -> Option<String> {
+        let mut report = format!("{:?}, {}:\n", self.cause, command.0);
+        for round in rounds {
+            let wrong = self.round(command, *round).await?;
+            report += &wrong;
         }
         Some(report)
     }
@@ -241,9 +275,10 @@ impl Row<'_> {
     async fn failures(&self) -> Vec<String> {
         // Changes that work would disturb each other, and the other commands.
         let (at_once, in_turn) = CHANGES.split_at(if self.cause == Cause::OneDown { 0 } else { 3 });
-        let mut cells = join_all(at_once.iter().chain(COMMANDS).map(|it| self.cell(*it))).await;
+        let mut cells =
+            join_all(at_once.iter().chain(COMMANDS).map(|it| self.cell(*it, ROUNDS))).await;
         for change in in_turn {
-            cells.push(self.cell(*change).await);
+            cells.push(self.cell(*change, ONCE).await);
         }
         cells.into_iter().flatten().collect()
     }
@@ -296,7 +331,10 @@ async fn lookups() -> Result<(), Failed> {
     cluster.expect_faults();
     let variables = with_names(&cluster, "test", 2)?;
     let late = Row { cluster: &cluster, cause: Cause::SlowNameServer, variables };
-    assert_eq!(late.cell(("lock ls --connect-timeout=1s", None)).await, None);
+    // One cell alone would miss half of the bugs that depend on chance.
+    let cells = (0..10).map(|_| late.cell(("lock ls --connect-timeout=1s", None), ROUNDS));
+    let failures: Vec<String> = join_all(cells).await.into_iter().flatten().collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 
     let status = cluster.offline("status").envs(with_names(&cluster, "invalid", 0)?).run()?;
     let status = status.fails(exit::UNAVAILABLE, "the name servers")?;
