@@ -155,6 +155,22 @@ enum Command {
     Tied(lock::TiedArgs),
 }
 
+impl Command {
+    /// Whether `--json` applies to stderr, where no line may then be text.
+    fn prints_json_to_stderr(&self) -> bool {
+        match self {
+            Command::Lock(args) => args.prints_json_to_stderr(),
+            Command::Unlock(args) => args.common.prints_json_to_stderr(),
+            Command::Ls(args) => args.common.prints_json_to_stderr(),
+            Command::Show(args) => args.common.prints_json_to_stderr(),
+            Command::Check(args) => args.common.prints_json_to_stderr(),
+            Command::Break(args) => args.common.prints_json_to_stderr(),
+            Command::Tied(args) => args.json,
+            _ => false,
+        }
+    }
+}
+
 /// Runs the program: parses the command line, runs the command, and returns its exit status.
 #[must_use]
 pub fn run() -> ExitCode {
@@ -208,9 +224,11 @@ fn dispatch(
     master: RunMaster<'_>,
     demo: RunDemo<'_>,
 ) -> Result<(), Failure> {
-    // `master` sets up no logging, to keep its stderr empty. Its children log to files.
-    if !matches!(cli.command, Command::Master(_)) {
-        logging::init(&cli.log, cli.log_format)?;
+    match &cli.command {
+        // `master` sets up no logging, to keep its stderr empty. Its children log to files.
+        Command::Master(_) => (),
+        command if command.prints_json_to_stderr() => logging::init_among_results(&cli.log)?,
+        _ => logging::init(&cli.log, cli.log_format)?,
     }
     match cli.command {
         Command::Local(args) => node::local::run(&args),

@@ -64,7 +64,7 @@ pub(crate) struct SimArgs {
     /// Simulate the write-ahead log of one node in place of a cluster
     #[arg(long, env = "INDELIBLE_SIM_WAL", conflicts_with_all = ["nodes", "trace", "explore"])]
     wal: bool,
-    /// Print the result as one JSON object
+    /// With --count or --explore, print the result as one JSON object
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
 }

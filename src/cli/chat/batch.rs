@@ -26,7 +26,7 @@ pub(super) struct BatchArgs {
     #[arg(long, env = "INDELIBLE_SIZE", default_value_t = 100, value_name = "BYTES")]
     #[arg(help_heading = BATCH)]
     size: usize,
-    /// Print the result as one JSON object
+    /// With --batch, print the result as one JSON object
     #[arg(long, env = "INDELIBLE_JSON", help_heading = BATCH)]
     json: bool,
 }

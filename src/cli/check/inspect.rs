@@ -34,7 +34,7 @@ pub(crate) struct InspectArgs {
     /// Print all chat lines in the store only: those that are decided, and those that are accepted
     #[arg(long, env = "INDELIBLE_HELD", conflicts_with = "entries")]
     held: bool,
-    /// Print the result as one JSON object
+    /// Print the result as one JSON object. Has no effect with --entries or --held
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
 }

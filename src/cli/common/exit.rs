@@ -115,6 +115,15 @@ impl Failure {
         if self.blames_quorum { self.line.as_deref() } else { None }
     }
 
+    pub(crate) fn code(&self) -> u8 {
+        self.code
+    }
+
+    /// Returns the reason, unless it was printed already.
+    pub(crate) fn reason(&self) -> Option<&str> {
+        self.line.as_deref()
+    }
+
     /// Whether the failure has this exit status.
     #[must_use]
     pub fn is(&self, status: Status) -> bool {

@@ -11,7 +11,7 @@ use std::panic::PanicHookInfo;
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime};
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tracing::{Level, Metadata};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::MakeWriter;
@@ -69,15 +69,26 @@ pub(crate) fn flush() {
     stderr::flush(FLUSH_TIMEOUT);
 }
 
-/// Writes a line to standard error, and waits at most `FLUSH_TIMEOUT` for a slow reader.
+/// Writes a line to standard error in the format of the log, and waits at most `FLUSH_TIMEOUT` for
+/// a slow reader.
 pub(crate) fn print(line: &str) {
-    stderr::write(format!("{line}\n").as_bytes());
+    match format() {
+        Format::Text => stderr::write(format!("{line}\n").as_bytes()),
+        Format::Json => {
+            print_json(Priority::Info, line.strip_prefix("indelible: ").unwrap_or(line))
+        }
+    }
     flush();
 }
 
 /// Like [`print`], for a warning that no log filter may hide.
 pub(crate) fn print_warning(warning: &str) {
-    stderr::write_as(Priority::Warning, &format!("indelible: warning: {warning}\n"));
+    match format() {
+        Format::Text => {
+            stderr::write_as(Priority::Warning, &format!("indelible: warning: {warning}\n"));
+        }
+        Format::Json => print_json(Priority::Warning, warning),
+    }
     flush();
 }
 
@@ -90,9 +101,14 @@ pub(crate) fn print_failure(reason: &str, is_error: bool) {
     }
 }
 
-/// Writes an error or a notice as a JSON log line, bypassing the log filter.
+/// Writes a message as a JSON log line, bypassing the log filter.
 fn print_json(priority: Priority, message: &str) {
-    let level = if priority == Priority::Error { "ERROR" } else { "INFO" };
+    let level = match priority {
+        Priority::Error => "ERROR",
+        Priority::Warning => "WARN",
+        Priority::Info => "INFO",
+        Priority::Debug => "DEBUG",
+    };
     let timestamp = humantime::format_rfc3339_micros(SystemTime::now()).to_string();
     let line = json!({
         "timestamp": timestamp, "level": level, "message": message, "target": "indelible",
@@ -124,7 +140,7 @@ impl MakeWriter<'_> for LogWriter {
 impl Write for LogWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(line);
-        stderr::write_as(self.0, &escape_line(&text, format(), NODE.get()));
+        stderr::write_as(self.0, &escape_line(&text, format(), FIELD.get()));
         Ok(line.len())
     }
 
@@ -133,9 +149,15 @@ impl Write for LogWriter {
     }
 }
 
-/// Escapes the control characters in a log line. A JSON line also gets this node's id, unless the
-/// event already has a `node` field.
-fn escape_line<'a>(line: &'a str, format: Format, node: Option<&u16>) -> Cow<'a, str> {
+/// A field that is added to every JSON log line.
+struct Field {
+    name: &'static str,
+    value: Value,
+}
+
+/// Escapes the control characters in a log line. A JSON line also gets `field`, unless the event
+/// already has a field of that name.
+fn escape_line<'a>(line: &'a str, format: Format, field: Option<&Field>) -> Cow<'a, str> {
     let body = line.strip_suffix('\n').unwrap_or(line);
     match format {
         // ESC is allowed, because the log's own colour codes use it.
@@ -153,10 +175,10 @@ fn escape_line<'a>(line: &'a str, format: Format, node: Option<&u16>) -> Cow<'a,
         }
         Format::Json => {
             let mut text = String::new();
-            let node = node.filter(|_| !body.contains("\"node\":"));
-            let rest = match (node, body.strip_prefix('{')) {
-                (Some(node), Some(rest)) => {
-                    text.push_str(&format!("{{\"node\":{node},"));
+            let field = field.filter(|it| !body.contains(&format!("\"{}\":", it.name)));
+            let rest = match (field, body.strip_prefix('{')) {
+                (Some(Field { name, value }), Some(rest)) => {
+                    text.push_str(&format!("{{\"{name}\":{value},"));
                     rest
                 }
                 _ => body,
@@ -195,15 +217,22 @@ static FILTER: OnceLock<String> = OnceLock::new();
 /// The format of the log.
 static FORMAT: OnceLock<Format> = OnceLock::new();
 
-/// The id of the node that runs in this process.
-static NODE: OnceLock<u16> = OnceLock::new();
+/// The additional field of this process's JSON log lines.
+static FIELD: OnceLock<Field> = OnceLock::new();
 
 /// Adds this node id to all later JSON log lines.
 pub(crate) fn name_node(node: u16) {
-    let _the_first_stays = NODE.set(node);
+    let _the_first_stays = FIELD.set(Field { name: "node", value: node.into() });
 }
 
-fn format() -> Format {
+/// Like [`init`], for a command that prints JSON results to standard error. A program that reads
+/// those tells the lines apart by their field `result`, so log lines get that field too.
+pub(crate) fn init_among_results(filter: &str) -> Result<(), Failure> {
+    let _the_first_stays = FIELD.set(Field { name: "result", value: "log".into() });
+    init(filter, Format::Json)
+}
+
+pub(crate) fn format() -> Format {
     FORMAT.get().copied().unwrap_or_default()
 }
 
@@ -245,11 +274,12 @@ mod tests {
             "\u{1b}[33m a\\nERROR\\r\\u{0}\\u{9b}2J\n"
         });
         let event = json!({ "message": "a\n\u{1b}[2J\u{9b}2J\u{7f}\"node\":" });
-        let line = escape_line(&format!("{event}\n"), Format::Json, Some(&7)).into_owned();
+        let node = Field { name: "node", value: 7.into() };
+        let line = escape_line(&format!("{event}\n"), Format::Json, Some(&node)).into_owned();
         assert!(line.strip_suffix('\n').is_some_and(|it| !it.contains(char::is_control)), "{line}");
-        let read: serde_json::Value = serde_json::from_str(&line).expect("JSON");
+        let read: Value = serde_json::from_str(&line).expect("JSON");
         assert_eq!((&read["node"], &read["message"]), (&json!(7), &event["message"]));
-        let own = escape_line("{\"node\":1}\n", Format::Json, Some(&7)).into_owned();
+        let own = escape_line("{\"node\":1}\n", Format::Json, Some(&node)).into_owned();
         assert_eq!(own, "{\"node\":1}\n", "no name stands twice");
     }
 }

@@ -35,7 +35,7 @@ pub(crate) struct UnlockArgs {
     #[arg(long, env = "INDELIBLE_SESSION", value_name = "ID", value_parser = session)]
     session: ClientId,
     #[command(flatten)]
-    common: SessionArgs,
+    pub(crate) common: SessionArgs,
 }
 
 /// Show who holds a lock, and who waits for it.
@@ -50,7 +50,7 @@ pub(crate) struct ShowArgs {
     /// Name of the lock
     name: OsString,
     #[command(flatten)]
-    common: SessionArgs,
+    pub(crate) common: SessionArgs,
 }
 
 /// List the locks that are held.
@@ -70,7 +70,7 @@ pub(crate) struct LsArgs {
     #[arg(long, env = "INDELIBLE_BREAKS")]
     breaks: bool,
     #[command(flatten)]
-    common: SessionArgs,
+    pub(crate) common: SessionArgs,
 }
 
 /// Check whether a fencing token is the current one of a lock.
@@ -89,7 +89,7 @@ pub(crate) struct CheckArgs {
     /// Fencing token to check
     token: u64,
     #[command(flatten)]
-    common: SessionArgs,
+    pub(crate) common: SessionArgs,
 }
 
 /// Break a lock: revoke it from its holder.
@@ -112,7 +112,7 @@ pub(crate) struct BreakArgs {
     #[arg(long, env = "INDELIBLE_REASON", value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
-    common: SessionArgs,
+    pub(crate) common: SessionArgs,
 }
 
 pub(crate) fn run_unlock(args: &UnlockArgs) -> Result<(), Failure> {

@@ -20,6 +20,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use rustix::process::{self, DumpableBehavior, Pid, Signal, WaitOptions, WaitStatus};
+use serde_json::json;
 use signal_hook::iterator::Signals;
 
 use super::descendants::{self, Killer, Process};
@@ -99,6 +100,7 @@ fn ended(keeper: WaitStatus, output: Output) -> Result<(), Failure> {
         std::thread::sleep(POLL_INTERVAL);
         descendants::reap();
     }
-    let line = format!("the lock is lost: its keeper was killed by signal {signal}");
-    Err(Failure::new(Status::LockLost, line))
+    let why = format!("its keeper was killed by signal {signal}");
+    let object = json!({ "result": "lost", "why": why });
+    Err(output.failure(Status::LockLost, &format!("the lock is lost: {why}"), &object))
 }

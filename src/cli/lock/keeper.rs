@@ -28,6 +28,7 @@ use super::sentinel::Sentinel;
 use super::signals::{FORWARDED, end_of};
 use super::stop::{self, Stop};
 use crate::cli::common::exit::Failure;
+use crate::cli::common::logging;
 use crate::client::Lease;
 use crate::paxos::Slot;
 use crate::services::lock::client::LockClient;
@@ -120,6 +121,8 @@ pub(super) fn start<'t>(
     let child = Command::new(OWN_PROGRAM)
         .arg0("indelible")
         .arg("tied")
+        .args(logging::flags())
+        .args(output.json.then_some("--json"))
         .arg("--parent")
         .arg(std::process::id().to_string())
         .arg("--")

@@ -149,7 +149,7 @@ enum LockCommand {
 
 /// Flags of every command that uses the lock service.
 #[derive(clap::Args)]
-pub(super) struct SessionArgs {
+pub(crate) struct SessionArgs {
     /// Print JSON, one object per line
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
@@ -198,7 +198,31 @@ pub(super) fn with_name(line: &[OsString]) -> Option<Vec<OsString>> {
     })
 }
 
+impl LockArgs {
+    /// Whether `--json` applies to stderr. It does if stdout belongs to a command.
+    pub(super) fn prints_json_to_stderr(&self) -> bool {
+        let session = match &self.about {
+            Some(LockCommand::Ls(args)) => &args.common,
+            Some(LockCommand::Show(args)) => &args.common,
+            Some(LockCommand::Check(args)) => &args.common,
+            Some(LockCommand::Break(args)) => &args.common,
+            None if !self.command.is_empty() => return self.session.json,
+            None => &self.session,
+        };
+        session.prints_json_to_stderr()
+    }
+
+    fn output(&self) -> Output {
+        Output { has_command: !self.command.is_empty(), ..self.session.output() }
+    }
+}
+
 impl SessionArgs {
+    /// Whether `--json` applies to stderr. It does if `--verbose` reports the requests there.
+    pub(super) fn prints_json_to_stderr(&self) -> bool {
+        self.json && self.verbose
+    }
+
     fn cluster(&self) -> Result<Cluster, Failure> {
         let cluster = self.cluster.cluster_of(Service::Lock)?;
         if let Way::Node(node) = self.route
@@ -267,27 +291,30 @@ const TTL_MAX: std::time::Duration = std::time::Duration::from_hours(30 * 24);
 
 pub(super) fn run(args: LockArgs) -> Result<(), Failure> {
     match &args.about {
-        Some(LockCommand::Ls(args)) => return run_ls(args),
-        Some(LockCommand::Show(args)) => return run_show(args),
-        Some(LockCommand::Check(args)) => return run_check(args),
-        Some(LockCommand::Break(args)) => return run_break(args),
-        None => (),
+        Some(LockCommand::Ls(args)) => run_ls(args),
+        Some(LockCommand::Show(args)) => run_show(args),
+        Some(LockCommand::Check(args)) => run_check(args),
+        Some(LockCommand::Break(args)) => run_break(args),
+        None => run_lock(&args).map_err(|failure| args.output().reported(failure)),
     }
+}
+
+fn run_lock(args: &LockArgs) -> Result<(), Failure> {
+    let output = args.output();
     let front = keeper::front()?;
     if !args.command.is_empty() && front.is_none() {
-        return front::run(args.session.output());
+        return front::run(output);
     }
     let cluster = args.session.cluster()?;
-    if let Some(hint) = hint(&args) {
+    if let Some(hint) = hint(args) {
         super::common::logging::print(&hint);
     }
-    let output = Output { has_command: front.is_some(), ..args.session.output() };
     let runtime = super::runtime()?;
     let done = runtime.wait_for(async {
         if let Some(script) = &args.script {
             return script::run(&args.session, &cluster, script).await;
         }
-        hold(&args, &cluster, front).await
+        hold(args, &cluster, front).await
     });
     let done = done.map_err(|failure| runtime.wait_for(output.diagnosed(&cluster, failure)));
     runtime.shutdown_background();
@@ -312,7 +339,7 @@ fn hint(args: &LockArgs) -> Option<String> {
 
 async fn hold(args: &LockArgs, cluster: &Cluster, front: Option<Front>) -> Result<(), Failure> {
     let names = names(args.names.as_deref().unwrap_or_default(), args.one);
-    let output = Output { has_command: front.is_some(), ..args.session.output() };
+    let output = args.output();
     let mut arrivals = Arrivals::open(front)?;
     let want = match (args.nowait, args.wait) {
         (true, _) => Want::Now,

@@ -115,8 +115,7 @@ impl Output {
 
     /// Returns a failure that is no answer of the lock service.
     pub(super) fn ended(self, status: Status, why: &str) -> Failure {
-        let object = json!({ "result": "failed", "status": status as u8, "why": why });
-        self.failure(status, &harmless(why.as_bytes()), &object)
+        self.failure(status, &harmless(why.as_bytes()), &failure_object(status as u8, why))
     }
 
     /// Returns a failure with `line` as its message. In JSON mode, prints `object` instead, on
@@ -132,6 +131,18 @@ impl Output {
         match write_line(&object.to_string()) {
             Ok(()) => Failure::silent(status as u8),
             Err(failure) => failure,
+        }
+    }
+
+    /// In JSON mode with a command, prints the reason for any failure as a result. Otherwise,
+    /// returns the failure unchanged.
+    pub(super) fn reported(self, failure: Failure) -> Failure {
+        match failure.reason() {
+            Some(why) if self.json && self.has_command => {
+                print_json_stderr(&failure_object(failure.code(), why));
+                Failure::silent(failure.code())
+            }
+            Some(_) | None => failure,
         }
     }
 
@@ -269,6 +280,10 @@ pub(super) fn explain_lease(
 fn print_json_stderr(object: &Value) {
     // The keeper must not wait for a paused terminal (Ctrl-S) or a full pipe.
     stderr::write(format!("{object}\n").as_bytes());
+}
+
+fn failure_object(status: u8, why: &str) -> Value {
+    json!({ "result": "failed", "status": status, "why": why })
 }
 
 fn process_name(process: &Process) -> String {

@@ -76,6 +76,8 @@ async fn execute(
 ) -> Result<(), Failure> {
     let failed = |error| output.failed(&error);
     let mut under_way = VecDeque::new();
+    // A prompt would corrupt the next line of JSON.
+    let has_prompt = is_interactive && logging::format() == logging::Format::Text;
     if is_interactive {
         logging::print(&format!("Type {USAGE}. The locks are released at the end."));
     }
@@ -83,7 +85,7 @@ async fn execute(
         while under_way.len() == IN_FLIGHT || lines.is_empty() && !under_way.is_empty() {
             answer(client, output, &mut under_way).await?;
         }
-        if is_interactive && lines.is_empty() {
+        if has_prompt && lines.is_empty() {
             // A write error means that standard error is closed, and is ignored.
             let _ = write!(io::stderr(), "lock> ");
         }

@@ -9,6 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::time::Duration;
 
 use super::descendants::Process;
+use super::output::Output;
 use crate::cli::common::exit::{Failure, Status};
 use crate::tools::local::tied;
 
@@ -18,6 +19,9 @@ pub(crate) struct TiedArgs {
     /// Process id of the parent
     #[arg(long, env = "INDELIBLE_TIED", value_name = "PID")]
     parent: u32,
+    /// Report a failure as `lock --json` does
+    #[arg(long, env = "INDELIBLE_JSON")]
+    pub(crate) json: bool,
     /// Command to run, with its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -28,6 +32,11 @@ const STATUS_NOT_FOUND: u8 = 127;
 const STATUS_NOT_RUN: u8 = 126;
 
 pub(crate) fn run_tied(args: TiedArgs) -> Result<(), Failure> {
+    let output = Output { json: args.json, has_command: true };
+    exec(&args).map_err(|failure| output.reported(failure))
+}
+
+fn exec(args: &TiedArgs) -> Result<(), Failure> {
     tied::die_with(args.parent).map_err(|error| Failure::system(&error))?;
     // Until the keeper has left the job's session, a signal for the job could kill it, and nobody
     // would end the command. If the keeper fails before that, the command never runs.

@@ -4,6 +4,7 @@ mod all;
 mod chat;
 pub(crate) mod lock_command;
 mod lock_job;
+mod lock_json;
 mod lock_rules;
 pub(crate) mod lock_stops;
 mod locks;
@@ -18,6 +19,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         chat::tests(),
         lock_command::tests(),
         lock_job::tests(),
+        lock_json::tests(),
         lock_rules::tests(),
         lock_stops::tests(),
         locks::tests(),
