@@ -112,7 +112,7 @@ impl Backend for RoomBackend {
             for _ in 0..QUERIES_MAX {
                 let rest = (limit - page.lines.len()) as u32;
                 let query = Query::From { from: Slot(page.next), limit: rest };
-                let Answer::Lines(found) = self.0.query_page(query.encode()).await? else {
+                let Answer::Lines(found) = self.0.query_history(query.encode()).await? else {
                     return Err(Error::unexpected());
                 };
                 bytes +=
@@ -130,7 +130,7 @@ impl Backend for RoomBackend {
     fn batch(&self, from: Slot) -> Call<'_, Batch> {
         Box::pin(async move {
             let query = Query::Events { from, limit: LIMIT_DEFAULT as u32 };
-            match self.0.query_page(query.encode()).await? {
+            match self.0.query_history(query.encode()).await? {
                 Answer::Events { events, next, end } => {
                     let items = events.into_iter().flat_map(|(slot, it)| lines::items(slot, it));
                     Ok(Batch { items: items.collect(), next, more: next < end })
@@ -144,7 +144,7 @@ impl Backend for RoomBackend {
     fn hide(&self, by: Actor, line: Slot) -> Call<'_, ()> {
         Box::pin(async move {
             let query = Query::From { from: line, limit: 1 };
-            let Answer::Lines(mut found) = self.0.query_page(query.encode()).await? else {
+            let Answer::Lines(mut found) = self.0.query_history(query.encode()).await? else {
                 return Err(Error::unexpected());
             };
             let found = found.lines.pop().filter(|(slot, _)| *slot == line);
@@ -201,7 +201,7 @@ impl Backend for SingleBackend {
     fn page(&self, from: Slot, limit: usize) -> Call<'_, Page> {
         Box::pin(async move {
             let query = codec::encode(&HistoryAsk { from });
-            let History { entries, next } = self.0.query_page(query.into()).await?;
+            let History { entries, next } = self.0.query_history(query.into()).await?;
             let more = next.is_some() || entries.len() > limit;
             let line = |it: &Entry| Some(Line::new(it.slot, self.event(&it.body)?.into_line()?));
             let lines: Vec<_> = entries.iter().take(limit).filter_map(line).collect();

@@ -24,7 +24,7 @@ use super::budget::Reservation;
 use super::caller::Caller;
 use super::error::{Code, Error};
 use super::input::{NoParams, Params, Segments, check_id, check_text, lossy};
-use super::page_window::ITEM_BYTES_MAX;
+use super::page_window::QueryKind;
 use super::rights::{Access, Area};
 use super::service::{CALL_TIMEOUT, ServiceClient, decode, unavailable_for};
 use super::sse::{self, Output};
@@ -262,7 +262,7 @@ async fn list_page(
     query: Bytes,
     reservation: Reservation,
 ) -> Result<Response, Error> {
-    let answer = service.query_page(query).await?;
+    let answer = decode(&service.query_bytes(query, QueryKind::List).await?)?;
     let Answer::List { mut locks, next } = answer else { return Err(Error::unexpected()) };
     // A server of release 0.4.0 lists markers with any prefix.
     locks.retain(|(name, ..)| !is_marker(name));
@@ -301,7 +301,7 @@ pub(super) async fn show(
     let locks = gateway.locks()?;
     if !sse::is_wanted(&headers) {
         let query = Question::Show { name: name.clone() }.encode();
-        let answer = locks.query_bytes(query, ITEM_BYTES_MAX).await?;
+        let answer = locks.query_bytes(query, QueryKind::Item).await?;
         return Ok(Json(shown(&answer, &name, token)?).into_response());
     }
     let permit = gateway.streams.enter_soon().await?;

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 use super::deadline::LogClock;
 use super::end_of_log::{EndOfLog, Reading};
 use super::error::{Code, Error};
-use super::page_window::{PAGE_BYTES_MAX, PageWindow};
+use super::page_window::{PageWindow, QueryKind};
 use super::position::LogName;
 use crate::client::{
     self, Client, ClientStatus, ClusterIdentity, ErrorKind, Lease, MultiplexedSession, Options,
@@ -123,16 +123,19 @@ impl ServiceClient {
         decode(&call_shared(&self.reader, &client, CALL_TIMEOUT, client.query(query)).await?)
     }
 
-    /// Performs a linearizable read whose answer may be a full page.
-    pub(super) async fn query_page<A: DeserializeOwned>(&self, query: Bytes) -> Result<A, Error> {
-        decode(&self.query_bytes(query, PAGE_BYTES_MAX).await?)
+    /// Performs a linearizable read that scans history.
+    pub(super) async fn query_history<A: DeserializeOwned>(
+        &self,
+        query: Bytes,
+    ) -> Result<A, Error> {
+        decode(&self.query_bytes(query, QueryKind::History).await?)
     }
 
-    /// Performs a linearizable read whose answer has at most about this size.
-    pub(super) async fn query_bytes(&self, query: Bytes, bytes_max: usize) -> Result<Bytes, Error> {
+    /// Performs a linearizable read once the window has space for it.
+    pub(super) async fn query_bytes(&self, query: Bytes, kind: QueryKind) -> Result<Bytes, Error> {
         let start = Instant::now();
         let time_left = || CALL_TIMEOUT.saturating_sub(start.max(*lock(&self.page_at)).elapsed());
-        let entering = self.pages.enter(bytes_max, || self.reader().has_backpressure());
+        let entering = self.pages.enter(kind, || self.reader().has_backpressure());
         let mut permit = std::pin::pin!(entering);
         let _permit = loop {
             let client = self.reader();

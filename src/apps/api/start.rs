@@ -114,7 +114,7 @@ async fn newest(
             _ => Err(Error::unexpected()),
         };
     }
-    match service.query_page(room::Query::Before { before, limit }.encode()).await? {
+    match service.query_history(room::Query::Before { before, limit }.encode()).await? {
         room::Answer::Lines(room::Lines { lines, first, end, .. }) => {
             let slots = lines.into_iter().map(|(slot, _)| slot).collect();
             Ok((slots, Some(first).filter(|first| *first > Slot(0)), end))

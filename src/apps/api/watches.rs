@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::Gateway;
-use super::page_window::ITEM_BYTES_MAX;
+use super::page_window::QueryKind;
 use super::service::lock;
 use super::sse::RETRY_DELAY;
 
@@ -46,7 +46,7 @@ async fn follow(gateway: Arc<Gateway>, query: Bytes, mut joining: UnboundedRecei
     while !joining.is_closed() {
         // Watchers join only before a read: one in flight may lack a change that they have seen.
         watchers.extend(std::iter::from_fn(|| joining.try_recv().ok()));
-        let answer = locks.query_bytes(query.clone(), ITEM_BYTES_MAX).await.ok();
+        let answer = locks.query_bytes(query.clone(), QueryKind::Item).await.ok();
         watchers.retain(|watcher| watcher.send(answer.clone()).is_ok());
         let due = async {
             let Some(answer) = answer else { return sleep(RETRY_DELAY).await };

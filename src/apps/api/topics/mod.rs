@@ -6,22 +6,30 @@ pub(super) mod read;
 pub(super) mod write;
 
 use super::error::{Code, Error};
-use super::page_window::{ITEM_BYTES_MAX, PAGE_BYTES_MAX};
+use super::page_window::QueryKind;
 use super::service::{ServiceClient, decode};
 use crate::services::all::topics::{self, Answer, Query, Refusal, SELECTED_MAX, Selection};
 
 /// Sends a query about topics. An answer that refuses the query becomes an error.
 pub(super) async fn ask(service: &ServiceClient, query: Query) -> Result<Answer, Error> {
-    let is_one = |names: &[String]| matches!(names, [name] if !name.ends_with('*'));
-    let is_register = matches!(&query, Query::Last { topics, .. } if is_one(&topics.0));
-    let bytes_max = if is_register { ITEM_BYTES_MAX } else { PAGE_BYTES_MAX };
-    match decode(&service.query_bytes(query.encode(), bytes_max).await?)? {
+    match decode(&service.query_bytes(query.encode(), kind_of(&query)).await?)? {
         Answer::Unreadable => Err(Code::Unsupported.with(
             "topics and `since_ms` need version 2 of the service, which is not active: upgrade \
              and start all members of the cluster",
         )),
         Answer::Gone { first } => Err(Error::events_gone(first)),
         answer => Ok(answer),
+    }
+}
+
+fn kind_of(query: &Query) -> QueryKind {
+    let is_one = |names: &[String]| matches!(names, [name] if !name.ends_with('*'));
+    match query {
+        Query::Last { topics, .. } if is_one(&topics.0) => QueryKind::Item,
+        Query::Last { .. } | Query::List { .. } => QueryKind::List,
+        Query::Read { .. } | Query::From { .. } | Query::Before { .. } | Query::Since { .. } => {
+            QueryKind::History
+        }
     }
 }
 
@@ -56,6 +64,34 @@ impl From<Refusal> for Error {
                 Error { last_seq: Some(last), ..with(Code::OutOfSequence) }
             }
             Refusal::SequenceReused => with(Code::KeyReused),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::all::topics::Cursor;
+
+    /// Fails if a scan of history counts as a short read, which lets readers of a quiet topic stall
+    /// the leader, or if a read of registers counts as a scan, which lowers its throughput.
+    #[test]
+    fn only_scans_of_history_count_as_full_pages() {
+        let topics = |list| selection(list).expect("valid names");
+        let last = |list| Query::Last { topics: topics(list), after: String::new() };
+        let cursor = Cursor::new_reader(None);
+        let cases = [
+            (last("a"), QueryKind::Item),
+            (last("a,b"), QueryKind::List),
+            (last("a*"), QueryKind::List),
+            (Query::List { topics: topics("*"), after: String::new() }, QueryKind::List),
+            (Query::Read { topics: topics("a"), cursor, limit: 1 }, QueryKind::History),
+            (Query::From { topics: topics("a"), from: None, limit: 1 }, QueryKind::History),
+            (Query::Before { topics: topics("a"), before: None, limit: 1 }, QueryKind::History),
+            (Query::Since { time_ms: 0, search: None }, QueryKind::History),
+        ];
+        for (query, kind) in cases {
+            assert_eq!(kind_of(&query), kind, "{query:?}");
         }
     }
 }
