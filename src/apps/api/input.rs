@@ -13,10 +13,7 @@ use tokio::time::timeout;
 
 use super::charset::Charset;
 use super::error::{Code, Error};
-use crate::net::http::{GRACE, READ_TIMEOUT};
-
-/// The maximum body size. The longest allowed text fits even if every character is JSON-escaped.
-const BODY_BYTES_MAX: usize = 1 << 20;
+use crate::net::http::{BODY_BYTES_MAX, GRACE, READ_TIMEOUT};
 
 /// The maximum length of an idempotency key, and of the id of a hold.
 const ID_BYTES_MAX: usize = 128;

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`READ_TIMEOUT`] for a request's headers, also between requests | the connection closes |
 //! | [`BUFFER_BYTES`] of headers | 431 |
+//! | [`CROWDED_PERCENT`] of the connections | each response closes its connection |
 //! | [`Limits::connections`] | a connection without a request gives way; else 503 |
 //! | [`Limits::bytes_per_second`] from one connection, WebSockets too | reading pauses |
 //! | [`WRITE_TIMEOUT`] for a client that reads nothing | the connection closes |
@@ -18,14 +19,19 @@ mod socket;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod unread_body;
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::ConnectInfo;
+use axum::http::{HeaderValue, StatusCode, Version, header};
+use axum::response::Response;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -41,9 +47,17 @@ use super::limits::{RateLimit, raise_file_limit};
 pub(crate) use heartbeat::Heartbeat;
 use socket::SharedSocket;
 use stream::LimitedStream;
+use unread_body::UnreadBody;
 
 /// The time in which a client must send the headers of a request. Use it for bodies, too.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The maximum body size. The longest allowed text fits even if every character is JSON-escaped.
+pub(crate) const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// The share of a port's connections above which no connection is kept alive. Clients that leave
+/// connections idle therefore cannot take the rest.
+const CROWDED_PERCENT: usize = 90;
 
 /// The time after which a write fails if the client has read nothing. A client's kernel reports
 /// reads in steps of about 128 KiB, so a longer time keeps slower clients.
@@ -81,6 +95,12 @@ pub(crate) async fn serve(
 ) {
     let files = usize::try_from(raise_file_limit()).unwrap_or(usize::MAX);
     let mut permits = Permits::new(limits.connections.min(files / 2));
+    let port = Arc::new(Port {
+        routes,
+        free: Arc::clone(&permits.free),
+        reserve: permits.count - permits.count * CROWDED_PERCENT / 100,
+        ending: ending.clone(),
+    });
     let (mut connections, mut refusals) = (JoinSet::new(), JoinSet::new());
     let mut warnings = RateLimit::new(1, Duration::from_secs(60));
     let mut warn = |why: &str| {
@@ -119,8 +139,7 @@ pub(crate) async fn serve(
         let socket = SharedSocket::new(stream);
         let stream = LimitedStream::new(socket.clone(), permit, limits.bytes_per_second);
         let has_request = CancellationToken::new();
-        let serving =
-            answer(stream, socket, from, routes.clone(), has_request.clone(), ending.clone());
+        let serving = answer(stream, socket, from, Arc::clone(&port), has_request.clone());
         let task = connections.spawn(serving);
         permits.fresh.push_back(Fresh { since: Instant::now(), has_request, task });
     }
@@ -140,6 +159,46 @@ fn track_delivery(stream: &TcpStream) -> std::io::Result<()> {
         socket.set_tcp_notsent_lowat(BUFFER_BYTES as u32)?;
     }
     Ok(())
+}
+
+/// The state that the connections of one port share.
+struct Port {
+    routes: Router,
+    /// One permit for each further connection that the port can accept.
+    free: Arc<Semaphore>,
+    /// The number of permits that idle connections must leave free.
+    reserve: usize,
+    ending: CancellationToken,
+}
+
+impl Port {
+    fn is_crowded(&self) -> bool {
+        self.free.available_permits() < self.reserve
+    }
+
+    /// Waits for the response of a handler, and decides whether its connection stays open.
+    async fn finish(
+        &self,
+        responding: impl Future<Output = Result<Response, Infallible>>,
+        unread: Option<UnreadBody>,
+        version: Version,
+    ) -> Response {
+        let Ok(mut response) = responding.await;
+        let status = response.status();
+        // A crowded port does not wait for a body, or rejected clients could occupy its reserve.
+        if let Some(unread) = unread
+            && (status.is_client_error() || status.is_server_error())
+            && !self.is_crowded()
+        {
+            unread.drain().await;
+        }
+        if self.is_crowded() && status != StatusCode::SWITCHING_PROTOCOLS {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            // Otherwise hyper adds `keep-alive` for an HTTP/1.0 client that has asked for it.
+            *response.version_mut() = version;
+        }
+        response
+    }
 }
 
 /// The permits for the connections of one port.
@@ -193,19 +252,25 @@ async fn answer(
     stream: LimitedStream,
     socket: SharedSocket,
     from: SocketAddr,
-    routes: Router,
+    port: Arc<Port>,
     has_request: CancellationToken,
-    ending: CancellationToken,
 ) {
-    let routes = TowerToHyperService::new(routes);
-    let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+    let routes = TowerToHyperService::new(port.routes.clone());
+    let ending = port.ending.clone();
+    let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
         has_request.cancel();
+        let mut request = request.map(Body::new);
         request.extensions_mut().insert(ConnectInfo(from));
-        let (responding, socket) = (routes.call(request), socket.clone());
+        let unread = UnreadBody::track(&mut request);
+        let version = request.version();
+        let responding = routes.call(request);
+        let (port, socket) = (Arc::clone(&port), socket.clone());
         async move {
             tokio::select! {
                 biased;
-                Ok(response) = responding => Ok(heartbeat::add(response, &socket)),
+                response = port.finish(responding, unread, version) => {
+                    Ok(heartbeat::add(response, &socket))
+                }
                 error = socket.hung_up() => Err(error),
             }
         }
