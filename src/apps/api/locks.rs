@@ -16,6 +16,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 use utoipa::{IntoParams, ToSchema};
@@ -142,7 +143,7 @@ pub(super) struct Locks {
 
 /// Acquire locks
 ///
-/// Repeat the call with the same id after 423 and 503. After 409, 410 and 429, draw a new id.
+/// Repeat the request with the same id after 423, 429 and 503. After 409 and 410, use a new id.
 #[utoipa::path(
     put, path = "/v1/locks/{names}/holds/{id}", params(HoldPath, AcquireParams),
     responses(
@@ -173,8 +174,12 @@ pub(super) async fn acquire(
     body.check_number("ttl_ms", Some(ttl.as_millis() as u64))?;
     body.check_number("wait_ms", Some(wait_ms.unwrap_or(0)))?;
     let until = Instant::now() + wait.min(ttl / 3).min(WAIT_MAX);
-    let _permit = wait_ms.map(|_| gateway.waits.enter()).transpose()?;
     let hold = Hold::open(gateway.locks()?, &caller, &path, ttl)?;
+    let permit = wait_ms.and_then(|_| gateway.waits.try_enter(&caller));
+    if wait_ms.is_some() && permit.is_none() {
+        // Released clients back off only after 429. They give up after 409, and repeat 423 at once.
+        return hold.acquire_if_free(label).await?.ok_or_else(|| gateway.waits.reject());
+    }
     hold.request(label, if wait_ms.is_some() { Mode::Queue } else { Mode::Now }).await?;
     loop {
         let waiting = match hold.renew().await {
@@ -304,7 +309,7 @@ pub(super) async fn show(
         let answer = locks.query_bytes(query, QueryKind::Item).await?;
         return Ok(Json(shown(&answer, &name, token)?).into_response());
     }
-    let permit = gateway.streams.enter_soon().await?;
+    let permit = gateway.streams.enter_soon(&caller).await?;
     Ok(sse::respond(gateway, caller, permit, move |gateway, to| watch(gateway, name, token, to)))
 }
 
@@ -396,6 +401,30 @@ impl<'a> Hold<'a> {
         // Ending the session may fail: it holds no lock, and expires anyway.
         let _ = self.call(self.session.end()).await;
         Err(refusal)
+    }
+
+    /// Acquires the locks without joining the queue, and returns `None` if that is not possible. A
+    /// hold that is already queued is renewed, so that it keeps its place.
+    async fn acquire_if_free(&self, label: String) -> Result<Option<Json<Grant>>, Error> {
+        // A request for a held lock would end the hold, and a retry with the same id would get 410.
+        if self.are_locks_free().await? {
+            match self.request(label, Mode::Now).await {
+                Err(error) if error.error == Code::Busy => return Ok(None),
+                other => other?,
+            }
+        }
+        match self.renew().await {
+            Err(error) if matches!(error.error, Code::Waiting | Code::HoldOver) => Ok(None),
+            other => other.map(Some),
+        }
+    }
+
+    async fn are_locks_free(&self) -> Result<bool, Error> {
+        // Any token gets the holder.
+        let check = |name: &Bytes| Question::Check { name: name.clone(), token: Slot(0) }.encode();
+        let checks = self.names.iter().map(|name| self.locks.query::<Answer>(check(name)));
+        let answers = try_join_all(checks).await?;
+        Ok(answers.iter().all(|answer| matches!(answer, Answer::Check { holder: None, .. })))
     }
 
     /// Renews the lease, and checks that the session holds all its locks.

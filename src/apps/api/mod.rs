@@ -6,6 +6,7 @@
 //! | `sse`, `position`, `slack` | server-sent events; read positions; Slack's messages as text |
 //! | `start`, `deadline` | the parameters `last` and `since_ms`; the deadlines of keyed calls |
 //! | `budget`, `page_window` | the memory that answers and streams share; the reads in flight |
+//! | `limit` | the limits on concurrent calls, waits and streams |
 //! | `watches` | the reads that the watchers of a lock share |
 //! | `openapi` | the OpenAPI document, generated from the routes |
 //! | `input`, `charset`, `caller`, `error` | the parts of a request, its sender, and the errors |
@@ -31,6 +32,7 @@ mod error;
 mod hook;
 mod input;
 mod keys;
+mod limit;
 mod lines;
 mod locks;
 mod openapi;
@@ -50,7 +52,6 @@ mod unused;
 mod watches;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -60,13 +61,14 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::backend::{Backend, RoomBackend, SingleBackend};
 use self::budget::Budget;
 use self::caller::Caller;
 use self::error::{Code, Error};
+use self::limit::{Limit, TrackedLimit};
 use self::refusals::{HookCall, RefusalLog};
 use self::service::ServiceClient;
 use self::stream::Feed;
@@ -109,17 +111,10 @@ struct Gateway {
     monitor: GatewayMonitor,
     refused_hooks: RefusalLog,
     calls: Limit,
-    waits: Limit,
-    streams: Limit,
+    waits: TrackedLimit,
+    streams: TrackedLimit,
     budget: Budget,
     ending: CancellationToken,
-}
-
-/// A limit on concurrent work.
-#[derive(Debug)]
-struct Limit {
-    permits: Arc<Semaphore>,
-    refusal: String,
 }
 
 /// Serves the API for these clusters until `ending` is cancelled. Without `tokens`, callers are not
@@ -156,8 +151,8 @@ pub(crate) async fn serve(
         monitor: monitor.clone(),
         refused_hooks: RefusalLog::default(),
         calls: Limit::new(CALLS_MAX, "calls in progress"),
-        waits: Limit::new(WAITS_MAX, "calls that wait for locks"),
-        streams: Limit::new(streams_max, "open streams, the limit of --api-streams"),
+        waits: TrackedLimit::new(WAITS_MAX, "calls that wait for locks"),
+        streams: TrackedLimit::new(streams_max, "open streams, the limit of --api-streams"),
         budget: Budget::new(),
         ending: ending.clone(),
     });
@@ -212,7 +207,7 @@ async fn admit(State(gateway): State<Arc<Gateway>>, request: Request, next: Next
     let hook_call = HookCall::of(&request);
     let permit = match gateway.refusal(request.headers()) {
         Some(refusal) => Err(Code::Forbidden.with(refusal.trim_end())),
-        None => gateway.calls.enter(),
+        None => gateway.calls.try_enter().ok_or_else(|| gateway.calls.error()),
     };
     let mut response = match permit {
         Ok(_permit) => next.run(request).await,
@@ -267,32 +262,6 @@ fn no_service(service: &str) -> Error {
         "this gateway has no {service} service: start it with the file of a cluster whose service \
          is \"all\" or \"{service}\""
     ))
-}
-
-impl Limit {
-    fn new(count: usize, what: &str) -> Limit {
-        let refusal = format!("this gateway has {count} {what}: retry later, or call another one");
-        Limit { permits: Arc::new(Semaphore::new(count)), refusal }
-    }
-
-    /// Adds the limit to the metrics. No permit may be taken yet.
-    fn export(&self, name: &'static str, monitor: &GatewayMonitor) {
-        let (max, permits) = (self.permits.available_permits(), Arc::clone(&self.permits));
-        monitor.add_limit(name, max, move || max - permits.available_permits());
-    }
-
-    fn enter(&self) -> Result<OwnedSemaphorePermit, Error> {
-        Arc::clone(&self.permits).try_acquire_owned().map_err(|_| Code::Limit.with(&self.refusal))
-    }
-
-    /// Like `enter`, but waits a moment: a stream that was just closed may still count.
-    async fn enter_soon(&self) -> Result<OwnedSemaphorePermit, Error> {
-        const WAIT: Duration = Duration::from_millis(200);
-        match tokio::time::timeout(WAIT, Arc::clone(&self.permits).acquire_owned()).await {
-            Ok(Ok(permit)) => Ok(permit),
-            _ => self.enter(),
-        }
-    }
 }
 
 /// Returns 128 bits of the SHA-256 hash of a list of byte strings. Session ids of holds and

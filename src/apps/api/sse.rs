@@ -15,12 +15,13 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 
 use super::Gateway;
 use super::caller::Caller;
 use super::error::Error;
 use super::input::lossy;
+use super::limit::TrackedPermit;
 use crate::net::http::Heartbeat;
 
 /// The comments of an idle stream. Python's `httpx` gives up after 5 s of silence.
@@ -58,7 +59,7 @@ pub(super) fn is_wanted(headers: &HeaderMap) -> bool {
 pub(super) fn respond<F: Future<Output = Option<()>> + Send + 'static>(
     gateway: Arc<Gateway>,
     caller: Caller,
-    permit: OwnedSemaphorePermit,
+    permit: TrackedPermit,
     produce: impl FnOnce(Arc<Gateway>, Output) -> F,
 ) -> Response {
     let (sender, events) = mpsc::channel(1);

@@ -145,7 +145,7 @@ pub(super) async fn open(
     source: impl Source,
     begin: Begin,
 ) -> Result<Response, Error> {
-    let permit = gateway.streams.enter_soon().await?;
+    let permit = gateway.streams.enter_soon(&caller).await?;
     let deadline = Instant::now() + CHECK_TIMEOUT;
     let end = timeout_at(deadline, source.service(&gateway)?.end_of_log()).await;
     let end = end.ok().and_then(Result::ok);

@@ -352,6 +352,7 @@ async fn tokens() -> Result<(), Failed> {
 /// the gateway has no limit of streams or keeps the permits of closed ones.
 async fn slow_streams() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
+    cluster.expect_warnings(&["open streams"]);
     let gateway = ApiGateway::start(&cluster, "").await?;
     let http = &gateway.http;
     let (mut quick, mut slow) = (http.follow("?from=0").await?, http.follow("?from=0").await?);

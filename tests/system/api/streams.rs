@@ -127,6 +127,7 @@ async fn limit() -> Result<(), Failed> {
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
     let cluster = running("all", 1).await?;
+    cluster.expect_warnings(&["open streams"]);
     let mut without_streams = cluster.offline("web --api=127.0.0.1:0 --api-streams=0");
     without_streams.arg(cluster.cluster_file()).run()?.fails(USAGE, "--api-streams")?;
     let mut many = cluster.offline("web --api=127.0.0.1:0 --api-streams=129");
