@@ -103,7 +103,14 @@ impl TokenFile {
                 Ok(tokens) => {
                     let count = tokens.len();
                     self.tokens.send_replace(tokens);
-                    tracing::info!("{path} was reloaded. Tokens: {count}");
+                    // An empty file applies, because it is the only way to revoke the last token.
+                    if count == 0 {
+                        tracing::warn!(
+                            "{path} contains no tokens; rejecting all requests that need one"
+                        );
+                    } else {
+                        tracing::info!("{path} was reloaded. Tokens: {count}");
+                    }
                 }
                 Err(why) => tracing::error!("{path}: {why}. All former tokens remain valid"),
             }

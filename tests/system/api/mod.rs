@@ -295,10 +295,11 @@ async fn lines_keys_and_polls() -> Result<(), Failed> {
 }
 
 /// Fails if the API starts or answers without a token that it needs, if the name of a token stays
-/// free until its first line, if a removed token keeps its stream, or if SIGHUP ends the gateway.
+/// free until its first line, if a removed token keeps its stream, if SIGHUP ends the gateway, or
+/// if an empty file keeps the last token valid or revokes it without a warning.
 async fn tokens() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
-    cluster.expect_warnings(&["refused a webhook", "All former tokens remain valid"]);
+    cluster.expect_warnings(&["refused a webhook", "All former tokens remain valid", "no tokens"]);
     let web =
         |flags: &str| cluster.offline(&format!("web {flags}")).arg(cluster.cluster_file()).run();
     web("--api=0.0.0.0:0")?.fails(USAGE, "--tokens")?;
@@ -344,6 +345,14 @@ async fn tokens() -> Result<(), Failed> {
         Ok(chat.status != 0 && chat.err.contains("API token"))
     })
     .await?;
+
+    write("")?;
+    until("the warning is logged", async || Ok(gateway.log().contains("contains no tokens")))
+        .await?;
+    cron.call("GET /v1/locks").await?.fails("401 unauthorized");
+    write("cron secret-1\n")?;
+    let is_valid = async || Ok(cron.call("GET /v1/locks").await?.status == 200);
+    until("the token is valid again", is_valid).await?;
     assert!(!gateway.log().contains("secret-"), "{}", gateway.log());
     gateway.process.stop(Signal::TERM).await
 }
