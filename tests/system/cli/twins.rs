@@ -140,7 +140,7 @@ async fn yielding_gateway() -> Result<(), Failed> {
     )?;
     let gateway = ApiGateway::start(&own, "").await?;
     replace_file(own.cluster_file(), file)?;
-    assert_eq!(gateway.http.lines(10).await?[0]["text"], "twin");
+    assert_eq!(gateway.http.retrying().lines(10).await?[0]["text"], "twin");
 
     own.up().await?;
     let has_yielded = async || {
@@ -149,7 +149,7 @@ async fn yielding_gateway() -> Result<(), Failed> {
         Ok(lines.body.contains("own") && readiness.head.contains(" 200 "))
     };
     until("the gateway serves the majority", has_yielded).await?;
-    gateway.http.append("later").await?;
+    gateway.http.retrying().append("later").await?;
     assert!(own.command(&format!("chat --cluster-id={id}")).run()?.success()?.contains("later"));
     Ok(())
 }

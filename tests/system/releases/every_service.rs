@@ -64,7 +64,8 @@ impl Users {
         program: &str,
     ) -> Result<(), Failed> {
         let gateway = ApiGateway::start_program(program, cluster, "", &[]).await?;
-        let (http, number) = (&gateway.http, self.visits.len());
+        // A visit may follow a restart of the members, and every write has a key or an id.
+        let (http, number) = (&gateway.http.retrying(), self.visits.len());
         self.check(cluster, http).await?;
 
         let mut chat = command_on(program, cluster, "chat --name=ann --wait=60s");
@@ -96,7 +97,7 @@ impl Users {
     /// Checks all visits, and that the history below [`Users::first_slot`] is cut.
     pub(super) async fn finish(self, cluster: &TestCluster, program: &str) -> Result<(), Failed> {
         let gateway = ApiGateway::start_program(program, cluster, "", &[]).await?;
-        self.check(cluster, &gateway.http).await?;
+        self.check(cluster, &gateway.http.retrying()).await?;
         let gone = gateway.http.call("GET /v1/lines?from=0").await?;
         gone.fails("410 gone");
         assert_eq!(gone.json()["first"], self.first_slot);

@@ -16,6 +16,8 @@ pub(crate) struct Http {
     pub(crate) address: String,
     /// Header lines, each with its line end.
     headers: String,
+    /// Whether `send` repeats a request after 503.
+    pub(crate) is_retrying: bool,
 }
 
 /// A connection that stays open between calls.
@@ -35,12 +37,18 @@ pub(crate) struct Answer {
 
 impl Http {
     pub(crate) fn new(address: impl Into<String>) -> Http {
-        Http { address: address.into(), headers: String::new() }
+        Http { address: address.into(), headers: String::new(), is_retrying: false }
     }
 
     /// Returns a client that also sends this header.
     pub(crate) fn with(&self, header: &str) -> Http {
-        Http { address: self.address.clone(), headers: format!("{}{header}\r\n", self.headers) }
+        Http { headers: format!("{}{header}\r\n", self.headers), ..self.clone() }
+    }
+
+    /// Returns a client that repeats each request after 503. Use it only where the test itself
+    /// causes an outage or an overload, and where a write that is applied twice does no harm.
+    pub(crate) fn retrying(&self) -> Http {
+        Http { is_retrying: true, ..self.clone() }
     }
 
     pub(crate) fn bearer(&self, secret: &str) -> Http {
@@ -109,10 +117,11 @@ impl Connection {
         Ok(Answer { body: String::from_utf8(body)?, ..answer })
     }
 
-    /// Makes a call, and repeats it after 503.
+    /// Makes a call. Only a [retrying](Http::retrying) client repeats it after 503.
     pub(crate) async fn send(&mut self, request: &str, body: &str) -> Result<Answer, Failed> {
         until(request, async || {
-            Ok(Some(self.try_send(request, body).await?).filter(|it| it.status != 503))
+            let answer = self.try_send(request, body).await?;
+            Ok(Some(answer).filter(|it| it.status != 503 || !self.http.is_retrying))
         })
         .await
     }

@@ -92,14 +92,14 @@ pub(super) async fn faults(program: &str) -> Result<(), Failed> {
 
     programs.write(30).await?;
     first.process.signal(Signal::KILL)?;
-    programs.http = second.http.clone();
+    programs.http = second.http.retrying();
     programs.write_and_settle().await?;
     first.kill_and_restart().await?;
 
     // All programs use the second gateway now.
     programs.write(30).await?;
     second.process.signal(Signal::STOP)?;
-    programs.http = first.http.clone();
+    programs.http = first.http.retrying();
     programs.write_and_settle().await?;
     second.process.signal(Signal::CONT)?;
 
@@ -153,7 +153,7 @@ pub(super) async fn restore() -> Result<(), Failed> {
     new.on_store(NodeId(0), restore).run()?.success()?;
     new.up().await?;
     first.process.signal(Signal::KILL)?;
-    programs.http = second.http.clone();
+    programs.http = second.http.retrying();
     programs.settings.remove("config.lost");
     programs.write_and_settle().await
 }
@@ -189,7 +189,7 @@ impl Programs {
             client: Installed::in_folder_of(cluster)?,
             addresses: gateways.map(|gateway| gateway.http.address.clone()),
             processes: Vec::new(),
-            http: gateways[0].http.clone(),
+            http: gateways[0].http.retrying(),
             writes: 0,
             settings: BTreeMap::new(),
             jobs: BTreeSet::new(),
