@@ -69,7 +69,7 @@ pub(super) async fn run() -> Result<(), Failed> {
     };
     let ((acknowledged, grants), followed) = tokio::try_join!(working, run.follow())?;
 
-    let log = run.gateways[0].lines(1000).await?;
+    let log = run.gateways[0].retrying().lines(1000).await?;
     let until_last = log.iter().position(|line| line["text"] == LAST_LINE).ok_or("no last line")?;
     assert!(followed == log[..=until_last], "the stream differs from the log");
     let duplicates = |prefix: &str| {

@@ -72,7 +72,7 @@ pub(super) async fn run() -> Result<(), Failed> {
     try_join_all((0..8).map(|_| run.count_without_condition())).await?;
 
     let values = async |topic| {
-        let events = run.gateways[0].events(topic).await?;
+        let events = run.gateways[0].retrying().events(topic).await?;
         Ok::<Vec<u64>, Failed>(events.iter().filter_map(|event| event["data"].as_u64()).collect())
     };
     let counts_up = |values: &[u64]| values.iter().copied().eq(1..=values.len() as u64);

@@ -8,7 +8,7 @@ use libtest_mimic::{Failed, Trial};
 
 use super::http_client::ApiGateway;
 use super::running;
-use crate::support::{TestCluster, test};
+use crate::support::{TestCluster, test, until};
 
 /// The number of calls of each kind.
 const CALLS: usize = 40;
@@ -31,6 +31,8 @@ async fn no_call_opens_a_connection() -> Result<(), Failed> {
     let line = http.append("hello").await?;
     let event = http.send("POST /v1/topics/jobs/events", "1").await?.ok()["slot"].as_u64();
     let end = event.ok_or("no slot")?.max(line) + 1;
+    until("the gateway is ready", async || Ok(http.call("GET /readyz").await?.status == 200))
+        .await?;
     // A `#` stands for the number of the call.
     let calls = [
         ("PUT /v1/locks/job-#/holds/a?ttl_ms=600000".to_owned(), 200),

@@ -49,6 +49,8 @@ pub(super) async fn run() -> Result<(), Failed> {
     for answer in answers? {
         assert!(answer.fails("503 unavailable").contains("not applied"));
     }
+    // For a second after the pause, the gateway still rejects requests with keys.
+    let http = http.retrying();
     assert_eq!((texts(&http.lines(10).await?), http.events("a").await?.len()), (vec!["a line"], 1));
     http.call("GET /v1/polls/2").await?.fails("404 not_found");
     http.key("later").append("later").await.map(drop)

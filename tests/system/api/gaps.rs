@@ -182,7 +182,7 @@ pub(super) async fn upgrade() -> Result<(), Failed> {
     let mut cluster = formatted("all", 1)?;
     cluster.set_program_of(NodeId(0), Path::new(program));
     cluster.up().await?;
-    let old = ApiGateway::start_program(program, &cluster, "", &[]).await?;
+    let mut old = ApiGateway::start_program(program, &cluster, "", &[]).await?;
     let new = ApiGateway::start(&cluster, "").await?;
     let is_added = async |target| Ok(new.http.send(&post(target), "1").await?.status == 200);
     until("version 2", async || is_added("a").await).await?;
@@ -196,8 +196,10 @@ pub(super) async fn upgrade() -> Result<(), Failed> {
     cluster.set_program_of(NodeId(0), Path::new(PROGRAM));
     cluster.up().await?;
     until("version 3", async || is_added("config?keep=true").await).await?;
+    // This gateway has made no request since the restart, and may still be reconnecting.
+    old.http = old.http.retrying();
     assert_eq!(old.http.call("DELETE /v1/topics/a").await?.status, 204);
-    let page = new.http.call("GET /v1/topics/a/events?from=0").await?.ok();
+    let page = new.http.retrying().call("GET /v1/topics/a/events?from=0").await?.ok();
     assert_eq!(field(&page["deleted"], "topic"), json!(["a"]));
     assert_eq!(old.http.events("*").await?.len(), 1);
     cut(&cluster, old.http.publish("b", "3").await? + 1)?;

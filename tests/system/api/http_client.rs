@@ -116,14 +116,16 @@ impl Http {
         Ok(answer)
     }
 
-    /// Makes a call, and repeats it after 503, which a busy machine can cause.
+    /// Makes a call. Only a [retrying](Http::retrying) client repeats it after 503, so that all
+    /// other tests notice an outage.
     pub(crate) async fn send(
         &self,
         request: &str,
         body: impl AsRef<[u8]>,
     ) -> Result<Answer, Failed> {
         until(request, async || {
-            Ok(Some(self.try_send(request, body.as_ref()).await?).filter(|it| it.status != 503))
+            let answer = self.try_send(request, body.as_ref()).await?;
+            Ok(Some(answer).filter(|it| it.status != 503 || !self.is_retrying))
         })
         .await
     }

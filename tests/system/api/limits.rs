@@ -35,7 +35,8 @@ pub(super) async fn full_disks() -> Result<(), Failed> {
     cluster.up().await?;
     let page = format!("--listen=127.0.0.1:{}", ports.port(0));
     let gateway = ApiGateway::start(&cluster, &page).await?;
-    let http = &gateway.http;
+    // Filling three disks can stall the members. A line that is added twice only fills them sooner.
+    let http = &gateway.http.retrying();
     let keyed = http.key("first").append("first").await?;
 
     let (line, mut count) = ("x".repeat(LINE_BYTES), 0);

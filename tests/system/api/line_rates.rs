@@ -69,7 +69,7 @@ async fn rate(http: &Http, connections: usize, calls: usize, keyed: bool) -> Res
         let mut connection = http.connect().await?;
         for call in 0..calls {
             if keyed {
-                connection.http = http.key(&format!("{number}-{call}"));
+                connection.http = http.retrying().key(&format!("{number}-{call}"));
             }
             connection.send("POST /v1/lines", &text).await?.expect(200)?;
         }

@@ -102,7 +102,7 @@ async fn keep_holds(size: Size) -> Result<(String, Duration), Failed> {
     };
     tokio::try_join!(try_join_all(holders), failing_over)?;
     let took = run.began.elapsed();
-    let left = gateway.http.call("GET /v1/locks").await?.ok();
+    let left = gateway.http.retrying().call("GET /v1/locks").await?.ok();
     assert_eq!(left["locks"], serde_json::json!([]), "all holds are released");
     let (renewals, longest_gap) = (run.renewals.get(), run.longest_gap.get());
     let report = format!(
@@ -122,7 +122,7 @@ impl Run {
     /// evenly over the interval.
     async fn hold(&self, gateway: &ApiGateway, first: u32) -> Result<(), Failed> {
         let Size { holds, interval, duration, .. } = self.size;
-        let mut connection = gateway.http.connect().await?;
+        let mut connection = gateway.http.retrying().connect().await?;
         let numbers = (first..holds).step_by(CONNECTIONS as usize);
         let new = |number| Hold { number, grant: String::new(), renewed_at: self.began };
         let mut own: Vec<Hold> = numbers.map(new).collect();

@@ -4,7 +4,7 @@ use futures_util::future::try_join_all;
 use libtest_mimic::{Failed, Trial};
 
 use super::gaps::cut;
-use super::http_client::{ApiGateway, Http};
+use super::http_client::{Answer, ApiGateway, Http};
 use super::running;
 use crate::support::processes::peak_memory;
 use crate::support::{TestCluster, test, until};
@@ -43,7 +43,8 @@ async fn long_answers() -> Result<(), Failed> {
     let before = peak_memory(gateway.process.id())?;
     let read = async || {
         // On a busy machine, the queue may stand still for long enough to refuse a read.
-        let served = async || Ok(Some(http.call(FIRST_PAGE).await?).filter(|it| it.status != 429));
+        let is_served = |answer: &Answer| !matches!(answer.status, 429 | 503);
+        let served = async || Ok(Some(http.call(FIRST_PAGE).await?).filter(is_served));
         assert!(until("a page", served).await?.body.starts_with(events));
         Ok::<_, Failed>(())
     };

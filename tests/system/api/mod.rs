@@ -451,8 +451,8 @@ async fn no_majority() -> Result<(), Failed> {
     }
     assert_eq!(stream.next_of_any_kind().await?.ok_or("no event")?.name, "unavailable");
     cluster.up().await?;
-    let slot = keyed.append("once").await?;
+    let slot = keyed.retrying().append("once").await?;
     assert_eq!(stream.event().await?.data["slot"], slot);
-    assert_eq!(texts(&http.lines(10).await?), ["once"]);
+    assert_eq!(texts(&http.retrying().lines(10).await?), ["once"]);
     Ok(())
 }

@@ -30,9 +30,9 @@ pub(super) async fn streams() -> Result<(), Failed> {
     while lock.next_of_any_kind().await?.ok_or("the stream has ended")?.name != "unavailable" {}
     others.iter().for_each(|node| cluster.resume(*node));
     until_report(&mut stream, "available").await?;
-    gateway.http.key("2").append("after").await?;
+    gateway.http.retrying().key("2").append("after").await?;
     assert_eq!(stream.event().await?.data["text"], "after");
-    gateway.http.call("PUT /v1/locks/lead/holds/1?ttl_ms=600000").await?.ok();
+    gateway.http.retrying().call("PUT /v1/locks/lead/holds/1?ttl_ms=600000").await?.ok();
     while lock.event().await?.data["holder"].is_null() {}
     Ok(())
 }
@@ -92,7 +92,8 @@ pub(super) async fn long_queue() -> Result<(), Failed> {
     replace_file(cluster.cluster_file(), remote.to_toml())?;
     certificates::name_admin(&cluster.cluster_file())?;
     let gateway = ApiGateway::start(&cluster, "").await?;
-    gateway.http.call("GET /v1/lines").await?.ok();
+    // The handshakes over this link take several round trips.
+    gateway.http.retrying().call("GET /v1/lines").await?.ok();
     let reads = (0..240).map(|_| gateway.http.try_send("GET /v1/lines", b""));
     for answer in try_join_all(reads).await? {
         assert_eq!(answer.status, 200, "{:.200}", answer.body);

@@ -35,7 +35,7 @@ pub(super) async fn isolated_leader() -> Result<(), Failed> {
     let mut stream =
         until("a stream", async || Ok(gateway.http.follow("?from=0").await.ok())).await?;
     for text in ["before", "after"] {
-        gateway.http.append(text).await?;
+        gateway.http.retrying().key(text).append(text).await?;
         read_until(&mut stream, text).await?;
         until(text, async || Ok(fs::read_to_string(&printed)?.contains(text))).await?;
         if text == "before" {
@@ -59,7 +59,8 @@ pub(super) async fn unreachable_leader() -> Result<(), Failed> {
     let file = file.replace(cluster.address(leader), &silent.local_addr()?.to_string());
     replace_file(cluster.cluster_file(), file)?;
     let gateway = ApiGateway::start(&cluster, "").await?;
-    let http = &gateway.http;
+    // Each of the gateway's connections may first wait for the silent port.
+    let http = &gateway.http.retrying();
 
     http.key("k").append("through a follower").await?;
     assert_eq!(texts(&http.lines(10).await?), ["through a follower"]);
@@ -97,6 +98,7 @@ pub(super) async fn abandoned_calls() -> Result<(), Failed> {
     http.call("GET /v1/openapi.json").await?.ok();
     cluster.restart(&[NodeId(0)]).await?;
 
+    let http = http.retrying();
     http.key("after").append("after").await?;
     // This sleep outlasts the longest backoff between two connection attempts.
     tokio::time::sleep(Duration::from_secs(1)).await;

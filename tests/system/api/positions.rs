@@ -51,7 +51,7 @@ pub(super) async fn another_log() -> Result<(), Failed> {
     assert!(refusal.contains("has met first"), "{refusal}");
 
     first.kill_and_restart().await?;
-    assert_eq!(texts(&first.http.lines(10).await?), ["one", "two", "three"]);
+    assert_eq!(texts(&first.http.retrying().lines(10).await?), ["one", "two", "three"]);
     let http = &first.http;
     http.call(&next).await?.fails("409 other_log");
     http.call(&format!("GET /v1/lines?from={id}")).await?.fails("409 other_log");
@@ -106,7 +106,7 @@ pub(super) async fn replaced_stores() -> Result<(), Failed> {
     cluster.send("two\n")?;
     let second = ApiGateway::start(&cluster, "").await?;
     for gateway in [first, second] {
-        assert_eq!(gateway.http.call(&position).await?.ok()["lines"][0]["text"], "two");
+        assert_eq!(gateway.http.retrying().call(&position).await?.ok()["lines"][0]["text"], "two");
     }
     Ok(())
 }
@@ -131,8 +131,9 @@ pub(super) async fn upgrade() -> Result<(), Failed> {
     let new_position = position_after(&new, "two").await?;
     cluster.send("three\n")?;
     for gateway in [old, running, new] {
-        assert_eq!(gateway.http.call(&released_position).await?.ok()["lines"][0]["text"], "two");
-        assert_eq!(gateway.http.call(&new_position).await?.ok()["lines"][0]["text"], "three");
+        let http = gateway.http.retrying();
+        assert_eq!(http.call(&released_position).await?.ok()["lines"][0]["text"], "two");
+        assert_eq!(http.call(&new_position).await?.ok()["lines"][0]["text"], "three");
     }
     Ok(())
 }

@@ -143,5 +143,6 @@ async fn limit() -> Result<(), Failed> {
     }
     let refusal = http.with("Accept: text/event-stream").call("GET /v1/lines").await?;
     assert!(refusal.fails("429 limit").contains("--api-streams"));
-    http.append("calls still have room").await.map(drop)
+    // So many streams can overload a busy machine.
+    http.retrying().append("calls still have room").await.map(drop)
 }

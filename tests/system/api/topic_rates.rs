@@ -126,7 +126,7 @@ async fn load(
     next: impl Fn(u64, u64) -> Option<String>,
 ) -> Result<u64, Failed> {
     let client = async |number| {
-        let (mut connection, mut calls) = (http.connect().await?, 0);
+        let (mut connection, mut calls) = (http.retrying().connect().await?, 0);
         while let Some(request) = next(number, calls + 1) {
             // Without a sequence number, a repeated call could add its event twice.
             match request.contains("seq=") {
