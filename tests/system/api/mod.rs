@@ -8,6 +8,7 @@ mod connections;
 mod deadlines;
 mod gaps;
 pub(crate) mod http_client;
+mod isolation;
 mod limits;
 mod line_rates;
 mod locks;
@@ -131,6 +132,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     tests.extend(retries::tests());
     tests.extend(streams::tests());
     tests.extend(connections::tests());
+    tests.extend(isolation::tests());
     tests.extend(many_holds::tests());
     tests.extend(memory::tests());
     tests
