@@ -68,6 +68,7 @@ pub(crate) async fn discover(cluster: &Cluster) -> Result<Present, LinkError> {
 /// of the voting members that do not answer.
 pub(crate) async fn update_addresses(present: &mut Present) -> Vec<LinkError> {
     let Present { cluster, learners, .. } = present;
+    let identity = ClusterIdentity::of(cluster);
     let all = [&cluster.nodes[..], learners].concat();
     let voters = cluster.nodes.len();
     let found = ask_all(cluster, &all, TIMEOUT, async |probe| Ok(probe.address().to_owned())).await;
@@ -76,6 +77,8 @@ pub(crate) async fn update_addresses(present: &mut Present) -> Vec<LinkError> {
             member.address.clone_from(address);
         }
     }
+    // Later queries must keep to this cluster, even if they use only the new addresses.
+    identity.add_addresses(cluster);
     found.into_iter().take(voters).filter_map(Result::err).collect()
 }
 

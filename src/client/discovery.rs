@@ -1,12 +1,12 @@
 //! Discovers the current members of a cluster by querying its nodes.
 //!
-//! A cluster file may be older than the last reconfiguration. Discovery needs only one listed
-//! member that still answers, because each member knows all others. `identity` decides whether
-//! that member is of the right cluster.
+//! A cluster file may be older than the last reconfiguration, or list the former address of a
+//! member that has moved. Discovery needs only one listed member that still answers, because each
+//! member knows all others. `identity` decides whether that member is of the right cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::time::Duration;
+use std::{fmt, iter};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -125,21 +125,35 @@ impl Present {
     ) -> Option<T> {
         let mut called = BTreeSet::new();
         let mut calls = FuturesUnordered::new();
-        let mut found = BTreeMap::new();
+        // The node that has answered at each address whose call has ended.
+        let mut answered_at: BTreeMap<String, Option<NodeId>> = BTreeMap::new();
+        let mut reported: Vec<(NodeId, String)> = Vec::new();
         loop {
             // The last answer may have brought new members, who may know a still newer
             // configuration.
-            for Member { address, .. } in &self.cluster.nodes {
-                if called.insert(address.clone()) {
-                    calls.push(answer(address.clone(), identity, timeout));
+            for Member { id, address, .. } in &self.cluster.nodes {
+                // The member may have moved. As in `Probe::find`, the listed address comes first,
+                // because it may be a proxy without which the member cannot be reached.
+                let is_absent = answered_at.get(address).is_some_and(|node| *node != Some(*id));
+                let elsewhere = reported.iter().filter(|(node, _)| is_absent && node == id);
+                for address in iter::once(address).chain(elsewhere.map(|(_, address)| address)) {
+                    if called.insert(address.clone()) {
+                        let address = address.clone();
+                        calls.push(async move {
+                            let answer = answer(&address, identity, timeout).await;
+                            (address, answer)
+                        });
+                    }
                 }
             }
-            let answer = calls.next().await?;
+            let (address, answer) = calls.next().await?;
+            answered_at.insert(address, answer.as_ref().ok().map(|answer| answer.probe.node()));
             if let Ok(MemberAnswer { probe, log }) = &answer {
-                found.extend(probe.found().iter().cloned());
+                reported.extend(probe.found().iter().cloned());
                 if let Ok((since, members)) = log
                     && self.log.as_ref().is_none_or(|(_, known)| known.number < members.number)
                 {
+                    let found = reported.iter().cloned().collect();
                     *self = Present::of(&self.cluster, Some((*since, members.clone())), &found);
                     identity.add_addresses(&self.cluster);
                 }
@@ -174,11 +188,11 @@ impl Present {
 }
 
 async fn answer(
-    address: String,
+    address: &str,
     identity: &ClusterIdentity,
     timeout: Duration,
 ) -> Result<MemberAnswer, LinkError> {
-    let mut probe = Probe::dial_in(identity, &address, timeout).await?;
+    let mut probe = Probe::dial_in(identity, address, timeout).await?;
     let log = probe.members().await?;
     Ok(MemberAnswer { probe, log })
 }

@@ -57,14 +57,16 @@ pub(crate) fn run(args: &RemoveArgs, matches: &ArgMatches) -> Result<(), Failure
 
 async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
     let identity = ClusterIdentity::of(cluster);
-    let present = admin::discover(cluster).await.map_err(unanswered::by_link)?;
-    let Some((_, members)) = &present.log else {
+    let mut present = admin::discover(cluster).await.map_err(unanswered::by_link)?;
+    let Some((_, members)) = present.log.clone() else {
         return Err(reconfiguration::no_answer(cluster));
     };
     identity.confirm().await.map_err(unanswered::by_link)?;
+    // The member that leaves may be the only one that is still at its listed address.
+    admin::update_addresses(&mut present).await;
     let members = if members.has_removed(node) {
         write_line(&format!("node {} is no member any more: members {members}", node.0))?;
-        members.clone()
+        members
     } else {
         let change = Change::Remove(node);
         members.after(&change).map_err(|why| reconfiguration::impossible(&why))?;

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::{ANSWER_TIMEOUT, ChangeError, Newcomer, RETRY_DELAY, query_members};
-use crate::client::{Present, Probe};
+use crate::client::{Present, Probe, admin};
 use crate::cluster::{Cluster, Member};
 use crate::net::tls;
 use crate::paxos::{Incarnation, Members, NodeId};
@@ -81,7 +81,10 @@ pub(crate) async fn check(
     })?;
     let leader = answer.probe.led().then(|| answer.probe.node());
     let facts = answer.facts();
-    let cluster = Present::in_log(cluster, facts.present).cluster;
+    let mut present = Present::in_log(cluster, facts.present);
+    // A member connects back only if it is called, so those that have moved must be found first.
+    admin::update_addresses(&mut present).await;
+    let cluster = present.cluster;
     let Newcomer { node, address, .. } = newcomer;
     let me = Identity {
         cluster: cluster.identity(),
