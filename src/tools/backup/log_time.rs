@@ -9,7 +9,7 @@ use super::file::Header;
 use crate::wire::clocks::{WRONG_MS, span};
 
 /// The beginning of 2025, in milliseconds since 1970. No cluster is older.
-const EARLIEST_MS: u64 = 1_735_689_600_000;
+pub(super) const EARLIEST_MS: u64 = 1_735_689_600_000;
 
 /// Returns the time of this machine, in milliseconds since 1970.
 pub(super) fn now_ms() -> u64 {

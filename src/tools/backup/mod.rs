@@ -18,6 +18,7 @@ mod conversion;
 mod erasure;
 mod fetch;
 mod file;
+mod first_slot;
 mod log_time;
 mod logs;
 mod restore;

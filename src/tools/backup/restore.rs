@@ -5,6 +5,7 @@ use std::path::Path;
 
 use super::conversion::Conversion;
 use super::file::{ArchivePage, Header, Reader};
+use super::first_slot::first_slot;
 use super::state::read_state;
 use super::{Error, custom_service, log_time};
 use crate::cluster::Cluster;
@@ -16,10 +17,6 @@ use crate::storage::archive::DiskArchive;
 use crate::storage::wal::{self, Identity, Store};
 
 use crate::wire::introduction::Members;
-
-/// An upper bound on the slots that a cluster decides per second. With a much higher bound, fencing
-/// tokens would exceed 2^53 within years, and lose digits in JavaScript.
-const SLOTS_PER_SECOND_MAX: u64 = 10_000_000;
 
 /// The number of pages between two syncs of the archive, which limits the number of open files.
 const PAGES_PER_SYNC: u64 = 256;
@@ -195,38 +192,6 @@ fn check_state(header: &Header, reader: &mut Reader, spec: &ServiceSpec) -> Resu
             spec.name
         ))
     })
-}
-
-/// Returns the first slot of the new log.
-fn first_slot(header: &Header, has_tokens: bool, first: Option<Slot>) -> Result<Slot, Error> {
-    let end = header.snapshot.applied;
-    match first {
-        Some(first) if first < end => Err(Error::FirstSlot(format!(
-            "the backup holds all below slot {end}, so the new log cannot begin at slot {first}"
-        ))),
-        Some(first) => Ok(first),
-        None if has_tokens => Err(Error::FirstSlot(suggest_first_slot(header))),
-        None => Ok(end),
-    }
-}
-
-/// Explains why a lock cluster needs `--first-slot`, and suggests a slot above every slot that the
-/// old cluster can have reached by now.
-///
-/// Each restore from one backup needs a higher first slot, and all members need the same one. Only
-/// the operator knows which restores belong together, so the program does not choose the slot.
-fn suggest_first_slot(header: &Header) -> String {
-    let why = "tokens of locks must never return, so the new log must begin above all slots that \
-               the old cluster has reached";
-    let Some(age_ms) = log_time::age_ms(header, log_time::now_ms()) else {
-        return format!(
-            "{why}. The clock of this machine is before 2025, so set it right first, or give \
-             --first-slot"
-        );
-    };
-    let slots = (age_ms / 1000 + 1).saturating_mul(SLOTS_PER_SECOND_MAX);
-    let first = header.snapshot.applied.0.saturating_add(slots);
-    format!("{why}. Add --first-slot {first} for each member")
 }
 
 #[cfg(test)]
