@@ -6,6 +6,7 @@
 //! A new certificate is verified twice: before it replaces the old certificate, and afterwards in
 //! its subfolder, with the same checks as at a node's or client's start.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, Permissions};
 use std::io;
@@ -40,7 +41,10 @@ pub(crate) enum Error {
     NoAuthority(PathBuf),
     #[error("{} has a ca.key, but no ca.crt", .0.display())]
     OnlyKey(PathBuf),
-    #[error("{} belongs to cluster \"{cluster}\"", folder.display())]
+    #[error(
+        "{} belongs to cluster \"{cluster}\", and has no certificate of this cluster's members",
+        folder.display()
+    )]
     OtherCluster { folder: PathBuf, cluster: String },
 }
 
@@ -79,8 +83,8 @@ impl<'a> Folder<'a> {
         Ok(Folder { path, authority: Authority::read(&certificate, &key)? })
     }
 
-    /// Opens the folder of this cluster, and creates the authority if there is none. Also returns
-    /// the certificate of the authority.
+    /// Opens the folder, and creates an authority with the name `cluster` if there is none. Also
+    /// returns the certificate of the authority.
     pub(crate) fn open_or_create(
         path: &'a Path,
         cluster: &str,
@@ -94,11 +98,35 @@ impl<'a> Folder<'a> {
             opened => (opened?, Renewal::Kept),
         };
         let folder = path.join("ca");
-        if let Some(cluster) = opened.cluster().filter(|found| found != cluster) {
-            return Err(Error::OtherCluster { folder, cluster });
-        }
         let expiry = Expiry { at: opened.authority.ends(), issuer: None };
         Ok((opened, Issued { folder, expiry, renewal }))
+    }
+
+    /// Refuses the folder of an unrelated cluster, whose certificates would be overwritten and
+    /// whose clients would be trusted. `members` has the certificate name of each member.
+    ///
+    /// A restored cluster has a new name but may keep its authority, so the names of its members
+    /// count as evidence too.
+    pub(crate) fn check_belongs_to(
+        &self,
+        cluster: &str,
+        members: &BTreeMap<NodeId, String>,
+    ) -> Result<(), Error> {
+        let Some(original) = self.cluster().filter(|original| original != cluster) else {
+            return Ok(());
+        };
+        let existing = self.members();
+        let was_issued_here = |name: &String| {
+            is_default_name(name, &original)
+                || existing.iter().any(|(_, issued)| issued.as_ref() == Some(name))
+        };
+        // An early renewal begins by removing the certificates, and leaves their subfolders.
+        let listed: Vec<_> = existing.iter().filter(|(id, _)| members.contains_key(id)).collect();
+        let are_all_removed = !listed.is_empty() && listed.iter().all(|(_, name)| name.is_none());
+        if members.values().any(was_issued_here) || are_all_removed {
+            return Ok(());
+        }
+        Err(Error::OtherCluster { folder: self.path.to_owned(), cluster: original })
     }
 
     /// Returns the cluster's name from the authority's certificate. Falls back to the default name
@@ -183,6 +211,12 @@ impl<'a> Folder<'a> {
         let (_, expiry) = check_folder(&folder, owner)?;
         Ok(Issued { folder, expiry, renewal })
     }
+}
+
+/// Whether `name` is `node-ID.CLUSTER` for any id.
+fn is_default_name(name: &str, cluster: &str) -> bool {
+    let parts = name.strip_prefix("node-").and_then(|rest| rest.split_once('.'));
+    parts.is_some_and(|(id, rest)| id.parse::<u16>().is_ok() && rest == cluster)
 }
 
 /// Returns the expiry of the certificate in a subfolder; `None` if the certificate fails the

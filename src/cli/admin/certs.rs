@@ -1,12 +1,13 @@
 //! `indelible certs`: issues the certificates of members and clients.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use crate::cli::common::args::ClusterArgs;
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::write_line;
-use crate::cluster::{Access, is_name};
+use crate::cluster::{Access, Cluster, is_name};
 use crate::net::tls::{Certificate, Expiry, date};
 use crate::paxos::NodeId;
 use crate::text::terminal::harmless;
@@ -86,14 +87,20 @@ struct ClientArgs {
 ///
 /// `make` does the same for all members in the cluster file. The certificate is for
 /// `node-ID.CLUSTER`, and its folder is `node-ID`.
+///
+/// Without -f, CLUSTER is the name of the cluster for which the CA was created. A restored cluster
+/// has a different name, so it needs -f.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
-  indelible certs node 3 --out certs")]
+  indelible certs node 3 -f room.toml --out certs")]
 struct NodeArgs {
     /// Ids of the members
     #[arg(required = true)]
     ids: Vec<u16>,
+    /// Cluster file that determines the names in the certificates
+    #[arg(long, short = 'f', env = "INDELIBLE_CLUSTER_FILE", value_name = "FILE")]
+    cluster_file: Option<PathBuf>,
     #[command(flatten)]
     out: OutArgs,
 }
@@ -132,17 +139,9 @@ pub(crate) fn run(args: &CertsArgs) -> Result<(), Failure> {
 fn make(args: &MakeArgs) -> Result<(), Failure> {
     let (cluster, out) = (args.cluster.cluster()?, &args.out.out);
     let access = args.cluster.file().map_or(Ok(Access::of(&cluster)), Access::read)?;
-    if let Some(name) = access.members().find(|name| !is_name(name)) {
-        let line = format!(
-            "{name:?} cannot be the name in a certificate: the name of the cluster needs \
-             lower-case letters, digits, hyphens and dots. Or give each [[node]] in the cluster \
-             file a tls_name, such as \"db1.example.com\""
-        );
-        return Err(Failure::new(Status::Config, line));
-    }
-    // If every member has a `tls_name`, the cluster name need not be a valid certificate name.
-    let name = Some(cluster.short_name()).filter(|name| is_name(name)).unwrap_or("cluster");
-    let (folder, authority) = Folder::open_or_create(out, name)?;
+    access.members().try_for_each(check_member_name)?;
+    let (folder, authority) = Folder::open_or_create(out, authority_name(&cluster))?;
+    folder.check_belongs_to(authority_name(&cluster), &member_names(&cluster, &access))?;
     let until = until(&authority);
     let line = format!("signs the others until {until}. Keep ca.key away from the members");
     let mut rows = vec![(authority.folder.clone(), line)];
@@ -171,6 +170,29 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+fn check_member_name(name: &str) -> Result<(), Failure> {
+    if is_name(name) {
+        return Ok(());
+    }
+    let line = format!(
+        "{name:?} cannot be the name in a certificate: the name of the cluster needs lower-case \
+         letters, digits, hyphens and dots. Or give each [[node]] in the cluster file a tls_name, \
+         such as \"db1.example.com\""
+    );
+    Err(Failure::new(Status::Config, line))
+}
+
+/// Returns the name for the authority of a cluster.
+fn authority_name(cluster: &Cluster) -> &str {
+    // If every member has a `tls_name`, the cluster name need not be a valid certificate name.
+    Some(cluster.short_name()).filter(|name| is_name(name)).unwrap_or("cluster")
+}
+
+/// Returns the name in the certificate of each member.
+fn member_names(cluster: &Cluster, access: &Access) -> BTreeMap<NodeId, String> {
+    cluster.nodes.iter().map(|member| (member.id, access.name_of(member.id).into())).collect()
+}
+
 fn clients(args: &ClientArgs) -> Result<(), Failure> {
     if let Some(name) = args.names.iter().find(|name| !is_name(name)) {
         let line = format!(
@@ -186,16 +208,31 @@ fn clients(args: &ClientArgs) -> Result<(), Failure> {
 
 fn nodes(args: &NodeArgs) -> Result<(), Failure> {
     let folder = Folder::open(&args.out.out)?;
+    let names = match &args.cluster_file {
+        Some(file) => names_by_file(&folder, file, &args.ids)?,
+        None => names_by_authority(&folder, &args.ids)?,
+    };
+    names.iter().try_for_each(|name| check_member_name(name))?;
+    let issue =
+        |(id, name): (&u16, &String)| Ok(row(name, folder.issue_member(NodeId(*id), name)?));
+    print(&args.ids.iter().zip(&names).map(issue).collect::<Result<Vec<_>, Error>>()?)
+}
+
+/// Returns the names that the members of the cluster in `file` expect of the nodes with these ids.
+fn names_by_file(folder: &Folder<'_>, file: &Path, ids: &[u16]) -> Result<Vec<String>, Failure> {
+    let (cluster, _id) = Cluster::read_with_id(file)?;
+    let access = Access::read(file)?;
+    folder.check_belongs_to(authority_name(&cluster), &member_names(&cluster, &access))?;
+    Ok(ids.iter().map(|id| access.name_of(NodeId(*id)).into()).collect())
+}
+
+/// Returns the default names of these nodes in the cluster for which the authority was created.
+fn names_by_authority(folder: &Folder<'_>, ids: &[u16]) -> Result<Vec<String>, Failure> {
     let cluster = folder.cluster().ok_or_else(|| {
-        let line = "the name of the cluster is not known here: list the members in a cluster \
-                    file, and run `indelible certs make` with the same --out";
+        let line = "the CA does not show the name of the cluster: pass the cluster file with -f";
         Failure::new(Status::Config, line)
     })?;
-    let issue = |id: &u16| {
-        let name = format!("node-{id}.{cluster}");
-        Ok(row(&name, folder.issue_member(NodeId(*id), &name)?))
-    };
-    print(&args.ids.iter().map(issue).collect::<Result<Vec<_>, Error>>()?)
+    Ok(ids.iter().map(|id| format!("node-{id}.{cluster}")).collect())
 }
 
 fn row(name: &str, issued: Issued) -> (PathBuf, String) {
@@ -258,9 +295,15 @@ impl From<Error> for Failure {
                      another folder with --out"
                 ),
             ),
-            Error::OtherCluster { .. } => {
-                Failure::new(Status::Config, format!("{error}: give another folder with --out"))
-            }
+            Error::OtherCluster { .. } => Failure::new(
+                Status::Config,
+                format!(
+                    "{error}. If this cluster was restored from that one, set each member's \
+                     `tls_name` to the name in its certificate, and keep a copy of its directory \
+                     here. For an unrelated cluster, pass a different directory with --out: \
+                     `make` creates a new CA there, which no existing member or client trusts"
+                ),
+            ),
         }
     }
 }

@@ -16,6 +16,7 @@ const P256: &str = "ec -pkeyopt ec_paramgen_curve:P-256";
 pub(super) fn tests() -> Vec<Trial> {
     vec![
         test("network::certificates::a_rotation_leaves_nobody_out", rotation),
+        test("network::certificates::only_a_restored_cluster_shares_the_authority", restored),
         test_if("network::certificates::authorities_of_openssl_sign", OPENSSL, authorities),
         test_if("network::certificates::a_useless_authority_changes_nothing", OPENSSL, useless),
         test_if("network::certificates::unsupported_files_are_explained", OPENSSL, unsupported),
@@ -56,6 +57,45 @@ async fn rotation() -> Result<(), Failed> {
     shell(folder, "rm certs/node-3/node.crt; cp certs/node-3/node.key certs/node-0")?;
     let second = make(folder)?.prints(0, "not in the cluster file, as node-3.room")?.out;
     assert_eq!(second.matches("(new)").count(), 2, "{second}");
+    Ok(())
+}
+
+/// Fails if `certs` compares only the names of the clusters, if it needs a certificate that was
+/// removed for a renewal, or if it accepts the folder of an unrelated cluster.
+async fn restored() -> Result<(), Failed> {
+    let file = |cluster: &str, tls_name: &str| {
+        let node = format!("id = 0\naddress = \"127.0.0.1:1\"\ntls_name = \"{tls_name}\"");
+        format!("cluster = \"{cluster}\"\n[[node]]\n{node}\n")
+    };
+    // The member's name in the old and the new cluster, a change to the folder, and the verdict.
+    let cases = [
+        ("node-0.room", "node-0.room", "true", true),
+        ("node-0.room", "node-1.room", "rm -r certs/node-0", true),
+        ("db.example", "db.example", "true", true),
+        ("db.example", "db.example", "rm certs/node-0/node.crt", true),
+        ("node-0.room", "node-0.hall", "true", false),
+        ("node-0.room", "node-0.hall", "rm -r certs/node-0", false),
+        ("db.example", "other.example", "true", false),
+    ];
+    for (old_name, new_name, script, is_accepted) in cases {
+        let data = data()?;
+        let folder = data.path();
+        fs::write(folder.join("room.toml"), file("room", old_name))?;
+        fs::write(folder.join("hall.toml"), file("hall", new_name))?;
+        run(folder, "certs make -f room.toml")?.success()?;
+        shell(folder, &format!("{script}; cp -r certs before"))?;
+        let made = run(folder, "certs make -f hall.toml")?;
+        let added = run(folder, "certs node 1 -f hall.toml")?;
+        if is_accepted {
+            made.prints(0, &format!("as {new_name},"))?;
+            added.prints(0, "as node-1.hall,")?;
+            shell(folder, "diff -r certs/ca before/ca")?;
+        } else {
+            made.fails(CONFIG, "`tls_name`")?;
+            added.fails(CONFIG, "belongs to cluster \"room\"")?;
+            shell(folder, "diff -r certs before")?;
+        }
+    }
     Ok(())
 }
 
