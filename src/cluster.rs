@@ -71,6 +71,11 @@ pub(crate) const ALL_SUFFIX: &str = "/chat/lock/poll";
 pub(crate) const LOST_MAJORITY: &str =
     "If a majority of the stores is lost, see docs/lost-majority.md";
 
+/// The advice for a new cluster whose file was copied from a cluster that has been reconfigured.
+pub(crate) const RENUMBER: &str = "A new or restored cluster numbers its members from 0. To keep a \
+    member's certificate, set its `tls_name` to the name in that certificate, such as \
+    \"node-1.OLD-CLUSTER\": see docs/backup.md";
+
 /// A cluster: its name, its election timeout, and its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
@@ -524,7 +529,8 @@ fn check_nodes(listed: Vec<FileNode>, configuration: Option<u32>) -> Result<Vec<
     if let Some(missing) = gap {
         return Err(format!(
             "ids must count from 0 without a gap, but node {missing} is missing. If members were \
-             removed, `indelible members --write FILE` writes the file"
+             removed from a cluster that still runs, `indelible members --write FILE` writes the \
+             file. {RENUMBER}"
         ));
     }
     if nodes.values().all(|node| node.witness) {

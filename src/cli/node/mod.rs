@@ -19,7 +19,7 @@ use super::common::args::ClusterArgs;
 use super::common::exit::{Failure, Status};
 use super::common::remote::RemoteArgs;
 use super::common::{paths, volume};
-use crate::cluster::{Cluster, Service};
+use crate::cluster::{Cluster, RENUMBER, Service};
 use crate::node::{LOG_BYTES, Pace};
 use crate::paxos::NodeId;
 use crate::server;
@@ -230,7 +230,8 @@ pub(super) fn check_is_new(cluster: &ClusterArgs) -> Result<(), Failure> {
     let line = format!(
         "{} has a line `{key}`: it lists the members of a running cluster. Another one \
          joins with `indelible join ID -f FILE --store DIR`, and a lost store comes back with \
-         `indelible replace ID -f FILE --store DIR`. A new cluster needs a file without that line",
+         `indelible replace ID -f FILE --store DIR`. A new cluster needs a file without that \
+         line. {RENUMBER}",
         file.display()
     );
     Err(Failure::new(Status::Config, line))
