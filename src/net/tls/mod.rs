@@ -122,11 +122,15 @@ impl State {
     fn check_own(&self, node: NodeId, folder: &Path) -> Result<(), Error> {
         let checked = self.check_member(&self.credentials.own, node, SystemTime::now());
         checked.map_err(|reason| {
+            let NodeId(id) = node;
             let remedy = match Reason::parse(&reason) {
-                Some(Reason::Denied) => "give a new tls_name and certificate to",
-                _ => "give the folder of",
+                Some(Reason::Denied) => format!("give a new tls_name and certificate to node {id}"),
+                _ => format!(
+                    "give the folder of node {id}, which `indelible certs node {id} -f FILE` \
+                     creates"
+                ),
             };
-            wrong(folder, &format!("{reason}: {remedy} node {}", node.0))
+            wrong(folder, &format!("{reason}: {remedy}"))
         })
     }
 }

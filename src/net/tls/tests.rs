@@ -119,7 +119,7 @@ fn a_wrong_folder_is_refused_with_the_reason() {
     write(folder.path(), trusted, &of_another, &of_another);
     let tls = Tls::read(Mode::Require, folder.path(), &cluster(), None).expect("a certificate");
     let why = tls.check_own(NodeId(0)).expect_err("another node").to_string();
-    assert!(why.ends_with("not for node-0.room: give the folder of node 0"), "{why}");
+    assert!(why.contains("not for node-0.room: give the folder of node 0"), "{why}");
 }
 
 /// Fails if the error for a wrong folder does not suggest the correct folder nearby.
