@@ -30,6 +30,8 @@ mod manual;
 mod node;
 mod overview;
 mod poll;
+#[cfg(test)]
+mod security_flags;
 
 use std::ffi::OsString;
 use std::io::Write;

@@ -101,6 +101,9 @@ async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<Tally, Failure> {
         let line = format!("--local {nodes}: a cluster has 1 to {MEMBERS_MAX} nodes");
         return Err(Failure::new(Status::Usage, line));
     }
+    if args.cluster.wants_tls() {
+        tracing::warn!("--certs and --tls are ignored: the cluster of --local does not use TLS");
+    }
     let options = local::Options {
         nodes,
         data: args.data.clone(),

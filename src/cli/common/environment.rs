@@ -16,6 +16,8 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::args::ClusterArgs;
 use super::{home, paths};
+use crate::cluster::{Access, Cluster};
+use crate::wire::cluster_id::ClusterId;
 
 /// A parser error or help request, and the environment variables that caused the error.
 pub(crate) type Unparsed = (clap::Error, Vec<String>);
@@ -73,6 +75,25 @@ fn counts(command: &Command, arg: &Arg, name: &OsStr, given: &ArgMatches) -> boo
     let mut flags = command.get_arguments().filter(|flag| is_given(flag, given));
     let is_excluded = flags.any(|flag| excludes(flag, arg) || excludes(arg, flag));
     !is_excluded && !ClusterArgs::is_overridden_by_flags(command, arg, &value, given)
+}
+
+/// Warns if the addresses of `cluster` have overridden a variable with its cluster file, and the
+/// command therefore accepts peers that the file excludes. `id` is the value of `--cluster-id`.
+pub(crate) fn warn_of_ignored_file(cluster: &Cluster, id: Option<ClusterId>) {
+    let Some(value) = std::env::var_os("INDELIBLE_CLUSTER_FILE") else { return };
+    let file = home::expand(value.into()).map(paths::cluster_file);
+    // Reading a pipe could block.
+    let Some(file) = file.ok().filter(|file| file.is_file()) else { return };
+    let Ok((listed, id_in_file)) = Cluster::read_with_id(&file) else { return };
+    let drops_id = id_in_file.is_some() && id.is_none();
+    let drops_denials = Access::read(&file).is_ok_and(|access| !access.denied.is_empty());
+    if listed.identity() == cluster.identity() && (drops_id || drops_denials) {
+        tracing::warn!(
+            "INDELIBLE_CLUSTER_FILE={} is ignored because the command line has addresses, so its \
+             `cluster_id` and `[tls]` settings do not apply",
+            file.display()
+        );
+    }
 }
 
 /// Whether an argument is on the command line.

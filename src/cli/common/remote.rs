@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::args::ClusterArgs;
 use super::exit::{Failure, Status};
-use super::given_id;
+use super::{environment, given_id};
 use crate::cli::node::revive::{absolute, flag};
 use crate::client::{ClusterIdentity, LinkError, expect_id, forget_cluster, pin_members};
 use crate::cluster::{Cluster, Service};
@@ -94,6 +94,11 @@ impl RemoteArgs {
         }
     }
 
+    /// Whether the flags ask for encrypted connections.
+    pub(crate) fn wants_tls(&self) -> bool {
+        self.tls.map_or(self.certs.is_some(), |allowed| allowed != Allowed::Off)
+    }
+
     /// Whether any flag names a cluster.
     pub(crate) fn is_given(&self) -> bool {
         self.cluster.is_given()
@@ -141,6 +146,9 @@ impl RemoteArgs {
 
     fn prepared(&self, cluster: Cluster) -> Result<Cluster, Failure> {
         given_id::agreed(self.cluster_id, self.cluster.id_in_file())?;
+        if self.file().is_none() {
+            environment::warn_of_ignored_file(&cluster, self.cluster_id);
+        }
         self.remember(&cluster);
         let mode = match self.tls {
             Some(Allowed::Off) => return Ok(cluster),
