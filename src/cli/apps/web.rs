@@ -14,7 +14,7 @@ use crate::apps::web::monitor::GatewayMonitor;
 use crate::apps::web::room::Clusters;
 use crate::cli::common::args::{ClusterArgs, service};
 use crate::cli::common::exit::{Failure, Status};
-use crate::cli::common::{address, given_id};
+use crate::cli::common::{address, environment, given_id};
 use crate::cli::lock::signals::ended_by;
 use crate::cli::node::signals::on_hangup;
 use crate::client;
@@ -63,7 +63,7 @@ pub(crate) struct WebArgs {
     cluster_file: Vec<PathBuf>,
     /// Addresses of all members in place of a cluster file, in the order of their ids from 0 on
     #[arg(long, env = "INDELIBLE_REPLICAS", value_name = "HOST:PORT,HOST:PORT..")]
-    #[arg(value_delimiter = ',', conflicts_with_all = ["files", "cluster_file", "certs"])]
+    #[arg(value_delimiter = ',', conflicts_with_all = ["files", "cluster_file"])]
     replicas: Vec<String>,
     /// With --replicas: name of the cluster [default: room]
     #[arg(long, env = "INDELIBLE_CLUSTER_NAME", value_name = "NAME")]
@@ -148,19 +148,23 @@ fn usage(line: impl std::fmt::Display) -> Failure {
 
 /// Returns the clusters that the flags name, and checks that no service appears in two of them.
 fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
+    let files = if args.files.is_empty() { &args.cluster_file } else { &args.files };
+    check_certs(&args.certs, files.len())?;
     if !args.replicas.is_empty() {
         let (replicas, name) = (args.replicas.clone(), args.cluster_name.clone());
         let cluster = ClusterArgs::of_replicas(replicas, name, args.service).cluster()?;
-        expect_id(&cluster, id_in_flag(args, 0, 1)?, None)?;
+        let id = id_in_flag(args, 0, 1)?;
+        environment::warn_of_ignored_file(&cluster, id);
+        expect_id(&cluster, id, None)?;
         client::pin_members(&cluster, None);
+        if let Some(folder) = args.certs.first() {
+            // Only a cluster file lists the admins, so the nodes alone check the permissions.
+            tls::install(&cluster, Tls::read(Mode::Require, folder, &cluster, None)?);
+        }
         return Ok(vec![cluster]);
     }
-    let files = if args.files.is_empty() { &args.cluster_file } else { &args.files };
     if files.is_empty() {
         return Err(usage("name the cluster: give -f FILE, INDELIBLE_CLUSTER_FILE or --replicas"));
-    }
-    if args.certs.len() > 1 && args.certs.len() != files.len() {
-        return Err(usage("--certs: give one folder, or one for each cluster file"));
     }
     let mut clusters: Vec<Cluster> = Vec::new();
     for (at, file) in files.iter().enumerate() {
@@ -181,6 +185,18 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
         clusters.push(cluster);
     }
     Ok(clusters)
+}
+
+/// Checks the number of certificate folders against the number of cluster files.
+fn check_certs(certs: &[PathBuf], files: usize) -> Result<(), Failure> {
+    if certs.len() > 1 && certs.len() != files {
+        return Err(usage("--certs: give one folder, or one for each cluster file"));
+    }
+    // This command has no such flag, but must not use plaintext where all other clients refuse to.
+    if certs.is_empty() && std::env::var("INDELIBLE_TLS").is_ok_and(|mode| mode == "require") {
+        return Err(usage("INDELIBLE_TLS=require needs a certificate: pass --certs DIR"));
+    }
+    Ok(())
 }
 
 /// Returns the `--cluster-id` of the cluster with the index `at`, of `count` clusters.

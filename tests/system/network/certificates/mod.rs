@@ -6,6 +6,7 @@
 //! every acknowledged message.
 
 mod files;
+mod settings;
 
 use std::fs;
 
@@ -30,6 +31,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("network::certificates::a_stolen_key_is_shut_out", stolen_key),
     ];
     tests.extend(files::tests());
+    tests.extend(settings::tests());
     tests
 }
 
