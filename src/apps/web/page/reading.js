@@ -13,7 +13,7 @@ const FIRST_LINES = 300;
 const UNSEEN = 3000;
 
 /** Returns the slot that the address names, or null. */
-const linked = () => (/^#\d{1,15}$/.test(location.hash) ? Number(location.hash.slice(1)) : null);
+const linked = () => (/^#\d{1,16}$/.test(location.hash) ? Number(location.hash.slice(1)) : null);
 
 export class Reading {
   /** `on.send` sends a message, `on.hide` is called with a line that the reader wants to hide,

@@ -21,6 +21,7 @@ use crate::support::{
 
 mod daily;
 mod features;
+mod high_slots;
 mod load;
 mod moderation;
 mod outages;
@@ -57,6 +58,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         ),
         test_if("web::pages::a_hidden_tab_counts_each_new_line", NEEDS, unread::counted),
         test_if("web::pages::a_moderator_undoes_a_flood", NEEDS, moderation::flood),
+        test_if("web::pages::the_slots_of_a_restored_room_are_exact", NEEDS, high_slots::exact),
         test_if(
             "web::pages::a_vote_and_a_block_outlast_a_sign_out",
             NEEDS,
