@@ -72,7 +72,8 @@ pub(crate) struct BackupArgs {
 ///
 /// Run this once for each member, in place of `format`, with the same backup. Then start the
 /// members with `node`. The new log continues where the backup ends. The new cluster needs a
-/// different cluster name, and may have different members.
+/// different cluster name, and may have different members. Their ids count from 0 without a gap. To
+/// keep a member's certificate, set its `tls_name` to the name in that certificate.
 ///
 /// Members that were restored from different backups, or created with `format`, refuse each other.
 ///
