@@ -8,6 +8,7 @@ mod joins;
 mod long_lived_clients;
 mod lost_disks;
 mod majorities;
+mod procedures;
 mod replace;
 mod replace_lost;
 mod under_load;
@@ -24,6 +25,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         long_lived_clients::tests(),
         lost_disks::tests(),
         majorities::tests(),
+        procedures::tests(),
         replace::tests(),
         replace_lost::tests(),
         under_load::tests(),

@@ -29,6 +29,7 @@ const SLOW: &[&str] = &[
     "membership::joins::an_unreachable_address_changes_nothing",
     "membership::lost_disks::lost_disks_lose_nothing",
     "membership::majorities::two_old_images_stop_without_blame",
+    "membership::procedures::all_work_twice_in_different_orders",
     "membership::replace::the_demonstration_ends_with_its_proof",
     "membership::replace_lost::a_lost_majority_waits",
     "membership::replace_lost::after_reconfigurations",
