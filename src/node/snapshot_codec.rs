@@ -1,7 +1,8 @@
 //! Encodes and decodes a [`Snapshot`] as a stream.
 //!
 //! The service's state is the last field of a snapshot. The *head* is all that precedes the
-//! state's bytes, including their length. Only the head is ever held in memory.
+//! state's bytes, including their length. The head is encoded on its own, so that the state's bytes
+//! are never copied.
 
 use std::io::{self, Write};
 
@@ -14,6 +15,8 @@ use crate::wire::codec;
 /// A snapshot that is ready to be written, with its exact length.
 pub(crate) struct Encoder {
     head: Vec<u8>,
+    /// The state of a service that has no frozen view.
+    machine: Bytes,
     state: Option<Box<dyn FrozenState>>,
     state_bytes: u64,
 }
@@ -32,12 +35,16 @@ const HEAD_BYTES_GUESS: usize = 64 << 10;
 
 /// Encodes a snapshot whose field `machine` continues for `more` bytes.
 pub(crate) fn encode_head(snapshot: &Snapshot, more: u64) -> Vec<u8> {
-    let mut head = codec::encode(snapshot);
-    // The field's length stands right before its bytes, and must count those that follow too.
-    let machine = head.len() - snapshot.machine.len();
-    let length = snapshot.machine.len() as u64 + more;
-    head[machine - size_of::<u64>()..machine].copy_from_slice(&length.to_le_bytes());
-    head
+    let mut bytes = encode_before_state(snapshot, more);
+    bytes.extend_from_slice(&snapshot.machine);
+    bytes
+}
+
+/// Like [`encode_head`], but stops before the bytes of the field `machine`.
+pub(crate) fn encode_before_state(snapshot: &Snapshot, more: u64) -> Vec<u8> {
+    let Snapshot { applied, time_ms, hash, checkpoint, archive, sessions, machine } = snapshot;
+    let length = machine.len() as u64 + more;
+    codec::encode(&(applied, time_ms, hash, checkpoint, archive, sessions, length))
 }
 
 /// Returns a snapshot with an empty field `machine`, and the offset of that field's bytes. Returns
@@ -93,18 +100,19 @@ impl Encoder {
     /// it.
     pub(crate) fn new(FrozenSnapshot { head, state }: FrozenSnapshot) -> io::Result<Encoder> {
         let state_bytes = state.as_deref().map_or(Ok(0), frozen::length)?;
-        Ok(Encoder { head: encode_head(&head, state_bytes), state, state_bytes })
+        let encoded = encode_before_state(&head, state_bytes);
+        Ok(Encoder { head: encoded, machine: head.machine, state, state_bytes })
     }
 
     pub(crate) fn length(&self) -> u64 {
-        self.head.len() as u64 + self.state_bytes
+        (self.head.len() + self.machine.len()) as u64 + self.state_bytes
     }
 
     /// Writes the encoding of the whole [`Snapshot`]. An error of the stream is returned even if
     /// the frozen state ignores it.
     pub(crate) fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self.head)?;
-        // Without a frozen view, the service's state is in `head`, and has just been written.
+        out.write_all(&self.machine)?;
         let Some(state) = &self.state else { return Ok(()) };
         let mut written = 0;
         let mut fault = None;
@@ -128,5 +136,33 @@ impl Encoder {
             return Err(frozen::faulty(&format!("{what}. A view must never change")));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rsm::machine::Stateless;
+
+    /// Fails if the encoder copies the service's state, or if the head differs from the encoding
+    /// that `Snapshot` derives.
+    #[test]
+    fn the_state_is_written_without_a_copy() {
+        let machine = Bytes::from(vec![7; 1000]);
+        let head = Snapshot { machine: machine.clone(), ..Executor::new(Stateless).snapshot() };
+        let expected = codec::encode(&head);
+        assert_eq!(encode_head(&head, 0), expected);
+
+        let encoder = Encoder::new(FrozenSnapshot { head, state: None }).expect("there is no view");
+        let mut written = Vec::new();
+        let mut is_shared = false;
+        let mut out = Pieces(|piece: &[u8]| {
+            is_shared |= std::ptr::eq(piece, &machine[..]);
+            written.write_all(piece)
+        });
+        encoder.write_to(&mut out).expect("a vector accepts all bytes");
+        assert!(is_shared);
+        assert_eq!(encoder.length(), expected.len() as u64);
+        assert_eq!(written, expected);
     }
 }
