@@ -10,9 +10,10 @@
 //! An even later copy is refused before it is proposed (`SessionTable::may_have_forgotten`).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::limits::TableUsage;
 use crate::paxos::{ClientId, Request, RequestNumber, Slot};
@@ -100,11 +101,25 @@ pub(crate) struct Session {
     last: u64,
     /// The time of silence after which the session ends, in milliseconds; 0 means never.
     ttl_ms: u64,
-    /// The slot and the reply of each request that the client may still retry, by its number.
-    replies: BTreeMap<u64, (Slot, Bytes)>,
+    /// Each snapshot clones the table. The clone shares these maps, which are most of its memory.
+    #[serde(serialize_with = "serialize_replies", deserialize_with = "deserialize_replies")]
+    replies: Arc<Replies>,
     /// The size of `replies`. A snapshot does not hold it.
     #[serde(skip)]
     reply_bytes: usize,
+}
+
+/// The slot and the reply of each request that the client may still retry, by its number.
+type Replies = BTreeMap<u64, (Slot, Bytes)>;
+
+fn serialize_replies<S: Serializer>(replies: &Replies, serializer: S) -> Result<S::Ok, S::Error> {
+    replies.serialize(serializer)
+}
+
+fn deserialize_replies<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Arc<Replies>, D::Error> {
+    Replies::deserialize(deserializer).map(Arc::new)
 }
 
 /// A session that may be evicted. The least recently used one sorts first.
@@ -281,15 +296,14 @@ impl SessionTable {
             // The client has the replies below its low-water mark, and never retries those
             // requests. The maximum bounds the memory for a client that does not raise its mark.
             let is_seen = |number: &u64| *number < request.low_water.0;
-            while session.replies.len() >= REPLIES_MAX
-                || session.replies.keys().next().is_some_and(is_seen)
-            {
-                let oldest = session.replies.pop_first();
+            let replies = Arc::make_mut(&mut session.replies);
+            while replies.len() >= REPLIES_MAX || replies.keys().next().is_some_and(is_seen) {
+                let oldest = replies.pop_first();
                 session.reply_bytes -= oldest.map_or(0, |(_, (_, reply))| reply.len());
             }
             let reply = apply(session.ttl_ms);
             session.reply_bytes += reply.len();
-            session.replies.insert(request.number.0, (slot, reply));
+            replies.insert(request.number.0, (slot, reply));
             self.usage.add(session);
         }
         // The outcome comes from the table, so a retry gets the same one as the first copy.
@@ -395,6 +409,20 @@ mod tests {
         assert_eq!(apply(&mut sessions, 5, 1, 1), Outcome::Forgotten, "below the low-water mark");
         assert_eq!(applied, 2);
         assert_eq!(sessions.last(ClientId(5)), Some(RequestNumber(2)));
+    }
+
+    /// Fails if a clone of the table copies the replies of an idle session, or if a later request
+    /// changes the clone, which a snapshot is about to write.
+    #[test]
+    fn a_clone_shares_the_replies_of_idle_sessions() {
+        let mut sessions = SessionTable::default();
+        let (idle, active) = (begin(&mut sessions, 0, 4, 0), begin(&mut sessions, 1, 5, 0));
+        let clone = sessions.clone();
+        sessions.apply(Slot(2), &request(2, 2), |_| Bytes::new());
+        assert!(Arc::ptr_eq(&sessions.table[&idle].replies, &clone.table[&idle].replies));
+        let first = RequestNumber(1);
+        assert_eq!(sessions.outcome(active, first), Outcome::Forgotten);
+        assert_eq!(clone.outcome(active, first), Outcome::Applied(Slot(1), Bytes::new()));
     }
 
     /// Fails if the session of a client that left remains, if a leased session is forgotten, if a
