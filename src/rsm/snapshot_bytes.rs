@@ -120,6 +120,13 @@ impl io::Read for Reader<'_> {
         self.piece.copy_to_slice(&mut buffer[..length]);
         Ok(length)
     }
+
+    fn read_to_end(&mut self, buffer: &mut Vec<u8>) -> io::Result<usize> {
+        // A buffer that grows by doubling would leave its earlier copies with the allocator.
+        let rest = self.piece.len() as u64 + self.bytes.length.saturating_sub(self.offset);
+        buffer.try_reserve_exact(usize::try_from(rest).unwrap_or(usize::MAX))?;
+        self.take(rest).read_to_end(buffer)
+    }
 }
 
 impl Spool {
@@ -187,5 +194,25 @@ impl Spool {
             Some(file) => SnapshotBytes::new(self.length, file),
             None => Bytes::copy_from_slice(&self.memory).into(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use super::*;
+
+    /// Fails if the buffer grows by doubling, or if the rest of a partly read piece is not counted.
+    #[test]
+    fn reading_to_the_end_allocates_the_exact_length() {
+        let content: Bytes = (0..2 * PIECE_BYTES + 100).map(|at| (at % 251) as u8).collect();
+        let bytes = SnapshotBytes::from(content.clone());
+        let reader: &mut dyn Read = &mut bytes.reader(10);
+        reader.read_exact(&mut [0; 5]).expect("the bytes are in memory");
+        let mut rest = Vec::new();
+        reader.read_to_end(&mut rest).expect("the bytes are in memory");
+        assert!(rest == content[15..]);
+        assert_eq!(rest.capacity(), rest.len());
     }
 }

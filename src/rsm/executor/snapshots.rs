@@ -97,11 +97,12 @@ impl<M: StateMachine> Executor<M> {
         // The version comes first, because it tells the service the layout of its snapshot.
         let active = self.version();
         versions::advance(&mut self.machine, active, snapshot.version())?;
+        // Without the sessions, the retry of a request in the snapshot would be applied again.
+        // Replacing them first frees the old table before the service decodes its state.
+        self.state = snapshot.sessions.clone();
         let call = Call::of("try_restore").at(snapshot.applied);
         call.run(|| self.machine.restore_from(machine))?;
         self.reset_growth();
-        // Without the sessions, the retry of a request in the snapshot would be applied again.
-        self.state = snapshot.sessions.clone();
         // The store may still hold cut entries, and does not know the first slot.
         self.archive.set_first(self.retention().first());
         self.applied = snapshot.applied;

@@ -297,6 +297,9 @@ impl StateMachine for All {
         let Some(state) = snapshot.strip_prefix(&[version as u8]) else {
             return Err(format!("it is not version {} of the state of `all`", version as u8));
         };
+        // The old state is freed first, or a state transfer would need memory for both. Nothing
+        // uses the empty state after an error: the node stops, and restarts from its store.
+        *self = All { version, ..All::default() };
         let of_v3 = (ExpiryClock::default(), TopicTables::default());
         let decoded = match version {
             Version::V1 => codec::decode(state)

@@ -141,3 +141,17 @@ fn a_foreign_snapshot_is_refused() {
         All::default().try_restore(snapshot).expect_err("unreadable");
     }
 }
+
+/// Fails if the old state stays in memory while the new one is decoded, which a failed restore
+/// reveals. Also fails if the version is freed with the state.
+#[test]
+fn a_restore_frees_the_old_state_first() {
+    let mut node = AllHarness::new();
+    node.apply(&say(&token("c"), Some(7), "hi").encode());
+    let snapshot = node.all.snapshot();
+    assert_eq!(node.all.expiring_rows(), 1);
+    node.all.try_restore(&snapshot[..snapshot.len() - 1]).expect_err("a byte is missing");
+    assert_eq!(node.all.expiring_rows(), 0);
+    node.all.try_restore(&snapshot).expect("its own snapshot");
+    assert_eq!(node.all.snapshot(), snapshot);
+}
