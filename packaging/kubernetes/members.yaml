@@ -80,7 +80,7 @@ spec:
           ports: [{name: member, containerPort: 7000}, {name: metrics, containerPort: 9700}]
           livenessProbe: {httpGet: {path: /livez, port: 9700}}
           readinessProbe: {httpGet: {path: /readyz, port: 9700}, periodSeconds: 2}
-          # The limit is half as much again as a node with full tables takes: docs/limits.md.
+          # The limit is 1.5 times the peak memory that docs/limits.md allows for full tables.
           resources: {requests: {cpu: 100m, memory: 512Mi}, limits: {memory: 1536Mi}}
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
