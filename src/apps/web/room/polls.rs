@@ -220,14 +220,12 @@ impl Polls {
             after = next;
         }
         let joined = client.joined().await.ok()?;
-        seen.open_in_room = self.of_room(&Query::OpenPolls).await?;
+        let open = self.of_room(&Query::OpenPolls).await?;
+        let newest = self.of_room(&Query::Polls { before: None }).await?;
+        (seen.open_in_room, seen.past) = open_and_closed(open, &newest);
         if !seen.open_in_room.is_empty() {
             seen.present = joined.len() as u64;
         }
-        let newest = self.of_room(&Query::Polls { before: None }).await?;
-        seen.past = newest.iter().filter_map(room_result).collect();
-        seen.past.sort_by_key(|poll| std::cmp::Reverse(poll.closed));
-        seen.past.truncate(PAST_MAX);
         seen.past.extend(past.last.iter().cloned().chain(closed).rev().take(PAST_MAX));
         Some((seen, joined.into_iter().map(|(name, _)| name).collect()))
     }
@@ -290,6 +288,20 @@ struct Past {
     up_to: PollId,
 }
 
+/// Returns the room's open polls and its latest results, from the responses to two queries.
+/// `newest` must be the later response.
+fn open_and_closed(
+    mut open: Vec<all::Poll>,
+    newest: &[all::Poll],
+) -> (Vec<all::Poll>, Vec<PastPoll>) {
+    let mut closed: Vec<PastPoll> = newest.iter().filter_map(room_result).collect();
+    // A poll that closed between the two queries is in both responses.
+    open.retain(|poll| closed.iter().all(|result| result.id != poll.id.0));
+    closed.sort_by_key(|poll| std::cmp::Reverse(poll.closed));
+    closed.truncate(PAST_MAX);
+    (open, closed)
+}
+
 fn choices(poll: &all::Poll) -> Vec<String> {
     poll.choices.iter().map(|choice| shown(choice.as_bytes())).collect()
 }
@@ -312,4 +324,36 @@ fn room_result(poll: &all::Poll) -> Option<PastPoll> {
         no,
         abstained: 0,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::Slot;
+    use crate::services::all::messages::{ClosedBy, Outcome};
+
+    fn open(id: u64) -> all::Poll {
+        all::Poll {
+            id: PollId(id),
+            slot: Slot(id),
+            asker: Bytes::from_static(b"ann"),
+            claim: None,
+            question: "Lunch?".to_owned(),
+            choices: Vec::new(),
+            opened_ms: 0,
+            closes_ms: None,
+            voted: 0,
+            outcome: None,
+        }
+    }
+
+    /// Fails if a poll is listed as both open and closed, or if a poll that is still open is lost.
+    #[test]
+    fn a_poll_that_closes_between_the_queries_is_listed_only_as_closed() {
+        let outcome = Outcome { closed_ms: 1, closed_by: ClosedBy::Asker, counts: vec![0, 0] };
+        let newest = [open(3), all::Poll { outcome: Some(outcome), ..open(2) }];
+        let (still_open, closed) = open_and_closed(vec![open(1), open(2), open(3)], &newest);
+        assert_eq!(still_open, [open(1), open(3)]);
+        assert_eq!(Vec::from_iter(closed.iter().map(|poll| poll.id)), [2]);
+    }
 }
