@@ -10,9 +10,10 @@ use indelible::paxos::{AcceptorState, Incarnation, NodeId, Record, Slot, Wal};
 use indelible::storage::wal::{Identity, Options, Store};
 use libtest_mimic::{Failed, Trial};
 
+use crate::support::need::Need;
 use crate::support::processes::peak_memory;
 use crate::support::records::{accepted, ballot};
-use crate::support::{Run as _, TestCluster, data, scale, test};
+use crate::support::{Run as _, TestCluster, data, scale, test, test_if};
 
 const COMMAND_BYTES: usize = 16 << 10;
 
@@ -31,7 +32,11 @@ pub(crate) fn tests() -> Vec<Trial> {
     vec![
         Trial::test("storage::growth::a_trimmed_log_stays_flat", flat),
         test("storage::growth::memory_does_not_grow_with_long_messages", memory),
-        test("storage::growth::an_empty_node_takes_little_memory", empty_node),
+        test_if(
+            "storage::growth::an_empty_node_takes_little_memory",
+            &[Need::OptimizedBuild],
+            empty_node,
+        ),
     ]
 }
 
@@ -49,7 +54,8 @@ async fn memory() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if the 26 MB of zeros that sled asks for are written.
+/// Fails if the 26 MB of zeros that sled asks for are written. An unoptimized binary uses more
+/// memory than the limit in any case.
 async fn empty_node() -> Result<(), Failed> {
     let cluster = TestCluster::running(1, &[]).await?;
     let node = cluster.process_id(NodeId(0)).ok_or("it was started")?;

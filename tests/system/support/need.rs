@@ -1,4 +1,4 @@
-//! Requirements of tests: tools, privileges, or the full counts.
+//! Requirements of tests: tools, privileges, an optimized build, or the full counts.
 //!
 //! A test with an unmet requirement is skipped, and the run ends with a summary of the reasons.
 //! With `INDELIBLE_TESTS=all` the test fails instead. CI sets this variable, because nobody would
@@ -64,6 +64,8 @@ pub(crate) enum Need {
     Kubernetes,
     /// The full counts. The quick level skips this test, and runs other variants of its scenario.
     FullCounts,
+    /// An optimized build of the binary under test, which `make test` provides.
+    OptimizedBuild,
 }
 
 impl Need {
@@ -92,6 +94,10 @@ impl Need {
                     .all(|program| Path::new(KUBERNETES).join(program).is_file())
             }
             Need::FullCounts => scale::is_full(),
+            // Without the variable, cargo builds the binary with the same profile as this test.
+            Need::OptimizedBuild => {
+                option_env!("INDELIBLE_PROGRAM").is_some() || !cfg!(debug_assertions)
+            }
         }
     }
 
@@ -115,6 +121,7 @@ impl Need {
             Need::Compose => ("Docker Compose 2", INSTALL),
             Need::Kubernetes => ("Kubernetes", "install micromamba, and run `.ci/deps` as root"),
             Need::FullCounts => ("the full counts", "run `make test COUNTS=full`"),
+            Need::OptimizedBuild => ("an optimized build", "run `make test`"),
         };
         format!("{what} ({remedy})")
     }
