@@ -170,7 +170,8 @@ pub struct Histogram {
 }
 
 impl Meter {
-    /// Returns the newest statistics, or `None` while the node reads its log.
+    /// Returns the newest statistics, or `None` while the node reads its log and after it has
+    /// stopped.
     #[must_use]
     pub fn stats(&self) -> Option<Arc<Stats>> {
         self.stats.borrow().clone()
@@ -238,6 +239,10 @@ impl Meter {
 
     pub(super) fn publish(&self, stats: Stats) {
         self.stats.send_replace(Some(Arc::new(stats)));
+    }
+
+    fn clear(&self) {
+        self.stats.send_replace(None);
     }
 
     pub(super) fn watch_callers(&self, limits: &Arc<ConnectionLimits>, refusals: &Arc<Refusals>) {

@@ -158,6 +158,14 @@ impl StatsRecorder {
     }
 }
 
+impl Drop for Counters {
+    /// Clears the meter however the event loop ends, including by a panic. Otherwise a stopped node
+    /// would keep reporting its last role.
+    fn drop(&mut self) {
+        self.meter.clear();
+    }
+}
+
 /// Measures the commits of a log.
 struct CommitObserver {
     all: Arc<Mutex<Commits>>,

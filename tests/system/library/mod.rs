@@ -1,9 +1,10 @@
-//! Tests of the library as an application uses it: a state machine of its own, and
-//! `examples/kv.rs`.
+//! Tests of the library as an application uses it: a state machine of its own, the examples, and
+//! the lock client.
 
 mod admin_commands;
 pub(crate) mod kv;
 mod manual;
+mod meter;
 mod smallest;
 pub(crate) mod state_machines;
 pub(crate) mod versions;
@@ -18,6 +19,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         admin_commands::tests(),
         kv::tests(),
         manual::tests(),
+        meter::tests(),
         state_machines::tests(),
         versions::tests(),
     ];
