@@ -27,6 +27,7 @@ use super::membership::{disowned, joining, leadership_transfer};
 use super::node_thread::NodeThread;
 use super::output::log_file::LogFile;
 use super::output::log_writer::LogWriter;
+use super::output::slow_methods;
 use super::output::slow_snapshots::SlowSnapshots;
 use super::output::trace_file::{Annotator, TraceFile};
 use super::stats::recorder::StatsRecorder;
@@ -102,6 +103,7 @@ impl Running {
         let config = config(&server, &wal);
         let service = starting(|| Call::of("service").run(|| machine.service()))?;
         let guard = starting(|| Call::of("guard").run(|| machine.guard()))?;
+        let machine = slow_methods::watch(machine, service, election);
         let id_file = folder.clone().map(|folder| IdFile::open(folder, identity.incarnation));
         let (id_file, stored_id) = id_file.unzip();
         let settings = Settings {

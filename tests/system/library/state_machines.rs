@@ -1,5 +1,5 @@
 //! Tests of the library, as the author of a service uses it: `rsm::check`, and the reports of a
-//! node whose state machine panics or takes slow snapshots.
+//! node whose state machine panics or has slow methods.
 
 use std::collections::{BTreeMap, HashMap};
 use std::error::Error;
@@ -37,6 +37,7 @@ pub(crate) fn tests() -> Vec<Trial> {
             a_panic_is_never_skipped,
         ),
         test("library::state_machines::a_slow_snapshot_warns_once", a_slow_snapshot_warns_once),
+        test("library::state_machines::a_slow_method_is_named", a_slow_method_is_named),
     ]
 }
 
@@ -81,6 +82,7 @@ impl StateMachine for Tally {
                 context.notify(context.session, fastrand::u64(..).to_le_bytes().into())
             }
             "only text" => drop(String::from_utf8(command.to_vec()).expect("text")),
+            "slow calls" => thread::sleep(Duration::from_millis(100)),
             _ => (),
         }
         self.total.to_string().into()
@@ -101,6 +103,9 @@ impl StateMachine for Tally {
 
     fn query(&self, query: &[u8], _archive: &Archive) -> Vec<u8> {
         assert!(self.bug != "no empty query" || !query.is_empty());
+        if self.bug == "slow calls" {
+            thread::sleep(Duration::from_millis(100));
+        }
         self.total.to_string().into()
     }
 
@@ -274,5 +279,16 @@ async fn a_slow_snapshot_warns_once() -> Result<(), Failed> {
     let folder = data()?;
     let log = node(folder.path(), "slow", 3).await?.fails(0, "total: b\"3\"")?.err;
     assert_eq!(log.matches("a snapshot of 34 bytes blocked this node for ").count(), 1, "{log}");
+    Ok(())
+}
+
+/// Fails if the server does not time `apply` or `query`, or warns at each call.
+async fn a_slow_method_is_named() -> Result<(), Failed> {
+    let folder = data()?;
+    let log = node(folder.path(), "slow calls", 3).await?.fails(0, "total: b\"3\"")?.err;
+    for method in ["apply", "query"] {
+        let warning = format!("`StateMachine::{method}` blocked this node for ");
+        assert_eq!(log.matches(&warning).count(), 1, "{log}");
+    }
     Ok(())
 }
