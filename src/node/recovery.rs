@@ -101,15 +101,12 @@ pub enum Error<E> {
     },
     /// The state of this node differs from that of a majority after the same slots.
     #[error(
-        "this node stops, because a majority has another state ({0}). Its answers since then may \
-         be wrong: compare the executed logs with `indelible verify -f FILE`. If the members run \
-         different programs, one has probably changed the service's snapshot or commands without a \
-         new version (docs/service.md): run the majority's program here. Start the node again: it \
-         rebuilds its state from its snapshot and its log. If it stops again, keep its folder. If \
-         the others lack acknowledged writes, they have begun a second history on empty or old \
-         stores: stop them, and start them on their earlier ones. If not, the snapshot is wrong, \
-         too: replace the node, in another folder. With equal programs, the cause is bad memory or \
-         a bug: please report it"
+        "shutting down because no majority has the same state as this node ({0}). The most likely \
+         cause is a nondeterministic state machine, such as one that writes a `HashMap` to its \
+         snapshot, or uses a clock or random numbers. Test it with `rsm::check`. If the members \
+         run different binaries, the service may have changed without a new version: test it with \
+         `rsm::check_upgrade`. Keep this node's store, and see \"A node exits\" in \
+         docs/troubleshooting.md"
     )]
     Differs(Box<Difference>),
 }

@@ -9,6 +9,7 @@ use super::logging;
 use crate::cluster;
 use crate::net::tls;
 use crate::node;
+use crate::paxos::Difference;
 use crate::rsm::ArchiveError;
 use crate::server;
 use crate::storage::disk::{access, verdict};
@@ -270,9 +271,27 @@ impl From<node::Error<wal::Error>> for Failure {
             node::Error::NoSnapshot(_) | node::Error::LostSlots(_) | node::Error::Forgot { .. } => {
                 Failure::new(Status::Disk, error)
             }
-            node::Error::Differs(_) => Failure::new(Status::Internal, error),
+            node::Error::Differs(difference) => {
+                Failure::new(Status::Internal, diverged(&difference))
+            }
         }
     }
+}
+
+/// Describes a diverged state of a built-in service. The library's own message is written for the
+/// author of a custom service, where the usual cause is nondeterminism.
+fn diverged(difference: &Difference) -> String {
+    format!(
+        "this node stops, because a majority has another state ({difference}). Its answers since \
+         then may be wrong: compare the executed logs with `indelible verify -f FILE`. If the \
+         members run different programs, one has probably changed the service's snapshot or \
+         commands without a new version (docs/service.md): run the majority's program here. Start \
+         the node again: it rebuilds its state from its snapshot and its log. If it stops again, \
+         keep its folder. If the others lack acknowledged writes, they have begun a second history \
+         on empty or old stores: stop them, and start them on their earlier ones. If not, the \
+         snapshot is wrong, too: replace the node, in another folder. With equal programs, the \
+         cause is bad memory or a bug: please report it"
+    )
 }
 
 impl From<server::LogFileError> for Failure {
