@@ -37,7 +37,7 @@ fn limited(name: &str, body: impl AsyncFnOnce() -> Result<(), Failed> + Send + '
     test(&format!("library::manual::{name}"), async || timeout(2 * TIMEOUT, body()).await?)
 }
 
-/// Fails if a block of Rust on the page is neither in the example nor in a file of this folder.
+/// Fails if a block of Rust on the page is neither in an example nor in a file of this folder.
 /// Comments and blanks do not count, and `{ .. }` stands for any code.
 fn page_is_compiled() -> Result<(), Failed> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -46,6 +46,7 @@ fn page_is_compiled() -> Result<(), Failed> {
         lines.flat_map(str::split_whitespace).collect()
     };
     let mut compiled = bare(&fs::read_to_string(root.join("examples/kv.rs"))?);
+    compiled += &bare(&fs::read_to_string(root.join("examples/bank.rs"))?);
     for file in entries(&root.join("tests/system/library"))?.iter().filter(|it| it.is_file()) {
         compiled += &bare(&fs::read_to_string(file)?);
     }

@@ -2,6 +2,7 @@
 //! the lock client.
 
 mod admin_commands;
+mod bank;
 pub(crate) mod kv;
 mod manual;
 mod meter;
@@ -17,6 +18,7 @@ use crate::support::{TestCluster, only, options};
 pub(crate) fn tests() -> Vec<Trial> {
     let parts = [
         admin_commands::tests(),
+        bank::tests(),
         kv::tests(),
         manual::tests(),
         meter::tests(),
