@@ -165,6 +165,10 @@ impl Shared {
 ///
 /// After [`install`](crate::net::tls::install), the member uses that certificate.
 ///
+/// A member that was down during a membership change rejects the updated list of members, because
+/// a [`Cluster`] does not hold the `configuration` number of its file. If the members can change,
+/// use [`Server`] and pass that number to [`Server::configuration`].
+///
 /// # Errors
 ///
 /// If the store belongs to another cluster, and in the same cases as [`run`].

@@ -200,7 +200,7 @@ impl<'c> Server<'c> {
 
     /// Sets the number of the configuration that the cluster file lists. The default, 0, means the
     /// founding members. With a higher number, the founding members are read from the store, and
-    /// the file only provides addresses.
+    /// the file only provides addresses. [`Cluster::configuration_in`] reads the number.
     #[must_use]
     pub fn configuration(self, configuration: u32) -> Server<'c> {
         Server { configuration, ..self }
