@@ -7,7 +7,7 @@
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use tokio::sync::broadcast;
+use tokio::sync::{broadcast, oneshot};
 
 use super::{Client, ErrorKind, Notice, Options, Refused, Reply, Ticket};
 use crate::cluster::Cluster;
@@ -100,6 +100,11 @@ impl Session {
         &self.client
     }
 
+    /// Returns a handle to the same session whose calls never time out.
+    pub(crate) fn without_timeout(&self) -> Session {
+        Session { timeout: Duration::MAX, ..self.clone() }
+    }
+
     /// Sends a request, without waiting for the answer.
     pub(crate) async fn submit(&self, ask: &impl ServiceMessage) -> Result<Ticket, Error> {
         self.in_time(self.client.submit(ask.encode())).await
@@ -112,6 +117,16 @@ impl Session {
         ask: &impl ServiceMessage,
     ) -> Result<(Slot, S), Error> {
         decode(&self.in_time(self.client.call(ask.encode())).await?)
+    }
+
+    /// Like [`Session::call`], with the `on_applied` of [`Client::call_reporting_slot`].
+    pub(crate) async fn call_reporting_slot<S: ServiceMessage>(
+        &self,
+        ask: &impl ServiceMessage,
+        on_applied: oneshot::Sender<Slot>,
+    ) -> Result<(Slot, S), Error> {
+        let call = self.client.call_reporting_slot(ask.encode(), Some(on_applied));
+        decode(&self.in_time(call).await?)
     }
 
     /// Waits for the answer to a request, and returns the slot of the request with it.

@@ -343,17 +343,34 @@ impl Client {
     ///
     /// Fails if the request is too long or the client is closed.
     pub async fn submit(&self, body: Bytes) -> Result<Ticket, Error> {
-        self.send(body, None).await
+        self.send(body, None, None).await
     }
 
     /// Sends a request, and waits for its reply. If the future is dropped, the request is never
     /// sent again, although an earlier copy may still be applied. The service must ignore an empty
     /// command, as all built-in services do.
     pub(crate) async fn call(&self, body: Bytes) -> Result<Reply, Error> {
-        self.send(body, Some(self.tagging.tag(Bytes::new()))).await?.reply().await
+        self.call_reporting_slot(body, None).await
     }
 
-    async fn send(&self, body: Bytes, no_op: Option<Bytes>) -> Result<Ticket, Error> {
+    /// Like [`Client::call`], and sends the slot of the request to `on_applied` even if the future
+    /// is dropped. In that case the slot may become known only after the session's next request,
+    /// and may hold an empty command in place of this one.
+    pub(crate) async fn call_reporting_slot(
+        &self,
+        body: Bytes,
+        on_applied: Option<oneshot::Sender<Slot>>,
+    ) -> Result<Reply, Error> {
+        let no_op = self.tagging.tag(Bytes::new());
+        self.send(body, Some(no_op), on_applied).await?.reply().await
+    }
+
+    async fn send(
+        &self,
+        body: Bytes,
+        no_op: Option<Bytes>,
+        on_applied: Option<oneshot::Sender<Slot>>,
+    ) -> Result<Ticket, Error> {
         let body = self.tagging.tag(body);
         if body.len() > BODY_BYTES_MAX {
             return Err(Error::TooLong(body.len()));
@@ -368,7 +385,8 @@ impl Client {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         *last += 1;
         let number = RequestNumber(*last);
-        let request = Unanswered { body, no_op, on_queued: Some(on_queued), on_reply, permit };
+        let request =
+            Unanswered { body, no_op, on_queued: Some(on_queued), on_reply, on_applied, permit };
         way.send(DriverRequest::Submit(number, request));
         Ok(Ticket { number: number.0, queued, reply })
     }

@@ -71,6 +71,8 @@ pub(super) struct Unanswered {
     /// Informs the caller when the request is known to be in a leader's queue.
     pub(super) on_queued: Option<oneshot::Sender<()>>,
     pub(super) on_reply: oneshot::Sender<Answer>,
+    /// Receives the slot of the request or of its no-op, even if the request is withdrawn.
+    pub(super) on_applied: Option<oneshot::Sender<Slot>>,
     /// The request's permit in the window that limits unanswered requests.
     pub(super) permit: OwnedSemaphorePermit,
 }
@@ -543,7 +545,10 @@ impl Session {
         // The `Queued` message may have been lost.
         notify_queued(&mut request.on_queued);
         drop(request.permit);
-        // The caller may have stopped waiting.
+        // Either receiver may have stopped waiting.
+        if let Some(on_applied) = request.on_applied {
+            let _ = on_applied.send(slot);
+        }
         let _ = request.on_reply.send(body.map(|body| Reply { slot, body }));
         Action::Answered
     }

@@ -95,7 +95,8 @@ impl Stepped {
         let (on_reply, reply) = oneshot::channel();
         self.last.0 += 1;
         self.replies.push((self.last, reply));
-        let request = Unanswered { body, no_op, on_queued: None, on_reply, permit };
+        let request =
+            Unanswered { body, no_op, on_queued: None, on_reply, on_applied: None, permit };
         (self.last, self.session.submit(self.last, request, self.at(now_ms)))
     }
 

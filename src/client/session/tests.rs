@@ -35,7 +35,14 @@ impl SessionHarness {
         let (on_reply, reply) = oneshot::channel();
         let permit = Arc::clone(&self.window).try_acquire_owned().expect("room");
         let body = Bytes::from(format!("body {number}"));
-        let unanswered = Unanswered { body, no_op, on_queued: Some(on_queued), on_reply, permit };
+        let unanswered = Unanswered {
+            body,
+            no_op,
+            on_queued: Some(on_queued),
+            on_reply,
+            on_applied: None,
+            permit,
+        };
         let messages = self.session.submit(RequestNumber(number), unanswered, self.now);
         assert!(matches!(messages, Some(ToNode::Request(_))));
         (queued, reply)

@@ -4,6 +4,7 @@
 mod admin_commands;
 mod bank;
 pub(crate) mod kv;
+mod locks;
 mod manual;
 mod meter;
 mod smallest;
@@ -20,6 +21,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         admin_commands::tests(),
         bank::tests(),
         kv::tests(),
+        locks::tests(),
         manual::tests(),
         meter::tests(),
         state_machines::tests(),

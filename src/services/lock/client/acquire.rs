@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::{Error, LockClient};
+use super::cleanup::{CleanupGuard, LockCall};
+use super::{Error, LockClient, held_locks};
 use crate::paxos::Slot;
-use crate::services::lock::{Answer, Ask, By, Edge, Mode, Question, Refusal, Said, Told};
+use crate::services::lock::{Ask, By, Edge, Mode, Refusal, Said, Told};
 
 /// The behaviour of a request while the locks are not free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,36 +55,79 @@ const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl LockClient {
-    /// Acquires all of these locks or none, and returns the result. After a failure, or if the
-    /// future is dropped, the request is not sent again. An earlier copy may still be granted.
+    /// Acquires all of these locks or none, and returns the result. A lock that the session already
+    /// holds counts as acquired, and keeps its token.
+    ///
+    /// # Cancellation
+    ///
+    /// You can drop the future, for example with `tokio::time::timeout`. The client then leaves the
+    /// queue in the background, and releases the locks that this call has newly acquired. The
+    /// session and its other locks are not affected. The client's next request or query waits for
+    /// this cleanup, so you can call `lock` again immediately. The same cleanup follows a call that
+    /// fails because no response arrived in time.
+    ///
+    /// Dropping the client stops the cleanup. The locks are then released when the session expires.
     ///
     /// # Errors
     ///
-    /// Fails if no answer arrives in time, or the session has ended.
+    /// Fails if no response arrives in time, or the session has ended.
     pub async fn lock(&mut self, names: &[Bytes], want: Want) -> Result<Outcome, Error> {
-        match want {
-            Want::Now => settled(self.ask_for(names, Mode::Now).await?.1),
-            Want::Again(until) => self.lock_again(names, until).await,
-            Want::Queue(until) => self.lock_queued(names, until).await,
+        self.cleanup.barrier().wait(&self.session).await?;
+        let (on_applied, first_slot) = oneshot::channel();
+        let call = LockCall { names: names.to_vec(), may_wait: want != Want::Now, first_slot };
+        let mut guard = CleanupGuard { client: self, call: Some(call) };
+        let result = guard.client.acquire(names, want, on_applied).await;
+        // After a timeout, the request may still be queued or granted.
+        if !matches!(result, Err(Error::Silent(_) | Error::Refused(_))) {
+            guard.call = None;
+        }
+        result
+    }
+
+    /// Sends the first request, whose slot goes to `on_applied`, and waits as `want` specifies.
+    async fn acquire(
+        &mut self,
+        names: &[Bytes],
+        want: Want,
+        on_applied: oneshot::Sender<Slot>,
+    ) -> Result<Outcome, Error> {
+        let mode = match want {
+            Want::Now => Mode::Now,
+            Want::Again(_) => Mode::Retry,
+            Want::Queue(_) => Mode::Queue,
+        };
+        let request = self.request(names, mode);
+        let (asked, said) = self.session.call_reporting_slot(&request, on_applied).await?;
+        match (want, said) {
+            (Want::Again(until), said) => self.lock_again(names, until, said).await,
+            (Want::Queue(until), Said::Queued { .. }) => {
+                self.wait_in_queue(names, until, asked).await
+            }
+            (Want::Now | Want::Queue(_), said) => settled(said),
         }
     }
 
-    /// Sends a request for these locks. Returns the reply and the slot of the request.
-    async fn ask_for(&self, names: &[Bytes], mode: Mode) -> Result<(Slot, Said), Error> {
-        let (names, label) = (names.to_vec(), self.terms.label.clone());
-        self.session.call(&Ask::Lock { names, label, mode }).await
+    fn request(&self, names: &[Bytes], mode: Mode) -> Ask {
+        Ask::Lock { names: names.to_vec(), label: self.terms.label.clone(), mode }
+    }
+
+    /// Sends a further request for these locks, and returns the reply.
+    async fn ask_for(&self, names: &[Bytes], mode: Mode) -> Result<Said, Error> {
+        let (_, said) = self.session.call(&self.request(names, mode)).await?;
+        Ok(said)
     }
 
     /// Retries with exponential backoff and full jitter, so that competing sessions do not retry in
-    /// lockstep. A notice that the locks are free ends the wait at once.
+    /// lockstep. A notice that the locks are free ends the wait at once. `said` is the reply to the
+    /// first request.
     async fn lock_again(
         &mut self,
         names: &[Bytes],
         until: Option<Instant>,
+        mut said: Said,
     ) -> Result<Outcome, Error> {
         let mut bound = BACKOFF_RANGE.0;
         loop {
-            let (_, said) = self.ask_for(names, Mode::Retry).await?;
             let Said::Busy { name, by } = said else { return settled(said) };
             let again = Instant::now() + bound.mul_f64(fastrand::f64());
             bound = (bound * 2).min(BACKOFF_RANGE.1);
@@ -92,6 +137,7 @@ impl LockClient {
             }
             // Without a notice in time, the request is simply repeated.
             let _ = timeout_at(again, self.until_free(names)).await;
+            said = self.ask_for(names, Mode::Retry).await?;
         }
     }
 
@@ -104,13 +150,13 @@ impl LockClient {
         }
     }
 
-    async fn lock_queued(
+    /// Waits for the grant of the request that was queued in slot `asked`.
+    async fn wait_in_queue(
         &mut self,
         names: &[Bytes],
         until: Option<Instant>,
+        asked: Slot,
     ) -> Result<Outcome, Error> {
-        let (asked, said) = self.ask_for(names, Mode::Queue).await?;
-        let Said::Queued { .. } = said else { return settled(said) };
         loop {
             let poll_at = Instant::now() + POLL_INTERVAL;
             let wake = until.map_or(poll_at, |until| until.min(poll_at));
@@ -138,25 +184,14 @@ impl LockClient {
         if let Some(tokens) = self.granted(names).await? {
             return Ok(Outcome::Granted(tokens));
         }
-        let (_, said) = self.ask_for(names, Mode::Now).await?;
+        let said = self.ask_for(names, Mode::Now).await?;
         let Said::Busy { name, by } = said else { return settled(said) };
         Ok(Outcome::Busy { name, by, timed_out: true })
     }
 
     /// Returns the tokens of these locks if this session holds all of them.
     async fn granted(&self, names: &[Bytes]) -> Result<Option<Vec<(Bytes, Slot)>>, Error> {
-        let (mut all, mut after) = (Vec::new(), None);
-        loop {
-            let mine = Question::Mine { session: self.id(), after };
-            let Answer::Mine { held, next, .. } = self.question(&mine).await? else {
-                return Err(Error::Foreign);
-            };
-            all.extend(held);
-            after = next;
-            if after.is_none() {
-                break;
-            }
-        }
+        let all = held_locks(&self.session).await?;
         let token = |name: &Bytes| all.iter().find(|(held, _)| held == name).cloned();
         Ok(names.iter().map(token).collect())
     }

@@ -1,11 +1,9 @@
 //! A session with the lock service for programs: request locks, wait, hold and release them.
 //!
-//! A [`LockClient`] is a client with a lease. A request that times out may still be decided later.
-//! Ending the session undoes such a request.
-//!
-//! The module `acquire` waits for locks, by repeated requests or in the queue.
+//! A [`LockClient`] is a client with a lease. Its page has an example.
 
 mod acquire;
+mod cleanup;
 #[cfg(any(test, feature = "cli"))]
 pub(crate) mod confirm;
 
@@ -21,6 +19,7 @@ use crate::paxos::{ClientId, Slot};
 use crate::services::lock::{Answer, Ask, Question, Said, ServiceMessage, Told};
 use crate::wire::drop::Loss;
 use crate::wire::service_tag;
+use cleanup::{Cleanup, CleanupBarrier};
 
 pub use crate::client::leased::Error;
 pub use acquire::{Outcome, Want};
@@ -63,15 +62,47 @@ impl Default for Terms {
     }
 }
 
-/// A session with the lock service.
+/// A session with the lock service, on a cluster that runs the service `lock` or `all`.
+///
+/// The client renews the session's lease in the background. If the cluster receives nothing from
+/// the client for [`Terms::ttl`], the session expires and its locks are released. A paused process
+/// may not notice that in time, so pass the *fencing token* of the grant to the resource that the
+/// lock protects. The resource must remember the highest token that it has seen, and reject writes
+/// with a lower one.
+///
+/// ```no_run
+/// use indelible::services::lock::Ask;
+/// use indelible::services::lock::client::{LockClient, Outcome, Terms, Want};
+/// use indelible::{Cluster, Slot};
+///
+/// async fn run_exclusively(
+///     cluster: &Cluster,
+///     write_report: impl AsyncFnOnce(Slot),
+/// ) -> Result<(), Box<dyn std::error::Error>> {
+///     let mut client = LockClient::open(cluster, Terms::default());
+///     let outcome = client.lock(&["report".into()], Want::Queue(None)).await?;
+///     let Outcome::Granted(mut tokens) = outcome else {
+///         return Err(format!("the lock was not granted: {outcome:?}").into());
+///     };
+///     let (name, token) = tokens.remove(0);
+///     write_report(token).await;
+///     client.ask(&Ask::Unlock { name, token: Some(token), session: None }).await?;
+///     client.end().await?;
+///     Ok(())
+/// }
+/// ```
+///
+/// Dropping the client does not release its locks until the session expires. Call
+/// [`end`](LockClient::end) to release them immediately.
 #[derive(Debug)]
 pub struct LockClient {
     session: Session,
     terms: Terms,
     notices: LockNotices,
+    cleanup: Cleanup,
 }
 
-/// The notices of the lock service.
+/// The notices of the lock service. `recv().await` returns the next [`Told`].
 pub type LockNotices = Notices<Told>;
 
 impl LockClient {
@@ -84,7 +115,7 @@ impl LockClient {
             session.client().hash_by(routing_key);
         }
         let notices = LockNotices::of(&session);
-        LockClient { session, terms, notices }
+        LockClient { session, terms, notices, cleanup: Cleanup::new() }
     }
 
     /// Returns the session's id. Anyone who knows this id can act as the holder of the locks.
@@ -126,6 +157,7 @@ impl LockClient {
     ///
     /// Fails if too many requests stay unanswered for too long.
     pub async fn submit(&self, ask: &Ask) -> Result<client::Ticket, Error> {
+        self.cleanup.barrier().wait(&self.session).await?;
         self.session.submit(ask).await
     }
 
@@ -150,7 +182,7 @@ impl LockClient {
     /// Returns a handle for queries, which can be used while this session waits for a lock.
     #[must_use]
     pub fn questions(&self) -> Questions {
-        Questions(self.session.clone())
+        Questions { session: self.session.clone(), cleanup: self.cleanup.barrier() }
     }
 
     /// Returns the time until a session expires, assuming that its client stays silent.
@@ -196,6 +228,22 @@ impl LockClient {
     }
 }
 
+/// Returns all locks that the session holds, with their tokens.
+async fn held_locks(session: &Session) -> Result<Vec<(Bytes, Slot)>, Error> {
+    let (mut all, mut after) = (Vec::new(), None);
+    loop {
+        let mine = Question::Mine { session: session.id(), after };
+        let Answer::Mine { held, next, .. } = session.question(&mine).await? else {
+            return Err(Error::Foreign);
+        };
+        all.extend(held);
+        after = next;
+        if after.is_none() {
+            return Ok(all);
+        }
+    }
+}
+
 /// Returns the names of the locks in a request. The rest differs between equal commands: the
 /// default label holds a process id, and each grant has a new token.
 fn routing_key(body: &Bytes) -> Bytes {
@@ -210,7 +258,10 @@ fn routing_key(body: &Bytes) -> Bytes {
 /// A handle for read-only queries to the lock service.
 #[derive(Clone, Debug)]
 #[doc(hidden)]
-pub struct Questions(Session);
+pub struct Questions {
+    session: Session,
+    cleanup: CleanupBarrier,
+}
 
 impl Questions {
     /// Performs a linearizable read.
@@ -219,6 +270,7 @@ impl Questions {
     ///
     /// Fails if no answer arrives in time.
     pub async fn question(&self, question: &Question) -> Result<Answer, Error> {
-        self.0.question(question).await
+        self.cleanup.wait(&self.session).await?;
+        self.session.question(question).await
     }
 }
