@@ -4,10 +4,11 @@
 //! This crate is that ledger: acceptors that have their promises and acceptances on disk *before*
 //! they tell anybody, and services on the log that they agree on.
 //!
-//! A service is a [`StateMachine`]. Here is a counter on three nodes, each with
-//! a store and a socket of its own:
+//! A service is a [`StateMachine`]. This program runs a counter on three nodes, each with its own
+//! port and its own *store*, or data directory. It needs the crate `tokio` with the features
+//! `macros` and `rt`. The first run prints 6, and the second run prints 12:
 //!
-//! ```
+//! ```no_run
 //! use indelible::{Archive, Client, Cluster, Context, NodeId, StateMachine, Storage, server};
 //!
 //! struct Counter(u64);
@@ -33,31 +34,37 @@
 //!     }
 //! }
 //!
-//! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # use indelible::tools::local::ports::Ports;
-//! # let (folder, ports) = (tempfile::tempdir()?, Ports::reserve(3)?);
-//! # let folder = folder.path();
-//! # let addresses = [0, 1, 2].map(|id| format!("127.0.0.1:{}", ports.port(id)));
-//! let cluster = Cluster::from_addresses("counter", &addresses)?;
-//! for node in (0..3).map(NodeId) {
-//!     // The first start makes the store, and needs all nodes. A restart opens the store again.
-//!     let storage = Storage::open_or_format(&folder.join(node.to_string()), &cluster, node)?;
-//!     let cluster = cluster.clone();
-//!     tokio::spawn(async move {
-//!         server::run_member(&cluster, storage, Counter(0), std::future::pending()).await
-//!     });
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let addresses = [7100, 7101, 7102].map(|port| format!("127.0.0.1:{port}"));
+//!     let cluster = Cluster::from_addresses("counter", &addresses)?;
+//!     let mut members = tokio::task::JoinSet::new();
+//!     for id in 0..3 {
+//!         // The first start creates the store, and needs all nodes. A restart opens the store.
+//!         let directory = format!("counter-{id}");
+//!         let storage = Storage::open_or_format(directory.as_ref(), &cluster, NodeId(id))?;
+//!         let cluster = cluster.clone();
+//!         members.spawn(async move {
+//!             server::run_member(&cluster, storage, Counter(0), std::future::pending()).await
+//!         });
+//!     }
+//!     let client = Client::connect(&cluster);
+//!     let count = async {
+//!         for _ in 0..3 {
+//!             client.submit("++".into()).await?.reply().await?;
+//!         }
+//!         client.query("".into()).await
+//!     };
+//!     tokio::select! {
+//!         Some(stopped) = members.join_next() => stopped??,
+//!         count = count => println!("{}", String::from_utf8_lossy(&count?)),
+//!     }
+//!     Ok(())
 //! }
-//! let client = Client::connect(&cluster);
-//! for _ in 0..3 {
-//!     client.submit("++".into()).await?.reply().await?;
-//! }
-//! assert_eq!(client.query("".into()).await?, "6");
-//! # Ok(())
-//! # }
 //! ```
 //!
-//! `examples/kv.rs` is a whole program, a key-value store; `docs/service.md` explains it.
+//! `examples/kv.rs` is a complete key-value store, and `examples/bank.rs` is the example to copy
+//! for a service that you will upgrade. `docs/service.md` explains both.
 //!
 //! # Where to begin
 //!
@@ -71,6 +78,7 @@
 //! | send commands and queries | [`Client`], [`Reply`], [`client::Error`] |
 //! | encrypt connections | [`net::tls`] |
 //! | recover from a lost majority | [`tools::backup::Stores`] |
+//! | learn how the protocol works | [`paxos`], [`paxos::durable`] |
 //!
 //! A member's storage has the type `Storage<storage::wal::Store, storage::archive::DiskArchive>`.
 //! A program only passes these two parts on, so they have no pages.
@@ -94,7 +102,6 @@ mod compat;
 pub mod net;
 #[doc(hidden)]
 pub mod node;
-#[doc(hidden)]
 pub mod paxos;
 pub mod rsm;
 pub mod server;

@@ -3,12 +3,12 @@
 //! Paxos is safe only if an acceptor never forgets its promises and votes. Each promise or vote
 //! must be on disk *before* the message that reports it is sent. Private fields enforce that order:
 //!
-//! - [`AcceptorState`] changes only through a [`Record`]. [`Effects::record`] applies the record
+//! - `AcceptorState` changes only through a `Record`. `Effects::record` applies the record
 //!   and queues it for writing. Replay uses the same code.
-//! - [`Effects`] has no accessor. The messages of a step can only go to a [`Persister`].
-//! - [`Effects::send`], the default, holds a message back until the step's records are durable.
-//!   [`Effects::send_early`] takes only messages that do not depend on this node's disk.
-//! - Only the [`Persister`] creates a [`Released`], the only type that a [`Network`] takes. The
+//! - `Effects` has no accessor. The messages of a step can only go to a `Persister`.
+//! - `Effects::send`, the default, holds a message back until the step's records are durable.
+//!   `Effects::send_early` takes only messages that do not depend on this node's disk.
+//! - Only the `Persister` creates a `Released`, the only type that a `Network` takes. The
 //!   persister does so after the commit, which may run on another thread. Each step must be
 //!   persisted once and in order.
 //!
@@ -107,8 +107,11 @@ mod state;
 
 pub(crate) use persister::{Commit, Committed, StoreMark};
 
+#[doc(hidden)]
 pub use persister::Persister;
+#[doc(hidden)]
 pub use record::{Chain, Record};
+#[doc(hidden)]
 pub use state::{AcceptorState, Vote};
 mod sealed {
     pub trait Sealed {}
@@ -116,6 +119,7 @@ mod sealed {
 
 /// A message that does not depend on its sender's disk, and may be sent before the commit. Examples
 /// are proposals, heartbeats, and values that a quorum has already decided.
+#[doc(hidden)]
 pub trait ClaimsNothing: sealed::Sealed + Into<Message> {}
 
 macro_rules! claims_nothing {
@@ -148,6 +152,7 @@ claims_nothing!(
 /// have no accessor; the only way to use them is [`Persister::persist`].
 #[must_use = "what a step wants must reach the persister, or the node has said what it may forget"]
 #[derive(Debug)]
+#[doc(hidden)]
 pub struct Effects {
     me: NodeId,
     steps: Range<u64>,
@@ -216,6 +221,7 @@ impl Effects {
 /// Messages and notices whose records are on disk. Only this module can make this type.
 #[must_use = "released messages are meant to leave"]
 #[derive(Debug, Default)]
+#[doc(hidden)]
 pub struct Released {
     messages: Vec<Envelope>,
     notices: Vec<Notice>,
@@ -253,6 +259,7 @@ impl Released {
 }
 
 /// Carries messages to other nodes, but only messages whose records are on disk.
+#[doc(hidden)]
 pub trait Network {
     /// Sends all messages in order. Any message may be lost, as on any network.
     fn send(&mut self, released: Released);
@@ -264,6 +271,7 @@ pub trait Network {
 }
 
 /// Stable storage: an append-only log of records.
+#[doc(hidden)]
 pub trait Wal {
     /// The error of a log operation. Every error is final: the node stops.
     type Error: std::error::Error + Send + Sync + 'static;

@@ -1,9 +1,12 @@
-//! Multi-Paxos consensus as a deterministic state machine with one method, [`Replica::step`].
+//! Multi-Paxos consensus as a deterministic state machine with one method, `Replica::step`.
 //!
 //! This page explains the protocol with the names of *Paxos Made Moderately Complex* (PMMC; van
 //! Renesse and Altinbuken), and lists where the code differs from that paper. "Ongaro" is the
 //! dissertation *Consensus: Bridging Theory and Practice*. `docs/protocol.md` describes the
 //! features around the core: log compaction, witnesses, store replacement and reconfiguration.
+//!
+//! The types that this page names are internal, and are documented in `src/paxos`. You do not need
+//! them to write a service.
 //!
 //! **Architecture invariant:** this module does no IO, reads no clock and starts no thread. Random
 //! numbers come from a seed in the configuration. The same inputs always give the same effects.
@@ -21,9 +24,9 @@
 //!
 //! # Ballots and pvalues
 //!
-//! A node needs a *ballot* ([`Ballot`]) to propose. A ballot is a round number and the id of its
+//! A node needs a *ballot* (`Ballot`) to propose. A ballot is a round number and the id of its
 //! owner, written `round.node`. Ballots are totally ordered, and no two nodes share one. A proposal
-//! is a *pvalue* ([`PValue`]): the triple of ballot, slot and command. A command is *decided* as
+//! is a *pvalue* (`PValue`): the triple of ballot, slot and command. A command is *decided* as
 //! soon as a quorum has accepted the same pvalue, whether or not any node knows that yet.
 //!
 //! # Roles
@@ -37,13 +40,13 @@
 //! | replica | learns the decisions in slot order | `replica/learner.rs` |
 //! | | applies them to the service | `rsm/executor.rs`, outside this module |
 //!
-//! In PMMC each role is a process. Here every node has all roles, in one [`Replica`].
+//! In PMMC each role is a process. Here every node has all roles, in one `Replica`.
 //!
 //! # Phase 1: become the leader
 //!
-//! A node picks a ballot above every ballot that it knows, and sends [`Prepare`] (p1a) to all
-//! acceptors. An acceptor that has promised a higher ballot answers [`Preempted`]. Any other
-//! acceptor *promises* to accept nothing below the new ballot, and answers with a [`Promise`]
+//! A node picks a ballot above every ballot that it knows, and sends `Prepare` (p1a) to all
+//! acceptors. An acceptor that has promised a higher ballot answers `Preempted`. Any other
+//! acceptor *promises* to accept nothing below the new ballot, and answers with a `Promise`
 //! (p1b), which lists its accepted pvalues.
 //!
 //! The scout waits for the promises of a quorum. From then on, no lower ballot can decide a new
@@ -56,15 +59,15 @@
 //!
 //! # Phase 2: decide commands
 //!
-//! The leader assigns commands to the next free slots and sends [`Accept`] (p2a). An acceptor that
-//! has promised no higher ballot stores the pvalues and answers [`Accepted`] (p2b), which is its
+//! The leader assigns commands to the next free slots and sends `Accept` (p2a). An acceptor that
+//! has promised no higher ballot stores the pvalues and answers `Accepted` (p2b), which is its
 //! *vote*. The commander counts the votes. With a quorum of votes, the commands are decided. A
 //! command thus costs one round trip, and one disk sync on each node, all in parallel.
 //!
 //! The commander's *watermark* is the slot below which all proposals of its ballot are decided. The
-//! leader sends it with each `Accept` and [`Heartbeat`], or alone in a [`Decide`]. A follower that
+//! leader sends it with each `Accept` and `Heartbeat`, or alone in a `Decide`. A follower that
 //! accepted a slot below the watermark in the same ballot now knows its decision. A follower with a
-//! hole in its log fetches the decided commands from a peer ([`CatchUpAsk`], [`CatchUp`]).
+//! hole in its log fetches the decided commands from a peer (`CatchUpAsk`, `CatchUp`).
 //!
 //! # An example
 //!
@@ -115,25 +118,25 @@
 //! # Persist before send
 //!
 //! A1 and A3 must survive a crash. An acceptor therefore writes each promise and vote to its
-//! write-ahead log as a [`Record`], and syncs the record *before* it replies. A candidate also
+//! write-ahead log as a `Record`, and syncs the record *before* it replies. A candidate also
 //! syncs its own promise before it sends `Prepare`. Otherwise the candidate could reuse its ballot
 //! after a restart, and break L1.
 //!
-//! Types enforce this order. [`Replica::step`] takes an [`Input`] and returns [`Effects`]: records,
-//! messages, and notices such as decisions. Only a [`Persister`] can read the effects. The
-//! persister commits the records, and then returns the messages as [`Released`], the only type that
-//! a [`Network`] accepts. Messages that do not depend on the sender's disk, such as `Accept`, may
-//! be sent before the commit. `durable.rs` has the details.
+//! Types enforce this order. `Replica::step` takes an `Input` and returns `Effects`: records,
+//! messages, and notices such as decisions. Only a `Persister` can read the effects. The
+//! persister commits the records, and then returns the messages as `Released`, the only type that
+//! a `Network` accepts. Messages that do not depend on the sender's disk, such as `Accept`, may
+//! be sent before the commit. [`durable`] has the details.
 //!
 //! # Differences from PMMC
 //!
 //! - **Only the leader proposes.** In PMMC, replicas compete for slots, so one request can be
 //!   decided twice. Here clients send to the leader, whose queue (`leader/intake.rs`) takes each
 //!   request once, in the order of its session.
-//! - **Commands are batched.** An `Accept` carries a [`Run`]: commands for consecutive slots. Votes
+//! - **Commands are batched.** An `Accept` carries a `Run`: commands for consecutive slots. Votes
 //!   are cumulative, so one commander serves all slots of a ballot, where PMMC starts one per slot.
 //! - **Acceptors take runs only in order.** Each run names the end of the previous run. An acceptor
-//!   that lacks the previous run answers [`Resend`]. An acceptor that has voted in a ballot
+//!   that lacks the previous run answers `Resend`. An acceptor that has voted in a ballot
 //!   therefore holds all earlier proposals of that ballot, or knows that they are decided.
 //! - **The scout adopts less than pmax.** It adopts only the pvalues of the highest ballot in which
 //!   any member of its quorum has voted, and fills holes with no-ops. By the previous rule, that
@@ -153,16 +156,16 @@
 //!   refused (`storage/wal/repair.rs`).
 //! - **Elections use pre-vote** (Ongaro 9.6). After an election timeout without a heartbeat, the
 //!   nodes take turns in the order of their ids. A node starts phase 1 only if a quorum grants its
-//!   pre-vote request ([`PreVote`]). A partitioned node therefore cannot depose a working leader
+//!   pre-vote request (`PreVote`). A partitioned node therefore cannot depose a working leader
 //!   when it returns. Timeouts affect only liveness (`election.rs`).
 //! - **Reads bypass the log** (Ongaro 6.4). The leader answers a read once a quorum has
-//!   acknowledged ([`Echo`]) a heartbeat that was sent after the read arrived. Such a read is
+//!   acknowledged (`Echo`) a heartbeat that was sent after the read arrived. Such a read is
 //!   linearizable without a leader lease or a clock (`leader/heartbeat.rs`).
 //! - **A reconfiguration takes effect in the next slot.** PMMC delays it by a window of slots. Here
 //!   the leader proposes nothing after the command, and the new members run phase 1. An idle
 //!   cluster therefore needs no filler commands to complete a change (`members.rs`).
 //! - **Disks may be lost or rolled back.** PMMC assumes that an acceptor never forgets. Here each
-//!   *store* (data directory) has an [`Incarnation`], which its ballots and votes carry. A new
+//!   *store* (data directory) has an `Incarnation`, which its ballots and votes carry. A new
 //!   store votes only after it has recovered what the lost store may have promised (`stores.rs`).
 
 // A new kind of record or message must cause a compile error in every `match` that handles them.
@@ -204,15 +207,21 @@ pub mod state_check;
 mod stores;
 mod time_check;
 
-pub use ballot::{Ballot, Incarnation, NodeId, Slot};
+#[doc(hidden)]
+pub use ballot::{Ballot, Incarnation};
 #[doc(hidden)]
 pub use claims::{Claim, Ground};
-pub use command::{ClientId, Command, Request, RequestNumber};
+#[doc(hidden)]
+pub use command::{Command, Request, RequestNumber};
+#[doc(hidden)]
 pub use config::{Config, Limits, Timing};
+#[doc(hidden)]
 pub use durable::{AcceptorState, Chain, Effects, Network, Persister, Record, Released, Wal};
 pub(crate) use durable::{Commit, Committed, StoreMark};
 pub(crate) use election::scout::Scout;
+#[doc(hidden)]
 pub use members::{Change, MemberEntry, Members};
+#[doc(hidden)]
 pub use message::Message;
 #[doc(hidden)]
 pub use message::*;
@@ -224,11 +233,18 @@ pub(crate) use replica::proposer::CannotPropose;
 pub(crate) use replica::status::Takeover;
 #[doc(hidden)]
 pub use replica::status::Tenure;
+#[doc(hidden)]
 pub use replica::{Input, Replica};
-pub use retain::{Retain, RetentionPolicy};
+#[doc(hidden)]
+pub use retain::RetentionPolicy;
 #[doc(hidden)]
 pub use state_check::Difference;
+#[doc(hidden)]
 pub use time_check::TimeCheck;
+
+// These have their pages in the crate root and in `client`.
+#[doc(no_inline)]
+pub use {ballot::NodeId, ballot::Slot, command::ClientId, retain::Retain};
 
 #[doc(hidden)]
 pub use crate::compat::paxos::*;
