@@ -76,6 +76,7 @@
 //! | run a member | [`Storage`], and [`server::run_member`] or [`Server`] |
 //! | add or replace a member | [`server::join`], [`server::format_replacement`] |
 //! | send commands and queries | [`Client`], [`Reply`], [`client::Error`] |
+//! | use the lock service | [`services::lock::client::LockClient`] |
 //! | encrypt connections | [`net::tls`] |
 //! | recover from a lost majority | [`tools::backup::Stores`] |
 //! | learn how the protocol works | [`paxos`], [`paxos::durable`] |
@@ -84,8 +85,8 @@
 //! A program only passes these two parts on, so they have no pages.
 //!
 //! The other public items are documented in their sources; `docs/architecture.md` has the map. They
-//! include the clients of the built-in services, `services::lock::client::LockClient` and
-//! `services::poll::client::PollClient`, and the paths of earlier releases.
+//! include the client of the poll service, `services::poll::client::PollClient`, and the paths of
+//! earlier releases. Topics have no Rust client: use the HTTP API, described in `docs/topics.md`.
 //!
 //! The default features `cli` and `sim` add the program and the simulator. With
 //! `default-features = false`, only the library is built.
@@ -105,7 +106,6 @@ pub mod node;
 pub mod paxos;
 pub mod rsm;
 pub mod server;
-#[doc(hidden)]
 pub mod services;
 #[cfg(feature = "sim")]
 #[doc(hidden)]

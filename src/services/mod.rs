@@ -2,12 +2,12 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | [`chat`] | the chat room, whose client is the plain [`Client`](crate::client::Client) |
+//! | `chat` | the chat room, whose client is the plain [`Client`](crate::client::Client) |
 //! | [`lock`] | the lock service: state machine, messages and client |
-//! | [`poll`] | the poll service: state machine, messages, client and supervisor |
+//! | `poll` | the poll service: state machine, messages, client and supervisor |
 //! | `all` | all three on one log, with a room that has names, moderation and polls of its own |
 //! | `table` | the one description of each service, for the program and its tools |
-//! | [`hosted`] | the state machine of a service that is chosen at run time |
+//! | `hosted` | the state machine of a service that is chosen at run time |
 //!
 //! A new service gets a folder here, and a row in `table`.
 //!
@@ -21,6 +21,7 @@ pub mod chat;
 #[doc(hidden)]
 pub mod hosted;
 pub mod lock;
+#[doc(hidden)]
 pub mod poll;
 pub(crate) mod table;
 

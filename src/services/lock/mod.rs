@@ -2,9 +2,9 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `machine` | the state machine, [`Locks`], which every replica runs |
-//! | [`messages`] | its commands, replies, notices, queries and archive entries |
-//! | [`names`] | the rules for the names of locks |
+//! | `machine` | the state machine, `Locks`, which every replica runs |
+//! | `messages` | its commands, replies, notices, queries and archive entries |
+//! | `names` | the rules for the names of locks |
 //! | `markers` | the locks with which nested commands declare who waits for them |
 //! | `version` | the versions of the service |
 //! | [`client`] | a session that takes and holds locks |
