@@ -10,8 +10,8 @@ use libtest_mimic::{Failed, Trial};
 use crate::support::history::{self, PACE};
 use crate::support::{Run, TestCluster, options, test, until};
 
-/// Enough messages for two more snapshots.
-const MESSAGES: usize = 150;
+/// The slot that a snapshot must reach. Most slots below it hold messages written after the copy.
+const SNAPSHOT_SLOT: u64 = 100;
 
 pub(crate) fn tests() -> Vec<Trial> {
     vec![
@@ -31,10 +31,15 @@ async fn with_old_logs(members: u16) -> Result<TestCluster, Failed> {
         cluster.keep_copy(*node)?;
     }
     cluster.up().await?;
-    cluster.send(&"after the copy\n".repeat(MESSAGES))?;
-    let has_snapshot =
-        |node: &NodeId| history::snapshots(&cluster.store(*node)).iter().any(|slot| *slot >= 100);
-    until("all members have a snapshot", async || Ok(nodes.iter().all(has_snapshot))).await?;
+    let has_snapshot = |node: &NodeId| {
+        history::snapshots(&cluster.store(*node)).iter().any(|slot| *slot >= SNAPSHOT_SLOT)
+    };
+    // A node skips a snapshot while it writes the previous one, so no fixed count is enough.
+    until("all members have a snapshot", async || {
+        cluster.send(&"after the copy\n".repeat(25))?;
+        Ok(nodes.iter().all(has_snapshot))
+    })
+    .await?;
     cluster.kill_all(&nodes);
 
     for node in nodes {
@@ -54,7 +59,8 @@ async fn with_old_logs(members: u16) -> Result<TestCluster, Failed> {
 fn check_messages(cluster: &TestCluster) -> Result<(), Failed> {
     cluster.send("after the recovery\n")?;
     let messages = cluster.command("chat --from=0").run()?.success()?;
-    assert!(messages.matches("after the copy").count() >= MESSAGES / 2, "{messages}");
+    let recovered = messages.matches("after the copy").count() as u64;
+    assert!(recovered >= SNAPSHOT_SLOT / 2, "{messages}");
     assert!(messages.contains("before the copy") && messages.contains("after the recovery"));
     Ok(())
 }
