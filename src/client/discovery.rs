@@ -134,7 +134,12 @@ impl Present {
             for Member { id, address, .. } in &self.cluster.nodes {
                 // The member may have moved. As in `Probe::find`, the listed address comes first,
                 // because it may be a proxy without which the member cannot be reached.
-                let is_absent = answered_at.get(address).is_some_and(|node| *node != Some(*id));
+                let is_absent = match answered_at.get(address) {
+                    None => false,
+                    Some(None) => true,
+                    // An unlisted node shows that the list is incomplete, which callers report.
+                    Some(Some(node)) => node != id && self.cluster.member(*node).is_some(),
+                };
                 let elsewhere = reported.iter().filter(|(node, _)| is_absent && node == id);
                 for address in iter::once(address).chain(elsewhere.map(|(_, address)| address)) {
                     if called.insert(address.clone()) {
