@@ -37,12 +37,13 @@ pub(crate) enum Error {
     Io { path: PathBuf, error: io::Error },
     #[error(transparent)]
     Tls(#[from] tls::Error),
-    #[error("{} has no authority", .0.display())]
+    #[error("{} contains no certificate authority (CA)", .0.display())]
     NoAuthority(PathBuf),
-    #[error("{} has a ca.key, but no ca.crt", .0.display())]
+    #[error("{} contains ca.key but no ca.crt", .0.display())]
     OnlyKey(PathBuf),
     #[error(
-        "{} belongs to cluster \"{cluster}\", and has no certificate of this cluster's members",
+        "{} belongs to cluster \"{cluster}\" and contains no certificate for any member of this \
+         cluster",
         folder.display()
     )]
     OtherCluster { folder: PathBuf, cluster: String },

@@ -17,7 +17,10 @@ pub(crate) enum Error {
     /// The file cannot be read or written, or describes no cluster.
     #[error(transparent)]
     File(#[from] cluster::Error),
-    #[error("{} describes {found:?}, not {wanted:?}: choose another file", path.display())]
+    #[error(
+        "{} describes cluster {found:?}, not {wanted:?}; choose a different file",
+        path.display()
+    )]
     OtherCluster { path: PathBuf, found: String, wanted: String },
     /// The members in the text cannot be replaced.
     #[error("{}: {reason}", path.display())]

@@ -111,7 +111,7 @@ impl Merge<'_, '_> {
         for (at, book) in self.books.iter().enumerate() {
             let other = bodies[at].as_ref();
             if (self.cursors[at].first..book.applied).contains(&slot) && other != Some(one) {
-                let why = format!("the archives differ in slot {slot}");
+                let why = format!("the archives differ at slot {slot}");
                 let exhibits = [with, at].map(|at| self.entry(at, slot, &bodies)).to_vec();
                 return Err(Refuted { invariant: Invariant::R1, why, exhibits });
             }
@@ -120,7 +120,7 @@ impl Merge<'_, '_> {
                 && request(command) != Some(one)
             {
                 let why = format!(
-                    "slot {slot} is in an archive with {}, but {} is decided there",
+                    "an archive has {} in slot {slot}, but the decided value is {}",
                     body(slot, one),
                     value(slot, command)
                 );
@@ -178,7 +178,8 @@ impl Merge<'_, '_> {
     fn missing(&self, ack: &Acknowledged, on: usize, bodies: &[Option<Bytes>]) -> Refuted {
         let Acknowledged { slot, line, place } = ack;
         let why = format!(
-            "\"{line}\" (line {place} of the acknowledgements) stands on {on} of {} members",
+            "the acknowledged write \"{line}\" (line {place} of the list) was found on {on} of {} \
+             members, which is not a majority",
             self.configurations.holders(*slot).members
         );
         let shown = |(at, book): (usize, &Book<'_>)| {
@@ -187,7 +188,7 @@ impl Merge<'_, '_> {
             }
             let vote = book.ledger.state().vote(*slot);
             let held = vote.map_or("nothing".to_owned(), |vote| value(*slot, &vote.command));
-            book.ledger.remark(format!("its log has {held} in slot {slot}"))
+            book.ledger.remark(format!("the log has {held} in slot {slot}"))
         };
         let exhibits = self.books.iter().enumerate().map(shown).collect();
         Refuted { invariant: Invariant::Acknowledged, why, exhibits }
@@ -198,7 +199,7 @@ impl Merge<'_, '_> {
         let line = held.and_then(|it| (self.service.message_of_entry)(it)).map(|it| it.encode());
         let held = line.as_ref().or(held).map_or("no entry".to_owned(), |it| body(slot, it));
         let log = &self.books[at].ledger;
-        log.remark(format!("its archive has {held} in slot {slot}"))
+        log.remark(format!("the archive has {held} in slot {slot}"))
     }
 }
 

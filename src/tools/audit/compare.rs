@@ -70,7 +70,10 @@ pub enum Failed {
     #[error(transparent)]
     Shelf(#[from] ArchiveError),
     /// A store has been replaced by a newer store of the same node.
-    #[error("{store}: node {}, by what {by} says, has a newer store: give that one", node.0)]
+    #[error(
+        "{store}: node {} has a newer store, according to {by}; pass the newer store instead",
+        node.0
+    )]
     Replaced {
         /// The name of the replaced store.
         store: String,
@@ -113,7 +116,10 @@ pub(crate) fn compare_as(
     let has_changed = logs.iter().any(|log| log.state().members().is_some());
     let is_member = |node: &NodeId| node.0 < members || has_changed;
     let is_sound = nodes.len() == books.len() && nodes.iter().all(is_member);
-    assert!(is_sound, "a store for a member, one at most: {nodes:?} of {members}");
+    assert!(
+        is_sound,
+        "expected at most one store per member, got nodes {nodes:?} for {members} members"
+    );
     let configurations = Configurations::new(members, &logs);
     check_not_replaced(&logs)?;
     check_commitments(&logs)?;
@@ -153,13 +159,17 @@ fn check_commitments(logs: &[&StoreLog<'_>]) -> Result<(), Refuted> {
             let reported = other.state().heard(log.node(), log.incarnation());
             if reported > made {
                 let (store, by) = (log.name(), other.name());
-                let why = format!("{store} holds {made} pledges, but {by} was told of {reported}");
+                let why = format!(
+                    "{store} has lost promises or votes: its count is {made}, but {by} recorded a \
+                     count of {reported} for it"
+                );
                 let report = |(_, record): &(u64, Record)| match record {
                     Record::Heard { pledges, .. } => *pledges == reported,
                     _ => false,
                 };
                 let report = other.records().iter().position(report);
-                let mut exhibits = vec![log.remark(format!("it has made {made} pledges"))];
+                let mut exhibits =
+                    vec![log.remark(format!("the count of promises and votes is {made}"))];
                 exhibits.extend(report.map(|at| other.exhibit(at, None)));
                 return Err(Refuted { invariant: Invariant::Pledges, why, exhibits });
             }
@@ -184,23 +194,24 @@ fn check_states(books: &[Book<'_>]) -> Result<u64, Refuted> {
                     hash.mix(bytes);
                     let hash = hash.value();
                     format!(
-                        "its snapshot at slot {slot} has {} bytes, hash {hash:016x}",
+                        "the snapshot at slot {slot} has {} bytes and hash {hash:016x}",
                         bytes.len()
                     )
                 };
                 let exhibits =
                     vec![books[one].ledger.remark(text(first)), book.ledger.remark(text(bytes))];
-                let why = format!("two snapshots differ at slot {slot}");
+                let why = format!("the snapshots of two stores differ at slot {slot}");
                 return Err(Refuted { invariant: Invariant::R3, why, exhibits });
             }
         }
         let (one, first) = *states.entry(book.digest.slot).or_insert((at, book.digest));
         compared += u64::from(one != at);
         if first != book.digest {
-            let text = |it: Digest| format!("its state at slot {} is {:016x}", it.slot, it.hash);
+            let text =
+                |it: Digest| format!("the state hash at slot {} is {:016x}", it.slot, it.hash);
             let exhibits =
                 vec![books[one].ledger.remark(text(first)), book.ledger.remark(text(book.digest))];
-            let why = format!("two states differ at slot {}", first.slot);
+            let why = format!("the states of two stores differ at slot {}", first.slot);
             return Err(Refuted { invariant: Invariant::R3, why, exhibits });
         }
     }

@@ -67,10 +67,10 @@ impl<'a> Reader<'a> {
             Record::Incarnation { node, incarnation }
             | Record::Heard { node, incarnation, .. }
             | Record::Moved { node, incarnation, .. } => {
-                self.check_incarnation(at, *node, *incarnation, "a store of node")?;
+                self.check_incarnation(at, *node, *incarnation, "a record refers to")?;
             }
             Record::Testified { node, incarnation } => {
-                self.check_incarnation(at, *node, *incarnation, "a store of node")?;
+                self.check_incarnation(at, *node, *incarnation, "a record refers to")?;
                 self.check_may_vote(at)?;
             }
             Record::Trimmed { below, mark, promised, chain, incarnations, first_record: _ } => {
@@ -118,7 +118,7 @@ impl<'a> Reader<'a> {
         };
         let to = to.map_or("nothing".to_owned(), |ballot| format!("ballot {ballot}"));
         let what = if invariant == Invariant::A2 { "accepted" } else { "promised" };
-        let why = format!("{to} is {what}, where ballot {promised} was promised");
+        let why = format!("the store {what} {to} after it had promised ballot {promised}");
         let made = |record: &Record| record.promised() == Some(promised);
         self.refute(invariant, why, self.earlier(at, made), at)
     }
@@ -133,11 +133,13 @@ impl<'a> Reader<'a> {
         let is_sound = !run.commands.is_empty() && after <= run.first;
         let is_known = self.knows_chain && self.knows_mark;
         if !is_sound || (!follows && is_known) {
-            let ended = chain.map_or("with none".to_owned(), |chain| format!("at {}", chain.end));
+            let ended = chain.map_or("has no earlier run".to_owned(), |chain| {
+                format!("has runs up to slot {}", chain.end)
+            });
             let (ballot, mark) = (run.ballot, state.mark());
             let why = format!(
-                "a run names slot {after} as the end of the one before; the runs of ballot \
-                 {ballot} ended {ended}, and decided is every slot below {mark}"
+                "an accepted run claims to continue from slot {after}, but ballot {ballot} \
+                 {ended}, and only the slots below {mark} are decided"
             );
             let last = |record: &Record| record.has_run();
             return self.refute(Invariant::Runs, why, self.earlier(at, last), at);
@@ -150,7 +152,7 @@ impl<'a> Reader<'a> {
     fn on_learned(&mut self, at: usize, first: Slot, end: Slot) -> Result<(), Refuted> {
         let mark = self.log.state.mark();
         if self.knows_mark && first > mark {
-            let why = format!("slots {mark}..{first} are left out of what is learned");
+            let why = format!("the learned decisions skip slots {mark}..{first}");
             let marked = |record: &Record| record.mark().is_some();
             return self.refute(Invariant::R2, why, self.earlier(at, marked), at);
         }
@@ -171,7 +173,7 @@ impl<'a> Reader<'a> {
         if mark <= to {
             return Ok(());
         }
-        let why = format!("the decided mark falls from {mark} to {to}");
+        let why = format!("the decided mark moved back from {mark} to {to}");
         let made = |record: &Record| record.mark() == Some(mark);
         self.refute(Invariant::R4, why, self.earlier(at, made), at)
     }
@@ -187,7 +189,9 @@ impl<'a> Reader<'a> {
             return Ok(());
         };
         let (id, older, newer) = (node.0, incarnation.0, known.0);
-        let why = format!("{what} {id}, {older}, where {newer} is known");
+        let why = format!(
+            "{what} store {older} of node {id}, although the newer store {newer} was already known"
+        );
         let met = |record: &Record| record.names_store((node, known));
         self.refute(Invariant::Incarnations, why, self.earlier(at, met), at)
     }
@@ -206,12 +210,16 @@ impl<'a> Reader<'a> {
         let known = self.log.state.chain();
         if !self.restates(known, chain) {
             let words = |chain: Option<Chain>| chain.map_or("none".to_owned(), refuted::chain);
-            let why = format!("a trim restates the runs {}, not {}", words(chain), words(known));
+            let why = format!(
+                "log compaction recorded the accepted runs as {}, expected {}",
+                words(chain),
+                words(known)
+            );
             let last = |record: &Record| record.has_run();
             return self.refute(Invariant::A3, why, self.earlier(at, last), at);
         }
         if mark < below {
-            let why = format!("slots {mark}..{below} are trimmed, and not decided");
+            let why = format!("log compaction dropped the undecided slots {mark}..{below}");
             return self.refute(Invariant::A3, why, None, at);
         }
         let state = &self.log.state;
@@ -255,7 +263,10 @@ impl<'a> Reader<'a> {
         if next >= state.mark() {
             return Ok(());
         }
-        let why = format!("slot {next} holds nothing, below the decided mark {}", state.mark());
+        let why = format!(
+            "slot {next} has no value, although it is below the decided mark {}",
+            state.mark()
+        );
         self.refute(Invariant::R2, why, None, at)
     }
 

@@ -64,17 +64,20 @@ const SHOWN_CHARS: usize = 100;
 /// Describes a record. If the record holds `slot`, the value in that slot is shown.
 pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
     match record {
-        Record::Promised(ballot) => format!("promises ballot {ballot}"),
+        Record::Promised(ballot) => format!("promised ballot {ballot}"),
         Record::Accepted(run) => {
             let what = held(run.first, &run.commands, slot);
-            format!("accepts {what} in ballot {}, after slot {}", run.ballot, run.after)
+            format!(
+                "accepted {what} with ballot {}, continuing from slot {}",
+                run.ballot, run.after
+            )
         }
         Record::Learned { first, commands } => {
-            format!("learns that {} is decided", held(*first, commands, slot))
+            format!("learned as decided: {}", held(*first, commands, slot))
         }
-        Record::Decided(mark) => format!("knows every slot below {mark} to be decided"),
+        Record::Decided(mark) => format!("marked all slots below {mark} as decided"),
         Record::Incarnation { node, incarnation } => {
-            format!("has heard from store {} of node {}", incarnation.0, node.0)
+            format!("received a message from store {} of node {}", incarnation.0, node.0)
         }
         Record::Trimmed { below, mark, promised, chain, incarnations, first_record: _ } => {
             let promised = promised.map_or("nothing".to_owned(), |ballot| ballot.to_string());
@@ -82,30 +85,33 @@ pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
             let known: Vec<String> =
                 incarnations.iter().map(|(node, it)| format!("{}:{}", node.0, it.0)).collect();
             format!(
-                "trims below slot {below}; restates promise {promised}, mark {mark}, runs {chain}, \
-                 stores [{}]",
+                "compacted the log below slot {below} (promised: {promised}, decided mark: {mark}, \
+                 accepted runs: {chain}, known stores: [{}])",
                 known.join(" ")
             )
         }
         Record::Standing { pledges, votes } => {
-            let votes = if *votes { "votes" } else { "does not vote yet" };
-            format!("has made {pledges} pledges, and {votes}")
+            let votes = if *votes { "voting" } else { "not voting yet" };
+            format!("recorded its status: {votes}, with a promise and vote count of {pledges}")
         }
         Record::Heard { node, incarnation, pledges } => {
-            format!("was told of {pledges} pledges of store {} of node {}", incarnation.0, node.0)
+            format!(
+                "recorded a promise and vote count of {pledges} for store {} of node {}",
+                incarnation.0, node.0
+            )
         }
         Record::Moved { node, incarnation, address } => {
             let address = String::from_utf8_lossy(address);
-            format!("has found store {} of node {} at {address:?}", incarnation.0, node.0)
+            format!("found store {} of node {} at {address:?}", incarnation.0, node.0)
         }
         Record::Testified { node, incarnation } => {
-            format!("has testified to store {} of node {}", incarnation.0, node.0)
+            format!("sent a recovery response to store {} of node {}", incarnation.0, node.0)
         }
         Record::Lost { below, .. } => {
-            format!("is damaged here, in what it said below slot {below}")
+            format!("corrupted here; records for slots below {below} may be lost")
         }
         Record::Members { at, members } => {
-            format!("counts the members {members} from slot {at} on")
+            format!("changed the membership to {members}, starting at slot {at}")
         }
         Record::Imported { promised, chain, accepted } => {
             imported(*promised, *chain, accepted, slot)
@@ -124,15 +130,18 @@ fn imported(
     let one = accepted.iter().find(|pvalue| Some(pvalue.slot) == slot);
     let what = match one {
         Some(PValue { ballot, slot, command }) => {
-            format!("slot {slot}, {} in ballot {ballot}", value(*slot, command))
+            format!("{} in slot {slot} with ballot {ballot}", value(*slot, command))
         }
-        None => format!("{} slots", accepted.len()),
+        None => accepted.len().to_string(),
     };
-    format!("takes over promise {promised}, runs {chain}, and {what}")
+    format!(
+        "recovered state from peers (promised: {promised}, accepted runs: {chain}, accepted \
+         values: {what})"
+    )
 }
 
 pub(in crate::tools::audit) fn chain(chain: Chain) -> String {
-    format!("{}..{} of {}", chain.from, chain.end, chain.ballot)
+    format!("{}..{} in ballot {}", chain.from, chain.end, chain.ballot)
 }
 
 fn held(first: Slot, commands: &[Command], slot: Option<Slot>) -> String {
@@ -140,7 +149,7 @@ fn held(first: Slot, commands: &[Command], slot: Option<Slot>) -> String {
     match slot.filter(inside) {
         Some(slot) => {
             let command = &commands[slot.since(first) as usize];
-            format!("slot {slot}, {}", value(slot, command))
+            format!("{} in slot {slot}", value(slot, command))
         }
         None => format!("slots {first}..{}", first.plus(commands.len() as u64)),
     }
@@ -150,14 +159,14 @@ pub(super) fn value(slot: Slot, command: &Command) -> String {
     match command {
         Command::Noop => "a no-op".to_owned(),
         Command::End(client) => format!("the end of session {client}"),
-        Command::Wake(time_ms) => format!("the wake at {time_ms} ms"),
-        Command::SetTime(time_ms) => format!("the setting of log time to {time_ms} ms"),
-        Command::Members(members) => format!("the members {members}"),
+        Command::Wake(time_ms) => format!("a wake-up at {time_ms} ms"),
+        Command::SetTime(time_ms) => format!("a change of log time to {time_ms} ms"),
+        Command::Members(members) => format!("a membership change to {members}"),
         Command::Activate(version) => format!("the activation of version {version}"),
         Command::Retain(_) | Command::TimeCheck(_) => format!("the command `{command}`"),
         Command::Request(request) | Command::RequestAfter(_, request) => {
             let (number, client) = (request.number, request.client);
-            format!("request {number} of {client}, {}", body(slot, &request.body))
+            format!("request {number} from client {client} ({})", body(slot, &request.body))
         }
     }
 }

@@ -180,7 +180,7 @@ impl<'l> Sweep<'l, '_> {
                 None => tallies.push(Tally { ballot, command, voters: voter, first: span }),
                 Some(tally) if tally.command == command => tally.voters |= voter,
                 Some(tally) => {
-                    let why = format!("ballot {ballot} has two values in slot {slot}");
+                    let why = format!("ballot {ballot} has two different values in slot {slot}");
                     let exhibits = vec![self.exhibit(tally.first, slot), self.exhibit(span, slot)];
                     return Err(Refuted { invariant: Invariant::A4, why, exhibits });
                 }
@@ -204,7 +204,7 @@ impl<'l> Sweep<'l, '_> {
             };
             if *command != vote.command {
                 let why = format!(
-                    "slot {slot} is decided twice: {} and {}",
+                    "slot {slot} was decided with two different values: {} and {}",
                     value(slot, command),
                     value(slot, &vote.command)
                 );
@@ -236,8 +236,8 @@ impl<'l> Sweep<'l, '_> {
         if let Some(later) = tallies[bound..].iter().find(|later| later.command != *command) {
             let (other, has) = (later.ballot, value(slot, later.command));
             let why = format!(
-                "a majority accepted {what} in slot {slot} in ballot {ballot}, but ballot {other} \
-                 has {has}"
+                "a majority accepted {what} in slot {slot} with ballot {ballot}, but the later \
+                 ballot {other} proposed {has}"
             );
             exhibits.push(self.exhibit(later.first, slot));
             return Err(Refuted { invariant: Invariant::A5, why, exhibits });
@@ -245,8 +245,8 @@ impl<'l> Sweep<'l, '_> {
         match decided {
             Some((log, other)) if other != *command => {
                 let why = format!(
-                    "a majority accepted {what} in slot {slot} in ballot {ballot}, but {} is \
-                     decided there",
+                    "a majority accepted {what} in slot {slot} with ballot {ballot}, but the \
+                     decided value is {}",
                     value(slot, other)
                 );
                 exhibits.extend(self.logs[log].decision(slot));
@@ -288,8 +288,8 @@ impl<'l> Sweep<'l, '_> {
         }
         let best = votes.iter().map(|voters| voters.count_ones()).max().unwrap_or(0);
         let why = format!(
-            "slot {slot} is decided, but {best} of {members} members accepted its value in one \
-             ballot, and no others can have"
+            "slot {slot} is marked as decided, but {best} of {members} members accepted its value \
+             in the same ballot, and missing records cannot account for a majority"
         );
         let claims = self.logs.iter().find(|it| it.mark() > slot).map(|it| it.decision(slot));
         let accepted = here.iter().filter(|span| span.ballot.is_some());
@@ -311,7 +311,9 @@ impl<'l> Sweep<'l, '_> {
         self.found.requests += 1;
         let Some(first) = self.requests.insert(request, slot) else { return Ok(()) };
         let (client, number) = request;
-        let why = format!("request {number} of {client} is decided in slots {first} and {slot}");
+        let why = format!(
+            "request {number} from client {client} was decided twice, in slots {first} and {slot}"
+        );
         let holds = |it: &&&StoreLog<'_>| it.trimmed() <= first && first < it.mark();
         let one = self.logs.iter().find(holds).map(|it| it.decision(first));
         let exhibits = [one.unwrap_or_default(), self.logs[log].decision(slot)].concat();

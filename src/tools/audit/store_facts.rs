@@ -12,8 +12,7 @@ impl Reader<'_> {
         if self.log.state.is_fit() {
             return Ok(());
         }
-        let why = "a store in the place of a lost one votes before it has taken over what others \
-                   testify to";
+        let why = "a replacement store voted before it had recovered its state from its peers";
         let born = |record: &Record| record.commitments().is_some();
         self.refute(Invariant::Suffrage, why.to_owned(), self.earlier(at, born), at)
     }
@@ -28,11 +27,14 @@ impl Reader<'_> {
     ) -> Result<(), Refuted> {
         self.check_promise(at, promised, Invariant::A1)?;
         if highest > promised {
-            let why = "what is taken over was accepted above the promise that is".to_owned();
+            let why =
+                "the state recovered from peers has an accepted ballot above its promised ballot"
+                    .to_owned();
             return self.refute(Invariant::A2, why, None, at);
         }
         if self.log.state.is_fit() && self.is_whole {
-            let why = "a store that votes takes over what others testify to".to_owned();
+            let why =
+                "a store recovered state from its peers although it was already voting".to_owned();
             return self.refute(Invariant::Suffrage, why, None, at);
         }
         Ok(())
@@ -60,14 +62,17 @@ impl Reader<'_> {
         let before = self.before_trim.take().unwrap_or(now);
         let earlier = Some(before.at).filter(|trim| *trim != at);
         if count < before.commitments || (before.was_whole && count != before.commitments) {
-            let why = format!("{} pledges were made, but {count} are restated", before.commitments);
+            let why = format!(
+                "the count of promises and votes was {}, but was then recorded as {count}",
+                before.commitments
+            );
             return self.refute(Invariant::Pledges, why, earlier, at);
         }
         let has_joined = votes && self.is_new_voter();
         if before.was_whole && votes != before.is_fit && !is_birth && !has_joined {
-            let words = |votes: bool| if votes { "votes" } else { "does not vote" };
+            let words = |votes: bool| if votes { "voting" } else { "not voting" };
             let (is, is_report) = (words(before.is_fit), words(votes));
-            let why = format!("this store {is}, but it is restated that it {is_report}");
+            let why = format!("the store was {is}, but was then recorded as {is_report}");
             return self.refute(Invariant::Suffrage, why, earlier, at);
         }
         Ok(())
@@ -82,7 +87,7 @@ impl Reader<'_> {
             None => Ok(()),
             Some(before) => {
                 let why = format!(
-                    "a trim does not restate that {} pledges were made",
+                    "log compaction dropped the count of promises and votes ({})",
                     before.commitments
                 );
                 self.refute(Invariant::Pledges, why, None, before.at)
@@ -102,11 +107,12 @@ impl Reader<'_> {
         for (node, incarnation) in state.incarnations() {
             let newest = restated.iter().find(|(other, _)| *other == node);
             let newest = newest.map_or(Incarnation(0), |(_, restated)| *restated);
-            self.check_incarnation(at, node, newest, "a trim restates a store of node")?;
+            self.check_incarnation(at, node, newest, "log compaction recorded")?;
             let response = Record::Testified { node, incarnation };
             if state.has_testified(node, incarnation) && !commit.contains(&&response) {
                 let why = format!(
-                    "a trim forgets the testimony to store {} of node {}",
+                    "log compaction dropped the record of the recovery response to store {} of \
+                     node {}",
                     incarnation.0, node.0
                 );
                 let gave = |record: &Record| *record == response;
@@ -120,7 +126,11 @@ impl Reader<'_> {
                 _ => false,
             };
             if reported > 0 && !commit.iter().any(is_restated) {
-                let why = format!("a trim forgets that node {} told of {reported} pledges", node.0);
+                let why = format!(
+                    "log compaction dropped the count of promises and votes ({reported}) that node \
+                     {} had reported",
+                    node.0
+                );
                 let is_report = |record: &Record| is_restated(&record);
                 return self.refute(Invariant::Pledges, why, self.earlier(at, is_report), at);
             }

@@ -331,5 +331,8 @@ fn a_store_that_was_replaced_is_not_audited() {
     };
     let failed = compare(3, &[book("old", 0, &older), book("b", 1, &newer)], Vec::new());
     let message = failed.expect_err("replaced").to_string();
-    assert_eq!(message, "old: node 0, by what b says, has a newer store: give that one");
+    assert_eq!(
+        message,
+        "old: node 0 has a newer store, according to b; pass the newer store instead"
+    );
 }

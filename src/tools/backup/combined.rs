@@ -69,7 +69,7 @@ impl CombinedArchive {
             );
             tracing::warn!(
                 target: LOG_TARGET,
-                "{}. The other stores do not have all entries in the slots {}",
+                "{}. The other stores cannot supply all of the entries in slots {}",
                 damage.what, holes.join(", ")
             );
             return None;

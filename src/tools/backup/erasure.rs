@@ -63,12 +63,11 @@ impl Erasure {
         let service = &header.service;
         if table::named(service).is_none() {
             return Err(Error::Misfit(format!(
-                "this program does not know what the service {service:?} hides, so it cannot erase \
-                 that"
+                "cannot erase hidden data: this binary does not know the service {service:?}"
             )));
         }
         if service != all::NAME {
-            tracing::warn!("nothing is erased: the {service} service has no hidden lines");
+            tracing::warn!("nothing to erase: the {service} service has no hidden messages");
             return Ok(None);
         }
         let pages = tempfile::tempfile_in(folder).map_err(|error| Error::io(folder, error))?;
@@ -128,7 +127,8 @@ impl Erasure {
         }
         Eraser::new(snapshot).map_err(|why| {
             Error::Misfit(format!(
-                "this program cannot read the cluster's state ({why}): use the release of the nodes"
+                "this binary cannot read the cluster's state ({why}); use the same release as the \
+                 nodes"
             ))
         })
     }

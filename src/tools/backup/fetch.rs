@@ -121,7 +121,7 @@ async fn frontier(cluster: &Cluster) -> Result<Slot, Error> {
         }
         if start.elapsed() > PROGRESS_TIMEOUT {
             let errors = answers.into_iter().filter_map(Result::err).collect();
-            let what = "no leader answers (see `indelible status -f FILE`)".to_owned();
+            let what = "no leader responded (see `indelible status -f FILE`)".to_owned();
             return Err(Error::Unanswered { what, errors });
         }
         sleep(RETRY_INTERVAL).await;
@@ -152,7 +152,8 @@ async fn snapshot(
                 Err(error) => return Err(error),
             }
             if !file.restart()? {
-                let why = "a stream cannot restart an incomplete snapshot: repeat the backup";
+                let why = "the snapshot transfer was interrupted, and a backup to a stream cannot \
+                           start over; run the backup again";
                 return Err(
                     LinkError::Broken(replica.probe.address().to_owned(), why.to_owned()).into()
                 );
@@ -191,7 +192,7 @@ async fn copy_snapshot(
             Err(_) => return Ok(None),
         }
     }
-    let why = "this program cannot read the snapshot: use the release of the node";
+    let why = "this binary cannot read the snapshot; use the same release as the node";
     let unreadable = || LinkError::Broken(probe.address().to_owned(), why.to_owned());
     Ok(Some(sink.finish().ok_or_else(unreadable)?))
 }
@@ -213,7 +214,7 @@ async fn any_replica(cluster: &Cluster, below: Slot) -> Result<Probe, Error> {
 
 fn no_replica_error(below: Slot) -> Error {
     let what =
-        format!("no replica has applied slot {below} within {} s", PROGRESS_TIMEOUT.as_secs());
+        format!("no replica caught up to slot {below} within {} s", PROGRESS_TIMEOUT.as_secs());
     Error::Unanswered { what, errors: Vec::new() }
 }
 

@@ -85,7 +85,9 @@ impl Writer {
             (temporary.as_file().try_clone().map_err(io)?, Some(temporary))
         };
         if file.is_terminal() {
-            return Err(io(io::Error::other("a terminal gets no backup: use a pipe or a file")));
+            return Err(io(io::Error::other(
+                "cannot write a backup to a terminal; redirect the output to a pipe or a file",
+            )));
         }
         let (target, file) = (target.to_owned(), BufWriter::new(file));
         Ok(Writer { target, temporary, file, erases: false, erasure: None, checksum: 0, bytes: 0 })
@@ -149,7 +151,7 @@ impl Writer {
         let max = PIECE_BYTES_MAX;
         let body = codec::encode(piece);
         let Some(length) = u32::try_from(body.len()).ok().filter(|length| *length <= max) else {
-            let why = format!("an archive entry of more than {} MiB has no backup", max >> 20);
+            let why = format!("cannot back up an archive entry larger than {} MiB", max >> 20);
             return Err(Error::io(&self.target, io::Error::other(why)));
         };
         self.checksum = checksum(self.checksum, length, &body);
@@ -290,7 +292,7 @@ impl Reader {
         let begin = self.pieces.at;
         let piece: Bytes = self.pieces.next()?;
         if !(1..=self.state_left).contains(&(piece.len() as u64)) {
-            return Err(self.pieces.damaged(begin, "its state has the wrong length"));
+            return Err(self.pieces.damaged(begin, "the state has the wrong length"));
         }
         self.state_left -= piece.len() as u64;
         Ok(Some(piece))
@@ -307,13 +309,15 @@ impl Reader {
         if self.extent == whole {
             return match self.pieces.read(1)?.is_empty() {
                 true => Ok(None),
-                false => Err(self.pieces.damaged(begin, "more follows than belongs to it")),
+                false => {
+                    Err(self.pieces.damaged(begin, "unexpected data after the end of the backup"))
+                }
             };
         }
         let page: ArchivePage = self.pieces.next()?;
         for (slot, body) in &page {
             if *slot < self.extent.end || self.extent.entries == whole.entries {
-                return Err(self.pieces.damaged(begin, "its entries are out of order"));
+                return Err(self.pieces.damaged(begin, "the archive entries are out of order"));
             }
             self.extent = self.extent.then(*slot, body);
         }
@@ -338,19 +342,19 @@ impl Pieces {
         let (begin, max) = (self.at, PIECE_BYTES_MAX);
         let head = self.read(8)?;
         let &[found, length] = head.as_chunks().0 else {
-            return Err(self.damaged(begin, "it is cut short"));
+            return Err(self.damaged(begin, "the file is truncated"));
         };
         let (found, length) = (u32::from_le_bytes(found), u32::from_le_bytes(length));
         if length > max {
-            let what = format!("a part claims to be longer than the limit of {} MiB", max >> 20);
+            let what = format!("a block's length field exceeds the limit of {} MiB", max >> 20);
             return Err(self.damaged(begin, &what));
         }
         let body = self.read(length)?;
         if body.len() < length as usize {
-            return Err(self.damaged(begin, "it is cut short"));
+            return Err(self.damaged(begin, "the file is truncated"));
         }
         if checksum(self.checksum, length, &body) != found {
-            return Err(self.damaged(begin, "its checksum does not match"));
+            return Err(self.damaged(begin, "checksum mismatch"));
         }
         self.checksum = found;
         codec::decode(&body).map_err(|error| self.damaged(begin, &error.to_string()))

@@ -26,7 +26,8 @@ pub(super) fn first_slot(
     let end = header.snapshot.applied;
     match first {
         Some(first) if first < end => Err(Error::FirstSlot(format!(
-            "the backup holds all below slot {end}, so the new log cannot begin at slot {first}"
+            "the new log cannot begin at slot {first}, because the backup already contains all \
+             slots below {end}"
         ))),
         Some(first) => Ok(first),
         None if has_tokens => Err(Error::FirstSlot(ask_for_first_slot(header))),
@@ -39,13 +40,13 @@ pub(super) fn first_slot(
 /// Each restore needs a higher first slot, and all members need the same one. Only the operator
 /// knows which restores belong together, so the program does not choose the slot.
 fn ask_for_first_slot(header: &Header) -> String {
-    let why = "tokens of locks must never return, so the new log must begin above all slots that \
-               the old cluster has reached";
+    let why = "a first slot is required: the new log must begin above every slot that the old \
+               cluster reached, so that fencing tokens are never reused";
     match suggestion(header, log_time::now_ms()) {
         Some(first) => format!("{why}. Add --first-slot {first} for each member"),
         None => format!(
-            "{why}. The clock of this machine is before 2025, so set it right first, or give \
-             --first-slot"
+            "{why}. No slot can be suggested, because this machine's clock is set to a date before \
+             2025; correct the clock, or pass --first-slot"
         ),
     }
 }

@@ -40,13 +40,16 @@ pub(super) fn warn_if_ahead(header: &Header) {
         return;
     }
     let remedy = match is_ahead(header) {
-        true => "The new cluster sets it back, if the clocks of its members agree",
+        true => "The new cluster will set log time back if its members' clocks agree",
         false => {
-            "If the clock is right, run `indelible clock -f FILE --set-back` once the new cluster \
-             runs"
+            "If this machine's clock is correct, run `indelible clock -f FILE --set-back` once the \
+             new cluster is running"
         }
     };
-    tracing::warn!("log time is {} ahead of this machine's clock. {remedy}", span(ahead_ms));
+    tracing::warn!(
+        "the backup's log time is {} ahead of this machine's clock. {remedy}",
+        span(ahead_ms)
+    );
 }
 
 #[cfg(test)]

@@ -56,13 +56,13 @@ impl Log {
         let (cluster, others) = (&self.identity.cluster, &other.identity.cluster);
         if cluster != others {
             let (cluster, others) = (describe_identity(cluster), describe_identity(others));
-            return Some(format!("their names are {cluster} and {others}"));
+            return Some(format!("their cluster names are {cluster} and {others}"));
         }
         let mut shares_a_request = false;
         for (slot, _) in self.state.votes(Slot(0)) {
             let Some((own, theirs)) = self.decided(slot).zip(other.decided(slot)) else { continue };
             if own != theirs {
-                return Some(format!("they have decided different commands in slot {slot}"));
+                return Some(format!("they decided different commands in slot {slot}"));
             }
             shares_a_request |= own.request().is_some();
         }
@@ -85,9 +85,9 @@ impl Log {
         let is_foreign = !common.is_empty() && !common.contains(&true);
         // The store of a long-removed member or one that has yet to vote may also have nothing in
         // common, but no backup needs it.
-        let evidence = "they have no command and no member's store in common. If one of them is \
-                        the store of a removed member, leave it out; likewise that of a learner, \
-                        or of a replacement that has not rejoined";
+        let evidence = "their logs have no commands or store IDs in common. If one of the stores \
+                        belongs to a removed member, a learner, or a replacement that has not \
+                        rejoined yet, omit that store";
         is_foreign.then(|| evidence.to_owned())
     }
 }
@@ -96,14 +96,14 @@ impl Logs {
     /// Checks that these logs belong to one cluster.
     pub(super) fn of_one_cluster(logs: Vec<Log>) -> Result<Logs, StoresError> {
         if logs.is_empty() {
-            return Err(StoresError::Mismatch("no store is given".to_owned()));
+            return Err(StoresError::Mismatch("no store was specified".to_owned()));
         }
         for (at, log) in logs.iter().enumerate() {
             for other in &logs[at + 1..] {
                 if let Some(evidence) = log.contradiction(other, &logs) {
                     return Err(StoresError::Mismatch(format!(
-                        "{} and {} belong to different clusters: {evidence}. Give the stores of \
-                         one cluster only",
+                        "{} and {} belong to different clusters: {evidence}. Pass only stores from \
+                         the same cluster",
                         log.name, other.name
                     )));
                 }
@@ -179,7 +179,7 @@ impl Logs {
     pub(super) fn decided_beyond(&self, end: Slot) -> Option<String> {
         self.0.iter().find_map(|log| {
             let (since, _) = log.state.members().filter(|(since, _)| *since > end)?;
-            Some(format!("{} knows that the cluster has reached slot {since}", log.name))
+            Some(format!("{} shows that the cluster had already reached slot {since}", log.name))
         })
     }
 
@@ -189,12 +189,15 @@ impl Logs {
         for log in &self.0 {
             match self.disqualification(log, voters) {
                 None => drop(present.insert(log.identity.node)),
-                Some(why) => reasons.push(format!("; {} does not count: {why}", log.name)),
+                Some(why) => reasons.push(format!("; {} does not count because {why}", log.name)),
             }
         }
         let (present, all, reasons) = (present.len(), voters.len(), reasons.concat());
         (present * 2 <= all).then(|| {
-            format!("the stores of {present} of {all} voting members are no majority{reasons}")
+            format!(
+                "the stores cover {present} of {all} voting members, which is not a \
+                 majority{reasons}"
+            )
         })
     }
 
@@ -203,7 +206,7 @@ impl Logs {
         let Identity { node, incarnation, .. } = log.identity;
         let mut states = self.0.iter().map(|other| &other.state);
         if !voters.contains(&node) {
-            Some("its node is no voting member")
+            Some("its node is not a voting member")
         } else if !log.state.is_fit() || log.state.commitments() == 0 {
             Some("it has never voted")
         } else if states.clone().any(|other| other.incarnation(node) > Some(incarnation)) {
@@ -263,9 +266,9 @@ mod tests {
         assert_eq!(all, (1..6).map(command).collect::<Vec<_>>());
         let refusal = |logs| Logs(logs).decided(Slot(0)).expect_err("a gap").to_string();
         let why = refusal(vec![behind(), witness(4)]);
-        assert!(why.contains("slots 3..4 are decided") && why.contains("leave out s1"), "{why}");
+        assert!(why.contains("slots 3..4 were decided") && why.contains("omit s1"), "{why}");
         let why = refusal(vec![witness(4)]);
-        assert!(why.contains("slots 0..4 are decided") && !why.contains("leave out"), "{why}");
+        assert!(why.contains("slots 0..4 were decided") && !why.contains("omit"), "{why}");
     }
 
     /// Fails if the longest log wins over the highest ballot, if a hole ends the adoption, or if
@@ -305,8 +308,8 @@ mod tests {
         assert_eq!(minority(vec![met(1, 1)], log(1, [voted()])), None);
         let heard = Record::Heard { node: NodeId(1), incarnation: Incarnation(1), pledges: 2 };
         let cases = [
-            (vec![], log(0, [voted()]), "are no majority"),
-            (vec![], log(3, [voted()]), "its node is no voting member"),
+            (vec![], log(0, [voted()]), "is not a majority"),
+            (vec![], log(3, [voted()]), "its node is not a voting member"),
             (vec![], log(1, []), "it has never voted"),
             (vec![], log(1, [Record::Standing { pledges: 1, votes: false }]), "it has never voted"),
             (vec![met(1, 2)], log(1, [voted()]), "a newer store has replaced it"),
@@ -345,7 +348,10 @@ mod tests {
         let cases = [
             (store("room/lock", 1, vec![]), Some("\"room\" and \"room\" with the lock service")),
             (store("room", 1, vec![other_command]), Some("different commands in slot 0")),
-            (store("room", 5, vec![met(0, 5), trimmed(9)]), Some("no member's store in common")),
+            (
+                store("room", 5, vec![met(0, 5), trimmed(9)]),
+                Some("no commands or store IDs in common"),
+            ),
             (store("room", 5, vec![met(0, 1), trimmed(9)]), None),
             (store("room", 5, vec![trimmed(9)]), None),
             (store("room", 5, vec![learned(0..1)]), None),

@@ -68,17 +68,17 @@ pub enum Error {
     },
     /// There is a file where the backup should be written.
     #[error(
-        "{}: this file exists already and is never overwritten: choose another name",
+        "{}: the file already exists and will not be overwritten; choose a different name",
         .0.display()
     )]
     Exists(PathBuf),
     /// The file does not begin like a backup.
-    #[error("{}: this is no backup, or its beginning is damaged", .0.display())]
+    #[error("{}: not a backup file, or its header is corrupted", .0.display())]
     Foreign(PathBuf),
     /// The backup was written by a later release.
     #[error(
-        "{}: the backup has format {found}, but this program knows only {known}: use a newer \
-         release",
+        "{}: the backup uses format version {found}, but this binary supports only versions up to \
+         {known}; use a newer release",
         path.display()
     )]
     Newer {
@@ -90,7 +90,11 @@ pub enum Error {
         known: u8,
     },
     /// A part of the backup is missing or has changed.
-    #[error("{} is damaged at byte {}: {what}. Use another backup", path.display(), grouped(*at))]
+    #[error(
+        "{} is corrupted at byte {}: {what}. Use a different backup",
+        path.display(),
+        grouped(*at)
+    )]
     Damaged {
         /// The path of the file.
         path: PathBuf,
@@ -115,8 +119,8 @@ pub enum Error {
     Denied(String),
     /// The entries in the archive do not match the snapshot.
     #[error(
-        "the history of node {0} does not match its state. Compare the members: `indelible verify \
-         -f FILE`"
+        "the history of node {0} does not match its state. Run `indelible verify -f FILE` to \
+         compare the members"
     )]
     Differs(u16),
     /// The backup does not fit the new cluster.
@@ -149,7 +153,10 @@ fn line(path: &Path, error: &io::Error) -> String {
     match Verdict::of(error) {
         Verdict::Full => {
             let path = path.display();
-            format!("{path}: the disk is full ({error}): no backup is written. Free some space")
+            format!(
+                "{path}: cannot write the backup because the disk is full ({error}). Free up some \
+                 space"
+            )
         }
         Verdict::Failed | Verdict::Other => access::line(path, error),
     }

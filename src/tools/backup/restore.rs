@@ -154,11 +154,11 @@ fn check_service(service: &str, cluster: &Cluster, spec: &ServiceSpec) -> Result
     let runs = format!("cluster {:?} runs the {} service", cluster.short_name(), spec.name);
     Err(Error::Misfit(match table::named(service) {
         Some(_) => format!(
-            "the backup is of the {service} service, but {runs}: change `service` in the cluster \
+            "the backup is from the {service} service, but {runs}; change `service` in the cluster \
              file"
         ),
         None => format!(
-            "the backup is of the service {service:?}, which is not {}, but {runs}: remove \
+            "the backup is from the custom service {service:?} (not {}), but {runs}; remove \
              `service` from the cluster file",
             table::names()
         ),
@@ -169,8 +169,8 @@ fn check_service(service: &str, cluster: &Cluster, spec: &ServiceSpec) -> Result
 fn check_name(header: &Header, cluster: &Cluster) -> Result<(), Error> {
     if header.cluster == cluster.short_name() {
         return Err(Error::Misfit(format!(
-            "the cluster is called {:?} like that of the backup: give it another name, or members \
-             and clients of both would meet",
+            "the new cluster has the same name as the backed-up cluster ({:?}); choose a different \
+             name, so that members and clients of the two clusters cannot connect to each other",
             cluster.short_name()
         )));
     }
@@ -187,8 +187,8 @@ fn check_state(header: &Header, reader: &mut Reader, spec: &ServiceSpec) -> Resu
     });
     restored?.map_err(|why| {
         Error::Misfit(format!(
-            "the {} service cannot read the state in the backup ({why}): use the program that \
-             wrote it, or a later one",
+            "the {} service cannot read the state in the backup ({why}); use the release that \
+             wrote the backup, or a newer one",
             spec.name
         ))
     })
@@ -270,13 +270,13 @@ mod tests {
         std::fs::write(file("torn"), &whole[..whole.len() - 9]).expect("written");
         let (hall, locks) = (cluster("hall", Service::Chat), cluster("hall", Service::Lock));
         let cases = [
-            ("text", &hall, None, "is no backup"),
-            ("torn", &hall, None, "is damaged at byte "),
+            ("text", &hall, None, "not a backup file"),
+            ("torn", &hall, None, "is corrupted at byte "),
             ("none", &hall, None, "No such file"),
-            ("chat", &cluster("room", Service::Chat), None, "give it another name"),
-            ("chat", &locks, None, "is of the chat service, but cluster \"hall\" runs the lock"),
-            ("lock", &hall, None, "is of the lock service, but cluster \"hall\" runs the chat"),
-            ("kv", &locks, None, "is of the service \"kv\", which is not chat, lock, poll or all"),
+            ("chat", &cluster("room", Service::Chat), None, "choose a different name"),
+            ("chat", &locks, None, "from the chat service, but cluster \"hall\" runs the lock"),
+            ("lock", &hall, None, "from the lock service, but cluster \"hall\" runs the chat"),
+            ("kv", &locks, None, "from the custom service \"kv\" (not chat, lock, poll or all)"),
             ("chat", &hall, Some(Slot(8)), "cannot begin at slot 8"),
             ("lock", &locks, None, "Add --first-slot "),
             ("poll", &cluster("hall", Service::Poll), None, "cannot read the state in the backup"),

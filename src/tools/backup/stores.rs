@@ -75,13 +75,13 @@ pub struct Recovered {
 #[non_exhaustive]
 pub enum StoresError {
     /// There is no store in this folder.
-    #[error("{}: there is no store here. Give only the stores that are left", .0.display())]
+    #[error("{}: no store found in this directory. Pass only the surviving stores", .0.display())]
     Missing(PathBuf),
     /// A store is in use, or cannot be read.
     #[error(transparent)]
     Store(wal::Error),
     /// The log of a store has lost values that may have been votes.
-    #[error("{}: the store is damaged: {what}. Leave it out", path.display())]
+    #[error("{}: the store is corrupted: {what}. Retry without this store", path.display())]
     Damaged {
         /// The path of the store.
         path: PathBuf,
@@ -93,8 +93,8 @@ pub enum StoresError {
     Mismatch(String),
     /// Decided slots are in no log and in no intact snapshot.
     #[error(
-        "the slots {}..{} are decided, but trimmed or damaged in all of these stores. Add the \
-         store of another replica{}",
+        "slots {}..{} were decided, but are compacted away or corrupted in all of these stores. \
+         Add the store of another replica{}",
         slots.start, slots.end, leave_out(ahead)
     )]
     Gap {
@@ -120,7 +120,7 @@ fn leave_out(ahead: &[String]) -> String {
     if ahead.is_empty() {
         return String::new();
     }
-    format!(", or leave out {} for a backup that ends before these slots", ahead.join(" and "))
+    format!(", or omit {} to get a backup that ends before these slots", ahead.join(" and "))
 }
 
 impl From<wal::Error> for StoresError {
@@ -244,7 +244,7 @@ impl Stores {
     pub(crate) fn spec(&self) -> Result<&'static ServiceSpec, StoresError> {
         table::of_store(self.logs.cluster(), self.recorded_service()).map_err(|unknown| {
             StoresError::Mismatch(format!(
-                "{unknown}. Only the program of that service can make the backup: see \
+                "{unknown}. Only that service's own binary can create the backup; see \
                  docs/service.md"
             ))
         })
@@ -285,8 +285,8 @@ impl Stores {
         let (mut executor, recovered) = self.recover(machine)?;
         // Only a majority proves that a cluster has decided nothing.
         if executor.applied() == Slot(0) && recovered.incomplete.is_some() {
-            let line = "the stores hold no command, as after the loss of their disks. Give a store \
-                        that is left, or restore an earlier backup";
+            let line = "the stores contain no commands; they may have been recreated after a disk \
+                        loss. Pass a surviving store, or restore an earlier backup";
             return Err(StoresError::Mismatch(line.to_owned()));
         }
 
@@ -418,8 +418,8 @@ impl Stores {
             let first = executor.archive().first();
             let more = incomplete.map(|why| format!(". Also, {why}")).unwrap_or_default();
             incomplete = Some(format!(
-                "these stores have all lost a part of the history, so the backup has the state, \
-                 but no history before slot {first}. Add any other store that is left{more}"
+                "all of these stores have lost part of the history, so the backup contains the \
+                 state but no history before slot {first}. Add any other surviving store{more}"
             ));
         }
 
@@ -446,8 +446,8 @@ impl Stores {
         match members.map(|it| it.voters().collect()).or_else(|| self.first_voters.clone()) {
             Some(voters) => self.logs.minority(&voters),
             None => Some(
-                "the stores do not record the members, so only the cluster file shows whether they \
-                 are a majority"
+                "the stores do not record the cluster's membership, so the cluster file is needed \
+                 to check whether they form a majority"
                     .to_owned(),
             ),
         }
@@ -463,7 +463,7 @@ fn apply<M: StateMachine>(
     executor.check_version(command).map_err(|error| Failed::Archive(error.into()))?;
     while executor.try_apply(executor.applied(), command).is_none() {
         if !executor.cut_lost(lost) {
-            let what = "a cut needs a damaged entry";
+            let what = "cannot replay a history truncation, because it needs a corrupted entry";
             return Err(Failed::Archive(ArchiveError::damaged(Path::new("archive"), what).into()));
         }
     }
@@ -529,7 +529,7 @@ fn skip(error: &ArchiveError, read_error: &mut Option<wal::Error>) {
     };
     tracing::warn!(
         target: LOG_TARGET,
-        "{}: {what}. The backup uses other snapshots, or the logs", path.display()
+        "{}: {what}. Falling back to other snapshots or the write-ahead logs", path.display()
     );
 }
 

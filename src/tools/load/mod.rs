@@ -254,7 +254,7 @@ impl ClientLoop {
 
 impl Tally {
     pub(crate) fn new() -> Tally {
-        let latency_us = Histogram::new_with_max(LATENCY_MAX_US, 3).expect("sound bounds");
+        let latency_us = Histogram::new_with_max(LATENCY_MAX_US, 3).expect("valid bounds");
         Tally {
             sent: 0,
             acknowledged: 0,

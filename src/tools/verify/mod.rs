@@ -50,14 +50,23 @@ pub(crate) enum Error {
     #[error("{name}: {error}")]
     Read { name: String, error: String },
     /// A member has answered, but has not sent its whole log.
-    #[error("{name} has broken off ({error}). Its log says whether it has met damage")]
+    #[error(
+        "{name} stopped sending its history ({error}). Check that node's log output for corruption \
+         errors"
+    )]
     BrokenOff { name: String, error: String },
     /// Fewer than a majority of the members have answered. `errors` has the connection errors.
-    #[error("{answered} of {members} members answered")]
+    #[error("{answered} of {members} members responded")]
     NoQuorum { answered: usize, members: usize, errors: Vec<LinkError> },
-    #[error("the replicas have no hashed slot in common: try again when they have caught up")]
+    #[error(
+        "cannot compare the replicas, because they reported no state hash for a common slot; try \
+         again when they have caught up"
+    )]
     NoCommonSlot,
-    #[error("this cluster runs an application's service, so compare its states without files")]
+    #[error(
+        "cannot compare log files with a cluster that runs a custom service; omit the files to \
+         compare the replicas' state hashes"
+    )]
     FilesBesideStates,
     /// The addresses leave in doubt which cluster is meant.
     #[error(transparent)]

@@ -110,7 +110,7 @@ impl File {
                 Ok(read) => read,
                 Err(ReadError::Input(error)) => return Err(error),
                 Err(ReadError::Line(error)) => {
-                    return Err(io::Error::other(format!("no executed log: {error}")));
+                    return Err(io::Error::other(format!("not a valid log file: {error}")));
                 }
             };
             let Some(text) = read.strip_suffix(b"\n") else {

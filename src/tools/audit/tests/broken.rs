@@ -227,29 +227,30 @@ fn counterexamples_describe_their_records() {
     };
     let learnt = Store::of(0, &[learned(0, &[2])]);
     let known = Store::of(0, &[run(0, 0, 0, 0, &[1]), decided(1)]);
-    let twice =
-        "R1: slot 0 is decided twice: request 2 of 00000001, \"0 ann: 2\" and request 1 of \
-        00000001, \"0 ann: 1\"
-a (node 0), value 0, record 0: learns that slot 0, request 2 of 00000001, \"0 ann: 2\" is decided
-b (node 1), value 0, record 0: accepts slot 0, request 1 of 00000001, \"0 ann: 1\" in ballot 0.0, \
-after slot 0
-b (node 1), value 1, record 0: knows every slot below 1 to be decided
+    let twice = "R1: slot 0 was decided with two different values: request 2 from client 00000001 \
+(\"0 ann: 2\") and request 1 from client 00000001 (\"0 ann: 1\")
+a (node 0), value 0, record 0: learned as decided: request 2 from client 00000001 (\"0 ann: 2\") \
+in slot 0
+b (node 1), value 0, record 0: accepted request 1 from client 00000001 (\"0 ann: 1\") in slot 0 \
+with ballot 0.0, continuing from slot 0
+b (node 1), value 1, record 0: marked all slots below 1 as decided
 ";
     assert_eq!(report(&[learnt, known]), twice);
     let mut one_commit = Store::of(0, &changed!(Trimmed { promised }, None));
     one_commit.records.iter_mut().for_each(|(number, _)| *number = 4);
-    let forgotten = "A1: nothing is promised, where ballot 1.0 was promised
-a (node 0), value 4, record 1: accepts slots 0..1 in ballot 1.0, after slot 0
-a (node 0), value 4, record 3: trims below slot 1; restates promise nothing, mark 1, runs 0..1 of \
-1.0, stores [1:7]
+    let forgotten = "A1: the store promised nothing after it had promised ballot 1.0
+a (node 0), value 4, record 1: accepted slots 0..1 with ballot 1.0, continuing from slot 0
+a (node 0), value 4, record 3: compacted the log below slot 1 (promised: nothing, decided mark: \
+1, accepted runs: 0..1 in ballot 1.0, known stores: [1:7])
 ";
     assert_eq!(report(&[one_commit]), forgotten);
     let taken = imported(Some(ballot(2, 0)), &[(1, 0, 2)]);
     let stores = [status(0, false), taken.clone(), taken].map(|record| (0, record));
     let mut new = Store::of(0, &[]);
     new.records = stores.to_vec();
-    let again = "suffrage: a store that votes takes over what others testify to
-a (node 0), value 0, record 2: takes over promise 2.0, runs 0..1 of 1.0, and 1 slots
+    let again = "suffrage: a store recovered state from its peers although it was already voting
+a (node 0), value 0, record 2: recovered state from peers (promised: 2.0, accepted runs: 0..1 in \
+ballot 1.0, accepted values: 1)
 ";
     assert_eq!(report(&[new]), again);
 }

@@ -152,7 +152,9 @@ impl Replay {
                 Ok(())
             }
             (Line::At(_) | Line::Lost(_), _) => Ok(()),
-            (_, None) => Err((Rule::Restarts, "it does not begin with a start".to_owned())),
+            (_, None) => {
+                Err((Rule::Restarts, "the trace does not begin with a `started` line".to_owned()))
+            }
             (Line::Recorded(number, written), Some(run)) => {
                 replayed.records += 1;
                 run.record(number, written)
@@ -193,11 +195,16 @@ impl NodeRun {
         let Some(before) = before else { return Ok(run) };
         if before.node != run.node {
             let (one, other) = (before.node.0, run.node.0);
-            return Err((Rule::Restarts, format!("node {other} starts, in that of node {one}")));
+            return Err((
+                Rule::Restarts,
+                format!("node {other} started in the trace of node {one}"),
+            ));
         }
         let is_same = before.incarnation == run.incarnation;
         match before.disk.lost(&run.disk).filter(|_| is_same) {
-            Some(lost) => Err((Rule::Restarts, format!("it has lost {lost}"))),
+            Some(lost) => {
+                Err((Rule::Restarts, format!("the node lost durable state in a restart: {lost}")))
+            }
             None => Ok(run),
         }
     }
@@ -230,7 +237,7 @@ impl NodeRun {
 
     fn record(&mut self, number: u64, written: Written) -> CheckResult {
         if number != self.recorded {
-            let why = format!("record {number} follows {} others", self.recorded);
+            let why = format!("expected record {}, found record {number}", self.recorded);
             return Err((Rule::Numbers, why));
         }
         self.recorded += 1;
@@ -241,7 +248,10 @@ impl NodeRun {
     fn sync(&mut self, records: u64) -> CheckResult {
         if records < self.synced || records > self.recorded {
             let (recorded, synced) = (self.recorded, self.synced);
-            let why = format!("{records} records are synced, of {recorded}; {synced} were already");
+            let why = format!(
+                "the count of fsynced records is {records}, expected at least {synced} (already \
+                 fsynced) and at most {recorded} (written)"
+            );
             return Err((Rule::Numbers, why));
         }
         let arrived = self.waiting.drain(..(records - self.synced) as usize);
@@ -256,8 +266,8 @@ impl NodeRun {
                 let (to, kind, waiting) = (sent.to.0, &sent.kind, self.waiting.len());
                 let (claimed, held) = (describe(claim), self.disk.describe());
                 let why = format!(
-                    "{kind} to node {to} claims {claimed}; the disk holds {held}, and {waiting} \
-                     records are on their way"
+                    "the {kind} message to node {to} depends on ({claimed}), but the disk has only \
+                     ({held}); records awaiting fsync: {waiting}"
                 );
                 Err((Rule::PersistBeforeSend, why))
             }
@@ -267,7 +277,8 @@ impl NodeRun {
 
     fn decide(&mut self, slot: Slot) -> CheckResult {
         if slot != self.decided {
-            let why = format!("slot {slot} is decided, but {} is the next", self.decided);
+            let why =
+                format!("slot {slot} was decided out of order; expected slot {}", self.decided);
             return Err((Rule::Decisions, why));
         }
         self.decided = slot.next();
@@ -278,7 +289,8 @@ impl NodeRun {
         let (next, decided) = (self.applied, self.decided);
         if slot != next || slot >= decided {
             let why = format!(
-                "slot {slot} is applied, but {next} is the next, and {decided} are decided"
+                "slot {slot} was applied, but the next slot to apply is {next} and the first \
+                 undecided slot is {decided}"
             );
             return Err((Rule::Applications, why));
         }
@@ -289,7 +301,10 @@ impl NodeRun {
     /// Decides and applies the slots `first..end` in turn; only the first can be out of order.
     fn execute(&mut self, first: Slot, end: Slot) -> CheckResult {
         if end <= first {
-            return Err((Rule::Decisions, format!("the slots from {first} on end at {end}")));
+            return Err((
+                Rule::Decisions,
+                format!("the range of executed slots {first}..{end} is empty"),
+            ));
         }
         self.decide(first)?;
         self.apply(first)?;
@@ -356,7 +371,9 @@ impl DurableState {
             || found.commitments < self.commitments
             || voted_in(found) < voted_in(self)
             || self.stores.iter().any(is_older);
-        is_less.then(|| format!("some of {}: it finds {}", self.describe(), found.describe()))
+        is_less.then(|| {
+            format!("it had fsynced ({}), but recovered ({})", self.describe(), found.describe())
+        })
     }
 
     fn describe(&self) -> String {
@@ -396,7 +413,11 @@ fn describe(claim: &Claim) -> String {
     let Claim { promised, mark, voted, pledges, met } = claim;
     let promised = promised.map_or("nothing".to_owned(), |ballot| ballot.to_string());
     let voted = voted.map_or("none".to_owned(), refuted::chain);
-    let met = met
-        .map_or(String::new(), |(node, store)| format!(", store {} of node {}", store.0, node.0));
-    format!("promise {promised}, mark {mark}, runs {voted}, {pledges} pledges{met}")
+    let met = met.map_or(String::new(), |(node, store)| {
+        format!(", known store: {} of node {}", store.0, node.0)
+    });
+    format!(
+        "promised: {promised}, decided mark: {mark}, accepted runs: {voted}, promises and votes: \
+         {pledges}{met}"
+    )
 }

@@ -203,7 +203,7 @@ fn a_read_error_is_not_reported_as_damage() {
     fs::remove_file(&segment).expect("removed");
     fs::create_dir(&segment).expect("a folder, which cannot be read like a file");
     let why = back_up(&[&store]).expect_err("no backup").to_string();
-    assert!(why.contains("0.seg") && !why.contains("damaged"), "{why}");
+    assert!(why.contains("0.seg") && !why.contains("corrupted"), "{why}");
 }
 
 /// Fails if the chat service replays the log of another service: the backup would be empty.

@@ -220,7 +220,7 @@ async fn restore(operator: &mut Operator) -> Result<(), Failed> {
         operator.edit("cluster.toml", &format!("\n# {line}"), &format!("\n{line}"))?;
     }
     let torn = format!("head -c -9 room.backup > torn.backup\n{APPLY}\n{script} torn.backup");
-    assert!(operator.expect(exit::DISK, &torn).await?.contains("damaged"));
+    assert!(operator.expect(exit::DISK, &torn).await?.contains("is corrupted at byte"));
     let list = "kubectl exec indelible-0 -- ls /var/lib/indelible";
     assert_eq!(operator.run(list).await?, "lost+found\nstore\n");
 
