@@ -70,14 +70,16 @@ pub(super) async fn play(operator: &mut Operator) -> Result<(), Failed> {
 }
 
 /// Fails if members share a machine without need, if one gets three, if a member cannot return to
-/// its machine while another machine is away, if `trial` leaves a member without a machine, or if
-/// crashed members do not get a change.
+/// its machine while another machine is away, if `trial` leaves a member without a machine, if
+/// crashed members do not get a change, or if `rollout` gives the wrong advice while it waits.
 pub(super) async fn five(operator: &mut Operator) -> Result<(), Failed> {
     operator.plane.serve(SCHEDULER)?;
     operator.plane.serve(CONTROLLERS)?;
     operator.enable("five")?;
     run(operator, &format!("names='a b c d e'{MACHINES}\n{APPLY}"))?;
     assert_eq!(shares(operator, 5).await?, [1; 5]);
+    let pending = rollout_advice(operator, "kubectl delete pod -l app=indelible").await?;
+    assert!(!pending.contains("kubectl describe pod"), "{pending}");
     for (away, expected) in [("e", &[1, 1, 1, 2][..]), ("d", &[1, 2, 2]), ("c", &[2, 2])] {
         run(operator, &format!("kubectl taint node {away} {DRAINED}"))?;
         run(operator, "kubectl delete pod -l app=indelible --force")?;
@@ -85,6 +87,9 @@ pub(super) async fn five(operator: &mut Operator) -> Result<(), Failed> {
     }
     let reasons = "kubectl get pod -l app=indelible -o 'jsonpath={..conditions[*].message}'";
     wait(operator, &format!("{reasons} | grep 'topology spread'")).await?;
+    let unschedulable = rollout_advice(operator, "kubectl describe pod indelible-").await?;
+    assert_eq!(unschedulable.matches("cannot be scheduled").count(), 1, "{unschedulable}");
+    assert!(!unschedulable.contains("kubectl delete pod"), "{unschedulable}");
 
     let placed = "kubectl get pod -l app=indelible --field-selector spec.nodeName=a -o name";
     let crashed = run(operator, placed)?;
@@ -103,6 +108,15 @@ pub(super) async fn five(operator: &mut Operator) -> Result<(), Failed> {
     run(operator, "kubectl delete pod -l app=indelible --force")?;
     assert_eq!(shares(operator, 5).await?, [5]);
     Ok(())
+}
+
+/// Runs `rollout` until it prints this advice, and returns its output.
+async fn rollout_advice(operator: &Operator, advice: &str) -> Result<String, Failed> {
+    run(operator, ": > advice.log")?;
+    let rollout = "exec packaging/kubernetes/rollout >> advice.log 2>&1";
+    let _rollout = operator.plane.shell(rollout).start()?;
+    wait(operator, &format!("grep -F '{advice}' advice.log")).await?;
+    run(operator, "cat advice.log")
 }
 
 /// Waits until so many members have a machine. Returns their numbers on these machines, sorted.
