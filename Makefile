@@ -21,26 +21,26 @@ RELEASES := tests/released/releases.txt
 	quick check licenses soak sim api-schema sabotage bench measure \
 	man released released-all dist clean help
 
-## Builds the release program, target/release/indelible (the default).
+## Builds the release binary, target/release/indelible (the default).
 build:
 	$(CARGO) build --release --locked
 	@if ! [ $(BUILT) -ef $(BINARY) ]; then \
 		mkdir -p $(dir $(BINARY)) && cp $(BUILT) $(BINARY).new && mv $(BINARY).new $(BINARY); \
 	fi
 
-## Runs chat, polls, locks and their web page on three nodes, in data/team.
+## Runs a three-node cluster in data/team, with chat, polls, locks and the web UI.
 run:
-	@echo "Building first: several minutes when nothing is built yet, seconds after that."
+	@echo "Building. The first build takes several minutes; later builds take seconds."
 	@$(MAKE) --no-print-directory build
 	@exec $(BINARY) local data/team --service all --web
 
-## Kills servers while messages flow, and proves from the disks that none is lost.
+## Kills nodes under load, then checks their disks to prove that no message is lost.
 demo:
-	@echo "Building first: several minutes when nothing is built yet, seconds after that."
+	@echo "Building. The first build takes several minutes; later builds take seconds."
 	@$(MAKE) --no-print-directory build
 	@$(BINARY) demo kill
 
-## Runs every kind of test with small counts, or with those of CI: COUNTS=full.
+## Runs all test suites with few iterations. COUNTS=full runs as many as CI does.
 # The system tests run the release program. `make soak` runs a slower one that checks for overflows.
 test: build
 	@tests/run target/test-logs $(COUNTS) $(MAKE) --no-print-directory --assume-old=build
@@ -69,51 +69,51 @@ UNIT_TEST_FILTER = $(SKIP_SLOW)
 BUILD_TESTS = $(UNIT_TESTS) $(OTHER_TESTS) --no-run
 endif
 
-## Runs the unit tests: a part of `make test`, with its whole output.
+## Runs the unit tests and shows their full output (part of `make test`).
 unit-tests:
 	$(UNIT_TESTS) --no-fail-fast $(UNIT_TEST_FILTER)
 
-## Runs the tests in tests and examples: a part of `make test`.
+## Runs the tests in tests/ and examples/ (part of `make test`).
 integration-tests: build
 	$(TEST) $(OTHER_TESTS) --no-fail-fast
 
-## Runs the examples in the documentation: a part of `make test`.
+## Runs the examples in the documentation (part of `make test`).
 doc-tests:
 	$(TEST) --doc
 
-## Repeats tests as `make test` runs them: ARGS='--test system -- backups::'.
+## Reruns tests with the settings of `make test`: ARGS='--test system -- backups::'.
 test-again: $(if $(filter system,$(ARGS)),build)
 	$(TEST) $(ARGS)
 
 SUBJECT_FOLDER = $(firstword $(subst ::, ,$(SUBJECT)))
 IN_SRC = $(wildcard src/$(SUBJECT_FOLDER) src/$(SUBJECT_FOLDER).rs)
 IN_SYSTEM = $(wildcard tests/system/$(SUBJECT_FOLDER))
-## Runs the tests of one subject, without a release build: SUBJECT=node.
+## Tests one module or test directory, without a release build: SUBJECT=node.
 # A subject is a module of src, a folder of tests/system, or a path such as node::transfer.
 test-subject:
 	$(if $(and $(SUBJECT),$(IN_SRC)$(IN_SYSTEM)),,$(error SUBJECT is "$(SUBJECT)"; expected a \
-		module of src or a folder of tests/system, such as node or backups))
+		module in src or a directory in tests/system, such as node or backups))
 	$(TEST_ENV) $(CARGO) test --locked --no-fail-fast $(if $(IN_SRC),--lib) \
 		$(if $(IN_SYSTEM),--test system) -- $(SUBJECT)$(if $(findstring ::,$(SUBJECT)),,::)
 
-## Builds the tests, and runs none: a part of `make test`.
+## Builds the tests without running them (part of `make test`).
 # `released` takes the program out of the folder in which the tests are built, so it comes first.
 test-build: | $(filter released released-all,$(MAKECMDGOALS))
 	$(BUILD_TESTS)
 
-## Runs many seeds of the simulator: a part of `make test`.
+## Runs the simulator with many seeds (part of `make test`).
 # They keep the normal priority: beside other work, a lower one would leave them no processor time.
 # `make soak` runs a million seeds, which begin with these.
 seeds: build
 	$(BINARY) sim --count $(if $(filter full,$(COUNTS)),2000,200)
 	$(BINARY) sim --wal --count $(if $(filter full,$(COUNTS)),5000,500)
 
-## Runs every case of the master program in DIR, as the grader does.
+## Runs the master program on every test case in DIR, as the grader does.
 # DIR may also hold the folders tests and solutions.
 cases: build
 	$(BINARY) grade $(DIR)
 
-## Checks the format, clippy and rustdoc of all Rust code.
+## Checks all Rust code with rustfmt, clippy and rustdoc.
 lint:
 	$(CARGO) fmt --check
 	$(CARGO) clippy --locked --all-targets --all-features -- -D warnings
@@ -124,7 +124,7 @@ lint:
 lint-scripts: tools
 	tests/lint/run
 
-## Installs the linters, and the Python packages that some tests need, under target.
+## Installs the linters and the Python packages for tests under target/.
 tools: target/venv/requirements.txt target/node/package.json
 target/venv/requirements.txt: tests/lint/requirements.txt
 	python3 -m venv $(@D) && $(@D)/bin/pip install --quiet --requirement $< && cp $< $@
@@ -146,15 +146,15 @@ check: lint lint-scripts test cases
 licenses:
 	$(CARGO) deny --locked --all-features check licenses bans sources
 
-## Runs all tests at their highest counts with a new seed, and the model checker.
+## Runs all tests with maximum iterations and a new seed, then the model checker.
 # The first line of output has the seed, and `make soak INDELIBLE_SEED=n` repeats a run. Add each
 # failure as a regression test. The upgrades start from every release, which needs the git history.
 soak: build released-all
 	@seed=$${INDELIBLE_SEED:-$$(od -An -N4 -tu4 /dev/urandom | tr -d ' ')}; \
-	echo "the seed of this soak: INDELIBLE_SEED=$$seed"; \
+	echo "soak test seed: INDELIBLE_SEED=$$seed"; \
 	INDELIBLE_SOAK=1 INDELIBLE_COUNTS=full INDELIBLE_SEED=$$seed PROPTEST_RNG_SEED=$$seed \
 		PROPTEST_CASES=5000 $(CARGO) test --locked --no-fail-fast || \
-		{ echo "this soak again: make soak INDELIBLE_SEED=$$seed"; exit 1; }
+		{ echo "to reproduce this run: make soak INDELIBLE_SEED=$$seed"; exit 1; }
 	$(BINARY) sim --count 1000000
 	$(BINARY) sim --wal --count 1000000
 	$(BINARY) sim --explore full
@@ -165,7 +165,7 @@ sim: build
 	$(BINARY) sim $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT)) \
 		$(if $(NODES),--nodes $(NODES))
 
-## Checks that a seed or a test finds each planted bug of tests/sabotage.
+## Checks that the simulator or a test catches each planted bug in tests/sabotage.
 # PATCHES="007 012" selects bugs by the beginning of their names, and SEEDS=new records new seeds.
 sabotage:
 	@INDELIBLE_SABOTAGE_BUGS="$(PATCHES)" INDELIBLE_SABOTAGE_SEEDS="$(SEEDS)" \
@@ -176,12 +176,12 @@ bench:
 	$(BENCH) --bench throughput
 	@echo "plots: $(or $(CARGO_TARGET_DIR),target)/criterion/report/index.html"
 
-## Runs one long measurement: NAME=peers. Without a name, lists them.
+## Runs one long benchmark (NAME=peers). Without NAME, lists the benchmarks.
 measure:
 	@$(or $(MEASURE_$(NAME)),$(LIST_MEASUREMENTS))
 bench-%: ; @$(MAKE) --no-print-directory measure NAME=$*
 
-LIST_MEASUREMENTS = echo "make measure NAME=x, where x is one of:"; \
+LIST_MEASUREMENTS = echo "usage: make measure NAME=x, where x is one of:"; \
 	awk '/^MEASURE_/ { printf "  %-10s%s\n", substr($$1, 9), text } { text = substr($$0, 2) }' \
 	Makefile; test -z "$(NAME)"
 BUILD = $(MAKE) --no-print-directory build
@@ -189,47 +189,47 @@ BUILD = $(MAKE) --no-print-directory build
 measure: COUNTS := full
 SYSTEM_BENCH = $(BUILD) && $(TEST) --test system -- --bench --format terse
 
-# Lines through the HTTP API, and the memory of a gateway with 256 streams.
+# Chat messages through the HTTP API, and gateway memory use with 256 streams.
 MEASURE_api = $(SYSTEM_BENCH) api::lines::
-# Instruction counts beside benches/instructions.txt, which BASELINE=new writes (needs valgrind).
+# Instruction counts against benches/instructions.txt; BASELINE=new updates it (needs valgrind).
 MEASURE_check = $(BENCH) --bench instructions -- $(if $(BASELINE),--new)
-# The pause after the leader falls silent, with TLS and without.
+# Failover time after the leader stops responding, with and without TLS.
 MEASURE_failover = $(SYSTEM_BENCH) consensus::failover_pause::
 # The cost of a long history: SIZES="10000 100000" messages.
 MEASURE_growth = $(BENCH) --bench growth -- $(SIZES)
-# 10,000 holds for three minutes (INDELIBLE_HOLDS, INDELIBLE_SECONDS). Run it as root.
+# 10,000 lock holds for three minutes (INDELIBLE_HOLDS, INDELIBLE_SECONDS). Run it as root.
 MEASURE_holds = $(SYSTEM_BENCH) api::many_holds::
-# The memory of nodes whose tables are all full.
+# Node memory use when all tables are full.
 MEASURE_memory = $(SYSTEM_BENCH) services::all::memory::
-# An hour beside etcd-server, zookeeper and nats-server of Debian 13, or PART="tls disks".
+# Comparison with Debian 13's etcd-server, zookeeper and nats-server (1 hour), or PART="tls disks".
 MEASURE_peers = $(BENCH) --bench peers -- $(PART)
-# Ten times --max-bytes through three nodes, with kills: RETAINED_MB=200.
+# Writes ten times --max-bytes to three nodes while killing nodes: RETAINED_MB=200.
 MEASURE_retention = export INDELIBLE_RETAINED_MB=$(or $(RETAINED_MB),50); \
 	$(SYSTEM_BENCH) snapshots::retention::
-# `lock` beside `etcdctl lock` (Debian: etcd-server, etcd-client): PART=scenarios or bench.
+# `lock` compared with `etcdctl lock` (Debian: etcd-server, etcd-client): PART=scenarios or bench.
 MEASURE_rivals = $(BUILD) && tests/rivals/etcd $(PART)
-# Chat on `all` against `chat`, 250 tabs, and a room of a million lines.
+# Chat throughput of `all` versus `chat`, 250 browser tabs, and a room with a million messages.
 MEASURE_room = $(SYSTEM_BENCH) services::all::the_rate_of_chat && $(SYSTEM_BENCH) web::gateway::
-# The rate of writers while the nodes scrub: ROUNDS=9.
+# Write throughput while the nodes scrub their disks: ROUNDS=9.
 MEASURE_scrub = $(BENCH) --bench scrub -- $(ROUNDS)
-# A follower and a backup behind slow links and a fast one: SIZES="8 400" megabytes.
+# Follower catch-up and backup over slow and fast links: SIZES="8 400" megabytes.
 MEASURE_slow-link = $(BENCH) --bench slow_link -- $(SIZES)
-# Writes and recovery with a large state of examples/kv.rs: MB=200.
+# Writes and recovery with a large state in examples/kv.rs: MB=200.
 MEASURE_state = $(BENCH) --bench large_state -- $(MB)
-# Appends and reads (INDELIBLE_SECONDS, INDELIBLE_EVENTS); after `make tools`, a Python worker.
+# Appends and reads (INDELIBLE_SECONDS, INDELIBLE_EVENTS), and a Python worker (needs `make tools`).
 MEASURE_topics = $(SYSTEM_BENCH) api::topics::
-# `replace` with a long history, idle and beside clients: MEGABYTES=300.
+# `replace` with a long history, both idle and under client load: MEGABYTES=300.
 MEASURE_transfer = $(BENCH) --bench transfer -- $(MEGABYTES)
 # How long clients wait during restarts, reconfigurations and, as root, partitions.
 MEASURE_waits = $(SYSTEM_BENCH) --skip services::all:: --skip web::gateway:: --skip api:: \
 	--skip snapshots::retention:: && $(TEST) --test system -- --test-threads 1 network::hosts::cuts::
 
-## Sends random requests from the OpenAPI document (PyPI: schemathesis).
+## Sends random requests generated from the OpenAPI document (PyPI: schemathesis).
 api-schema: build
 	@tests/api-schema
 
 SHARE := target/share
-## Writes the manual pages, shell completions and licences that `cargo deb` packs.
+## Generates the man pages, shell completions and license file for `cargo deb`.
 man: build
 	@mkdir -p $(SHARE)
 	@$(BINARY) man $(SHARE)/man
@@ -241,7 +241,7 @@ man: build
 # before they move it, so they must run one at a time.
 BUILD_RELEASES = for commit in $$(awk '/^[0-9]/ && $$4 == "$@" { print $$2 }' $(RELEASES)); do \
 	$(MAKE) --no-print-directory target/released/indelible-$$commit || exit; done
-## Builds the newest releases from the git history, for the tests of upgrades.
+## Builds the newest releases from the git history, for the upgrade tests.
 # Releases are built with today's dependencies, and again when those change.
 released:
 	+@$(BUILD_RELEASES)
@@ -251,7 +251,7 @@ released-all: released
 target/released/indelible-%: Cargo.toml Cargo.lock
 	$(LEAN_BUILD) CARGO=$(CARGO) tests/build-released $* $@
 
-## Packs the committed sources with all their crates, for a build without network.
+## Creates a tarball of the committed sources and vendored crates, for offline builds.
 # With --quiet, cargo would not print the configuration that selects the vendored crates.
 dist:
 	@mkdir -p target/dist
@@ -264,7 +264,7 @@ dist:
 	tar -czf target/dist/$(DIST).tar.gz -C $$work $(DIST) && \
 	ls -lh target/dist/$(DIST).tar.gz
 
-## Removes all builds. The stores in data stay.
+## Removes all build output. Keeps the stores in data/.
 clean:
 	$(CARGO) clean
 

@@ -152,13 +152,14 @@ tests:
         eval_time: 2m
         exp_alerts:
           - exp_labels: {instance: a}
-            exp_annotations: {summary: "The certificate of a ends in 3m 0s."}
+            exp_annotations: {summary: "The certificate of a expires in 3m 0s."}
       - alertname: IndelibleCertificateEnds
         eval_time: 8m
         exp_alerts:
           - exp_labels: {instance: a}
-            exp_annotations: {summary: "The certificate of a has ended."}
+            exp_annotations: {summary: "The certificate of a has expired."}
       - alertname: IndelibleNotScraped
         eval_time: 20m
         exp_alerts:
-          - exp_annotations: {summary: "Prometheus scrapes no node, so no other alert can fire."}
+          - exp_annotations:
+              summary: "Prometheus is not scraping any node, so no other alert can fire."

@@ -30,44 +30,50 @@ groups:
         expr: up == 0 and on (job, instance) indelible:gateway
         for: 1m
         annotations:
-          summary: "The gateway {{ $labels.instance }} does not answer."
+          summary: "Gateway {{ $labels.instance }} is not responding."
       - alert: IndelibleGatewayNotReady
         expr: indelible_gateway_ready == 0
         for: 1m
         annotations:
-          summary: "The gateway {{ $labels.instance }} cannot serve {{ $labels.cluster }}. Its log says why."
+          summary: >-
+            Gateway {{ $labels.instance }} cannot serve cluster {{ $labels.cluster }}. See the
+            gateway's log for the cause.
       - alert: IndelibleGatewayUnstable
         expr: increase(indelible_gateway_outages_total[15m]) > 10
         annotations:
-          summary: "The gateway {{ $labels.instance }} loses {{ $labels.cluster }} again and again."
+          summary: >-
+            Gateway {{ $labels.instance }} keeps losing contact with cluster {{ $labels.cluster }}.
       - alert: IndelibleGatewayAlmostFull
         expr: indelible_gateway_in_use / indelible_gateway_limit > 0.9
         for: 5m
         annotations:
-          summary: "The gateway {{ $labels.instance }} is close to its limit of {{ $labels.kind }}."
+          summary: "Gateway {{ $labels.instance }} is close to its limit for {{ $labels.kind }}."
       - alert: IndelibleGatewayReloadFailed
         expr: indelible_gateway_reload_failed == 1
         for: 5m
         annotations:
           summary: >-
-            The gateway {{ $labels.instance }} refuses a changed file ({{ $labels.file }}), so the
-            former secrets remain valid.
+            Gateway {{ $labels.instance }} failed to reload a changed file ({{ $labels.file }}), so
+            the previous secrets remain valid.
       - alert: IndelibleGatewayCertificateEnds
         expr: indelible_gateway_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         annotations:
-          summary: "The certificate of the gateway {{ $labels.instance }} ends within 14 days, or has ended."
+          summary: >-
+            The certificate of gateway {{ $labels.instance }} expires within 14 days or has already
+            expired.
 
       # The process
       - alert: IndelibleNotScraped
         expr: absent(indelible:node)
         for: 5m
         annotations:
-          summary: "Prometheus scrapes no node, so no other alert can fire."
+          summary: "Prometheus is not scraping any node, so no other alert can fire."
       - alert: IndelibleNodeDown
         expr: up * on (job, instance) group_left (cluster, service) indelible:node == 0
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} does not answer. Find out why before another one fails."
+          summary: >-
+            {{ $labels.instance }} is not responding. Find the cause before another node fails.
       - alert: IndelibleNodeRestarts
         expr: >
           changes(process_start_time_seconds[15m])
@@ -80,7 +86,9 @@ groups:
           * on (job, instance) group_left (cluster, service) indelible:node
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} still waits for its store or its host name."
+          summary: >-
+            {{ $labels.instance }} is still starting: it is waiting for its store, or for its host
+            name to resolve.
       - alert: IndelibleNodeStalled
         expr: >
           indelible_event_loop_lag_seconds
@@ -89,7 +97,7 @@ groups:
         annotations:
           summary: >-
             The event loop of {{ $labels.instance }} has not run for
-            {{ $value | humanizeDuration }}. Does its disk hang?
+            {{ $value | humanizeDuration }}. Check whether its disk is hanging.
 
       # The cluster. The metrics of a stalled node are out of date.
       - alert: IndelibleNoLeader
@@ -101,8 +109,8 @@ groups:
         for: 30s
         annotations:
           summary: >-
-            No node of {{ $labels.cluster }} knows a leader, so clients wait. Do a majority of the
-            members run?
+            Cluster {{ $labels.cluster }} has no leader, so client requests are blocked. Check that
+            a majority of the members are running.
       - alert: IndelibleLeaderUnstable
         expr: >
           max by (job, cluster, service) (
@@ -111,7 +119,9 @@ groups:
           ) > 10
         for: 5m
         annotations:
-          summary: "The leader of {{ $labels.cluster }} changes again and again. Its log says why."
+          summary: >-
+            The leader of cluster {{ $labels.cluster }} keeps changing. See the leader's log for the
+            cause.
       - alert: IndelibleWritesStuck
         expr: >
           (indelible_pending_requests > 0
@@ -119,7 +129,9 @@ groups:
           * on (job, instance) group_left (cluster, service) indelible:node
         for: 1m
         annotations:
-          summary: "{{ $labels.instance }} leads, but answers none of {{ $value }} requests."
+          summary: >-
+            {{ $labels.instance }} is the leader, but is not completing any requests ({{ $value }}
+            pending).
 
       # The network
       - alert: IndelibleNodeCutOff
@@ -129,7 +141,9 @@ groups:
           unless on (job, cluster, service) ALERTS{alertname="IndelibleNoLeader", alertstate="firing"}
         for: 2m
         annotations:
-          summary: "{{ $labels.instance }} hears no leader. Can the others reach its port?"
+          summary: >-
+            {{ $labels.instance }} is not receiving messages from a leader. Check that the other
+            nodes can reach its port.
       - alert: IndeliblePeerSilent
         # Followers send nothing to each other, so only the leader's view counts.
         expr: >
@@ -137,7 +151,8 @@ groups:
           * on (job, instance) group_left (cluster, service) indelible:node
         for: 2m
         annotations:
-          summary: "Node {{ $labels.peer }} does not answer its leader {{ $labels.instance }}."
+          summary: >-
+            Node {{ $labels.peer }} is not responding to the leader, {{ $labels.instance }}.
       - alert: IndelibleLinkDown
         expr: >
           avg_over_time(indelible_peer_connected[2m])
@@ -151,29 +166,32 @@ groups:
           * on (job, instance) group_left (cluster, service) indelible:node > 0
         for: 10m
         annotations:
-          summary: "{{ $labels.instance }} is at a connection limit, and refuses connections."
+          summary: >-
+            {{ $labels.instance }} has reached a connection limit and is rejecting connections.
       - alert: IndelibleCertificateEnds
         expr: >
           indelible_certificate_expiry_timestamp_seconds
           * on (job, instance) group_left (cluster, service) indelible:node - time() < 14 * 86400
         annotations:
           summary: >-
-            The certificate of {{ $labels.instance }}
-            {{ if gt $value 0.0 }}ends in {{ $value | humanizeDuration }}{{ else }}has ended{{ end }}.
+            The certificate of {{ $labels.instance }} {{ if gt $value 0.0 }}expires in
+            {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}.
       - alert: IndelibleCertificateReloadFailed
         expr: >
           indelible_certificate_reload_failed
           * on (job, instance) group_left (cluster, service) indelible:node == 1
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} keeps its old certificate and rights. Its log says why."
+          summary: >-
+            {{ $labels.instance }} failed to reload its certificate or permissions, and is still
+            using the old ones. See its log for the cause.
 
       # Replication
       - alert: IndelibleNodeNotVoting
         expr: indelible_votes * on (job, instance) group_left (cluster, service) indelible:node == 0
         for: 10m
         annotations:
-          summary: "{{ $labels.instance }} does not vote. Its log says what it waits for."
+          summary: "{{ $labels.instance }} is not voting. Its log shows what it is waiting for."
       # The time comes from the store, so neither a restart nor a new address hides it. `abs` ends
       # the alert if the node's clock was far ahead.
       - alert: IndelibleStoreReplaced
@@ -187,33 +205,39 @@ groups:
           increase(indelible_repairs_total[1h])
           * on (job, instance) group_left (cluster, service) indelible:node > 0
         annotations:
-          summary: "{{ $labels.instance }} has repaired damaged files. Check its disk."
+          summary: "{{ $labels.instance }} has repaired corrupted files. Check its disk."
       - alert: IndelibleHistoryDamaged
         expr: >
           indelible_history_damaged
           * on (job, instance) group_left (cluster, service) indelible:node > 0
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} waits for a copy of damaged history. Start the others."
+          summary: >-
+            {{ $labels.instance }} has corrupted history and is waiting for an intact copy from a
+            peer. Start the other nodes.
       - alert: IndelibleHistoryLost
         expr: >
           indelible_history_lost
           * on (job, instance) group_left (cluster, service) indelible:node > 0
         annotations:
-          summary: "{{ $labels.instance }} has lost history, and can get no copy. Read its log."
+          summary: >-
+            {{ $labels.instance }} has lost part of its history, and no intact copy is available.
+            See its log for details.
       - alert: IndelibleNodeBehind
         expr: >
           indelible_missing_slots
           * on (job, instance) group_left (cluster, service) indelible:node > 4096
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} lacks {{ $value }} slots and does not catch up."
+          summary: "{{ $labels.instance }} is {{ $value }} slots behind and is not catching up."
       - alert: IndelibleStateDiffers
         expr: >
           increase(indelible_state_differs_total[1h])
           * on (job, instance) group_left (cluster, service) indelible:node > 0
         annotations:
-          summary: "{{ $labels.instance }} reports a node whose state differs. Its log names that node."
+          summary: >-
+            {{ $labels.instance }} has detected a node whose state has diverged. Its log identifies
+            that node.
 
       # The state
       - alert: IndelibleTableAlmostFull
@@ -225,8 +249,9 @@ groups:
         for: 5m
         annotations:
           summary: >-
-            The table {{ $labels.table }} of {{ $labels.cluster }} is
-            {{ $value | humanizePercentage }} full. docs/limits.md says how to get room.
+            The {{ $labels.table }} table of cluster {{ $labels.cluster }} is
+            {{ $value | humanizePercentage }} full. See docs/limits.md for how to free up space in
+            it.
 
       # Clocks
       - alert: IndelibleClockWrong
@@ -252,8 +277,9 @@ groups:
         for: 1m
         annotations:
           summary: >-
-            Log time of {{ $labels.cluster }} has stepped by {{ $value | humanizeDuration }}. Within
-            a day, retention cuts the history by that much. See `indelible retention`.
+            The log time of cluster {{ $labels.cluster }} has jumped by
+            {{ $value | humanizeDuration }}. Within a day, retention will remove that much
+            additional history. See `indelible retention`.
       - alert: IndelibleRetentionSuspended
         expr: >
           max by (job, cluster, service) (
@@ -263,8 +289,8 @@ groups:
         for: 15m
         annotations:
           summary: >-
-            The retention policy of {{ $labels.cluster }} is suspended since a restore, so its
-            history grows. See `indelible retention`.
+            The retention policy of cluster {{ $labels.cluster }} has been suspended since a
+            restore, so the history keeps growing. See `indelible retention`.
 
       # The disk
       - alert: IndelibleSlowDisk
@@ -273,13 +299,16 @@ groups:
           * on (job, instance) group_left (cluster, service) indelible:node > 0.1
         for: 10m
         annotations:
-          summary: "The disk of {{ $labels.instance }} takes {{ $value | humanizeDuration }} for a sync."
+          summary: >-
+            The 99th percentile fsync latency on {{ $labels.instance }} is
+            {{ $value | humanizeDuration }}.
       - alert: IndelibleSnapshotStuck
         expr: >
           indelible_snapshot_pending_seconds
           * on (job, instance) group_left (cluster, service) indelible:node > 300
         annotations:
-          summary: "{{ $labels.instance }} cannot finish a snapshot, so its log grows in memory."
+          summary: >-
+            {{ $labels.instance }} cannot finish a snapshot, so its in-memory log keeps growing.
       - alert: IndelibleHistoryRefused
         expr: >
           max by (job, cluster, service) (
@@ -288,12 +317,14 @@ groups:
           ) == 1
         annotations:
           summary: >-
-            {{ $labels.cluster }} refuses new lines, because its disks are almost full. Free some
-            space, or run `indelible retention`.
+            Cluster {{ $labels.cluster }} is rejecting new messages because its disks are almost
+            full. Free up disk space, or run `indelible retention`.
       - alert: IndelibleDiskAlmostFull
         expr: >
           indelible_store_free_bytes
           * on (job, instance) group_left (cluster, service) indelible:node < 1e9
         for: 5m
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left, and ends without space."
+          summary: >-
+            {{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space left, and
+            will exit if the disk fills up.

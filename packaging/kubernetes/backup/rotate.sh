@@ -5,7 +5,7 @@
 set -eu
 
 if ! [ "$GENERATIONS" -ge 1 ]; then
-    echo "indelible: GENERATIONS must be a number above 0" >&2
+    echo "indelible: GENERATIONS must be a number greater than 0" >&2
     exit 64
 fi
 
@@ -47,11 +47,12 @@ echo "$new"
 last=$(newest_first | sed -n '1s/-.*//p')
 name="$((${last:-0} + 1))-${id:-unknown}-$(date -u +%Y%m%dT%H%M%SZ).backup"
 mv unchecked "$name"
-echo "the new generation is $name"
+echo "saved the backup as $name"
 status=0
 if is_founded_again; then
-    echo "indelible: this is not the cluster of $(readlink latest), which stays the latest." \
-        "Restore that backup, or remove the link \"latest\" to accept the new cluster" >&2
+    echo "indelible: the running cluster is not the one backed up in $(readlink latest)," \
+        "so the link \"latest\" was not updated." \
+        "Restore that backup, or remove the link to accept the new cluster" >&2
     status=78
 else
     ln -sfn "$name" latest
@@ -61,6 +62,6 @@ sync .
 if [ -n "$id" ]; then
     newest_first | grep -F -e "-$id-" | tail -n "+$((GENERATIONS + 1))" | xargs -r rm -v --
 else
-    echo "indelible: warning: the cluster shows no id, so no backup is removed" >&2
+    echo "indelible: warning: the cluster reports no cluster ID, so no old backups were removed" >&2
 fi
 exit "$status"
