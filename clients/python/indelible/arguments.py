@@ -23,11 +23,11 @@ def matching(text: str, pattern: str) -> str:
     """Returns the text without the white space around it that the pattern does not allow."""
     if isinstance(text, str) and (found := re.fullmatch(rf"\s*?({pattern})\s*", text)):
         return found[1]
-    raise Invalid("bad_request", f"expected a text of the form {pattern}, not {text!r}")
+    raise Invalid("bad_request", f"expected a string matching {pattern}, got {text!r}")
 
 
 def joined(names: Names, pattern: str) -> str:
-    require(names and isinstance(names, Collection), f"names, not {names!r}")
+    require(names and isinstance(names, Collection), f"one or more names, got {names!r}")
     parts = names.split(",") if isinstance(names, str) else names
     return ",".join(matching(name, pattern) for name in parts)
 
@@ -35,7 +35,9 @@ def joined(names: Names, pattern: str) -> str:
 def seconds(value: float, name: str, least: float = 0, most: float = float("inf")) -> float:
     if isinstance(value, int | float) and least <= value <= most:
         return value
-    raise Invalid("bad_request", f"expected a {name} from {least} to {most} s, not {value!r}")
+    raise Invalid(
+        "bad_request", f"expected a {name} between {least} and {most} seconds, got {value!r}"
+    )
 
 
 def to_json(data: object) -> bytes:

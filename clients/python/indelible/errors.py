@@ -55,7 +55,7 @@ def from_json(text: str) -> Error:
     answer = json.loads(text)
     code, message = answer["error"], answer["message"]
     if not re.fullmatch("[a-z_]+", code):
-        raise ValueError("the error is not a gateway's")
+        raise ValueError("the error response is not from a gateway")
     match code:
         case "bad_request" | "too_long":
             return Invalid(code, message)
@@ -71,7 +71,7 @@ def from_json(text: str) -> Error:
             return LockLost(code, message)
         # Older gateways advise a position at which a reader would skip kept events.
         case "gone":
-            return Gap(code, "retention has cut changes that this reader has not got")
+            return Gap(code, "retention removed changes that this reader had not read yet")
         case "other_log" | "beyond_end":
-            return Gap(code, "the position is from before a restore, or of another cluster")
+            return Gap(code, "the position is from before a restore, or from a different cluster")
     return Error(code, message)

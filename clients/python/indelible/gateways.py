@@ -105,7 +105,10 @@ class Gateways:
     def __init__(self, urls: Sequence[str], secret: str | None, tls: ssl.SSLContext | None) -> None:
         require(urls, "the URL of at least one gateway")
         # A secret that was read from a file often ends with a newline.
-        require(not secret or re.fullmatch("[!-~]+", secret.strip()), "one ASCII word as a secret")
+        require(
+            not secret or re.fullmatch("[!-~]+", secret.strip()),
+            "`secret` to be printable ASCII without spaces",
+        )
         headers = {"Authorization": f"Bearer {secret.strip()}"} if secret else {}
         self.pools = [Pool(url, tls, headers) for url in urls]
         self._current = 0
@@ -160,7 +163,7 @@ class Gateways:
             try:
                 with _attempt(self.pools[index], request, ATTEMPT_TIMEOUT) as answer:
                     if not answer.headers["content-type"].startswith("text/event-stream"):
-                        raise ValueError("the answer is no stream")
+                        raise ValueError("the response is not an event stream")
                     # A gateway without a majority also answers 200, but cannot name the log.
                     has_worked = "indelible-log" in answer.headers
                     for event in _parse_events(answer.iter_lines(), stop):
@@ -170,7 +173,7 @@ class Gateways:
                         # A forked child goes on with a connection of its own.
                         if stop() or pid != os.getpid():
                             break
-                    raise Unavailable("unavailable", "the stream has ended")
+                    raise Unavailable("unavailable", "the event stream was closed")
             except Error as error:
                 error.may_have_applied = False
                 if has_worked or retries is None:
@@ -217,13 +220,16 @@ def _attempt(pool: Pool, request: Request, timeout: float) -> Iterator[httpx.Res
             except Error:
                 raise
             except (ValueError, LookupError, TypeError):
-                error = Error("no_gateway", f"status {answer.status_code}, but from no gateway")
+                error = Error(
+                    "no_gateway",
+                    f"the response (status {answer.status_code}) is not from an Indelible gateway",
+                )
                 if answer.is_server_error or answer.status_code in (408, 429):
                     error = Unavailable("unavailable", error.message)
             # A proxy may have forwarded the request before it gave its own answer.
             error.may_have_applied = error.code == "unavailable" or answer.is_success
     except (httpx.InvalidURL, httpx.LocalProtocolError):
-        error = Invalid("bad_request", "the arguments do not fit into a request")
+        error = Invalid("bad_request", "cannot build a valid HTTP request from these arguments")
     except httpx.RequestError as cause:
         error = Unavailable("unavailable", repr(cause))
         error.may_have_applied = not isinstance(cause, (httpx.ConnectError, httpx.ConnectTimeout))
@@ -243,7 +249,7 @@ def _parse_events(lines: Iterable[str], stop: Stop) -> Iterator[StreamEvent]:
         if fields.get("event") == "error":
             raise from_json(fields["data"])
         if fields.get("event") == "unavailable":
-            raise Unavailable("unavailable", "no majority answers this gateway")
+            raise Unavailable("unavailable", "the gateway cannot reach a majority of the nodes")
         if "id" in fields:
             yield StreamEvent(fields.get("event", ""), fields["data"], fields["id"])
         fields = {}

@@ -144,14 +144,15 @@ class HoldRequest:
                 # The hold has expired in the queue, or a full table has refused it. The latter can
                 # go on for ever, so new ids have a deadline, too.
                 new_ids = new_ids or Retries(self._timeout)
-                new_ids.wait_or_raise(Error("limit", "the cluster refuses new holds"))
+                new_ids.wait_or_raise(Error("limit", "the cluster is rejecting new lock requests"))
                 self._id = uuid.uuid4().hex
             except Error as error:
                 if error.code != "waiting":
                     raise
                 new_ids = None
                 if now() >= deadline:
-                    raise Busy("busy", f"{self._names} is still held after {wait} s") from None
+                    message = f"the lock {self._names} is still held after waiting {wait} s"
+                    raise Busy("busy", message) from None
 
     def _request_locks(self, params: Params) -> Hold:
         reply = self._gateways.call(
@@ -174,7 +175,7 @@ class HoldRequest:
                 self._renew(hold)
         except Error as error:
             if not hold._has_ended and not self._abandon():
-                log.warning("the lock %s is lost: %s", self._names, error)
+                log.warning("lost the lock %s: %s", self._names, error)
         finally:
             hold._has_ended = True
 

@@ -70,7 +70,7 @@ class Worker:
             except (LockLost, Unavailable) as error:
                 if drain and isinstance(error, Unavailable):
                     raise
-                log.warning("a turn has ended early: %s", error)
+                log.warning("job processing was interrupted, retrying: %s", error)
 
     def _is_idle(self, topic: str, end: float) -> bool:
         # Idle workers only read, and so do not fill the log with locks.
@@ -134,5 +134,5 @@ class Worker:
                 # Between the two reads, another worker may have done the jobs that are cut.
                 current = self.reader.last(name)
                 if saved and current and current.slot == saved.slot:
-                    advice = f"{gap.message}: delete the topic {name} to go on with {topic}"
+                    advice = f"{gap.message}; delete the topic {name} to resume processing {topic}"
                     raise Gap(gap.code, advice) from None

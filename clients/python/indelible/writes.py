@@ -98,7 +98,7 @@ def post(path: str, params: Params, data: object) -> Request:
 def conditions(if_last: IfLast, fence: Hold | None) -> Params:
     params: Params = {} if if_last is None else {"if_last": if_last}
     if fence is not None:
-        require(isinstance(fence, Hold), "a hold as the fence")
+        require(isinstance(fence, Hold), "`fence` to be a Hold")
         # A hold has all its locks or none, so one of them is enough.
         params |= {"lock": fence.names.split(",")[0], "token": fence.token}
     return params
