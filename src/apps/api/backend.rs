@@ -211,7 +211,7 @@ impl Backend for SingleBackend {
     }
 
     fn hide(&self, _: Actor, _: Slot) -> Call<'_, ()> {
-        let why = "only a cluster with service = \"all\" can hide lines";
+        let why = "hiding messages requires a cluster with service = \"all\"";
         Box::pin(async move { Err(Code::Unsupported.with(why)) })
     }
 
@@ -229,14 +229,14 @@ impl Backend for SingleBackend {
             refuse_key(key)?;
             let poll = new_poll(&body)?;
             if !poll.choices.is_empty() {
-                let message = "a `poll` cluster asks only for yes or no: leave out `choices`";
+                let message = "a `poll` cluster supports only yes/no polls; omit `choices`";
                 return Err(Code::Unsupported.with(message));
             }
             let ask = Ask::Open { question: poll.question.into(), for_ms: poll.for_ms };
             match decode(&self.0.submit(ask.encode()).await?.1)? {
                 Said::Opened { poll, .. } => Ok(poll),
                 Said::Refused(poll::Refusal::TooManyPolls) => {
-                    Err(Code::Limit.with("too many polls are open: close the oldest"))
+                    Err(Code::Limit.with("too many open polls; close the oldest poll"))
                 }
                 _ => Err(Error::unexpected()),
             }
@@ -261,6 +261,6 @@ impl Backend for SingleBackend {
 }
 
 fn refuse_key(Key(key): Key) -> Result<(), Error> {
-    let why = "only a cluster with service = \"all\" remembers keys: leave out Idempotency-Key";
+    let why = "idempotency keys require a cluster with service = \"all\"; omit Idempotency-Key";
     if key.is_some() { Err(Code::Unsupported.with(why)) } else { Ok(()) }
 }

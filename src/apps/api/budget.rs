@@ -140,8 +140,8 @@ impl AsRef<[u8]> for Counted {
 
 fn no_room() -> Error {
     Code::Limit.with(format!(
-        "this gateway has {} MiB of answers that their callers have not read yet: retry later, or \
-         call another one",
+        "this gateway's {} MiB buffer is full of responses that clients have not read yet; retry \
+         later or use a different gateway",
         BUDGET_BYTES >> 20
     ))
 }

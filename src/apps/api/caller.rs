@@ -74,7 +74,8 @@ impl Caller {
         let given = input::field(parts.uri.query().unwrap_or_default(), "name", Charset::Unicode)?;
         let Some(tokens) = &gateway.tokens else {
             if ["forwarded", "x-forwarded-for"].iter().any(|it| parts.headers.contains_key(*it)) {
-                let message = "a proxy has forwarded this call: start the gateway with --tokens";
+                let message = "requests forwarded by a proxy require authentication; start the \
+                               gateway with --tokens";
                 return Err(Code::Forbidden.with(message));
             }
             let name = given.as_deref().unwrap_or(NAME_DEFAULT);
@@ -87,15 +88,15 @@ impl Caller {
         };
         let secret = secret.map(SecretHash::of).ok_or_else(|| {
             Code::Unauthorized.with(
-                "send a token in the header `Authorization: Bearer SECRET`, or as the password of \
-                 Basic authentication",
+                "missing token; send it in an `Authorization: Bearer SECRET` header, or as the \
+                 Basic authentication password",
             )
         })?;
         let Token { name, rights } = tokens.borrow().get(&secret).cloned().ok_or_else(|| {
-            Code::Unauthorized.with("the gateway's tokens file has no token with this secret")
+            Code::Unauthorized.with("invalid token: the secret is not in the gateway's tokens file")
         })?;
         if given.is_some_and(|given| given.trim() != name) {
-            let message = format!("this token has the name {name:?}: leave out `name`");
+            let message = format!("`name` does not match the token's name {name:?}; omit `name`");
             return Err(Code::Forbidden.with(message));
         }
         Ok(Caller { name, rights, secret: Some(secret) })
@@ -107,8 +108,8 @@ impl Caller {
             return Ok(());
         }
         Err(Code::Forbidden.with(format!(
-            "this token lacks the right `{access} {area}`: use another token, or change the words \
-             after its secret in the tokens file"
+            "this token does not have the `{access} {area}` permission; use a different token, or \
+             edit its permissions in the tokens file"
         )))
     }
 

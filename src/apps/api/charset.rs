@@ -54,12 +54,15 @@ impl Charset {
             Charset::Utf16Be => text::decode(&[MARKS[2], bytes].concat()).or(as_unicode),
             Charset::Latin1 => as_unicode.or_else(|_| decode_latin1(bytes)),
             Charset::Unknown if as_unicode.is_err() && !bytes.is_ascii() => {
-                let message = "the body's charset is unknown: send UTF-8, UTF-16 or ISO-8859-1";
+                let message =
+                    "unsupported charset in the request body; use UTF-8, UTF-16 or ISO-8859-1";
                 return Err(Code::UnsupportedType.with(message));
             }
             Charset::Unicode | Charset::Unknown => as_unicode,
         };
-        text.map_err(|why| Code::BadRequest.with(format!("the body is not text: {why}")))
+        text.map_err(|why| {
+            Code::BadRequest.with(format!("the request body is not valid text: {why}"))
+        })
     }
 
     /// Returns the text that release 0.4.0 made of UTF-8 with the label Latin-1; `None` for any

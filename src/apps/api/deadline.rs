@@ -136,8 +136,8 @@ pub(super) async fn submit_since(
 
 fn late() -> Error {
     Code::Unavailable.with(
-        "this call may have waited for over a minute, so it was not applied: the gateway was \
-         paused, or a clock has jumped. Repeat the call with the same key",
+        "the request was not applied because it may have been delayed for over a minute (the \
+         gateway was paused, or a clock jumped); retry with the same idempotency key",
     )
 }
 

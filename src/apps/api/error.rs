@@ -13,9 +13,10 @@ use crate::services::all::Refusal;
 const CHALLENGES: [&str; 2] = [r#"Bearer realm="indelible""#, r#"Basic realm="indelible""#];
 
 /// The advice after a refused position. Slot 0 may be cut, and a new stream begins at the end.
-pub(super) const BEGIN_AGAIN: &str = "read a page without a position, and go on from its `next`";
+pub(super) const BEGIN_AGAIN: &str =
+    "request a page without a start position, then continue from the `next` value in the response";
 
-/// The kind of an error. Only `unavailable` leaves the outcome of a call unknown.
+/// The error code. Only `unavailable` means that the outcome of the request is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Code {
@@ -43,26 +44,28 @@ pub(super) enum Code {
     Limit,
     Unavailable,
     StorageFull,
-    /// The HTTP server sends this code itself.
+    /// Returned by the HTTP server itself rather than by a route.
     #[expect(dead_code, reason = "it completes the schema")]
     Overloaded,
 }
 
-/// The body of every answer with a status of 400 or above.
+/// The body of every response with status 400 or higher.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub(super) struct Error {
     pub(super) error: Code,
-    /// The cause and a remedy. The wording may change.
+    /// A human-readable description of the cause and how to fix it. The wording may change.
     pub(super) message: String,
-    /// With 412: the slot of the topic's last event; null if it has none.
+    /// For status 412: the slot of the topic's latest event, or null if the topic has no events.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u64>)]
     pub(super) last_slot: Option<Option<u64>>,
-    /// With `out_of_sequence`: the number of the producer's last event; 0 if it has none.
+    /// For `out_of_sequence`: the sequence number of the producer's latest event, or 0 if there is
+    /// none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) last_seq: Option<u64>,
-    /// With `gone`: the slot from which a reader can go on. A reader of topics would skip the kept
-    /// events below it, which a page without a position has.
+    /// For `gone`: the first slot from which reading can continue. For topics, continuing there
+    /// skips older events that were written with `keep=true`; to get those too, request a page
+    /// without a start position.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) first: Option<u64>,
 }
@@ -100,7 +103,7 @@ impl Error {
     /// Returns the error for a read of lines that retention has cut below this slot.
     pub(super) fn gone(first: Slot) -> Error {
         let message = format!(
-            "retention has cut the history before slot {first}: read on with from={first}, and \
+            "retention has removed the history before slot {first}; continue with from={first} and \
              expect a gap"
         );
         Error { first: Some(first.0), ..Code::Gone.with(message) }
@@ -109,8 +112,8 @@ impl Error {
     /// Like [`gone`](Error::gone), for topics. These may have kept events below that slot.
     pub(super) fn events_gone(first: Slot) -> Error {
         let message = format!(
-            "retention has cut changes that this reader has not got: {BEGIN_AGAIN}. That page has \
-             the kept events, too"
+            "retention has removed changes that this consumer has not read; {BEGIN_AGAIN} (that \
+             page also includes events written with keep=true)"
         );
         Error { message, ..Error::gone(first) }
     }
@@ -118,8 +121,8 @@ impl Error {
     /// Returns the error for a cluster reply that cannot be decoded or has the wrong type.
     pub(super) fn unexpected() -> Error {
         Code::Unavailable.with(
-            "the gateway cannot read the cluster's reply: run the same version on both. The \
-             outcome of this call is unknown",
+            "the gateway cannot decode the cluster's response, so the outcome of this request is \
+             unknown; run the same version on the gateway and the nodes",
         )
     }
 }

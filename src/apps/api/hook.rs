@@ -23,7 +23,7 @@ use super::{Gateway, slack};
 /// The suffix of a truncated text.
 const CUT: &str = "…";
 
-/// A message in the shape of Slack's. Other fields, such as `channel`, have no meaning here.
+/// A message in Slack's format. Other fields, such as `channel`, are ignored.
 #[derive(Deserialize, ToSchema)]
 #[schema(example = json!({"text": "the backup is done"}))]
 struct Message {
@@ -31,12 +31,12 @@ struct Message {
     /// Shown after the text or the blocks.
     #[schema(value_type = Option<Vec<Object>>)]
     attachments: Option<Vec<Value>>,
-    /// Shown in place of `text`.
+    /// Shown instead of `text`.
     #[schema(value_type = Option<Vec<Object>>)]
     blocks: Option<Vec<Value>>,
 }
 
-/// A form with a message.
+/// A form-encoded message.
 #[derive(ToSchema)]
 #[expect(dead_code, reason = "it only describes the form")]
 struct Form {
@@ -45,22 +45,25 @@ struct Form {
     payload: String,
 }
 
-/// Append a line as to a webhook of Slack
+/// Post a chat message through a Slack-compatible webhook
 ///
-/// The line is the text that Slack would show. A long text is cut. Unknown parameters are ignored.
+/// Posts the text that Slack would display. Long text is truncated. Unknown parameters are ignored.
 #[utoipa::path(
     post, path = "/hooks/{secret}", operation_id = "hook", security(()),
     params(
-        ("secret" = String, Path, min_length = 1, description = "The secret of a token. With \
-            the header `Authorization`, or at a gateway without tokens, any word will do."),
+        ("secret" = String, Path, min_length = 1, description = "The token's secret. Any value is \
+            accepted if the request has a valid `Authorization` header, or if the gateway does not \
+            use tokens."),
         Key,
     ),
     request_body(content(
         (Message = "application/json"), (Form = "application/x-www-form-urlencoded"),
     )),
     responses(
-        (status = 200, description = "The text `ok`.", body = String, content_type = "text/plain"),
-        (status = 422, description = "The key was used for another text.", body = Error),
+        (status = 200, body = String, content_type = "text/plain",
+            description = "The message was posted. The body is `ok`."),
+        (status = 422, body = Error,
+            description = "The idempotency key was already used for a different message."),
     )
 )]
 pub(super) async fn post(
@@ -79,7 +82,7 @@ async fn append(gateway: &Gateway, caller: &Caller, key: Key, body: Body) -> Res
     caller.may(Access::Write, Area::Room)?;
     let message = Message::parse(&body)?;
     let mut text = message.line().ok_or_else(|| {
-        Code::BadRequest.with("the message has no text: send {\"text\": \"hello\"}")
+        Code::BadRequest.with("the message has no text; send a body such as {\"text\": \"hello\"}")
     })?;
     let backend = gateway.lines()?;
     if !backend.service().cluster().runs_all() {

@@ -67,7 +67,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
         let uri: Uri = format!("/?{}", pairs.join("&")).parse().unwrap_or_default();
         let query = Query::try_from_uri(&uri).map_err(|why| {
             let why = std::error::Error::source(&why).map(ToString::to_string);
-            Code::BadRequest.with(format!("bad query: {}", why.unwrap_or_default()))
+            Code::BadRequest.with(format!("invalid query string: {}", why.unwrap_or_default()))
         });
         Ok(Params(query?.0))
     }
@@ -99,7 +99,7 @@ impl Body {
 
 pub(super) async fn read_body(request: Request) -> Result<Vec<u8>, Error> {
     timeout(READ_TIMEOUT, read(request)).await.map_err(|_| {
-        Code::Timeout.with(format!("the body has not arrived within {READ_TIMEOUT:?}"))
+        Code::Timeout.with(format!("timed out after {READ_TIMEOUT:?} waiting for the request body"))
     })?
 }
 
@@ -109,20 +109,22 @@ async fn read(request: Request) -> Result<Vec<u8>, Error> {
     let (mut chunks, mut bytes) = (request.into_body().into_data_stream(), Vec::new());
     while bytes.len().max(declared.unwrap_or(0)) <= BODY_BYTES_MAX {
         let Some(chunk) = chunks.next().await else { return Ok(bytes) };
-        let chunk = chunk.map_err(|why| Code::BadRequest.with(format!("bad body: {why}")))?;
+        let chunk = chunk
+            .map_err(|why| Code::BadRequest.with(format!("cannot read the request body: {why}")))?;
         bytes.extend_from_slice(&chunk);
     }
     // Drain the body, since many clients read the response only after sending the whole request.
     let discarding =
         async move { while let Ok(Some(Ok(_))) = timeout(GRACE, chunks.next()).await {} };
     tokio::spawn(timeout(READ_TIMEOUT, discarding));
-    Err(Code::TooLong.with(format!("a body has at most {BODY_BYTES_MAX} bytes")))
+    Err(Code::TooLong.with(format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes")))
 }
 
 impl Kind {
     fn of(headers: &HeaderMap, declared: &str) -> Result<Kind, Error> {
         if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
-            return Err(Code::UnsupportedType.with("send the body without a Content-Encoding"));
+            return Err(Code::UnsupportedType
+                .with("Content-Encoding is not supported; send the body uncompressed"));
         }
         match declared.split(';').next().unwrap_or_default().trim() {
             "application/json" => Ok(Kind::Json),
@@ -132,7 +134,8 @@ impl Kind {
             "text/plain" => Ok(Kind::Text),
             "" | "application/x-www-form-urlencoded" => Ok(Kind::Undeclared),
             other => Err(Code::UnsupportedType.with(format!(
-                "the content type is {other:?}: send application/json, or a line as text/plain"
+                "unsupported content type {other:?}; use application/json, or text/plain for plain \
+                 text"
             ))),
         }
     }
@@ -141,9 +144,9 @@ impl Kind {
 pub(super) fn json<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     // serde would also take the fields of a struct from an array.
     if !text.trim_start().starts_with('{') {
-        return Err(Code::BadRequest.with("bad JSON: expected an object, as in {\"key\": 1}"));
+        return Err(Code::BadRequest.with("invalid JSON: expected an object, such as {\"key\": 1}"));
     }
-    serde_json::from_str(text).map_err(|why| Code::BadRequest.with(format!("bad JSON: {why}")))
+    serde_json::from_str(text).map_err(|why| Code::BadRequest.with(format!("invalid JSON: {why}")))
 }
 
 /// Returns the value of a field in a query or a form.
@@ -151,7 +154,7 @@ pub(super) fn field(form: &str, name: &str, charset: Charset) -> Result<Option<S
     let mut values = form.split('&').filter_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
     let Some(value) = values.next() else { return Ok(None) };
     if values.next().is_some() {
-        return Err(Code::BadRequest.with(format!("`{name}` is given twice")));
+        return Err(Code::BadRequest.with(format!("duplicate parameter `{name}`")));
     }
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
     let (mut rest, mut bytes) = (value.as_bytes(), Vec::new());
@@ -171,7 +174,7 @@ pub(super) fn field(form: &str, name: &str, charset: Charset) -> Result<Option<S
         Charset::Latin1 => charset.decode(error.as_bytes()).map_err(drop),
         _ => Err(()),
     });
-    value.map(Some).map_err(|()| Code::BadRequest.with(format!("`{name}` is not UTF-8")))
+    value.map(Some).map_err(|()| Code::BadRequest.with(format!("`{name}` is not valid UTF-8")))
 }
 
 /// Checks the length of a key or an id that the caller has chosen.
@@ -179,7 +182,8 @@ pub(super) fn check_id(what: &str, id: &[u8]) -> Result<(), Error> {
     if (1..=ID_BYTES_MAX).contains(&id.len()) {
         return Ok(());
     }
-    Err(Code::BadRequest.with(format!("{what} has 1 to {ID_BYTES_MAX} bytes, not {}", id.len())))
+    Err(Code::BadRequest
+        .with(format!("{what} must be 1 to {ID_BYTES_MAX} bytes long, got {}", id.len())))
 }
 
 /// Checks that a text is not blank or too long, and has no control character outside `allowed`.
@@ -193,12 +197,13 @@ pub(super) fn check_text(
         return Err(Code::BadRequest.with(format!("{what} is empty")));
     }
     if text.len() > bytes_max {
-        let message = format!("{what} has {} bytes, and the limit is {bytes_max}", text.len());
+        let message =
+            format!("{what} is too long: {} bytes, but the limit is {bytes_max}", text.len());
         return Err(Code::TooLong.with(message));
     }
     match text.chars().find(|char| char.is_control() && !allowed.contains(char)) {
         Some(char) => {
-            Err(Code::BadRequest.with(format!("{what} has the control character {char:?}")))
+            Err(Code::BadRequest.with(format!("{what} contains the control character {char:?}")))
         }
         None => Ok(()),
     }

@@ -27,8 +27,9 @@ use crate::services::all::{Actor, Command, Proof};
 #[derive(Clone, Copy, IntoParams)]
 #[into_params(names("Idempotency-Key"), parameter_in = Header)]
 pub(super) struct Key(
-    /// For ten minutes, a call with the same key and content has no effect and gets the first
-    /// answer. Quotes around the key do not count. Needs a cluster with `service = "all"`.
+    /// Makes the request safe to retry. For ten minutes, a request with the same key and content
+    /// has no effect and returns the original response. Quotes around the key are ignored. Requires
+    /// a cluster with `service = "all"`.
     #[param(value_type = Option<String>, nullable = false, min_length = 1, max_length = 128)]
     pub(super) Option<KeyHashes>,
 );
@@ -52,9 +53,9 @@ impl<S: Send + Sync> FromRequestParts<S> for Key {
         // Only one of two keys names the call. With the other, a retry would double a line, or a
         // new line would count as a retry.
         if values.any(|other| unquote(other.as_bytes()) != key) {
-            return Err(Code::BadRequest.with("send only one Idempotency-Key"));
+            return Err(Code::BadRequest.with("conflicting Idempotency-Key headers; send only one"));
         }
-        check_id("an Idempotency-Key", &key)?;
+        check_id("the Idempotency-Key", &key)?;
         let hash = |bytes: &[u8]| IdempotencyKey(digest([bytes]));
         let quoted = (key != sent).then(|| hash(sent));
         Ok(Key(Some(KeyHashes { plain: hash(&key), quoted })))

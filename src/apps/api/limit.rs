@@ -66,8 +66,9 @@ impl Limit {
     /// Returns the error for a request that got no permit.
     pub(super) fn error(&self) -> Error {
         let Limit { count, what, .. } = self;
-        Code::Limit
-            .with(format!("this gateway has {count} {what}: retry later, or call another one"))
+        Code::Limit.with(format!(
+            "too many {what}: this gateway allows {count}; retry later or use a different gateway"
+        ))
     }
 }
 
@@ -106,8 +107,8 @@ impl TrackedLimit {
             let Limit { count, what, .. } = self.limit;
             tracing::warn!(
                 target: LOG_TARGET,
-                "rejecting requests because this gateway has {count} {what}; \
-                 the caller with the most is {name:?}, with {held}"
+                "rejecting requests because there are too many {what}: the limit is {count}, and \
+                 the top caller is {name:?} with {held}"
             );
         }
         self.limit.error()

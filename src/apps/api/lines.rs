@@ -41,14 +41,14 @@ pub(super) const LIMIT_DEFAULT: usize = 100;
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewLine {
-    /// At most 191 KiB, without control characters other than tabs and line ends.
+    /// The message text: at most 191 KiB, with no control characters except tabs and newlines.
     #[schema(min_length = 1, example = "the backup is done")]
     text: String,
 }
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct Appended {
-    /// The slot of the line or the event.
+    /// The slot of the new message or event.
     pub(super) slot: u64,
 }
 
@@ -56,51 +56,56 @@ pub(super) struct Appended {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ReadParams {
-    /// The first slot. By default, a page begins at 0, and a stream at the end of the log.
+    /// The first slot to read. By default, a page starts at slot 0 and a stream starts at the end
+    /// of the log.
     #[param(value_type = Option<u64>)]
     from: Option<Position>,
-    /// The `log` of the answer that gave `from`. A position of another log is then refused.
+    /// The `log` value of the response that `from` was taken from. If set, the request is rejected
+    /// when `from` belongs to a different log.
     #[param(value_type = Option<String>, pattern = "^([0-9a-f]{6})+$")]
     log: Option<LogName>,
-    /// In place of `from`: begins with the newest lines, this many.
+    /// Start with this many of the most recent messages. Cannot be combined with `from`.
     #[param(minimum = 1, maximum = 1000)]
     last: Option<usize>,
-    /// In place of `from`: begins at this time, in milliseconds since 1970.
+    /// Start at this time, in milliseconds since the Unix epoch. Cannot be combined with `from`.
     since_ms: Option<u64>,
-    /// The maximum number of lines in a page; by default `last`, or else 100. A stream ignores it.
+    /// The maximum number of messages per page. Defaults to `last` if set, and otherwise to 100.
+    /// Ignored for streams.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
 
-/// A line of the log.
+/// A chat message.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Line {
-    /// The position in the log. Slots ascend, with gaps.
+    /// The message's position in the log. Slots increase, but may have gaps.
     pub(super) slot: u64,
     sender: String,
-    /// Absent if the line is hidden, or not UTF-8.
+    /// The message text. Omitted if the message is hidden or is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<String>,
-    /// A text that is not UTF-8.
+    /// The message text in Base64, if it is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     text_base64: Option<String>,
-    /// Present, and true, if the line is hidden.
+    /// True if the message is hidden; otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     hidden: Option<bool>,
-    /// The log time in milliseconds since 1970; null for a line that a `chat` cluster took.
+    /// The cluster's timestamp for the message, in milliseconds since the Unix epoch. Null if the
+    /// message was written to a `chat` cluster.
     #[schema(required)]
     time_ms: Option<u64>,
 }
 
-/// A page of lines, ascending by slot.
+/// A page of chat messages, in slot order.
 #[derive(Default, Serialize, ToSchema)]
 pub(super) struct Page {
     pub(super) lines: Vec<Line>,
-    /// The value of `from` for the next page, or for a stream.
+    /// Pass this value as `from` to get the next page or to start a stream.
     pub(super) next: u64,
-    /// Whether the log goes on after this page. A page may be short or empty although it does.
+    /// Whether the log continues after this page. This can be true even if the page is short or
+    /// empty.
     pub(super) more: bool,
-    /// The name of the log: the value of `log` for the next page.
+    /// Identifies the log. Pass this value as `log` when requesting the next page.
     pub(super) log: String,
 }
 
@@ -110,13 +115,15 @@ struct LineSource {
     has_plain_ids: bool,
 }
 
-/// Append a line
+/// Post a chat message
 #[utoipa::path(
     post, path = "/v1/lines", params(Key),
     request_body(content((NewLine = "application/json"), (String = "text/plain"))),
     responses(
-        (status = 200, description = "A majority has the line on disk.", body = Appended),
-        (status = 422, description = "The key was used for another text.", body = Error),
+        (status = 200, body = Appended,
+            description = "The message is stored on disk on a majority of the members."),
+        (status = 422, body = Error,
+            description = "The idempotency key was already used for a different message."),
     )
 )]
 pub(super) async fn append(
@@ -145,12 +152,12 @@ fn text_of(Body { kind, mut text, .. }: Body) -> Result<String, Error> {
     Ok(text)
 }
 
-/// Hide a line of the token's name
+/// Hide a chat message posted under the token's name
 ///
-/// Readers no longer get its text. The text stays in the stores and in backups.
+/// Reads no longer return the message text. The text remains on the nodes' disks and in backups.
 #[utoipa::path(
     delete, path = "/v1/lines/{slot}", params(("slot" = u64, Path, example = 4)),
-    responses((status = 204, description = "The line is hidden, now or earlier."))
+    responses((status = 204, description = "The message is now hidden, or was already hidden."))
 )]
 pub(super) async fn hide(
     State(gateway): State<Arc<Gateway>>,
@@ -163,33 +170,40 @@ pub(super) async fn hide(
     caller.may(Access::Write, Area::Room)?;
     let by = caller.actor();
     if by.proof != Proof::Token {
-        let why = "only a token proves who wrote a line: start the gateway with --tokens";
+        let why = "hiding a message requires a token to prove authorship; start the gateway with \
+                   --tokens";
         return Err(Code::Forbidden.with(why));
     }
     gateway.lines()?.hide(by, Slot(slot)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Read a page of lines, or follow them
+/// List or stream chat messages
 ///
-/// With `Accept: text/event-stream`, the answer is an endless stream of server-sent events. The
-/// data of each unnamed event is a `Line`. Named events are no lines: `start` gives the position of
-/// a stream that begins at the end. `position` gives that of a quiet stream, and comes first with
-/// `last` or `since_ms`. `hidden` has the slot of a line that was hidden. `unavailable` repeats
-/// while the gateway reaches no majority, so that lines may be missing, and `available` ends that.
-/// `error` ends the stream.
+/// With `Accept: text/event-stream`, the response is a continuous stream of server-sent events.
+/// Each unnamed event contains one message, as a `Line` object. Named events are not messages:
+///
+/// - `start` reports the initial position of a stream that starts at the end of the log.
+/// - `position` reports the position of an idle stream. With `last` or `since_ms`, it is also the
+///   first event.
+/// - `hidden` contains the slot of a message that was hidden.
+/// - `unavailable` repeats while the gateway cannot reach a majority, so messages may be missing.
+/// - `available` reports that the gateway can reach a majority again.
+/// - `error` ends the stream.
 #[utoipa::path(
     get, path = "/v1/lines",
     params(
         ReadParams,
         ("Last-Event-ID" = Option<String>, Header, nullable = false,
-            description = "The id of an event: resumes a stream, in place of `from`."),
+            description = "Resumes a stream after the event with this ID. Overrides `from`."),
     ),
     responses(
-        (status = 200, description = "Every line that was acknowledged before the call counts.",
+        (status = 200, description = "A page or stream that reflects all messages acknowledged \
+            before the request.",
             content((Page = "application/json"), ("text/event-stream"))),
-        (status = 409, description = "The position is of another log.", body = Error),
-        (status = 410, description = "Retention has cut the history there.", body = Error),
+        (status = 409, description = "The position belongs to a different log.", body = Error),
+        (status = 410, body = Error,
+            description = "Retention has removed the history at this position."),
     )
 )]
 pub(super) async fn read(
@@ -242,7 +256,7 @@ async fn read_page(
 pub(super) fn page_limit(limit: Option<usize>) -> Result<usize, Error> {
     match limit.unwrap_or(LIMIT_DEFAULT) {
         limit @ 1..=PAGE_ITEMS_MAX => Ok(limit),
-        _ => Err(Code::BadRequest.with(format!("limit is from 1 to {PAGE_ITEMS_MAX}"))),
+        _ => Err(Code::BadRequest.with(format!("`limit` must be between 1 and {PAGE_ITEMS_MAX}"))),
     }
 }
 

@@ -54,10 +54,10 @@ const LABEL_BYTES_MAX: usize = 100;
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct HoldPath {
-    /// The names of the locks, with commas between them. The hold gets all of them or none.
+    /// Comma-separated lock names. The hold acquires either all of the locks or none.
     #[param(min_length = 1, example = "backup")]
     names: String,
-    /// An id that the caller draws at random for each new hold.
+    /// The hold ID. Generate a random ID for each new hold.
     #[param(min_length = 1, max_length = 128, example = "7f3a9c")]
     id: String,
 }
@@ -66,12 +66,15 @@ pub(super) struct HoldPath {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct AcquireParams {
-    /// The time without a call after which the hold ends. The first value of a hold stays.
+    /// The time to live: the hold expires unless it is renewed within this time. Fixed by the
+    /// hold's first request.
     #[param(minimum = 1000, maximum = 86_400_000, default = 10_000)]
     ttl_ms: Option<u64>,
-    /// Queues the hold, and waits this long, but at most 8 s and a third of the time to live.
+    /// If a lock is busy, join the queue and wait up to this long. The wait is capped at 8 s or a
+    /// third of the time to live, whichever is shorter.
     wait_ms: Option<u64>,
-    /// Shows others who holds the lock, such as a host name. The first value of a hold stays.
+    /// A label that identifies the holder to other clients, such as a host name. Fixed by the
+    /// hold's first request.
     #[param(min_length = 1, max_length = 100)]
     label: Option<String>,
 }
@@ -80,9 +83,9 @@ pub(super) struct AcquireParams {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ListParams {
-    /// Lists only names that begin with this text.
+    /// List only locks whose names start with this prefix.
     prefix: Option<String>,
-    /// The `next` of the previous page.
+    /// The `next` value from the previous page.
     after: Option<String>,
 }
 
@@ -94,26 +97,27 @@ pub(super) struct ShowParams {
     token: Option<u64>,
 }
 
-/// A hold that has its locks.
+/// A hold that has acquired its locks.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Grant {
-    /// The fencing token. Each later grant of one of the names has a higher one. It can be 0.
+    /// The fencing token. Every later grant of any of these locks has a higher token. The token can
+    /// be 0.
     token: u64,
-    /// The time for which the locks are held, counted from when the caller sent this call.
+    /// How long the locks remain held, measured from when the client sent this request.
     ttl_ms: u64,
 }
 
 /// The holder of a lock.
 #[derive(Serialize, ToSchema)]
 struct Holder {
-    /// The label of the hold or of `indelible lock`, or else the name of the caller.
+    /// The label set by the hold or by `indelible lock`. Defaults to the caller's name.
     label: String,
     /// The name of the caller, if the hold has a label.
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
     /// The fencing token.
     token: u64,
-    /// The time of the grant, in milliseconds since 1970.
+    /// When the lock was granted, in milliseconds since the Unix epoch.
     since_ms: u64,
     ttl_ms: u64,
 }
@@ -125,32 +129,33 @@ pub(super) struct Lock {
     /// Null if the lock is free.
     #[schema(required)]
     holder: Option<Holder>,
-    /// The number of requests that wait for the lock.
+    /// The number of requests waiting for the lock.
     waiting: u64,
-    /// Whether the lock is held with the token of the query. Absent without such a token.
+    /// Whether the lock is currently held with the fencing token passed as `token`. Omitted if the
+    /// request has no `token`.
     #[serde(skip_serializing_if = "Option::is_none")]
     current: Option<bool>,
 }
 
-/// A page of held locks, ascending by name.
+/// A page of held locks, sorted by name.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Locks {
     locks: Vec<Lock>,
-    /// The value of `after` for the next page; null at the end.
+    /// Pass this value as `after` to get the next page. Null on the last page.
     #[schema(required)]
     next: Option<String>,
 }
 
 /// Acquire locks
 ///
-/// Repeat the request with the same id after 423, 429 and 503. After 409 and 410, use a new id.
+/// After status 423, 429 or 503, retry with the same hold ID. After 409 or 410, use a new ID.
 #[utoipa::path(
     put, path = "/v1/locks/{names}/holds/{id}", params(HoldPath, AcquireParams),
     responses(
-        (status = 200, description = "The hold has all its locks.", body = Grant),
-        (status = 409, description = "Without `wait_ms`: a lock is held.", body = Error),
-        (status = 410, description = "The hold is over.", body = Error),
-        (status = 423, description = "The hold is still in the queue.", body = Error),
+        (status = 200, description = "All requested locks are held.", body = Grant),
+        (status = 409, description = "A lock is busy and `wait_ms` was not set.", body = Error),
+        (status = 410, description = "The hold has ended.", body = Error),
+        (status = 423, description = "The hold is still waiting in the queue.", body = Error),
     )
 )]
 pub(super) async fn acquire(
@@ -166,7 +171,7 @@ pub(super) async fn acquire(
     let label =
         label.map_or_else(|| caller.name.clone(), |it| format!("{it} (by {})", caller.name));
     if ttl_ms.is_some_and(|ttl_ms| !TTL_MS.contains(&ttl_ms)) {
-        let message = format!("ttl_ms is from {} to {}", TTL_MS.start(), TTL_MS.end());
+        let message = format!("`ttl_ms` must be between {} and {}", TTL_MS.start(), TTL_MS.end());
         return Err(Code::BadRequest.with(message));
     }
     let ttl = ttl_ms.map_or(TTL_DEFAULT, Duration::from_millis);
@@ -196,13 +201,13 @@ pub(super) async fn acquire(
 
 /// Renew a hold
 ///
-/// The call never acquires a lock anew.
+/// Renewing never reacquires a lock that was lost.
 #[utoipa::path(
     post, path = "/v1/locks/{names}/holds/{id}", params(HoldPath),
     responses(
-        (status = 200, description = "The hold has all its locks.", body = Grant),
-        (status = 410, description = "The hold is over, or has never begun.", body = Error),
-        (status = 423, description = "The hold is still in the queue.", body = Error),
+        (status = 200, description = "All requested locks are held.", body = Grant),
+        (status = 410, description = "The hold has ended or never existed.", body = Error),
+        (status = 423, description = "The hold is still waiting in the queue.", body = Error),
     )
 )]
 pub(super) async fn renew(
@@ -217,7 +222,10 @@ pub(super) async fn renew(
     let grant = Hold::open(gateway.locks()?, &caller, &path, TTL_DEFAULT)?.renew().await?;
     // A caller may send its grant back, but must not believe that it has got more time.
     if body.check_number("ttl_ms", Some(grant.ttl_ms)).is_err() {
-        let why = format!("a renewal cannot change ttl_ms from {}: send no body", grant.ttl_ms);
+        let why = format!(
+            "a renewal cannot change `ttl_ms` (currently {}); omit the request body",
+            grant.ttl_ms
+        );
         return Err(Code::BadRequest.with(why));
     }
     Ok(grant)
@@ -226,7 +234,7 @@ pub(super) async fn renew(
 /// Release locks, or leave the queue
 #[utoipa::path(
     delete, path = "/v1/locks/{names}/holds/{id}", params(HoldPath),
-    responses((status = 204, description = "The hold is over, or has never begun."))
+    responses((status = 204, description = "The hold has ended or never existed."))
 )]
 pub(super) async fn release(
     State(gateway): State<Arc<Gateway>>,
@@ -245,7 +253,7 @@ pub(super) async fn release(
 /// List the held locks
 #[utoipa::path(
     get, path = "/v1/locks", operation_id = "list_locks", params(ListParams),
-    responses((status = 200, description = "One page.", body = Locks))
+    responses((status = 200, description = "A page of held locks.", body = Locks))
 )]
 pub(super) async fn list(
     State(gateway): State<Arc<Gateway>>,
@@ -282,12 +290,12 @@ async fn list_page(
 
 /// Show or watch a lock, or check a fencing token
 ///
-/// With `Accept: text/event-stream`, the answer is an endless stream of server-sent events. The
-/// data of each unnamed event is a `Lock`: first the current state, and then each new state.
+/// With `Accept: text/event-stream`, the response is a continuous stream of server-sent events.
+/// Each unnamed event contains a `Lock` object: first the current state, and then each change.
 #[utoipa::path(
     get, path = "/v1/locks/{lock}", operation_id = "show_lock",
     params(("lock" = String, Path, min_length = 1, example = "backup"), ShowParams),
-    responses((status = 200, description = "The lock, held or free.",
+    responses((status = 200, description = "The state of the lock, whether held or free.",
         content((Lock = "application/json"), ("text/event-stream"))))
 )]
 pub(super) async fn show(
@@ -301,7 +309,7 @@ pub(super) async fn show(
     caller.may(Access::Read, Area::Locks)?;
     body.check_number("token", token)?;
     let Ok([name]) = <[Bytes; 1]>::try_from(lock_names(&name)?) else {
-        return Err(Code::BadRequest.with("ask for one lock at a time"));
+        return Err(Code::BadRequest.with("expected exactly one lock name"));
     };
     let locks = gateway.locks()?;
     if !sse::is_wanted(&headers) {
@@ -352,10 +360,11 @@ impl From<lock::Hold> for Holder {
 pub(super) fn lock_names(list: &str) -> Result<Vec<Bytes>, Error> {
     let mut names = names::list(list.as_bytes());
     if names.len() > NAMES_MAX {
-        return Err(Code::BadRequest.with(format!("a hold has at most {NAMES_MAX} names")));
+        return Err(Code::BadRequest
+            .with(format!("too many lock names; the limit is {NAMES_MAX} per hold")));
     }
     for name in &names {
-        check_text("the name of a lock", &lossy(name), NAME_BYTES_MAX, &[])?;
+        check_text("the lock name", &lossy(name), NAME_BYTES_MAX, &[])?;
     }
     names.sort();
     names.dedup();
@@ -377,7 +386,7 @@ impl<'a> Hold<'a> {
         path: &HoldPath,
         ttl: Duration,
     ) -> Result<Hold<'a>, Error> {
-        check_id("the id of a hold", path.id.as_bytes())?;
+        check_id("the hold ID", path.id.as_bytes())?;
         let names = lock_names(&path.names)?;
         let parts = [b"hold", caller.name.as_bytes(), path.id.as_bytes()];
         let hash = digest(parts.into_iter().chain(names.iter().map(|name| &name[..])));
@@ -394,7 +403,7 @@ impl<'a> Hold<'a> {
                 _ => return Err(Error::unexpected()),
             },
             Err(Error { error: Code::Limit, message, .. }) => {
-                Code::Limit.with(format!("{message}. Then PUT a hold with a new id"))
+                Code::Limit.with(format!("{message}; when you retry, use a new hold ID"))
             }
             Err(error) => return Err(error),
         };
@@ -434,8 +443,8 @@ impl<'a> Hold<'a> {
         match confirm(self.session.id(), &self.names, keep_alive, ask).await? {
             Confirmed::Held(hold) => Ok(Json(Grant { token: hold.token.0, ttl_ms: hold.ttl_ms })),
             Confirmed::Waiting(wait) => Err(Code::Waiting.with(format!(
-                "the hold is number {} in the queue: repeat the call to keep that place, or \
-                 DELETE the hold",
+                "the hold is waiting at position {} in the queue; repeat the request to keep this \
+                 position, or DELETE the hold to leave the queue",
                 wait.ahead + 1
             ))),
             Confirmed::Lost => Err(over()),
@@ -464,7 +473,7 @@ fn busy(name: &str, by: By) -> Error {
 
 fn over() -> Error {
     Code::HoldOver.with(
-        "this hold was refused, released or broken, has expired, or has never begun: stop the \
-         work under it, and PUT a hold with a new id",
+        "this hold is not active (it expired, was released, broken or rejected, or never existed); \
+         stop any work that relies on it, and PUT a hold with a new ID",
     )
 }

@@ -150,9 +150,9 @@ pub(crate) async fn serve(
         guard: Guard::new(hosts, &[]),
         monitor: monitor.clone(),
         refused_hooks: RefusalLog::default(),
-        calls: Limit::new(CALLS_MAX, "calls in progress"),
-        waits: TrackedLimit::new(WAITS_MAX, "calls that wait for locks"),
-        streams: TrackedLimit::new(streams_max, "open streams, the limit of --api-streams"),
+        calls: Limit::new(CALLS_MAX, "concurrent requests"),
+        waits: TrackedLimit::new(WAITS_MAX, "requests waiting for locks"),
+        streams: TrackedLimit::new(streams_max, "open streams (see --api-streams)"),
         budget: Budget::new(),
         ending: ending.clone(),
     });
@@ -176,10 +176,13 @@ pub(crate) async fn serve(
 fn routes(gateway: &Arc<Gateway>) -> Router {
     let hold = put(locks::acquire).post(locks::renew).delete(locks::release);
     let no_method = async |method: Method| {
-        Code::MethodNotAllowed.with(format!("this route has no {method}: see the header Allow"))
+        Code::MethodNotAllowed
+            .with(format!("method {method} is not allowed on this route; see the Allow header"))
     };
     // The path may hold a secret, so no message quotes it.
-    let no_route = async || Code::NotFound.with("no such route: /v1/openapi.json lists the routes");
+    let no_route = async || {
+        Code::NotFound.with("no such route; see /v1/openapi.json for the available routes")
+    };
     Router::new()
         .route("/v1/topics", get(topics::read::list))
         .route("/v1/topics/{names}", delete(topics::write::delete))
@@ -247,7 +250,8 @@ impl Gateway {
     }
 
     fn topics(&self) -> Result<&ServiceClient, Error> {
-        let why = "topics need a cluster whose service is \"all\": start the gateway with its file";
+        let why = "topics require a cluster with service = \"all\"; start the gateway with that \
+                   cluster's file";
         self.topics.as_ref().ok_or_else(|| Code::NoService.with(why))
     }
 
@@ -259,8 +263,8 @@ impl Gateway {
 
 fn no_service(service: &str) -> Error {
     Code::NoService.with(format!(
-        "this gateway has no {service} service: start it with the file of a cluster whose service \
-         is \"all\" or \"{service}\""
+        "this gateway does not provide the {service} service; start it with a cluster file whose \
+         service is \"all\" or \"{service}\""
     ))
 }
 

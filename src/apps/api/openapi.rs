@@ -13,20 +13,20 @@ use super::{Gateway, hook, lines, locks, polls, topics};
 
 /// The error responses that any route may return.
 const ERRORS: [(&str, &str); 8] = [
-    ("400", "Bad input, or a feature that this cluster lacks."),
+    ("400", "The request is invalid, or uses a feature that this cluster does not support."),
     ("401", "The token is missing or unknown."),
-    ("403", "The caller lacks the right, or its name belongs to somebody else."),
-    ("404", "No such route, line or poll, or the gateway lacks the service."),
-    ("408", "The body has not arrived in time."),
-    ("413", "The body, a text or a name is too long."),
-    ("429", "A limit is reached. Retry later."),
-    ("503", "No majority has answered. The outcome is unknown."),
+    ("403", "The caller does not have permission, or its name belongs to someone else."),
+    ("404", "No such route, message or poll, or the gateway does not provide the service."),
+    ("408", "The request body was not received in time."),
+    ("413", "The request body, a text field or a name is too long."),
+    ("429", "A limit was reached. Retry later."),
+    ("503", "The gateway could not reach a majority. The outcome of the request is unknown."),
 ];
 
 /// The additional error responses of routes that take a body.
 const BODY_ERRORS: [(&str, &str); 2] = [
-    ("415", "The content type or the charset is wrong."),
-    ("507", "The cluster has no room for more history. The call has no effect."),
+    ("415", "The content type or charset is not supported."),
+    ("507", "The cluster has no space left for history. The request had no effect."),
 ];
 
 #[derive(OpenApi)]
@@ -85,7 +85,7 @@ fn complete(operation: &mut Operation, has_tokens: bool) {
     }
     if !has_tokens {
         let name = ParameterBuilder::new().name("name").parameter_in(ParameterIn::Query);
-        let name = name.description(Some("The name of the caller, by default `api`."));
+        let name = name.description(Some("The caller's name. Defaults to `api`."));
         operation
             .parameters
             .get_or_insert_default()

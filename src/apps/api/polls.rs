@@ -25,18 +25,19 @@ use crate::services::poll::{self, PollId};
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewPoll {
-    /// At most 1,024 bytes.
+    /// The question, at most 1,024 bytes long.
     #[schema(min_length = 1, example = "Deploy today?")]
     question: String,
-    /// Two to eight different choices. By default, they are yes and no.
+    /// Two to eight distinct choices. Defaults to yes and no.
     #[schema(max_items = 8)]
     choices: Option<Vec<String>>,
-    /// The duration. By default, the poll is open until it is closed.
+    /// How long the poll stays open, in milliseconds. By default, it stays open until it is closed
+    /// explicitly.
     #[schema(minimum = 1, maximum = 2_592_000_000_u64)]
     for_ms: Option<u64>,
 }
 
-/// A poll. Its times are in milliseconds since 1970.
+/// A poll. Timestamps are in milliseconds since the Unix epoch.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Poll {
     id: u64,
@@ -59,7 +60,8 @@ pub(super) struct Poll {
     post, path = "/v1/polls", operation_id = "open_poll", params(Key), request_body = NewPoll,
     responses(
         (status = 200, description = "The new poll.", body = Poll),
-        (status = 422, description = "The key was used for another poll.", body = Error),
+        (status = 422, body = Error,
+            description = "The idempotency key was already used for a different poll."),
     )
 )]
 pub(super) async fn open(
@@ -96,13 +98,14 @@ pub(super) async fn show(
 
 /// Close a poll
 ///
-/// On an `all` cluster, only the name that has opened the poll may close it.
+/// On an `all` cluster, only the caller who opened the poll can close it.
 #[utoipa::path(
     post, path = "/v1/polls/{id}/close", operation_id = "close_poll",
     params(("id" = u64, Path, example = 1)),
     responses(
-        (status = 200, description = "The poll is closed, now or earlier.", body = Poll),
-        (status = 204, description = "The same, for a token that may not read polls."),
+        (status = 200, description = "The poll is now closed, or was already closed.", body = Poll),
+        (status = 204, description = "The poll is closed, but the token does not have permission \
+            to read it."),
     )
 )]
 pub(super) async fn close(
@@ -125,7 +128,7 @@ pub(super) async fn close(
 
 pub(super) fn new_poll(body: &Body) -> Result<messages::NewPoll, Error> {
     if body.kind == Kind::Text {
-        return Err(Code::UnsupportedType.with("send a poll as application/json"));
+        return Err(Code::UnsupportedType.with("a poll must be sent as application/json"));
     }
     let NewPoll { question, choices, for_ms } = input::json(&body.text)?;
     let choices = choices.unwrap_or_default();

@@ -117,7 +117,7 @@ impl TryFrom<String> for LogName {
             true => {
                 Ok(LogName { text: text.to_ascii_lowercase().into(), older_stores: Arc::default() })
             }
-            false => Err("expected the `log` of an earlier answer"),
+            false => Err("expected the `log` value from an earlier response"),
         }
     }
 }
@@ -132,7 +132,7 @@ impl TryFrom<String> for Position {
         let known_loss = parts.next().unwrap_or("0").parse().map(Slot);
         match (slot, log, known_loss) {
             (Ok(slot), Ok(log), Ok(known_loss)) => Ok(Position { slot, log, known_loss }),
-            _ => Err("expected a slot, or the id of an event"),
+            _ => Err("expected a slot number or an event ID"),
         }
     }
 }
@@ -162,10 +162,13 @@ impl Position {
     ) -> Result<Option<Position>, Error> {
         let id = headers.get("last-event-id").filter(|id| !id.is_empty());
         let id = id.map(|id| Position::try_from(lossy(id.as_bytes()))).transpose();
-        let id = id.map_err(|why| Code::BadRequest.with(format!("bad Last-Event-ID: {why}")))?;
+        let id =
+            id.map_err(|why| Code::BadRequest.with(format!("invalid Last-Event-ID: {why}")))?;
         match id.or(from) {
             Some(from) => Ok(Some(Position { log: from.log.or(log), ..from })),
-            None if log.is_some() => Err(Code::BadRequest.with("`log` needs `from`")),
+            None if log.is_some() => {
+                Err(Code::BadRequest.with("the `log` parameter requires `from`"))
+            }
             None => Ok(None),
         }
     }
@@ -175,14 +178,14 @@ impl Position {
         let from = self.slot;
         if self.log.as_ref().is_some_and(|own| !own.is_same_log(log)) {
             return Err(Code::OtherLog.with(format!(
-                "position {from} is of another log, from before a restore or of another cluster: \
-                 {BEGIN_AGAIN}"
+                "position {from} belongs to a different log (it predates a restore, or comes from \
+                 a different cluster); {BEGIN_AGAIN}"
             )));
         }
         match end.filter(|end| from > *end) {
             Some(end) => Err(Code::BeyondEnd.with(format!(
-                "the log ends at {end}, so position {from} is of another log, or from before a \
-                 restore: {BEGIN_AGAIN}"
+                "position {from} is past the end of the log ({end}), so it predates a restore or \
+                 belongs to a different log; {BEGIN_AGAIN}"
             ))),
             None => Ok(()),
         }

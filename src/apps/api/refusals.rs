@@ -71,11 +71,11 @@ impl RefusalLog {
         if !self.record(&token, &reason, Instant::now()) {
             return;
         }
-        let owner = token.0.map(|name| format!(" of {name:?}")).unwrap_or_default();
+        let owner = token.0.map(|name| format!(" (token {name:?})")).unwrap_or_default();
         let status = response.status().as_u16();
         tracing::warn!(
             target: LOG_TARGET,
-            "refused a webhook{owner} from {} with status {status}: {reason}",
+            "rejected a webhook request from {}{owner} with status {status}: {reason}",
             call.from
         );
     }

@@ -60,8 +60,8 @@ impl Rights {
             };
             if rights.access.replace(access).is_some_and(|other| other != access) {
                 return Err(
-                    "`read` and `write` exclude each other: leave out both to allow both. \
-                            To read one area and write another, use two secrets"
+                    "`read` and `write` cannot be combined; omit both to allow reading and \
+                     writing, or use two tokens to read one resource and write another"
                         .to_owned(),
                 );
             }
@@ -87,13 +87,16 @@ impl Scope {
                 let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"._:/-".contains(&it);
                 let name = pattern.strip_suffix('*').unwrap_or(pattern);
                 if pattern.is_empty() || !name.bytes().all(is_allowed) {
-                    return Err("write one word `topic:NAME` for each topic. A name has letters, \
-                                digits and `._:/-`, and may end in `*`"
+                    return Err("invalid topic permission; use a separate `topic:NAME` for each \
+                                topic, where NAME contains only letters, digits and `._:/-`, and \
+                                may end in `*`"
                         .to_owned());
                 }
                 Ok(Scope::Topics(pattern.to_owned()))
             }
-            _ => Err(format!("a line is `NAME SECRET`, and then any of the words {WORDS}")),
+            _ => Err(format!(
+                "unknown permission; expected `NAME SECRET` followed by any of {WORDS}"
+            )),
         }
     }
 

@@ -244,7 +244,8 @@ async fn call_shared<T>(
             if slots.is_empty() {
                 Code::Unavailable.with(why)
             } else {
-                Code::Unavailable.with(format!("{why}. Later history begins at from={}", slots.end))
+                Code::Unavailable
+                    .with(format!("{why}; to read the later history, use from={}", slots.end))
             }
         }
         ErrorKind::DiskFull | ErrorKind::HistoryIndexFull => {
@@ -270,11 +271,12 @@ fn unavailable(client: &Client) -> Error {
 /// Returns the 503 error for a call with this refusal, or without one for a call that timed out.
 pub(super) fn unavailable_for(refusal: Option<Refused>) -> Error {
     let cause = refusal.map_or_else(
-        || "no majority of the cluster has answered in time".to_owned(),
+        || "timed out waiting for a majority of the cluster".to_owned(),
         |refusal| refusal.cause,
     );
     Code::Unavailable.with(format!(
-        "{cause}. The outcome of this call is unknown: repeat it with the same key or id"
+        "{cause}; the outcome of this request is unknown, so retry it with the same idempotency \
+         key or ID"
     ))
 }
 

@@ -100,8 +100,8 @@ impl Output {
     /// Sends `unavailable` for each failure to reach a majority, and `available` on recovery.
     pub(super) async fn report(&self, is_available: bool) -> Option<()> {
         let was_unavailable = self.is_unavailable.swap(!is_available, Ordering::Relaxed);
-        let message = "no majority of the cluster answers this gateway, so events may be missing: \
-                       wait, or resume at another gateway";
+        let message = "this gateway cannot reach a majority of the cluster, so events may be \
+                       missing; wait, or resume the stream on a different gateway";
         match (is_available, was_unavailable) {
             (true, false) => Some(()),
             (true, true) => self.send_named("available", &json!({})).await,

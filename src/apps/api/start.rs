@@ -62,14 +62,19 @@ impl Start {
         let Start { from, log, last, since_ms } = self;
         let given = [from.is_some(), last.is_some(), since_ms.is_some()];
         if given.into_iter().filter(|is_given| *is_given).count() > 1 {
-            return Err(Code::BadRequest.with("give only one of `from`, `last` and `since_ms`"));
+            return Err(
+                Code::BadRequest.with("only one of `from`, `last` and `since_ms` can be set")
+            );
         }
         if last.is_some_and(|last| !(1..=PAGE_ITEMS_MAX).contains(&last)) {
-            return Err(Code::BadRequest.with(format!("last is from 1 to {PAGE_ITEMS_MAX}")));
+            return Err(
+                Code::BadRequest.with(format!("`last` must be between 1 and {PAGE_ITEMS_MAX}"))
+            );
         }
         match (Position::requested(headers, from, log)?, last, since_ms) {
             (None, Some(_), _) | (None, _, Some(_)) if !service.cluster().runs_all() => {
-                let why = "`last` and `since_ms` need a cluster with service = \"all\": use `from`";
+                let why = "`last` and `since_ms` require a cluster with service = \"all\"; use \
+                           `from` instead";
                 Err(Code::Unsupported.with(why))
             }
             (None, Some(last), _) => {

@@ -25,7 +25,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum length of a secret that causes no warning.
 const SECRET_BYTES_SAFE: usize = 16;
 
-const FORMAT: &str = "a line is `NAME SECRET` and perhaps rights, with blanks between the words";
+const FORMAT: &str = "expected `NAME SECRET [PERMISSION...]`, separated by spaces";
 
 /// The tokens, keyed by the hash of their secret.
 pub(super) type Tokens = BTreeMap<SecretHash, Token>;
@@ -82,7 +82,7 @@ impl TokenFile {
     fn new(file: Option<WatchedFile>, bytes: &[u8]) -> Result<TokenFile, TokenFileError> {
         let tokens = parse(bytes).map_err(TokenFileError::Bad)?;
         if tokens.is_empty() {
-            return Err(TokenFileError::Bad(format!("the file has no token: {FORMAT}")));
+            return Err(TokenFileError::Bad(format!("no tokens found; {FORMAT}")));
         }
         Ok(TokenFile { file, tokens: watch::Sender::new(tokens) })
     }
@@ -109,10 +109,14 @@ impl TokenFile {
                             "{path} contains no tokens; rejecting all requests that need one"
                         );
                     } else {
-                        tracing::info!("{path} was reloaded. Tokens: {count}");
+                        tracing::info!("reloaded {path} (tokens: {count})");
                     }
                 }
-                Err(why) => tracing::error!("{path}: {why}. All former tokens remain valid"),
+                Err(why) => {
+                    tracing::error!(
+                        "cannot reload {path}: {why}; the previous tokens remain valid"
+                    );
+                }
             }
         }
     }
@@ -127,7 +131,10 @@ pub(super) async fn reserve_names(mut tokens: watch::Receiver<Tokens>, lines: &d
         for name in names {
             while let Err(error) = lines.claim(Actor::new(&name, Proof::Token)).await {
                 if error.error != Code::Unavailable {
-                    tracing::warn!("the token {name:?} cannot write lines: {}", error.message);
+                    tracing::warn!(
+                        "the token {name:?} cannot post chat messages: {}",
+                        error.message
+                    );
                     break;
                 }
                 sleep(RETRY_INTERVAL).await;
@@ -141,7 +148,7 @@ pub(super) async fn reserve_names(mut tokens: watch::Receiver<Tokens>, lines: &d
 
 pub(super) fn check_name(name: &str) -> Result<(), String> {
     if name.contains(is_harmful) {
-        return Err("the name has a control character".to_owned());
+        return Err("the name contains a control character".to_owned());
     }
     Name::new(name).check().map_err(|refusal| refusal.to_string())
 }
@@ -158,12 +165,12 @@ fn parse(file: &[u8]) -> Result<Tokens, String> {
         let (secret, token) = parse_line(&words).map_err(|why| format!("line {number}: {why}"))?;
         if secret.len() < SECRET_BYTES_SAFE {
             tracing::warn!(
-                "the secret in line {number} of the tokens file is short enough to be guessed: \
-                 `openssl rand -hex 16` makes a good one"
+                "the secret on line {number} of the tokens file is short enough to be guessed; \
+                 generate a stronger one with `openssl rand -hex 16`"
             );
         }
         if tokens.insert(SecretHash::of(secret), token.clone()).is_some_and(|old| old != token) {
-            return Err(format!("line {number}: an earlier line has the same secret"));
+            return Err(format!("line {number}: this secret is already used on an earlier line"));
         }
     }
     Ok(tokens)
@@ -179,13 +186,13 @@ fn parse_line<'a>(words: &[&'a str]) -> Result<(&'a str, Token), String> {
         return Err(FORMAT.to_owned());
     }
     if Rights::parse(&[secret]).is_ok() {
-        return Err(format!("a right stands in the place of the secret: {FORMAT}"));
+        return Err(format!("found a permission instead of a secret; {FORMAT}"));
     }
     if [name, secret].iter().any(|word| word.starts_with(['"', '\'', '“', '„', '‘'])) {
-        return Err("write name and secret without quotes".to_owned());
+        return Err("the name and secret must not be quoted".to_owned());
     }
     if !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err("the secret has a character outside of ASCII, perhaps an invisible one".into());
+        return Err("the secret contains a non-ASCII character, which may be invisible".into());
     }
     check_name(name)?;
     Ok((secret, Token { name: name.to_owned(), rights: Rights::parse(rights)? }))

@@ -73,8 +73,7 @@ impl UnusedBody {
 
 fn misplaced(name: &str) -> Error {
     Code::BadRequest.with(format!(
-        "`{name}` has no effect in the body: a call takes its parameters from the URL, as in \
-         ?{name}=VALUE"
+        "`{name}` cannot be set in the request body; pass it in the URL, as in ?{name}=VALUE"
     ))
 }
 
@@ -87,8 +86,10 @@ impl<S: Send + Sync> FromRequest<S> for NoBody {
         if let b"" | b"{}" | b"[]" | b"\"\"" | b"null" = &body[..] {
             return Ok(NoBody);
         }
-        Err(Code::BadRequest
-            .with("this call takes no body: put its parameters into the URL, as in ?NAME=VALUE"))
+        Err(Code::BadRequest.with(
+            "this route does not accept a request body; pass parameters in the URL, as in \
+             ?NAME=VALUE",
+        ))
     }
 }
 
@@ -113,8 +114,10 @@ impl<S: Send + Sync> FromRequestParts<S> for NoConditions {
 }
 
 fn unchecked_condition() -> Error {
-    Code::BadRequest
-        .with("the gateway cannot check this `If-` header: use a lock, or `if_last` of a topic")
+    Code::BadRequest.with(
+        "this conditional `If-*` header is not supported; use a lock, or the `if_last` parameter \
+         for topics",
+    )
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use crate::services::all::topics::{self, Answer, Query, Refusal, SELECTED_MAX, S
 pub(super) async fn ask(service: &ServiceClient, query: Query) -> Result<Answer, Error> {
     match decode(&service.query_bytes(query.encode(), kind_of(&query)).await?)? {
         Answer::Unreadable => Err(Code::Unsupported.with(
-            "topics and `since_ms` need version 2 of the service, which is not active: upgrade \
-             and start all members of the cluster",
+            "topics and `since_ms` require service version 2, which is not active yet; upgrade all \
+             members and make sure that they are running",
         )),
         Answer::Gone { first } => Err(Error::events_gone(first)),
         answer => Ok(answer),
@@ -37,7 +37,8 @@ fn kind_of(query: &Query) -> QueryKind {
 fn selection(list: &str) -> Result<Selection, Error> {
     let patterns: Vec<String> = list.split(',').map(|it| it.trim().to_owned()).collect();
     if patterns.len() > SELECTED_MAX {
-        return Err(Code::BadRequest.with(format!("a list has at most {SELECTED_MAX} topics")));
+        return Err(Code::BadRequest
+            .with(format!("too many topics in the list; the limit is {SELECTED_MAX}")));
     }
     for pattern in patterns.iter().filter(|pattern| *pattern != "*") {
         topics::check_name(pattern.strip_suffix('*').unwrap_or(pattern))?;

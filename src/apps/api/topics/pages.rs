@@ -25,26 +25,26 @@ const DELETION_BYTES: usize = 64;
 /// An estimate of the memory that a change takes beside its data.
 pub(super) const CHANGE_OVERHEAD_BYTES: usize = 256;
 
-/// An event of a topic.
+/// An event in a topic.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Event {
-    /// The position in the log. Slots ascend across all topics, with gaps.
+    /// The event's position in the log. Slots increase across all topics, but may have gaps.
     slot: u64,
     topic: String,
     sender: String,
-    /// The log time in milliseconds since 1970.
+    /// The cluster's timestamp, in milliseconds since the Unix epoch.
     time_ms: u64,
-    /// The JSON value as it was sent, or the text as a string.
+    /// The JSON value exactly as it was sent, or a string if the event was sent as plain text.
     #[schema(value_type = Value)]
     data: Box<RawValue>,
 }
 
-/// The deletion of a topic. All its events below this slot are gone.
+/// A topic deletion. All of the topic's events before this slot were deleted.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Deletion {
     slot: u64,
     topic: String,
-    /// The log time in milliseconds since 1970.
+    /// The cluster's timestamp, in milliseconds since the Unix epoch.
     time_ms: u64,
 }
 
@@ -97,7 +97,8 @@ pub(super) async fn fill(
         }
         cursor = page.cursor();
     }
-    Err(Code::Unavailable.with("retention has overtaken this read too often: repeat it"))
+    Err(Code::Unavailable
+        .with("retention repeatedly removed history while it was being read; retry the request"))
 }
 
 /// Sends one query for changes, in the form that the node knows.

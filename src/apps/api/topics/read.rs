@@ -33,18 +33,21 @@ const LAST_BYTES: usize = 256 << 10;
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(in super::super) struct ReadParams {
-    /// The first slot. By default, a page begins with the history, and a stream at its end.
+    /// The first slot to read. By default, a page starts at the beginning of the history and a
+    /// stream starts at the end.
     #[param(value_type = Option<u64>)]
     from: Option<Position>,
-    /// The `log` of the answer that gave `from`. A position of another log is then refused.
+    /// The `log` value of the response that `from` was taken from. If set, the request is rejected
+    /// when `from` belongs to a different log.
     #[param(value_type = Option<String>, pattern = "^([0-9a-f]{6})+$")]
     log: Option<LogName>,
-    /// In place of `from`: begins with the newest events, this many.
+    /// Start with this many of the most recent events. Cannot be combined with `from`.
     #[param(minimum = 1, maximum = 1000)]
     last: Option<usize>,
-    /// In place of `from`: begins at this time, in milliseconds since 1970.
+    /// Start at this time, in milliseconds since the Unix epoch. Cannot be combined with `from`.
     since_ms: Option<u64>,
-    /// The maximum number of events in a page; by default `last`, or else 100. A stream ignores it.
+    /// The maximum number of events per page. Defaults to `last` if set, and otherwise to 100.
+    /// Ignored for streams.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
@@ -53,9 +56,9 @@ pub(in super::super) struct ReadParams {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(in super::super) struct ListParams {
-    /// Lists only names that begin with this text.
+    /// List only topics whose names start with this prefix.
     prefix: Option<String>,
-    /// The `next` of the previous page.
+    /// The `next` value from the previous page.
     after: Option<String>,
 }
 
@@ -63,75 +66,79 @@ pub(in super::super) struct ListParams {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(in super::super) struct LastParams {
-    /// The `after` of the previous page.
+    /// The `after` value from the previous page.
     after: Option<String>,
 }
 
-/// A page of events, ascending by slot.
+/// A page of events, in slot order.
 #[derive(Default, Serialize, ToSchema)]
 struct Events {
     events: Vec<Event>,
-    /// The topics that were deleted in the slots of this page.
+    /// The topic deletions within this page's slot range.
     deleted: Vec<Deletion>,
-    /// Whether retention has cut events of these topics, so that one lacks its beginning. Absent if
-    /// a node of release 0.4.0 has answered.
+    /// Whether retention has removed the oldest events of any of these topics. Omitted if the node
+    /// that served the read runs release 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     truncated: Option<bool>,
-    /// The value of `from` for the next page, or for a stream.
+    /// Pass this value as `from` to get the next page or to start a stream.
     next: u64,
-    /// Whether more events may follow. A page may be short or empty although they do.
+    /// Whether more events may follow. This can be true even if the page is short or empty.
     more: bool,
-    /// The name of the log: the value of `log` for the next page.
+    /// Identifies the log. Pass this value as `log` when requesting the next page.
     log: String,
 }
 
-/// A page of the last events of topics, ascending by the name of the topic.
+/// A page with the latest event of each topic, sorted by topic name.
 #[derive(Serialize, ToSchema)]
 struct LastEvents {
     events: Vec<Event>,
-    /// The value of `after` for the next page; null at the end.
+    /// Pass this value as `after` to get the next page. Null on the last page.
     #[schema(required)]
     after: Option<String>,
-    /// The value of `from` for a stream of all later changes.
+    /// Pass this value as `from` to stream all later changes.
     next: u64,
-    /// The name of the log: the value of `log` for that stream.
+    /// Identifies the log. Pass this value as `log` when streaming later changes.
     log: String,
 }
 
 #[derive(Serialize, ToSchema)]
 struct Topic {
     name: String,
-    /// The slot of the topic's last event.
+    /// The slot of the topic's latest event.
     last_slot: u64,
 }
 
-/// A page of topics, ascending by name.
+/// A page of topics, sorted by name.
 #[derive(Serialize, ToSchema)]
 struct Topics {
     topics: Vec<Topic>,
-    /// The value of `after` for the next page; null at the end.
+    /// Pass this value as `after` to get the next page. Null on the last page.
     #[schema(required)]
     next: Option<String>,
 }
 
-/// Read a page of events, or follow them
+/// List or stream events
 ///
-/// With `Accept: text/event-stream`, the answer is an endless stream of server-sent events, as for
-/// lines. The data of each unnamed event is an `Event`, and that of `deleted` is a `Deletion`.
+/// With `Accept: text/event-stream`, the response is a continuous stream of server-sent events, as
+/// for `GET /v1/lines`. Each unnamed event contains an `Event` object, and each `deleted` event
+/// contains a `Deletion` object.
 #[utoipa::path(
     get, path = "/v1/topics/{names}/events", operation_id = "read_events",
     params(
-        ("names" = String, Path, min_length = 1, example = "orders", description = "The names of \
-            topics, with commas between them. A name may end in `*`."),
+        ("names" = String, Path, min_length = 1, example = "orders",
+            description = "Comma-separated topic names. A trailing `*` matches by prefix."),
         ReadParams,
         ("Last-Event-ID" = Option<String>, Header, nullable = false,
-            description = "The id of an event: resumes a stream, whatever the query says."),
+            description = "Resumes a stream after the event with this ID. Overrides the start \
+                position in the query."),
     ),
     responses(
-        (status = 200, description = "Every event that was acknowledged before the call counts.",
+        (status = 200, description = "A page or stream that reflects all events acknowledged \
+            before the request.",
             content((Events = "application/json"), ("text/event-stream"))),
-        (status = 409, description = "The position is of another log.", body = Error),
-        (status = 410, description = "The reader has missed changes that are cut.", body = Error),
+        (status = 409, description = "The position belongs to a different log.", body = Error),
+        (status = 410, body = Error,
+            description = "Retention has removed changes that the consumer has not read."),
     )
 )]
 pub(in super::super) async fn events(
@@ -177,17 +184,17 @@ pub(in super::super) async fn events(
     reading.await
 }
 
-/// Read the last event of each topic
+/// Read the latest event of each topic
 ///
-/// A stream from the `next` and `log` of the first page has all later changes.
+/// To receive all later changes, start a stream with the `next` and `log` values of the first page.
 #[utoipa::path(
     get, path = "/v1/topics/{names}/last", operation_id = "read_last_events",
     params(
-        ("names" = String, Path, min_length = 1, example = "config.*", description = "The names \
-            of topics, with commas between them. A name may end in `*`."),
+        ("names" = String, Path, min_length = 1, example = "config.*",
+            description = "Comma-separated topic names. A trailing `*` matches by prefix."),
         LastParams,
     ),
-    responses((status = 200, description = "One page, which may be empty.", body = LastEvents))
+    responses((status = 200, description = "A page of events, possibly empty.", body = LastEvents))
 )]
 pub(in super::super) async fn last(
     State(gateway): State<Arc<Gateway>>,
@@ -214,7 +221,7 @@ async fn last_page(
         let query = Query::Last { topics: topics.clone(), after: after.take().unwrap_or_default() };
         let answer = ask(service, query).await.map_err(|error| match error.error {
             Code::Unsupported => {
-                Code::Unsupported.with("this route needs release 0.5.0 on all members")
+                Code::Unsupported.with("this route requires release 0.5.0 or later on all members")
             }
             _ => error,
         });
@@ -241,7 +248,7 @@ async fn last_page(
 /// List the topics that the caller may read
 #[utoipa::path(
     get, path = "/v1/topics", operation_id = "list_topics", params(ListParams),
-    responses((status = 200, description = "One page, which may be empty.", body = Topics))
+    responses((status = 200, description = "A page of topics, possibly empty.", body = Topics))
 )]
 pub(in super::super) async fn list(
     State(gateway): State<Arc<Gateway>>,

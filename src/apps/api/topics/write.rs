@@ -35,21 +35,23 @@ const DEPTH_MAX: usize = 100;
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(in super::super) struct AppendParams {
-    /// Appends only if the topic's last event has this slot; with `none`, only to a new topic.
+    /// Append only if the topic's latest event is in this slot. With `none`, append only if the
+    /// topic does not exist yet.
     #[param(pattern = "^([0-9]{1,19}|none)$")]
     if_last: Option<String>,
-    /// Appends only while this lock is held with `token`.
+    /// Append only if this lock is currently held with the fencing token in `token`.
     #[param(min_length = 1)]
     lock: Option<String>,
-    /// The fencing token of `lock`.
+    /// The fencing token for `lock`.
     token: Option<u64>,
-    /// An id for a sequence of appends that are sent one at a time. Each takes effect once.
+    /// A producer ID, used with `seq` to apply each append exactly once. A producer must send its
+    /// appends one at a time.
     #[param(min_length = 1, max_length = 128)]
     producer: Option<String>,
-    /// The number of this event for its `producer`: 1, 2, 3, without gaps.
+    /// The producer's sequence number for this event. Starts at 1 and must not have gaps.
     #[param(minimum = 1)]
     seq: Option<u64>,
-    /// Retention spares the event for as long as it is the topic's last one.
+    /// If true, retention does not remove the event while it is the topic's latest event.
     keep: Option<bool>,
 }
 
@@ -57,40 +59,46 @@ pub(in super::super) struct AppendParams {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(in super::super) struct Conditions {
-    /// Deletes only if the topic's last event has this slot; with `none`, only if it has no event.
+    /// Delete only if the topic's latest event is in this slot. With `none`, succeed only if the
+    /// topic has no events.
     #[param(pattern = "^([0-9]{1,19}|none)$")]
     if_last: Option<String>,
-    /// Deletes only while this lock is held with `token`.
+    /// Delete only if this lock is currently held with the fencing token in `token`.
     #[param(min_length = 1)]
     lock: Option<String>,
-    /// The fencing token of `lock`.
+    /// The fencing token for `lock`.
     token: Option<u64>,
-    /// An id for a sequence of writes that are sent one at a time. Each takes effect once.
+    /// A producer ID, used with `seq` to apply each write exactly once. A producer must send its
+    /// writes one at a time.
     #[param(min_length = 1, max_length = 128)]
     producer: Option<String>,
-    /// The number of this write for its `producer`: 1, 2, 3, without gaps.
+    /// The producer's sequence number for this write. Starts at 1 and must not have gaps.
     #[param(minimum = 1)]
     seq: Option<u64>,
 }
 
 /// Append an event
 ///
-/// The body is any JSON value, or a text. A body without a content type, or with that of a form,
-/// is JSON if it parses as JSON. A topic begins with its first event.
+/// The body is any JSON value, or plain text. If the content type is missing or is
+/// `application/x-www-form-urlencoded`, the body is treated as JSON if it parses as JSON. The first
+/// event creates the topic.
 #[utoipa::path(
     post, path = "/v1/topics/{names}/events", operation_id = "append_event",
     params(
         ("names" = String, Path, pattern = "^[A-Za-z0-9._:/-]{1,128}$", example = "orders",
-            description = "The name of one topic."),
+            description = "A single topic name."),
         AppendParams,
         Key,
     ),
     request_body(content((serde_json::Value = "application/json"), (String = "text/plain"))),
     responses(
-        (status = 200, description = "A majority has the event on disk.", body = Appended),
-        (status = 409, description = "`seq` is not the producer's next number.", body = Error),
-        (status = 412, description = "`if_last` or `token` does not hold.", body = Error),
-        (status = 422, description = "The key or `seq` was used for another event.", body = Error),
+        (status = 200, body = Appended,
+            description = "The event is stored on disk on a majority of the members."),
+        (status = 409, body = Error,
+            description = "`seq` is not the producer's next sequence number."),
+        (status = 412, description = "The `if_last` or `token` condition failed.", body = Error),
+        (status = 422, body = Error,
+            description = "The idempotency key or `seq` was already used for a different event."),
     )
 )]
 pub(in super::super) async fn append(
@@ -119,9 +127,9 @@ pub(in super::super) async fn append(
 
 /// Delete a topic
 ///
-/// No read returns its events any more, its readers are told, and it no longer counts against the
-/// limit of topics. The events stay in the stores until retention cuts them. The token must read
-/// and write the topic.
+/// Reads no longer return the topic's events, its consumers are notified, and it no longer counts
+/// toward the topic limit. The events remain on disk until retention removes them. The token needs
+/// both read and write permission for the topic.
 #[utoipa::path(
     delete, path = "/v1/topics/{topic}", operation_id = "delete_topic",
     params(
@@ -130,11 +138,13 @@ pub(in super::super) async fn append(
         Key,
     ),
     responses(
-        (status = 204, description = "The topic does not exist, now or earlier.",
+        (status = 204, description = "The topic was deleted, or did not exist.",
             headers(("Indelible-Slot" = u64, description = "The slot of the deletion."))),
-        (status = 409, description = "`seq` is not the producer's next number.", body = Error),
-        (status = 412, description = "`if_last` or `token` does not hold.", body = Error),
-        (status = 422, description = "The key or `seq` was used for another write.", body = Error),
+        (status = 409, body = Error,
+            description = "`seq` is not the producer's next sequence number."),
+        (status = 412, description = "The `if_last` or `token` condition failed.", body = Error),
+        (status = 422, body = Error,
+            description = "The idempotency key or `seq` was already used for a different write."),
     )
 )]
 pub(in super::super) async fn delete(
@@ -183,8 +193,10 @@ async fn send(service: &ServiceClient, write: Write) -> Result<Slot, Error> {
         Some(Reply::Done) => Ok(slot),
         Some(Reply::Inactive(why)) => Err(Code::Unsupported.with(why)),
         // A leader of an earlier release does not know that a later version has this command.
-        Some(Reply::Refused(all::Refusal::Unreadable)) => Err(Code::Unsupported
-            .with("a member of the cluster is too old for this call: upgrade all members")),
+        Some(Reply::Refused(all::Refusal::Unreadable)) => Err(Code::Unsupported.with(
+            "a member runs an older release that does not support this request; upgrade all \
+             members",
+        )),
         Some(Reply::Refused(refusal)) => Err(refusal.into()),
         _ => Err(Error::unexpected()),
     }
@@ -204,8 +216,8 @@ impl Conditions {
         let if_last = self.if_last()?;
         let fence = self.fence()?;
         if fence.is_some() && !gateway.locks()?.cluster().runs_all() {
-            let why =
-                "this gateway's locks are in another cluster than its topics: leave out `lock`";
+            let why = "cannot check the lock because this gateway uses different clusters for \
+                       locks and topics; omit `lock`";
             return Err(Code::Unsupported.with(why));
         }
         Ok(Write { by: caller.actor(), topic, action, once, if_last, fence })
@@ -216,14 +228,14 @@ impl Conditions {
             // Release 0.3.0 had no topics, so no event has a key with quotes.
             (key, None, None) => Ok(key.map(|hashes| Once::Key(hashes.plain))),
             (None, Some(id), Some(seq @ 1..)) => {
-                check_id("the id of a producer", id.as_bytes())?;
+                check_id("the producer ID", id.as_bytes())?;
                 let producer = ProducerId(digest([caller.name.as_bytes(), id.as_bytes()]));
                 Ok(Some(Once::Sequence { producer, seq }))
             }
-            (Some(_), ..) => {
-                Err(Code::BadRequest.with("send an Idempotency-Key or `seq`, not both"))
-            }
-            _ => Err(Code::BadRequest.with("give both `producer` and `seq`, which counts from 1")),
+            (Some(_), ..) => Err(Code::BadRequest
+                .with("Idempotency-Key cannot be combined with `producer` or `seq`")),
+            _ => Err(Code::BadRequest
+                .with("`producer` and `seq` must be set together, and `seq` must be at least 1")),
         }
     }
 
@@ -231,7 +243,7 @@ impl Conditions {
         let parse = |text: &str| match text.parse() {
             Ok(slot) => Ok(Some(Slot(slot))),
             Err(_) if text.eq_ignore_ascii_case("none") => Ok(None),
-            Err(_) => Err(Code::BadRequest.with("if_last is the slot of an event, or `none`")),
+            Err(_) => Err(Code::BadRequest.with("`if_last` must be a slot number or `none`")),
         };
         self.if_last.as_deref().map(parse).transpose()
     }
@@ -240,7 +252,9 @@ impl Conditions {
         match (self.lock.as_deref().map(lock_names).transpose()?.as_deref(), self.token) {
             (None, None) => Ok(None),
             (Some([lock]), Some(token)) => Ok(Some((lock.clone(), Slot(token)))),
-            _ => Err(Code::BadRequest.with("give one `lock` together with its fencing `token`")),
+            _ => Err(Code::BadRequest.with(
+                "`lock` and `token` must be set together, and `lock` must be a single lock name",
+            )),
         }
     }
 }
@@ -252,20 +266,26 @@ fn data(Body { kind, text, .. }: Body) -> Result<Data, Error> {
         Some(Ok(_)) => (true, text.trim()),
         // Consumers would take an object with a typing error for a text.
         Some(Err(why)) if kind == Kind::Json || text.trim_start().starts_with('{') => {
-            let why = format!("bad JSON: {why}. Send a text as text/plain");
+            let why = format!("invalid JSON: {why}; to send plain text, use text/plain");
             return Err(Code::BadRequest.with(why));
         }
         _ => (false, text.trim_end_matches('\n')),
     };
     if data.is_empty() {
-        return Err(Code::BadRequest.with("the event is empty: send JSON or a text as the body"));
+        return Err(Code::BadRequest
+            .with("the event is empty; send JSON or plain text in the request body"));
     }
     if data.len() > DATA_BYTES_MAX {
-        let why = format!("the event has {} bytes, and the limit is {DATA_BYTES_MAX}", data.len());
+        let why = format!(
+            "the event is too large: {} bytes, but the limit is {DATA_BYTES_MAX}",
+            data.len()
+        );
         return Err(Code::TooLong.with(why));
     }
     if is_json && depth(data) > DEPTH_MAX {
-        return Err(Code::BadRequest.with(format!("JSON may nest at most {DEPTH_MAX} levels")));
+        return Err(
+            Code::BadRequest.with(format!("the JSON is nested more than {DEPTH_MAX} levels deep"))
+        );
     }
     Ok(Data { is_json, bytes: Bytes::copy_from_slice(data.as_bytes()) })
 }
