@@ -29,8 +29,8 @@ const HEADERS: [(HeaderName, &str); 4] = [
 ];
 
 /// The error text for a WebSocket request whose `Upgrade` header a proxy has dropped.
-pub(super) const NO_UPGRADE: &str = "A proxy does not forward WebSockets. For nginx, add: \
-    proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; \
+pub(super) const NO_UPGRADE: &str = "A proxy is not forwarding WebSocket connections. \
+    For nginx, add: proxy_http_version 1.1; proxy_set_header Upgrade $http_upgrade; \
     proxy_set_header Connection upgrade;";
 
 /// The allowed hosts and origins of a web page, and its content security policy.
@@ -86,9 +86,10 @@ impl Guard {
     /// Returns advice on how to allow access under this host name.
     fn remedy(&self, name: &str) -> String {
         match self.has_host_flag {
-            true => format!("start it with --host {name} (or INDELIBLE_WEB_HOST={name})"),
+            true => format!("start the gateway with --host {name} (or INDELIBLE_WEB_HOST={name})"),
             false => {
-                "use an IP address instead, and let a proxy pass on the header Host".to_owned()
+                "use an IP address instead, and configure any proxy to forward the Host header"
+                    .to_owned()
             }
         }
     }
@@ -113,13 +114,16 @@ impl Guard {
         let is_named = name == "localhost" || self.names.iter().any(|it| split(it).0 == name);
         (!is_named && address(name).is_none()).then(|| {
             let remedy = self.remedy(name);
-            format!("This page answers to IP addresses and localhost. To use {name}, {remedy}.\n")
+            format!(
+                "The host name {name} is not allowed. By default, this server accepts only IP \
+                 addresses and localhost. To fix this, {remedy}.\n"
+            )
         })
     }
 
     fn origin_refusal(&self, host: &str, origin: &str) -> Option<String> {
         if !origin.contains("://") {
-            return Some(format!("Only pages of {host} may connect here.\n"));
+            return Some(format!("Only pages served from {host} may connect.\n"));
         }
         let page = authority_of(origin);
         let (name, port) = split(&page);
@@ -134,8 +138,8 @@ impl Guard {
             || self.names.iter().any(is_named);
         (!is_own).then(|| {
             format!(
-                "Only pages of {host} may connect here. If {origin} is a proxy for this page or \
-                 another gateway, {}.\n",
+                "Only pages served from {host} may connect. If {origin} is a proxy for this server \
+                 or is another gateway, {}.\n",
                 self.remedy(&page)
             )
         })
@@ -184,7 +188,7 @@ impl Warnings {
         logged.retain(|_, at| at.elapsed() < Duration::from_secs(60));
         if logged.len() < Warnings::MAX && !logged.contains_key(text) {
             logged.insert(text.to_owned(), Instant::now());
-            tracing::warn!("refused a page: {}", text.trim_end());
+            tracing::warn!("rejected a web request: {}", text.trim_end());
         }
     }
 }

@@ -29,8 +29,9 @@ const LIVE_PATH: &str = "/livez";
 const READY_PATH: &str = "/readyz";
 const METRICS_PATH: &str = "/metrics";
 
-const NO_MAJORITY: &str = "no majority of the cluster answers";
-const OTHER_CLUSTER: &str = "another cluster answers in place of this gateway's: see its log";
+const NO_MAJORITY: &str = "cannot reach a majority of the cluster";
+const OTHER_CLUSTER: &str =
+    "a different cluster is responding at the configured addresses; see the gateway's log";
 
 /// The health and the statistics of a gateway. Clones share them.
 #[derive(Clone)]
@@ -84,7 +85,7 @@ impl GatewayMonitor {
     pub(crate) async fn report_to_systemd(&self) -> Infallible {
         let mut quorums = self.quorums.subscribe();
         loop {
-            let status = self.why_not_ready().unwrap_or("serves");
+            let status = self.why_not_ready().unwrap_or("serving");
             systemd::notify(&format!("READY=1\nSTATUS={status}\n")).await;
             // This monitor owns the sender, so `changed` cannot fail.
             let _ = quorums.changed().await;

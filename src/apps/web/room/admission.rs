@@ -35,7 +35,7 @@ const WRONG_GUESS_DELAY: Duration = Duration::from_millis(200);
 /// below the gateway's limit of tabs.
 const WAITING_MAX: usize = 300;
 
-const BUSY_TEXT: &str = "Too many attempts from your network wait for their check. Try again soon.";
+const BUSY_TEXT: &str = "Too many attempts from your network. Try again shortly.";
 
 /// The hash of a secret. Each kind of secret has its own prefix, so kinds are not interchangeable.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -160,14 +160,14 @@ impl Admission {
         {
             let refuse = |why, text: &str| Err((why, text.to_owned()));
             let Some(given) = hello.code.as_deref().filter(|code| !code.trim().is_empty()) else {
-                return refuse(Locked::Code, "This room needs a join code.");
+                return refuse(Locked::Code, "This room requires a join code.");
             };
             code = Some(Secret::join_code(given));
             match self.codes.check(address, || code == self.secrets().join_code).await {
                 Some(true) => {}
                 Some(false) => {
-                    self.warnings.log(&format!("a wrong join code came from {address}"));
-                    return refuse(Locked::Wrong, "This is not the join code of this room.");
+                    self.warnings.log(&format!("incorrect join code from {address}"));
+                    return refuse(Locked::Wrong, "Incorrect join code.");
                 }
                 None => return refuse(Locked::Busy, BUSY_TEXT),
             }
@@ -187,15 +187,16 @@ impl Admission {
         who: &Visitor,
         given: &str,
     ) -> Result<Secret, String> {
-        let none = "This room has no moderators. `web --moderator-secret` sets their secret.";
+        let none = "Moderation is not enabled in this room. To enable it, start `indelible web` \
+                    with --moderator-secret.";
         self.secrets().moderator.ok_or(none)?;
         let given = Secret::moderator(given);
         let is_right = || Some(given) == self.secrets().moderator;
         if self.moderators.check(who.address, is_right).await.ok_or(BUSY_TEXT)? {
             return Ok(given);
         }
-        self.warnings.log(&format!("a wrong moderator secret came from {}", who.address));
-        Err("This is not the moderator secret.".to_owned())
+        self.warnings.log(&format!("incorrect moderator secret from {}", who.address));
+        Err("Incorrect moderator secret.".to_owned())
     }
 
     fn trusts(&self, address: IpAddr) -> bool {
@@ -207,20 +208,20 @@ impl Admission {
         let Some(header) = &self.rules.user_header else { return Ok(None) };
         if !self.trusts(peer) {
             return Err(format!(
-                "This room is open only through its login proxy. If {peer} is that proxy, start \
-                 `web` with --trusted-proxy {peer}."
+                "This room can only be accessed through its login proxy. If {peer} is that proxy, \
+                 start `indelible web` with --trusted-proxy {peer}."
             ));
         }
         // Two values mean that the browser sent the header too, beside the proxy's value.
         let [value] = headers.get_all(header).iter().collect::<Vec<_>>()[..] else {
             return Err(format!(
-                "The proxy must set the header {header} once, to the user's name."
+                "The proxy must send exactly one {header} header, containing the user's name."
             ));
         };
         let name = std::str::from_utf8(value.as_bytes()).unwrap_or_default().trim();
-        login_name(name)
-            .map(Some)
-            .map_err(|rule| format!("The proxy's {header} is no name. {rule}"))
+        login_name(name).map(Some).map_err(|rule| {
+            format!("The proxy sent an invalid name in the {header} header. {rule}")
+        })
     }
 
     /// Returns the client's address: the last hop that is not a trusted proxy. A browser can forge

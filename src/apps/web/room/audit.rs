@@ -25,6 +25,6 @@ pub(super) fn log(name: Option<&str>, address: IpAddr, action: &Action) -> Optio
 
 impl LoggedRequest {
     pub(super) fn log_refusal(self, why: &str) {
-        tracing::warn!(target: LOG_TARGET, "{} has failed: {why:?}", self.0);
+        tracing::warn!(target: LOG_TARGET, "{} failed: {why:?}", self.0);
     }
 }

@@ -73,7 +73,8 @@ impl Person {
     pub(super) fn check_browser(&self) -> Result<(), String> {
         let Some(name) = &self.restrictions.blocked else { return Ok(()) };
         Err(format!(
-            "This browser is blocked because of “{name}”. Ask a moderator to free that name."
+            "This browser is blocked because it was used by “{name}”, who is blocked. Ask a \
+             moderator to free that name."
         ))
     }
 
@@ -85,8 +86,8 @@ impl Person {
             return Ok(());
         }
         Err(format!(
-            "This browser has voted here as “{name}”. It can vote again if a moderator frees that \
-             name."
+            "This browser has already voted in this poll as “{name}”. It can vote again if a \
+             moderator frees that name."
         ))
     }
 }

@@ -86,8 +86,8 @@ const SEARCHES_MAX: usize = 2;
 /// KiB, and nodes before release 0.4.0 close a connection that has a backlog of 4 MiB.
 const READS_MAX: usize = 8;
 
-const NOT_FOUND: &str = "The room has no such page. If a proxy shows the room under a path, it \
-    must remove that path. In nginx, end the address of proxy_pass with a slash.\n";
+const NOT_FOUND: &str = "Page not found. If a proxy serves the chat room under a path prefix, it \
+                         must strip that prefix. In nginx, end the proxy_pass URL with a slash.\n";
 
 /// The clusters that a gateway serves. The page omits the panels for absent polls or locks. If
 /// `chat` runs all services, it also provides polls and locks.
@@ -252,7 +252,10 @@ pub(crate) async fn serve_with(
         loop {
             let nodes = publish.borrow().nodes.clone();
             nodes.until_log(|log| log.is_replaced).await;
-            tracing::warn!("the nodes have a new log under the same name: all pages start afresh");
+            tracing::warn!(
+                "the cluster was restored or recreated under the same name; resetting all web UI \
+                 sessions"
+            );
             publish.send_replace(open());
         }
     };

@@ -114,7 +114,8 @@ pub(super) async fn act(
     let why = match outcome {
         Err(Error::Inactive(why)) => why,
         Err(Error::Refused(Refusal::Unreadable)) => {
-            "the nodes run an earlier release, which cannot do this: upgrade all of them".to_owned()
+            "the nodes run an older release that does not support this action; upgrade all nodes"
+                .to_owned()
         }
         outcome => return outcome.map_err(sentence),
     };
@@ -164,7 +165,7 @@ async fn measure(room: &RoomClient, action: Action) -> Result<Measure, String> {
             Measure::Pin(notice.trim().to_owned())
         }
         Action::Vote(..) | Action::Ask { .. } | Action::Close(_) | Action::Hide(_) => {
-            return Err("This is no action of a moderator.".to_owned());
+            return Err("This is not a moderator action.".to_owned());
         }
     })
 }

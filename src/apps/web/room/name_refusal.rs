@@ -12,8 +12,8 @@ use crate::services::all::fold::look_alike;
 use crate::services::all::messages::Holder;
 use crate::services::all::{Name, Refusal};
 
-const TAKEN: &str = "The name belongs to somebody else: choose another name. If it is your own, \
-                     open your link for another device, or ask a moderator to free it.";
+const TAKEN: &str = "This name is already taken. Choose a different name. If it is yours, open the \
+                     link from “Use this name on another device”, or ask a moderator to free it.";
 
 /// Returns the text for a person who has asked for this name.
 pub(super) async fn explain(room: &RoomClient, name: Name, error: Error) -> String {
@@ -38,7 +38,8 @@ fn text_for(name: &Name, refusal: Refusal, held: &[(Name, Holder)]) -> String {
     let mut causes = held.iter().filter(|(_, holder)| is_cause(*holder));
     match causes.find(|(other, _)| look_alike(&other.shown, &name.shown)) {
         Some((other, _)) => format!(
-            "This name looks like another one in the room, “{}”. Add your surname or an initial.",
+            "This name looks too similar to “{}”, which is already in use. Add your surname or an \
+             initial.",
             shown(&other.shown)
         ),
         None => sentence(refusal),

@@ -170,8 +170,8 @@ async fn poll_statuses(
         let is_cut_off = running.is_empty() || identity.is_overruled();
         let trouble = queries.refusal().filter(|_| is_cut_off).map(|cause| {
             format!(
-                "The nodes refuse the gateway: {cause}. Start `web` again with the cluster's \
-                 present file and certificate."
+                "The nodes rejected the gateway: {cause}. Restart `indelible web` with the current \
+                 cluster file and certificate."
             )
         });
         if let Some(trouble) = trouble.as_ref().filter(|_| publish.borrow().trouble.is_none()) {

@@ -31,14 +31,16 @@ use crate::services::poll::PollId;
 /// The rate limit per tab for name changes, and separately for new polls.
 const RATE_MAX: (u32, Duration) = (10, Duration::from_secs(60));
 
-const NEEDS_ALL: &str = "This needs a cluster with service = \"all\".";
+const NEEDS_ALL: &str = "This feature requires a cluster with service = \"all\".";
 
-const OLD_PAGE: &str = "This page is too old to write in a moderated room. Load it again.";
+const OLD_PAGE: &str =
+    "This page is out of date and cannot post in a moderated room. Reload the page.";
 
 /// The maximum number of blocked names in `you`.
 const BLOCKED_MAX: usize = 100;
 
-const NEW_SECRET: &str = "This room has a new moderator secret. Enter it to moderate again.";
+const NEW_SECRET: &str =
+    "The moderator secret has changed. Enter the new secret to continue moderating.";
 
 /// The user's identity and votes, which determine how polls are shown to the user.
 #[derive(Clone, Debug, Default)]
@@ -164,7 +166,8 @@ impl<'a> UserActions<'a> {
     async fn on_request(&mut self, request: Request) {
         match request {
             Request::Name(name) => {
-                let outcome = match (&self.visitor.login, limited(&mut self.names, "names")) {
+                let outcome = match (&self.visitor.login, limited(&mut self.names, "name changes"))
+                {
                     (_, Err(why)) => Err(why),
                     (Some(login), _) => self.take_name(login, true, true).await,
                     (None, _) => self.take_name(&name, true, true).await,
@@ -300,10 +303,10 @@ impl<'a> UserActions<'a> {
     async fn act(&mut self, id: &Arc<ActionId>, action: Action) -> Result<Option<()>, String> {
         let hub = self.hub;
         if hub.clusters.polls.is_none() && matches!(action, Action::Vote(..) | Action::Ask { .. }) {
-            return Err("This room has no polls.".to_owned());
+            return Err("Polls are not available in this room.".to_owned());
         }
         if matches!(action, Action::Ask { .. }) {
-            limited(&mut self.questions, "questions")?;
+            limited(&mut self.questions, "new polls")?;
         }
         if let Action::Vote(poll, _) = action {
             self.person.borrow().check_vote(poll)?;
@@ -382,6 +385,6 @@ impl<'a> UserActions<'a> {
 fn limited(limit: &mut RateLimit, things: &str) -> Result<(), String> {
     limit.try_take().map_err(|wait| {
         let (count, wait) = (RATE_MAX.0, wait.as_secs() + 1);
-        format!("A tab may send {count} {things} a minute. Try again in {wait} s.")
+        format!("Too many {things} in this tab (limit: {count} per minute). Try again in {wait} s.")
     })
 }

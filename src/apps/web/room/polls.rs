@@ -40,7 +40,7 @@ const SERVICE_IDS: u64 = 1 << 40;
 /// The timeout of a query for the room's polls.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) const LATE: &str = "This poll asks only those who were here when it began.";
+pub(super) const LATE: &str = "Only people who were in the room when this poll opened can vote.";
 
 /// A vote in the poll service: the poll, the name, and the hash that identifies the browser.
 pub(super) type CastVote = (PollId, Bytes, [u8; 32]);
@@ -239,7 +239,9 @@ impl Polls {
     pub(super) async fn results(&self, before: Option<u64>) -> ToPage {
         match self.page(before).await {
             Some((past, next)) => ToPage::Results { before, past, next },
-            None => ToPage::Sorry("The polls do not answer. Try again later.".to_owned()),
+            None => {
+                ToPage::Sorry("The poll service is not responding. Try again later.".to_owned())
+            }
         }
     }
 
@@ -273,9 +275,9 @@ impl Polls {
 
     /// Closes a poll of the poll service.
     pub(super) async fn close(&self, poll: PollId) -> Result<(), String> {
-        let client = self.client.as_ref().ok_or("This room has no polls.")?;
-        let unanswered = |_| "The polls do not answer. Try again later.";
-        client.close(poll).await.map_err(unanswered)?.ok_or("No poll has this number.")?;
+        let client = self.client.as_ref().ok_or("Polls are not available in this room.")?;
+        let unanswered = |_| "The poll service is not responding. Try again later.";
+        client.close(poll).await.map_err(unanswered)?.ok_or("This poll does not exist.")?;
         self.changed.notify_one();
         Ok(())
     }

@@ -127,8 +127,8 @@ impl Incoming {
         // The JSON parser's error is not passed on, since it could quote a secret.
         let unreadable = || {
             End::sorry(format!(
-                "The gateway cannot read a message of this page: it must be known JSON of at most \
-                 {MESSAGE_BYTES_MAX} bytes. Load the page again."
+                "The gateway received an invalid request from this page (expected a known JSON \
+                 message of at most {MESSAGE_BYTES_MAX} bytes). Reload the page."
             ))
         };
         loop {
@@ -138,7 +138,9 @@ impl Incoming {
                 }
                 Ok(Frame::Ping(_)) => self.pings.try_take().map_err(|_| {
                     let (count, seconds) = (PINGS_MAX.0, PINGS_MAX.1.as_secs());
-                    End::sorry(format!("A tab may send {count} pings in {seconds} s."))
+                    End::sorry(format!(
+                        "Too many pings: the limit is {count} per {seconds} s for each tab."
+                    ))
                 })?,
                 Ok(Frame::Pong(_)) => throttle(&mut self.pongs).await,
                 Ok(Frame::Close(_)) => return Err(End::Lost),

@@ -47,9 +47,9 @@ const FIRST_BYTES_MAX: usize = 32 << 10;
 /// The limit of exact integers in JavaScript.
 const NUMBER_MAX: u64 = 1 << 53;
 
-const BAD_SESSION: &str = "The session of this page is not valid. Load the page again.";
+const BAD_SESSION: &str = "This page's session is invalid. Reload the page.";
 
-const NEW_CODE: &str = "This room has a new join code.";
+const NEW_CODE: &str = "The join code for this room has changed.";
 
 /// Serves a tab until it closes.
 pub(super) async fn run(hub: Arc<Hub>, tab: site::Tab, headers: HeaderMap) {
@@ -344,7 +344,10 @@ impl Reader<'_> {
                 if warned_at.is_none_or(|at| at.elapsed() > period) {
                     warned_at = Some(Instant::now());
                     let seconds = period.as_secs();
-                    let why = format!("A tab may send {count} messages in {seconds} s. More wait.");
+                    let why = format!(
+                        "This tab exceeded the limit of {count} requests per {seconds} s. Further \
+                         requests are delayed."
+                    );
                     self.out.send(&ToPage::Sorry(why)).await;
                 }
                 throttle(&mut limit).await;
@@ -403,13 +406,13 @@ impl Reader<'_> {
                 Ok(())
             }
             FromPage::Bye => Err(End::Left),
-            FromPage::Hello(_) => Err(End::sorry("A connection has only one `hello`.")),
+            FromPage::Hello(_) => Err(End::sorry("`hello` can be sent only once per connection.")),
         }
     }
 
     async fn ask(&self, query: HistoryQuery) -> Result<(), End> {
         if self.queries.try_send(query).is_err() {
-            let why = "Earlier requests for lines have no answer yet. Try again in a moment.";
+            let why = "Earlier history requests are still in progress. Try again in a moment.";
             self.out.send(&ToPage::Sorry(why.to_owned())).await;
         }
         Ok(())

@@ -42,7 +42,7 @@ fn show(bytes: &[u8], allowed: &[char]) -> String {
     });
     text.retain(|char| !reorders(char));
     if bytes.len() > SHOWN_BYTES_MAX {
-        text += &format!(".. ({} bytes in all)", bytes.len());
+        text += &format!("... ({} bytes total)", bytes.len());
     }
     text
 }
@@ -52,13 +52,13 @@ pub(super) fn check_name(name: &str) -> Result<(), String> {
     if (1..=NAME_MAX).contains(&name.chars().count()) && !name.contains(is_bad) {
         return Ok(());
     }
-    Err(format!("A name has 1 to {NAME_MAX} characters, no colon and no line end."))
+    Err(format!("Names must be 1 to {NAME_MAX} characters long, with no colons or line breaks."))
 }
 
 /// Returns the name for a login of any length. A long login becomes its start and a hash.
 pub(super) fn login_name(login: &str) -> Result<String, String> {
     if login.is_empty() || login.contains(|char: char| char == ':' || char.is_control()) {
-        return Err("A login is not empty, and has no colon and no line end.".to_owned());
+        return Err("A login name must not be empty or contain colons or line breaks.".to_owned());
     }
     if login.len() <= LOGIN_BYTES_MAX || check_name(login).is_ok() {
         return Ok(login.to_owned());
@@ -76,7 +76,10 @@ pub(super) fn login_name(login: &str) -> Result<String, String> {
 pub(super) fn check_line(text: &str, line_ends: bool) -> Result<(), String> {
     let is_bad = |char: char| char.is_control() && char != '\t' && !(line_ends && char == '\n');
     if text.len() > LINE_BYTES_MAX {
-        Err(format!("This message has {} bytes, and the limit is {LINE_BYTES_MAX}.", text.len()))
+        Err(format!(
+            "This message is too long: {} bytes, but the limit is {LINE_BYTES_MAX}.",
+            text.len()
+        ))
     } else if let Some(char) = text.chars().find(|char| is_bad(*char)) {
         Err(format!("A message in this room cannot contain the control character {char:?}."))
     } else {
@@ -121,6 +124,6 @@ mod tests {
         assert_eq!(shown("\u{5d0}\u{200f} \u{2066}5\u{202c}".as_bytes()), "\u{5d0}\u{200f} 5");
         assert_eq!(shown(b"a\xff\n"), "a\\xff\\u{a}");
         assert_eq!(shown_with_line_ends(b"a\n\x1b"), "a\n\\u{1b}");
-        assert_eq!(shown(&[b'x'; 8001]), "x".repeat(8000) + ".. (8001 bytes in all)");
+        assert_eq!(shown(&[b'x'; 8001]), "x".repeat(8000) + "... (8001 bytes total)");
     }
 }

@@ -29,7 +29,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 const WAITING_MAX: usize = 64;
 
 pub(super) const HAS_VOTED: &str =
-    "This name or browser has voted already, and the first vote counts.";
+    "This name or browser has already voted. Only the first vote counts.";
 
 /// A user's request to the poll service.
 #[derive(Debug)]
@@ -171,8 +171,8 @@ impl<'a> Voter<'a> {
         };
         if !self.is_delayed && self.waiting.iter().any(is_unseen) {
             self.is_delayed = true;
-            let text =
-                "The polls do not answer. Your vote or question waits while this page is open.";
+            let text = "The poll service is not responding. Your vote or question will be retried \
+                        as long as this page stays open.";
             self.out.send(&ToPage::Sorry(text.to_owned())).await;
         }
     }
@@ -224,7 +224,7 @@ impl<'a> Voter<'a> {
                     timeout(time_limit, opening).await.map_err(|_| Error::Silent(time_limit))?;
                 let reply = match reply {
                     Ok(reply) => reply.body.as_deref().and_then(Said::decode),
-                    Err(error) => return Ok(Err(format!("The poll was not opened: {error}."))),
+                    Err(error) => return Ok(Err(format!("Could not open the poll: {error}."))),
                 };
                 Ok(if let Some(Said::Refused(why)) = reply { Err(refused(why)) } else { Ok(()) })
             }
@@ -260,11 +260,11 @@ impl<'a> Voter<'a> {
         match vote {
             Vote::Recorded(first) if first == yes => Ok(Ok(())),
             Vote::Recorded(_) => refuse(HAS_VOTED),
-            Vote::NotJoined => refuse("This name votes in another window now."),
+            Vote::NotJoined => refuse("This name is now being used to vote in another window."),
             Vote::Late => {
                 let tally = self.client()?.show(id).await?.and_then(|poll| poll.tally());
                 let result = tally.map(|it| format!(": {} yes, {} no", it.yes, it.no));
-                refuse(&format!("The poll was closed before{}.", result.unwrap_or_default()))
+                refuse(&format!("The poll has already closed{}.", result.unwrap_or_default()))
             }
         }
     }
@@ -272,11 +272,15 @@ impl<'a> Voter<'a> {
 
 fn refused(refusal: Refusal) -> String {
     match refusal {
-        Refusal::TooManyNames => format!("{NAMES_MAX} people can vote in a poll. You can watch."),
-        Refusal::EmptyName | Refusal::LongName => "This name is too long to vote.".to_owned(),
+        Refusal::TooManyNames => {
+            format!("The limit of {NAMES_MAX} voters has been reached. You can still watch.")
+        }
+        Refusal::EmptyName | Refusal::LongName => {
+            "This name is too long to use for voting.".to_owned()
+        }
         Refusal::EmptyQuestion => "A poll needs a question.".to_owned(),
         Refusal::LongQuestion => "This question is too long.".to_owned(),
-        Refusal::LongTime => "This time is too long.".to_owned(),
+        Refusal::LongTime => "The poll duration is too long.".to_owned(),
         Refusal::TooManyPolls => "Too many polls are open.".to_owned(),
     }
 }
