@@ -51,7 +51,7 @@ export class Attention {
     const last = mentions.at(-1);
     if (!last) return;
     this.notified = last;
-    this.show("slot", last.slot, `${last.name} mentions you`, last.text);
+    this.show("slot", last.slot, `${last.name} mentioned you`, last.text);
   }
 
   /** Withdraws the mentions for which `isHidden` is true. */
@@ -85,7 +85,7 @@ export class Attention {
       // Browsers on phones show only the notifications of installed applications.
       browser.set("notify", null);
       this.drawSwitch();
-      notify("This browser shows no notifications of a page. Watch the tab's title.");
+      notify("This browser cannot show notifications from web pages. Watch the tab title instead.");
     }
   }
 
@@ -94,13 +94,15 @@ export class Attention {
     if (isOn()) {
       browser.set("notify", null);
     } else if (!isSecureContext || !window.Notification) {
-      const cause = isSecureContext ? "This browser has no notifications" : "Notifications need https";
-      notify(`${cause}. The tab's title still shows mentions and polls.`, options);
+      const cause = isSecureContext
+        ? "This browser does not support notifications"
+        : "Notifications require HTTPS";
+      notify(`${cause}. The tab title still shows mentions and polls.`, options);
     } else if (await Notification.requestPermission() === "granted") {
       browser.set("notify", true);
-      succeed("You get notifications while this tab is open.");
+      succeed("You will get notifications while this tab is open.");
     } else {
-      notify("The browser blocks notifications. Allow them in its settings for this site.", options);
+      notify("Notifications are blocked. Allow them in your browser's site settings.", options);
     }
     this.drawSwitch();
   }

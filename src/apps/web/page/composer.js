@@ -34,8 +34,8 @@ export class Composer {
   setMultiline(isMultiline) {
     this.isMultiline = isMultiline;
     $("hint").textContent = isMultiline
-      ? "Enter sends, Shift-Enter begins a new line, @name mentions somebody."
-      : "Enter sends. On this cluster, each line is a message of its own.";
+      ? "Enter to send, Shift+Enter for a new line, @name to mention someone."
+      : "Enter to send. In this room, each line is sent as a separate message.";
   }
 
   set(text) {
@@ -60,7 +60,8 @@ export class Composer {
     const long = texts.map(bytes).find(length => length > LINE_BYTES);
     if (long) {
       const [length, most] = [long, LINE_BYTES].map(count => count.toLocaleString("en"));
-      notify(`This line has ${length} bytes; ${most} are the most.`, { topic: "draft" });
+      const text = `This message is too long: ${length} bytes, but the limit is ${most}.`;
+      notify(text, { topic: "draft" });
     } else if (texts.length && this.onSend(texts)) {
       dismiss("draft");
       this.set("");

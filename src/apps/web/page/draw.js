@@ -3,15 +3,22 @@
 
 /** The states of a cell, as the key explains them. */
 const STATES = {
-  wrote: "written, not confirmed by the disk",
+  wrote: "written, not yet fsynced",
   accepted: "on disk",
-  decided: "decided, and this node knows it",
-  doubtful: "perhaps lost in the crash",
-  hole: "left empty",
+  decided: "known by this node to be decided",
+  doubtful: "possibly lost in the crash",
+  hole: "gap in the log",
   trimmed: "in a snapshot",
 };
 /** What a cell shows after its ballot, so that its state does not depend on colours. */
 const MARKS = { wrote: "…", decided: "✓", doubtful: "?" };
+/** The display name of each role. */
+const ROLE_NAMES = {
+  follows: "follower",
+  canvasses: "pre-vote",
+  campaigns: "candidate",
+  leads: "leader",
+};
 
 function make(tag, properties = {}, ...children) {
   const element = Object.assign(document.createElement(tag), properties);
@@ -48,7 +55,8 @@ function drawGrid(table, cluster, slots, colour, { buttons = () => [], disputed 
     return make("tr", { className: `${node.role} ${colour(node.disk.promised)}` }, drawNode(node, id, buttons(id)), ...cells);
   });
   const majority = Math.floor(cluster.nodes.length / 2) + 1;
-  const foot = make("tr", {}, make("th", { scope: "row", textContent: `${majority} ${majority > 1 ? "votes in one ballot decide" : "vote decides"}` }));
+  const quorum = `quorum: ${majority} ${majority > 1 ? "votes in one ballot" : "vote"}`;
+  const foot = make("tr", {}, make("th", { scope: "row", textContent: quorum }));
   for (const slot of slots) {
     const votes = votesFor(cluster, slot), isSure = isDecided(cluster, slot);
     const text = isSure ? "decided" : votes ? `${votes} of ${cluster.nodes.length}` : "";
@@ -61,7 +69,7 @@ function drawGrid(table, cluster, slots, colour, { buttons = () => [], disputed 
 function drawNode(node, id, buttons) {
   const promised = (node.writing ?? node.disk).promised;
   const isSafe = promised === node.disk.promised;
-  const role = make("span", { className: "role", textContent: node.role });
+  const role = make("span", { className: "role", textContent: ROLE_NAMES[node.role] ?? node.role });
   role.append(make("small", {
     className: isSafe ? "" : "unsafe",
     textContent: promised ? `promise ${promised}${isSafe ? "" : " …"}` : "no promise",
@@ -133,7 +141,7 @@ function drawDiagram(svg, steps, lines, now, count, colour) {
     }
     if (!step.brief) return;
     draw("rect", { class: "pause", x: x(index) - column * .4, y: 1, width: column * .8, height: height - 2 });
-    draw("text", { x: x(index), y: 14, "text-anchor": "middle" }, "in brief");
+    draw("text", { x: x(index), y: 14, "text-anchor": "middle" }, "summarized");
   });
   for (let node = 0; node < count; node++) draw("line", { class: "lane", x1: LEFT, x2: width, y1: y(node), y2: y(node) });
   draw("line", { class: "now", x1: x(now), x2: x(now), y1: 20, y2: height });

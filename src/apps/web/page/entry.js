@@ -143,9 +143,9 @@ export class Entry {
       return;
     }
     if (isBlocked) {
-      const remedy = this.room.all ? ", or keep the link under “You are”" : "";
-      notify("This browser blocks storage for this page, so a reload loses your name and unsent " +
-        `text. Allow cookies and site data for this address${remedy}.`);
+      const remedy = this.room.all ? ", or save the device link in the “You are” dialog" : "";
+      notify("This browser blocks storage for this page, so your name and unsent text will be " +
+        `lost on reload. Allow cookies and site data for this site${remedy}.`);
     }
     if (!$("naming").open) return;
     $("naming").close();
@@ -154,16 +154,17 @@ export class Entry {
 
   onNameless({ sorry }) {
     this.wasAsked = true;
-    if (this.room.login) notify(sorry ?? "The proxy has given no name, so you can only read.");
+    if (this.room.login) notify(sorry ?? "The proxy sent no user name, so you cannot post.");
     else if (!tab.get("reads")) this.open(sorry);
   }
 
   choose(name) {
     if (!isName(name)) {
-      $("name-error").textContent = "A name has 1 to 32 characters, no colon and no line end.";
+      $("name-error").textContent =
+        "Names must be 1 to 32 characters long, with no colons or line breaks.";
       return;
     }
-    $("name-error").textContent = "Waiting for the room…";
+    $("name-error").textContent = "Waiting for the server…";
     tab.set("reads", null);
     this.claim = name;
     if (this.isGreeted) this.on.send({ name });
@@ -191,11 +192,11 @@ export class Entry {
     const own = name ? ["You are ", make("b", { dir: "auto" }, name), role] : ["Choose a name"];
     $("me").replaceChildren(...own);
     $("naming-title").textContent = name ? "Your name" : "What is your name?";
-    $("name-cancel").textContent = name ? "Close" : "Only read";
+    $("name-cancel").textContent = name ? "Close" : "Just read";
     $("name-submit").textContent = name ? "Change" : "Join";
     $("name").readOnly = $("name-submit").disabled = $("name-submit").hidden = Boolean(login);
-    const rule = all ? "Your name belongs to this browser." : "Anybody can use any name here.";
-    $("name-rule").textContent = login ? "The name comes from your login." : rule;
+    const rule = all ? "Your name is tied to this browser." : "Anyone can use any name here.";
+    $("name-rule").textContent = login ? "Your name comes from your login." : rule;
     $("device").hidden = !all || login || !name;
     const fields = new URLSearchParams({ name, secret: browser.get("secret") });
     if (browser.get("code")) fields.set("code", browser.get("code"));
@@ -204,8 +205,10 @@ export class Entry {
     $("moderator-form").hidden = moderator;
     $("stop-moderating").hidden = !moderator;
     $("leaving").hidden = login || !(name || moderator || browser.get("name"));
-    const back = !all ? "" : " To get the name back, keep the link for another device, or ask a " +
-      "moderator. The browser gets no second vote in an open poll, and a block stays.";
-    $("leaving-rule").textContent = `This browser forgets your name and all unsent text.${back}`;
+    const back = !all ? "" : " To get the name back later, save the link under “Use this name " +
+      "on another device”, or ask a moderator. Signing out does not lift a block or allow a " +
+      "second vote in an open poll.";
+    $("leaving-rule").textContent =
+      `This browser will forget your name and all unsent text.${back}`;
   }
 }

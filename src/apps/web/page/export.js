@@ -60,6 +60,6 @@ export class Export {
     const download = `${this.room}-${table}.csv`;
     make("a", { href, download }).click();
     setTimeout(() => URL.revokeObjectURL(href), SAVING);
-    $("exported").textContent = `${download} has ${counted(rows, "row")}.`;
+    $("exported").textContent = `Exported ${counted(rows, "row")} to ${download}.`;
   }
 }

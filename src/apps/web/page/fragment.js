@@ -49,13 +49,14 @@ export function takeLink() {
 function takeName(name, secret) {
   const [own, ownSecret] = [browser.get("name"), browser.get("secret")];
   const isForeign = ownSecret && ownSecret !== secret;
-  const question = `Write as ${quoted(name)} in this browser? Agree only if the link is from ` +
-    "your own device: whoever made it can write as you, and see your votes.";
+  const question = `Post as ${quoted(name)} in this browser? Continue only if the link came ` +
+    "from your own device: whoever created it can post as you and see your votes.";
   if (!/^[0-9a-f]{32}$/.test(secret) || !isName(name)) {
-    notify("This link is incomplete. Copy all of it on the other device.");
+    notify("This link is incomplete. Copy the entire link from the other device.");
   } else if (own && isForeign) {
-    notify(`This link is for the name ${quoted(name)}, and you stay ${quoted(own)}. If it is from ` +
-      "your own device, sign out under “You are”, and open it again.", { topic: "device" });
+    notify(`This link is for ${quoted(name)}, but you are still signed in as ${quoted(own)}. If ` +
+      "it came from your own device, sign out in the “You are” dialog and open the link again.",
+      { topic: "device" });
   } else if (!isForeign || confirm(question)) {
     browser.set("secret", secret);
     browser.set("name", name);

@@ -47,7 +47,8 @@ export class Invitation {
   /** Handles the greeting. Only a room with a join code gives a pass. */
   onRoom({ pass, login }) {
     this.hasCode = Boolean(pass);
-    $("invitation").labels[0].textContent = `Anybody who has this link${login ? " and a login" : ""} can enter the room.`;
+    $("invitation").labels[0].textContent =
+      `Anyone with this link${login ? " and a login" : ""} can join the room.`;
     // The join code may be a new one.
     if (isShown()) this.draw(0);
   }
@@ -71,8 +72,8 @@ export class Invitation {
       line.hidden = !code;
     }
     $("copy-invitation").textContent = "Copy";
-    const local = "This address works only on this computer. Enter the address under which others " +
-      "reach it. The gateway must listen there, as with --listen 0.0.0.0:7080.";
+    const local = "This address works only on this computer. Enter an address that others can " +
+      "reach. The gateway must listen on that address, for example with --listen 0.0.0.0:7080.";
     const warning = page && isLoopback(page.hostname) ? local : "";
     $("invitation-error").textContent = page ? warning : "Enter an address, such as 10.0.0.1:7080.";
     $("projected-address").textContent = page?.href.replace(/^http:\/\/|\/$/g, "") ?? "";

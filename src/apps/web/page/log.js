@@ -140,7 +140,7 @@ export class Log {
   row(line) {
     const { slot, text } = line;
     const link = make("a", { className: "slot", href: `#${slot}`, tabIndex: -1 }, slot);
-    link.title = "Link to this line";
+    link.title = "Link to this message";
     const head = make("p", { className: "head" }, ...author(line));
     if (line.time) head.append(" ", stamp(line.time));
     const body = words(text, this.reader.name);
@@ -149,7 +149,7 @@ export class Log {
     row.classList.toggle("mentions", body.querySelector("mark") !== null);
     if (this.reader.mayHide(line)) {
       const hide = button("plain hide", "Hide", () => this.on.hide(line));
-      row.append(Object.assign(hide, { tabIndex: -1, ariaLabel: `Hide line ${slot}` }));
+      row.append(Object.assign(hide, { tabIndex: -1, ariaLabel: `Hide message ${slot}` }));
     }
     return row;
   }
@@ -223,7 +223,7 @@ export class Log {
   showWaiting(lines, isStuck) {
     const items = lines.map(({ name, text }) => {
       const dots = make("span", { className: "slot", ariaHidden: "true" }, "···");
-      const state = make("em", {}, isStuck ? "waits" : "on its way");
+      const state = make("em", {}, isStuck ? "queued" : "sending");
       const head = make("p", { className: "head" }, person(name), " ", state);
       return make("li", { className: "line waits" }, dots, head, words(text, this.reader.name));
     });

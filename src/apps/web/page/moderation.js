@@ -36,7 +36,7 @@ export class Moderation {
     onSubmit("notice-form", () => {
       const pin = split($("notice").value).join(" ").trim();
       if (bytes(pin) <= NOTICE_BYTES) on.act({ pin });
-      else $("manage-status").textContent = `A notice has at most ${NOTICE_BYTES} bytes.`;
+      else $("manage-status").textContent = `Notices are limited to ${NOTICE_BYTES} bytes.`;
     });
     $("unpin").onclick = () => {
       $("notice").value = "";

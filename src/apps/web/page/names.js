@@ -117,7 +117,7 @@ export class Names {
 
   submit(kind) {
     $("manage-status").className = "soft";
-    $("manage-status").textContent = "Waiting for the room…";
+    $("manage-status").textContent = "Waiting for the server…";
     const hide = $("hide-all").checked;
     for (const names of parts(this.selected)) this.on.act({ [kind]: { names, hide } });
     $("hide-all").checked = false;
@@ -139,7 +139,7 @@ export class Names {
 
   drawCount() {
     const { size } = this.selected;
-    const nothing = this.rows.length ? "No name matches." : "Nobody has a name.";
+    const nothing = this.rows.length ? "No matching names." : "No names are in use.";
     $("name-count").textContent = this.count ? `${size} of ${counted(this.count, "name")} selected` : nothing;
     $("all-names").checked = size > 0;
     $("all-names").indeterminate = size > 0 && size < this.count;
@@ -156,9 +156,9 @@ export class Names {
     const remark = HOLDERS[holder] ?? (name === this.own ? "you" : "");
     const label = make("label", {}, box, make("bdi", {}, name), make("small", {}, remark));
     const facts = [
-      since && `came ${dated(since)}`,
+      since && `joined ${dated(since)}`,
       used ? `last used ${dated(used)}` : "last use unknown",
-      lines !== null && counted(lines, "line"),
+      lines !== null && counted(lines, "message"),
     ];
     const range = button("plain", "Select up to here", selectUpToHere);
     return make("li", {}, label, range, make("small", {}, facts.filter(Boolean).join(" · ")));

@@ -8,8 +8,8 @@ import { learnNames } from "./words.js";
 export function showRoom({ all, polls }) {
   $("people-title").textContent = polls ? "Here now" : "On this page";
   $("lacks").hidden = all;
-  $("lacks").textContent = `This room has no ${polls ? "" : "polls, no "}times, no protected ` +
-    "names and no hiding of lines. These need a cluster with the service “all”.";
+  $("lacks").textContent = `This room does not support ${polls ? "" : "polls, "}timestamps, ` +
+    "protected names or hiding messages. These require a cluster with the “all” service.";
 }
 
 export function showPeople({ count, names, readers = 0, partial }, me) {
@@ -44,6 +44,6 @@ export function showLocks(locks) {
   $("held").replaceChildren(...locks.map(lock => make("li", {},
     make("b", { dir: "auto" }, lock.name),
     make("span", { className: "token" }, `token ${lock.token}`),
-    make("span", {}, make("bdi", {}, lock.holder || "somebody"), ofHold(lock)))));
+    make("span", {}, make("bdi", {}, lock.holder || "someone"), ofHold(lock)))));
   showLocksIfAny();
 }

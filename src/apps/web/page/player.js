@@ -196,7 +196,7 @@ function toggleContents(isOpen) {
 /** Hides or shows the steps after the present one, which a class can then predict. */
 function togglePredicting() {
   const isHidden = document.body.classList.toggle("predicting");
-  $("predict").textContent = `${isHidden ? "Show" : "Hide"} the coming steps`;
+  $("predict").textContent = `${isHidden ? "Show" : "Hide"} upcoming steps`;
   show(index);
 }
 

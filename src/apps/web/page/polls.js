@@ -38,13 +38,13 @@ function result(poll, on) {
 /** Returns the reason why a poll cannot be asked, or an empty text. */
 function faultOf({ question, choices }) {
   if (!question) return "A poll needs a question.";
-  if (bytes(question) > QUESTION_BYTES) return `A question has at most ${QUESTION_BYTES} bytes.`;
+  if (bytes(question) > QUESTION_BYTES) return `Questions are limited to ${QUESTION_BYTES} bytes.`;
   if (choices.length === 1 || choices.length > CHOICES) {
-    return `Give 2 to ${CHOICES} choices, or none for yes or no. These are ${choices.length}.`;
+    return `Enter 2 to ${CHOICES} choices (not ${choices.length}), or none for a yes/no poll.`;
   }
   if (new Set(choices).size < choices.length) return "Two choices are the same.";
   const long = choices.find(choice => bytes(choice) > CHOICE_BYTES);
-  return long ? `A choice has at most ${CHOICE_BYTES} bytes: shorten ${quoted(long)}.` : "";
+  return long ? `Choices are limited to ${CHOICE_BYTES} bytes. Shorten ${quoted(long)}.` : "";
 }
 
 /** An open poll. It stays the same element, so that it keeps the focus. */
@@ -86,7 +86,7 @@ class Card {
       button.ariaDisabled = String(!this.canVote);
       button.ariaPressed = at === choice ? "true" : null;
     });
-    const voted = waiting === undefined ? "You have voted." : "Your vote waits in this tab.";
+    const voted = waiting === undefined ? "You have voted." : "Your vote is queued in this tab.";
     const why = isAsked ? "" : poll.why ?? "";
     this.own.textContent = hasVoted ? voted : why;
     const of = ofVotes(poll);
@@ -136,12 +136,14 @@ export class Polls {
     $("polls").hidden = $("polls-tab").hidden = !polls;
     $("choices").hidden = !all;
     $("secrecy").textContent = all
-      ? "This page shows others only the counts, also moderators. Whoever runs the room can find " +
-        "out your vote, and so can anybody who uses your browser or your link for another device."
-      : "This page shows others only the counts. Anybody who reaches the nodes can list all votes.";
+      ? "Other people, including moderators, see only the totals on this page. The room's " +
+        "operator can find out how you voted, as can anyone who uses your browser or your " +
+        "device link."
+      : "Other people see only the totals on this page. Anyone who can connect to the nodes " +
+        "can list all votes.";
     $("choices-label").textContent = all
-      ? `Up to ${CHOICES} choices, one a line. Leave this empty for yes or no.`
-      : "On this cluster, the answers are yes and no, and only those who are here now can vote.";
+      ? `Up to ${CHOICES} choices, one per line. Leave empty for a yes/no poll.`
+      : "This room supports only yes/no polls, and only people who are here now can vote.";
   }
 
   ask() {
@@ -179,7 +181,7 @@ export class Polls {
       this.cards.delete(id);
       const isClosed = past.some(it => it.id === id);
       if (isClosed) this.closed = id;
-      announce(isClosed ? `The poll is closed: ${poll.question}` : "A poll has ended.");
+      announce(isClosed ? `Poll closed: ${poll.question}` : "A poll has ended.");
     }
     const news = open.filter(poll => !this.cards.has(poll.id));
     for (const poll of open) {
@@ -187,7 +189,7 @@ export class Polls {
         const vote = (card, choice) => this.vote(card, choice);
         this.cards.set(poll.id, new Card(poll, { ...this.on, vote }));
         $("open").append(this.cards.get(poll.id).element);
-        announce(`A poll is open: ${poll.question}`);
+        announce(`Poll opened: ${poll.question}`);
       }
       const endsAt = poll.left === null ? null : Date.now() + poll.left;
       Object.assign(this.cards.get(poll.id), { poll, endsAt });
@@ -227,7 +229,7 @@ export class Polls {
     if (name !== this.name) this.cards.forEach(card => delete card.counted);
     Object.assign(this, { name, actions });
     const waiting = ({ ask }) => make("article", { className: "poll" },
-      question(ask), make("p", {}, "Your question waits in this tab."));
+      question(ask), make("p", {}, "Your question is queued in this tab."));
     $("asked").replaceChildren(...actions.filter(it => it.ask).map(waiting));
     this.draw();
   }

@@ -94,8 +94,9 @@ export class Projector {
   /** Repeats the warning of the room, which the dialog covers. A countdown would suggest that votes
    * are still counted, so it is hidden meanwhile. */
   drawOutage() {
-    const outage = this.outage || (this.arePollsSilent ? "The polls do not answer." : "");
-    const text = outage && `${outage} Votes wait.`;
+    const outage =
+      this.outage || (this.arePollsSilent ? "The poll service is not responding." : "");
+    const text = outage && `${outage} Votes are queued.`;
     if (text === $("projected-outage").textContent) return;
     $("projected-outage").textContent = text;
     $("projected-outage").hidden = !outage;

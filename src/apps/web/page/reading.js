@@ -159,9 +159,9 @@ export class Reading {
     } else if (this.log.highlight(slot)) {
       dismiss("link");
     } else if (slot < this.log.begins) {
-      notify(`Line ${slot} was removed with the older history of this room.`, { topic: "link" });
+      notify(`Message ${slot} was removed along with the room's older history.`, { topic: "link" });
     } else {
-      notify(`There is no line ${slot}. It may have been hidden.`, { topic: "link" });
+      notify(`Message ${slot} was not found. It may have been hidden.`, { topic: "link" });
     }
   }
 
@@ -233,7 +233,8 @@ export class Reading {
     }
     $("newer").hidden = this.isLive();
     $("newest").hidden = this.isLive() && this.log.isAtEnd();
-    $("newest").textContent = `${this.count ? counted(this.count, "new line") : "Newest lines"} ↓`;
+    const label = this.count ? counted(this.count, "new message") : "Latest messages";
+    $("newest").textContent = `${label} ↓`;
     this.on.change();
   }
 }

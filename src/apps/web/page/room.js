@@ -114,7 +114,7 @@ const on = {
     if (room.page !== VERSION) {
       link.close();
       const onAction = () => location.reload();
-      notify("This page is older than its server.", { action: "Load it again", onAction });
+      notify("This page is out of date.", { action: "Reload", onAction });
       return;
     }
     const isNew = !isAdmitted;
@@ -127,7 +127,7 @@ const on = {
     drawReader();
     if (!isNew) return;
     hasState = false;
-    for (const action of session.expire(Date.now())) report(action, "may not have arrived.");
+    for (const action of session.expire(Date.now())) report(action, "may not have been received.");
     const askers = [reading, search, polls, projector, invitation, exporter, moderation.names];
     for (const part of askers) part.resume();
     sendDue();
@@ -166,18 +166,19 @@ const on = {
     const line = session.onTaken(number, null);
     if (line) {
       composer.giveBack([line.text]);
-      notify(`Your line was not sent, and is back in the box. ${why}`, { topic: "draft" });
+      notify(`Your message was not sent and is back in the input box. ${why}`, { topic: "draft" });
     }
     onAnswered();
   },
   done([id, why]) {
     const action = session.onDone(id);
     if (!action) return;
-    if (why) report(action, `was refused. ${why}`);
+    if (why) report(action, `was rejected. ${why}`);
     else if (action.vote) polls.onVoted(action.vote);
-    else if ("block_author" in action) succeed(`${ofAction(action)} is done.`);
-    moderation.onDone(`${ofAction(action)} ${why ? `was refused. ${why}` : "is done."}`, Boolean(why));
-    if (!why) announce(`${ofAction(action)} is done.`);
+    else if ("block_author" in action) succeed(`${ofAction(action)} was successful.`);
+    const outcome = why ? `was rejected. ${why}` : "was successful.";
+    moderation.onDone(`${ofAction(action)} ${outcome}`, Boolean(why));
+    if (!why) announce(`${ofAction(action)} ${action.ask ? "was posted." : outcome}`);
     sendDue();
   },
   state(state) {
@@ -213,7 +214,7 @@ const on = {
       send({ name });
     };
     const options = { topic: "elsewhere", action: "Vote here", onAction };
-    notify(`${quoted(name)} votes in another window now.`, options);
+    notify(`${quoted(name)} is now voting in another window.`, options);
   },
   here() {
     isElsewhere = false;
@@ -256,11 +257,13 @@ function beginAnew() {
   const texts = session.waiting().map(line => line.text);
   composer.giveBack(texts);
   if (session.next !== null || session.keep()) {
-    const unsent = texts.length ? " Your unconfirmed lines are back in the box." : "";
-    notify(`The room was restored or replaced, so this page has started afresh.${unsent}`);
+    const unsent = texts.length ? " Your unconfirmed messages are back in the input box." : "";
+    notify(`The room was restored or replaced, so this page was reset.${unsent}`);
     history.replaceState(null, "", location.pathname + location.search);
   }
-  for (const { action } of session.actions) report(action, "was meant for the former room.");
+  for (const { action } of session.actions) {
+    report(action, "was not retried because the room was restored or replaced.");
+  }
   session = new Session(null);
   browser.set("read", null);
   forgetUsers();

@@ -61,14 +61,15 @@ export class Search {
       return;
     }
     this.left = null;
-    const range = next === null ? "in the whole room" : `back to line ${next}`;
-    $("searched").textContent = `Found ${counted($("found").childElementCount, "line")} ${range}.`;
+    const range = next === null ? "in the entire history" : `as far back as message ${next}`;
+    const matches = counted($("found").childElementCount, "message");
+    $("searched").textContent = `Found ${matches} ${range}.`;
     $("further").hidden = next === null;
   }
 
   item(line) {
     const { slot, text, time } = line;
-    const link = make("a", { href: `#${slot}` }, time ? stamp(time, dated) : `line ${slot}`);
+    const link = make("a", { href: `#${slot}` }, time ? stamp(time, dated) : `message ${slot}`);
     link.onclick = () => {
       $("searching").close();
       this.on.go(slot);

@@ -10,7 +10,7 @@ const GRACE = 1000;
 /** The time for which a success shows. */
 const SUCCESS = 5000;
 
-const WAITS = "Lines and votes wait in this tab, and go out by themselves.";
+const WAITS = "Messages and votes are queued in this tab and will be sent automatically.";
 
 /** Changes a text only if it differs, since a screen reader reads out each change. */
 function write(id, text) {
@@ -79,7 +79,7 @@ export class Status {
     const nodes = isLost ? "No connection." : ofNodes(state.nodes, this.isStuck());
     write("state", isShown ? nodes : "");
     $("dots").hidden = !isShown;
-    write("show-nodes", browser.get("nodes") ? "Hide the nodes" : "Show the nodes");
+    write("show-nodes", browser.get("nodes") ? "Hide node status" : "Show node status");
     $("silence").hidden = !this.isStuck() && !cause;
     write("since", this.outage());
     write("cause", cause ?? WAITS);

@@ -21,46 +21,49 @@ export function ofAction({ vote, ask, free_names: free, block_names: block, ...o
   const whom = ({ names }) => (names.length === 1 ? quoted(names[0]) : counted(names.length, "name"));
   if (free) return `Freeing ${whom(free)}`;
   if (block) return `Blocking ${whom(block)}`;
-  if ("hide_author" in other) return "Hiding all lines of the author";
+  if ("hide_author" in other) return "Hiding all of the author's messages";
   if ("block_author" in other) return "Blocking the author";
   if ("hide_poll" in other) return "Hiding the poll";
   if ("pin" in other) return other.pin ? "Pinning the notice" : "Removing the notice";
   if ("close_room" in other) return `${other.close_room ? "Closing" : "Opening"} the room to new names`;
-  if ("restrict_polls" in other) return "Changing who opens polls";
-  return "hide" in other ? `Hiding line ${other.hide}` : "Closing the poll";
+  if ("restrict_polls" in other) return "Changing who can open polls";
+  return "hide" in other ? `Hiding message ${other.hide}` : "Closing the poll";
 }
 
 /** Returns the cause of failed connections and its remedy, from the answer to a plain request. */
 export function ofRefusal({ status, text }) {
   if (status === 426) {
-    return "The gateway answers, but no WebSocket reaches it. A proxy must use HTTP/1.1 and " +
-      "forward the headers Upgrade and Connection.";
+    return "The gateway is reachable, but WebSocket connections fail. The proxy must use " +
+      "HTTP/1.1 and forward the Upgrade and Connection headers.";
   }
-  if (status === 401) return "The proxy asks for a login: load the page again.";
-  if (status === 404) return "The proxy must forward the address “socket” below this page, too.";
-  if (status === 502 || status === 504) return "The proxy reaches no gateway: is `web` running?";
-  return text.slice(0, 500) || `The server answers with status ${status}.`;
+  if (status === 401) return "The proxy requires you to log in. Reload the page.";
+  if (status === 404) return "The proxy must also forward the “socket” path under this page's URL.";
+  if (status === 502 || status === 504) {
+    return "The proxy cannot reach the gateway. Is `indelible web` running?";
+  }
+  return text.slice(0, 500) || `The server responded with status ${status}.`;
 }
 
 export function ofNodes(nodes, isWaiting) {
   if (!nodes.length) return "";
   const running = nodes.filter(Boolean).length;
-  const text = `${running} of ${nodes.length} nodes ${running === 1 ? "runs" : "run"}.`;
-  if (isWaiting) return `${text} New lines wait.`;
-  return running < nodes.length ? `${text} Every line is safe.` : text;
+  const text = `${running} of ${counted(nodes.length, "node")} ${running === 1 ? "is" : "are"} up.`;
+  if (isWaiting) return `${text} New messages are queued.`;
+  return running < nodes.length ? `${text} All messages are safe.` : text;
 }
 
 /** Returns what has stopped, and since when. */
 export function ofSilence({ nodes, waiting_since: since }) {
   const running = nodes.filter(Boolean).length;
   const hasMajority = running > nodes.length / 2;
-  const what = hasMajority ? "The nodes have not answered" : "No majority of the nodes runs";
+  const what = hasMajority ? "The nodes have not responded" : "Too few nodes are up: no quorum";
   return `${what} since ${time(since)}.`;
 }
 
 export function ofChange({ before, is_gone: isGone, pause }, leader) {
-  const gone = isGone ? `Node ${before} is gone. ` : "";
-  return `${gone}Node ${leader} leads; answers came again after ${(pause / 1000).toFixed(1)} s.`;
+  const gone = isGone ? `Node ${before} went down. ` : "";
+  const seconds = (pause / 1000).toFixed(1);
+  return `${gone}Node ${leader} is now the leader; service resumed after ${seconds} s.`;
 }
 
 export const choicesOf = poll => (poll.choices.length ? poll.choices : ["Yes", "No"]);
@@ -83,7 +86,7 @@ export function ofResult({ counts, abstained, closed }) {
 /** Returns what follows the name of a lock's holder. */
 export function ofHold({ since, waiting }) {
   const when = since ? `, since ${time(since)}` : "";
-  const queue = waiting ? `; ${waiting} ${waiting === 1 ? "waits" : "wait"}` : "";
+  const queue = waiting ? `; ${waiting} waiting` : "";
   return when + queue;
 }
 
