@@ -18,22 +18,22 @@ use crate::tools::backup::{self, Erased, Fetched, Reader, Stores, StoresError, s
 
 /// Back up a cluster to a file.
 ///
-/// The file holds everything that was acknowledged before the command began: the chat lines, the
-/// locks or the polls, and the sessions. The cluster stays available meanwhile. If the member that
-/// sends the data fails, another one continues. `indelible restore` makes a new cluster from the
-/// file.
+/// The backup contains everything that was acknowledged before the command started: the chat
+/// messages, locks or polls, and the client sessions. The cluster stays available during the
+/// backup. If the member that is sending the data fails, another member takes over. Use `indelible
+/// restore` to create a new cluster from the backup.
 ///
-/// If a majority of the stores is lost, --from-store makes the backup from the remaining ones. It
-/// holds the commands that they know to be decided, and the accepted commands that a new leader
-/// would adopt. Without a majority of the stores, it warns that acknowledged writes may be missing.
-/// If all of them have lost a part of the history, it holds only the history after that part.
-/// See docs/lost-majority.md.
+/// If a majority of the stores are lost, use --from-store to create a backup from the remaining
+/// stores. That backup contains the commands that they know to be decided, and the accepted
+/// commands that a new leader would adopt. With less than a majority of the stores, the command
+/// warns that acknowledged writes may be missing. If part of the history is missing from all of
+/// them, the backup contains only the history after that part. See docs/lost-majority.md.
 ///
-/// The file appears under its name only when it is complete and synced. An existing file is never
-/// overwritten. With `--to -` the backup goes to standard output, and the summary to standard
+/// The file gets its final name only after it is complete and fsynced. An existing file is never
+/// overwritten. With `--to -`, the backup is written to standard output and the summary to standard
 /// error.
 ///
-/// If the cluster uses TLS, the client needs a name that the cluster file lists in `admins`.
+/// If the cluster uses TLS, the client's name must be listed under `admins` in the cluster file.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -45,7 +45,7 @@ Examples:
 pub(crate) struct BackupArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// File to write, which must not exist yet; or a pipe, or `-` for standard output
+    /// Output file, which must not exist yet. May also be a pipe, or `-` for standard output
     #[arg(
         long,
         env = "INDELIBLE_BACKUP_TO",
@@ -53,55 +53,58 @@ pub(crate) struct BackupArgs {
         required_unless_present = "check"
     )]
     to: Option<PathBuf>,
-    /// Read these stores of stopped members in place of a running cluster. They stay unchanged.
-    /// This needs no cluster file
+    /// Back up the stores of stopped members instead of a running cluster. The stores are not
+    /// modified, and no cluster file is needed
     #[arg(long, env = "INDELIBLE_FROM_STORE", value_name = "DIR", num_args = 1..)]
     #[arg(conflicts_with = "check")]
     from_store: Vec<PathBuf>,
-    /// Leave out the text of hidden lines and polls, and the events of deleted topics, so that a
-    /// cluster that is restored from the backup has them nowhere. See docs/erasing.md
+    /// Omit the text of hidden messages and polls, and the events of deleted topics, so that a
+    /// cluster restored from the backup has no copy of them. See docs/erasing.md
     #[arg(long, env = "INDELIBLE_ERASE_HIDDEN", conflicts_with = "check")]
     erase_hidden: bool,
-    /// Verify a backup instead, and report its content or where it is damaged; `-` is standard
-    /// input. This needs no cluster
+    /// Verify an existing backup, and report its contents or where it is corrupted. Pass `-` to
+    /// read standard input. No cluster is needed
     #[arg(long, env = "INDELIBLE_CHECK", value_name = "FILE", conflicts_with = "to")]
     check: Option<PathBuf>,
 }
 
-/// Create the store of a member from a backup, as the beginning of a new cluster.
+/// Create a member's store from a backup, to start a new cluster.
 ///
-/// Run this once for each member, in place of `format`, with the same backup. Then start the
-/// members with `node`. The new log continues where the backup ends. The new cluster needs a
-/// different cluster name, and may have different members. Their ids count from 0 without a gap. To
+/// Run this command instead of `format`, once for each member and with the same backup. Then start
+/// the members with `node`. The new log continues where the backup ends. The new cluster needs a
+/// different name, and may have different members. Node IDs must be consecutive, starting at 0. To
 /// keep a member's certificate, set its `tls_name` to the name in that certificate.
 ///
-/// Members that were restored from different backups, or created with `format`, refuse each other.
+/// Members that were restored from different backups, or created with `format`, reject each other.
 ///
-/// A cluster of locks also needs --first-slot, because fencing tokens must never repeat. Without
-/// the flag, the command suggests a number. Use one number for all members of the new cluster.
+/// A cluster with locks also needs --first-slot, because fencing tokens must never repeat. If you
+/// omit the flag, the command suggests a value. Use the same value for all members of the new
+/// cluster.
 ///
-/// If log time was ahead of the clock when the backup was made, it is set back.
+/// If log time (the log's clock) was ahead of the system clock when the backup was taken, it is set
+/// back.
 ///
-/// To recover a single member, use `replace`: its cluster has newer data than any backup. If a
-/// majority is lost, the remaining stores may have newer data, too: see `backup --from-store`.
+/// To recover a single member, use `replace` instead: the running cluster has newer data than any
+/// backup. If a majority is lost, the remaining stores may also have newer data; see `backup
+/// --from-store`.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
   indelible restore room-1217.backup -f room2.toml --id 0 --store /var/lib/indelible/0")]
 pub(crate) struct RestoreArgs {
-    /// File that `indelible backup` has written; or a pipe, or `-` for standard input
+    /// File written by `indelible backup`. May also be a pipe, or `-` for standard input
     #[arg(value_name = "BACKUP")]
     backup: PathBuf,
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Id of the member, as in the new cluster file
+    /// Node ID of the member in the new cluster file
     #[arg(long, env = "INDELIBLE_ID")]
     id: u16,
-    /// Folder of the store. It must not exist yet
+    /// Store directory to create. It must not exist yet
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
-    /// First slot of the new log, the same for all members. By default, it is the next one after
-    /// the backup
+    /// First slot of the new log, which must be the same for all members. Defaults to the first
+    /// slot after the backup
     #[arg(long, env = "INDELIBLE_FIRST_SLOT", value_name = "SLOT")]
     #[arg(value_parser = clap::value_parser!(u64).range(..SLOT_MAX))]
     first_slot: Option<u64>,
@@ -216,8 +219,8 @@ fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
         logging::print_warning(&format!("acknowledged writes may be missing: {why}"));
         if args.erase_hidden {
             logging::print_warning(
-                "if those writes hid a line or deleted a topic, its text is still in this \
-                 backup. Give the stores of a majority",
+                "if a missing write hid a message or deleted a topic, that content is still in \
+                 this backup. Pass the stores of a majority of the members",
             );
         }
     }
@@ -232,12 +235,12 @@ fn check_service(
 ) -> Result<(), Failure> {
     let line = match given {
         Some(given) if given != found => {
-            format!("the stores are of the {} service, not {}", found.name, given.name)
+            format!("the stores belong to the {} service, not {}", found.name, given.name)
         }
         None if stores.suggest_another_service() => {
-            "the stores hold commands that are no chat messages. If they belong to a service of \
-             your own, only its program can make the backup: see docs/service.md. If they belong \
-             to a room, add --service chat"
+            "the stores contain commands that are not chat messages. If they belong to a custom \
+             service, create the backup with that service's binary (see docs/service.md). If they \
+             belong to a chat room, pass --service chat"
                 .to_owned()
         }
         Some(_) | None => return Ok(()),
@@ -287,9 +290,9 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     if !restored.suspended.is_off() {
         let file = args.cluster.file().map_or("FILE".into(), Path::to_string_lossy);
         logging::print(&format!(
-            "indelible: the retention policy of the backup ({}) is suspended, so all of the backup \
-             can be read. To cut what the policy does not keep, and to resume it, run `indelible \
-             retention -f {file} --resume` once the new cluster runs",
+            "indelible: the backup's retention policy ({}) is suspended so that all restored \
+             history can be read. To resume the policy and truncate the history accordingly, run \
+             `indelible retention -f {file} --resume` once the new cluster is running",
             super::retention::policy(restored.suspended)
         ));
     }

@@ -16,8 +16,8 @@ use crate::tools::certs::{self, Error, Folder, Issued, RENEW_WITHIN, Renewal};
 /// Issue TLS certificates for members and clients.
 ///
 /// A member or client with a certificate (--certs) uses mutual TLS, and is authenticated by the
-/// name in its certificate. Begin with `make`, then issue a certificate for each person and program
-/// with `client`.
+/// name in its certificate. Start with `make`, then use `client` to issue a certificate for each
+/// user and application.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -36,21 +36,21 @@ enum Command {
     Make(MakeArgs),
     #[command(about = "Issue client certificates")]
     Client(ClientArgs),
-    #[command(about = "Issue the certificate of a member that is not in the cluster file yet")]
+    #[command(about = "Issue a certificate for a member that is not in the cluster file yet")]
     Node(NodeArgs),
-    #[command(about = "Show names and expiry dates")]
+    #[command(about = "Show certificate names and expiry dates")]
     Show(ShowArgs),
 }
 
 /// Issue or renew the certificates of all members.
 ///
-/// Creates a certificate authority (CA) in the folder `ca`, and a folder for each member with its
-/// certificate, its key and the CA certificate. Run it again to renew: it issues only certificates
-/// that are missing, invalid, or expire within 90 days. Members that have a folder but are not in
-/// the cluster file are included. To sign with a CA of your own, put its `ca.crt` and `ca.key` into
-/// `ca` first.
+/// Creates a certificate authority (CA) in the directory `ca`, and a directory for each member with
+/// its certificate, its key and the CA certificate. To renew, run the command again: it only issues
+/// certificates that are missing, invalid, or due to expire within 90 days. This includes members
+/// that have a directory but are not in the cluster file. To sign with your own CA, first put its
+/// `ca.crt` and `ca.key` in `ca`.
 ///
-/// Whoever has `ca/ca.key` can impersonate any member or client. Keep it away from the members.
+/// Anyone who has `ca/ca.key` can impersonate any member or client. Do not store it on the members.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -64,8 +64,9 @@ struct MakeArgs {
 
 /// Issue client certificates.
 ///
-/// The name in a certificate is the name of its client in the chat room and in polls. Each name
-/// gets a folder, `client-NAME`. A name consists of lower-case letters, digits, hyphens and dots.
+/// The name in a certificate identifies the client in the chat room and in polls. Each certificate
+/// is written to a directory `client-NAME`. Names may contain lowercase letters, digits, hyphens
+/// and dots.
 ///
 /// Only an admin may run administrative commands, such as breaking a lock. The cluster file lists
 /// the names of the admins:
@@ -83,10 +84,10 @@ struct ClientArgs {
     out: OutArgs,
 }
 
-/// Issue the certificate of a member that is not in the cluster file yet.
+/// Issue a certificate for a member that is not in the cluster file yet.
 ///
-/// `make` does the same for all members in the cluster file. The certificate is for
-/// `node-ID.CLUSTER`, and its folder is `node-ID`.
+/// For members that are in the cluster file, use `make`. The certificate is issued for the name
+/// `node-ID.CLUSTER` and written to the directory `node-ID`.
 ///
 /// Without -f, CLUSTER is the name of the cluster for which the CA was created. A restored cluster
 /// has a different name, so it needs -f.
@@ -95,7 +96,7 @@ struct ClientArgs {
 Example:
   indelible certs node 3 -f room.toml --out certs")]
 struct NodeArgs {
-    /// Ids of the members
+    /// Node IDs of the members
     #[arg(required = true)]
     ids: Vec<u16>,
     /// Cluster file that determines the names in the certificates
@@ -105,22 +106,22 @@ struct NodeArgs {
     out: OutArgs,
 }
 
-/// Show names and expiry dates.
+/// Show certificate names and expiry dates.
 ///
-/// Prints a line for each certificate in the folder and in the folders below it: its file, its
-/// names, and the earliest expiry date in its chain. A `ca.crt` has a line for each CA in it.
+/// Prints one line for each certificate in the directory and its subdirectories: its file, its
+/// names, and the earliest expiry date in its chain. For a `ca.crt`, it prints one line per CA.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
   indelible certs show certs")]
 struct ShowArgs {
-    /// Folder of one certificate or of many
+    /// Directory that contains one or more certificates
     folder: PathBuf,
 }
 
 #[derive(clap::Args)]
 struct OutArgs {
-    /// Folder for the certificates, with the CA in `ca`
+    /// Output directory for the certificates. The CA is in its subdirectory `ca`
     #[arg(long, env = "INDELIBLE_OUT", value_name = "DIR", default_value = "certs")]
     out: PathBuf,
 }
@@ -160,12 +161,17 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
     print(&rows)?;
     if authority.expiry.at <= SystemTime::now() + RENEW_WITHIN {
         let ends = date(authority.expiry.at);
-        tracing::warn!("the authority ends on {ends}: replace it, as docs/security.md describes");
+        tracing::warn!(
+            "the CA's expiry date is {ends}: replace the CA as described in docs/security.md"
+        );
     }
     let outdated = folder.outdated_clients();
     if !outdated.is_empty() {
         let (names, out) = (outdated.join(" "), out.display());
-        tracing::warn!("clients are out of date: run `indelible certs client {names} --out {out}`");
+        tracing::warn!(
+            "some client certificates are out of date: run `indelible certs client {names} --out \
+             {out}`"
+        );
     }
     Ok(())
 }
@@ -175,9 +181,9 @@ fn check_member_name(name: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let line = format!(
-        "{name:?} cannot be the name in a certificate: the name of the cluster needs lower-case \
-         letters, digits, hyphens and dots. Or give each [[node]] in the cluster file a tls_name, \
-         such as \"db1.example.com\""
+        "{name:?} is not a valid certificate name: the cluster name may contain only lowercase \
+         letters, digits, hyphens and dots. Alternatively, set a tls_name such as \
+         \"db1.example.com\" for each [[node]] in the cluster file"
     );
     Err(Failure::new(Status::Config, line))
 }
@@ -196,7 +202,7 @@ fn member_names(cluster: &Cluster, access: &Access) -> BTreeMap<NodeId, String> 
 fn clients(args: &ClientArgs) -> Result<(), Failure> {
     if let Some(name) = args.names.iter().find(|name| !is_name(name)) {
         let line = format!(
-            "{name:?} cannot be the name in a certificate: use lower-case letters, digits, hyphens \
+            "{name:?} is not a valid certificate name: use only lowercase letters, digits, hyphens \
              and dots"
         );
         return Err(Failure::new(Status::Usage, line));
@@ -229,7 +235,7 @@ fn names_by_file(folder: &Folder<'_>, file: &Path, ids: &[u16]) -> Result<Vec<St
 /// Returns the default names of these nodes in the cluster for which the authority was created.
 fn names_by_authority(folder: &Folder<'_>, ids: &[u16]) -> Result<Vec<String>, Failure> {
     let cluster = folder.cluster().ok_or_else(|| {
-        let line = "the CA does not show the name of the cluster: pass the cluster file with -f";
+        let line = "cannot determine the cluster name from the CA: pass the cluster file with -f";
         Failure::new(Status::Config, line)
     })?;
     Ok(ids.iter().map(|id| format!("node-{id}.{cluster}")).collect())
@@ -254,7 +260,7 @@ fn show(folder: &Path) -> Result<(), Failure> {
     let found = certs::list(folder)?.into_iter();
     let rows: Vec<_> = found.map(|(path, it, expiry)| (path, describe(&it, &expiry))).collect();
     if rows.is_empty() {
-        let line = format!("{} has no certificates", folder.display());
+        let line = format!("no certificates found in {}", folder.display());
         return Err(Failure::new(Status::Missing, line));
     }
     print(&rows)
@@ -286,13 +292,16 @@ impl From<Error> for Failure {
             Error::Tls(error) => Failure::from(error),
             Error::NoAuthority(_) => Failure::new(
                 Status::Missing,
-                format!("{error}: give --out the folder that has it, or see docs/security.md"),
+                format!(
+                    "{error}: set --out to the directory that contains the CA, or see \
+                     docs/security.md"
+                ),
             ),
             Error::OnlyKey(_) => Failure::new(
                 Status::Missing,
                 format!(
-                    "{error}: copy ca.crt from the folder of a member. For a new authority, give \
-                     another folder with --out"
+                    "{error}: copy ca.crt from a member's certificate directory. To create a new \
+                     CA, pass a different directory with --out"
                 ),
             ),
             Error::OtherCluster { .. } => Failure::new(

@@ -17,18 +17,19 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Compare the clocks of the members, or set log time back.
+/// Compare the members' clocks, or set the log's clock (log time) back.
 ///
-/// Log time is the time that lines carry, and by which polls close. It follows the clocks of
-/// a majority, and never goes back by itself. If those clocks were ahead for a moment, log time
-/// stands still until they reach it again.
+/// Log time is the clock that timestamps messages and closes polls. It follows the clocks of a
+/// majority of the members, and never moves backward on its own. If those clocks were temporarily
+/// ahead, log time stands still until they catch up with it.
 ///
-/// --set-back sets log time to the time of the majority. Open polls and keys keep the time that
-/// they had left, and no history is cut for the wrong time. Earlier lines keep their timestamps.
-/// Set the clocks right first. Every member must run release 0.4.0 or later, and none can return to
-/// an earlier one afterwards.
+/// --set-back resets log time to the majority's current time. Open polls and keys keep their
+/// remaining time, and no history is truncated because of the wrong time. Existing messages keep
+/// their timestamps. Correct the members' clocks first. Every member must run release 0.4.0 or
+/// later, and cannot be downgraded to an earlier release afterward.
 ///
-/// If the cluster uses TLS, --set-back needs a name that the cluster file lists in `admins`.
+/// If the cluster uses TLS, --set-back requires a client name that is listed under `admins` in the
+/// cluster file.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -50,21 +51,23 @@ pub(crate) fn run(args: &ClockArgs) -> Result<(), Failure> {
 async fn execute(cluster: &Cluster, sets_back: bool) -> Result<String, Failure> {
     let identity = ClusterIdentity::of(cluster);
     let cluster = &admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
-    let no_leader = || unanswered::no_quorum("no leader answers (see `indelible status -f FILE`)");
+    let no_leader =
+        || unanswered::no_quorum("no leader responded (see `indelible status -f FILE`)");
     let (mut leader, _) = wait_for_leader(cluster, None).await.ok_or_else(no_leader)?;
-    let unknown = "too few members report their clocks: start or upgrade the others";
+    let unknown = "too few members reported their clocks: start or upgrade the other members";
     let before = wait_until(&mut leader, |_| true, unknown).await?;
     if !sets_back {
         return Ok(describe(&before));
     }
     identity.confirm().await.map_err(unanswered::by_link)?;
     if before.log_ahead_ms <= WRONG_MS {
-        return Ok("log time is not ahead of the members' clocks: nothing changes".to_owned());
+        return Ok("log time is not ahead of the members' clocks; nothing was changed".to_owned());
     }
     let outcome = leader.set_time_back().await.map_err(unanswered::by_link)?;
     outcome.map_err(|why| unanswered::by_reason(&why))?;
     let is_set_back = |status: &ClockStatus| status.log_ahead_ms <= WRONG_MS;
-    let after = wait_until(&mut leader, is_set_back, "log time is still ahead: try again").await?;
+    let still_ahead = "log time is still ahead of the members' clocks; try again";
+    let after = wait_until(&mut leader, is_set_back, still_ahead).await?;
     Ok(format!("log time is set back by {}, to {}", span(before.log_ahead_ms), date(&after)))
 }
 

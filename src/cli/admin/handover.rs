@@ -18,15 +18,15 @@ use crate::wire::client::NodeStatus;
 /// The delay before the leader is asked again.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Transfer the leadership to another member.
+/// Transfer leadership to another member.
 ///
 /// The leader finishes its pending proposals, and the other member takes over without waiting for
 /// an election timeout. Clients follow automatically, and no request is lost. The command prints
 /// the new leader, its view, and how long the leadership transfer took.
 ///
-/// A leader also transfers the leadership on SIGTERM or Ctrl-C, so this command is not needed
-/// before a shutdown. Exit status 69 if no other member can lead, and 77 if the client lacks the
-/// permission.
+/// A leader also transfers leadership on SIGTERM or Ctrl-C, so you do not need to run this command
+/// before a shutdown. Exits with status 69 if no other member can become leader, and 77 if
+/// permission is denied.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -35,7 +35,7 @@ Examples:
 pub(crate) struct HandoverArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Id of the new leader. By default it is the next member that can lead
+    /// Node ID of the new leader. Defaults to the next eligible member
     #[arg(long, env = "INDELIBLE_TO", value_name = "ID")]
     to: Option<u16>,
 }
@@ -48,7 +48,8 @@ pub(crate) fn run(args: &HandoverArgs) -> Result<(), Failure> {
 async fn transfer_leadership(cluster: &Cluster, to: Option<u16>) -> Result<String, Failure> {
     let cluster = &admin::discover(cluster).await.map_err(unanswered::by_link)?.cluster;
     let to = to.map(|id| member(cluster, id)).transpose()?;
-    let no_leader = || unanswered::no_quorum("no leader answers (see `indelible status -f FILE`)");
+    let no_leader =
+        || unanswered::no_quorum("no leader responded (see `indelible status -f FILE`)");
     let (mut leader, before) = wait_for_leader(cluster, None).await.ok_or_else(no_leader)?;
     if to == Some(before.node) {
         return Ok(format!("{} already", describe_leader(&mut leader, &before).await));

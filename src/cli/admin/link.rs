@@ -9,24 +9,26 @@ use crate::cluster::Cluster;
 use crate::paxos::NodeId;
 use crate::wire::client::Order;
 
-/// Cut or heal the link between two members.
+/// Cut or heal the link between two members, to simulate a network partition.
 ///
 /// While the link is cut, the two members drop all messages to each other. Their connections stay
-/// open, and clients still reach both. A member forgets the cut when it restarts.
+/// open, and clients can still reach both members. A member stops dropping messages when it
+/// restarts.
 ///
-/// Both members must run with --allow-faults. Exit status 69 if one does not answer or refuses.
+/// Both members must run with --allow-faults. Exits with status 69 if either member does not
+/// respond or rejects the request.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
   indelible link cut 0 1 -f room.toml
   indelible link heal 0 1 -f room.toml")]
 pub(crate) struct LinkArgs {
-    /// The change of the link
+    /// What to do with the link
     action: Action,
-    /// Id of the member at one end
+    /// Node ID of the first member
     #[arg(value_name = "ID")]
     one: u16,
-    /// Id of the member at the other end
+    /// Node ID of the second member
     #[arg(value_name = "OTHER")]
     other: u16,
     #[command(flatten)]
@@ -37,13 +39,13 @@ pub(crate) struct LinkArgs {
 enum Action {
     /// Drop all messages in both directions
     Cut,
-    /// Deliver them again
+    /// Deliver messages again
     Heal,
 }
 
 pub(crate) fn run(args: &LinkArgs) -> Result<(), Failure> {
     if args.one == args.other {
-        return Err(Failure::new(Status::Usage, "a link has two ends: give two different ids"));
+        return Err(Failure::new(Status::Usage, "the two node IDs must be different"));
     }
     let cluster = args.cluster.cluster()?;
     unanswered::run(&cluster, change(&cluster, args))?;

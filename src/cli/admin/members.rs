@@ -22,16 +22,17 @@ const ID_TIMEOUT: Duration = Duration::from_secs(2);
 /// Show the current members of a cluster, and update its cluster file.
 ///
 /// `indelible join` and `indelible remove` reconfigure a cluster. Clients and members discover the
-/// new configuration as long as their cluster file lists one member that still answers. Update the
-/// files after each reconfiguration, so that this stays true.
+/// new configuration as long as their cluster file lists at least one reachable member. To keep it
+/// that way, update the cluster files after each reconfiguration.
 ///
-/// --write FILE changes the members, their addresses, and the number of the configuration
-/// (`configuration`). Comments, the permissions in `[tls]` and all other settings stay. If FILE
-/// does not exist, it becomes a copy of the cluster file with the current members.
+/// --write FILE updates the members, their addresses, and the configuration number
+/// (`configuration`). Comments, the permissions in `[tls]` and all other settings are preserved. If
+/// FILE does not exist, it is created as a copy of the cluster file with the current members.
 ///
-/// A learner follows the log, but does not vote yet. It is not written into the file.
+/// A learner follows the log, but does not vote yet. Learners are not written to the file.
 ///
-/// Exit status 69 if no majority answers. The list may then be out of date, and nothing is written.
+/// Exits with status 69 if fewer than a majority of the members respond. In that case the list may
+/// be out of date, and nothing is written.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -43,8 +44,8 @@ pub(crate) struct MembersArgs {
     /// Cluster file to update or create
     #[arg(long, env = "INDELIBLE_WRITE", value_name = "FILE", conflicts_with = "json")]
     write: Option<PathBuf>,
-    /// Also write the cluster's id into that file, so that its users refuse every other cluster.
-    /// Releases before 0.6.0 cannot read such a file
+    /// Also write the cluster ID to the file, so that nodes and clients that use it reject any
+    /// other cluster. Releases before 0.6.0 cannot read such a file
     #[arg(long, env = "INDELIBLE_WITH_ID", requires = "write")]
     with_id: bool,
     /// Print the result as one JSON object
@@ -63,7 +64,7 @@ pub(crate) fn run(args: &MembersArgs) -> Result<(), Failure> {
     let (members, answered) =
         (present.cluster.nodes.len(), present.cluster.nodes.len() - silent.len());
     let failure = (answered < present.cluster.quorum()).then(|| {
-        let what = format!("{answered} of {members} members answered");
+        let what = format!("{answered} of {members} members responded");
         runtime.wait_for(unanswered::explained(&cluster, unanswered::by_members(&silent, &what)))
     });
     match (&args.write, failure) {
@@ -89,8 +90,10 @@ pub(crate) fn run(args: &MembersArgs) -> Result<(), Failure> {
 fn expect_id_of(path: &Path, args: &RemoteArgs, cluster: &Cluster) -> Result<(), Failure> {
     let (_, Some(listed)) = given_id::read_file(path)? else { return Ok(()) };
     if let Some(given) = args.given_id().filter(|given| *given != listed) {
-        let line =
-            format!("{} has the id {listed}, not {given}: choose another file", path.display());
+        let line = format!(
+            "{} has cluster ID {listed}, not {given}: choose a different file",
+            path.display()
+        );
         return Err(Failure::new(Status::Config, line));
     }
     client::expect_id(cluster, listed);
@@ -101,8 +104,8 @@ fn expect_id_of(path: &Path, args: &RemoteArgs, cluster: &Cluster) -> Result<(),
 async fn settled_id(Present { cluster, .. }: &Present) -> Result<ClusterId, Failure> {
     let answers = admin::ask_all(cluster, &cluster.nodes, ID_TIMEOUT, admin::status).await;
     let id = answers.iter().flatten().find_map(|(probe, _)| probe.affiliation().id.settled());
-    let line = "the cluster has no id yet, and nothing is written. It gets one as soon as all \
-                members run 0.5.0 or later at the same time";
+    let line = "the cluster has no ID yet, so nothing was written. An ID is assigned once all \
+                members are running 0.5.0 or later at the same time";
     id.ok_or_else(|| Failure::new(Status::Unavailable, line))
 }
 
@@ -122,9 +125,9 @@ fn to_table(present: &Present, answered: usize) -> String {
             format!("configuration {number}, from slot {since} on")
         }
         None if answered == 0 => {
-            "none of these answers, so the members may have changed".to_owned()
+            "none of these members responded, so the list may be out of date".to_owned()
         }
-        Some(_) | None => "the members have never changed".to_owned(),
+        Some(_) | None => "the membership has never changed".to_owned(),
     };
     format!("{members}\n{since}")
 }
@@ -151,7 +154,7 @@ fn difference(file: Option<&Path>, present: &Present) -> String {
         Cluster::read_with_id(path).is_ok_and(|(listed, _)| listed.nodes != present.cluster.nodes);
     let path = path.display();
     if is_old {
-        format!("\n{path} lists others: `--write {path}` brings it up to date")
+        format!("\n{path} is out of date: pass `--write {path}` to update it")
     } else {
         String::new()
     }
@@ -222,7 +225,7 @@ mod tests {
         let file = folder.path().join("room.toml");
         let present = present(&file);
         let unknown = Present { log: None, ..present.clone() };
-        assert!(to_table(&unknown, 0).ends_with("the members may have changed"));
+        assert!(to_table(&unknown, 0).ends_with("the list may be out of date"));
         let table = to_table(&present, 3);
         let rows: Vec<Vec<&str>> =
             table.lines().map(|line| line.split_whitespace().collect()).collect();
@@ -235,7 +238,7 @@ mod tests {
         let json = to_json(&present);
         assert_eq!((&json["since"], &json["members"][3]["role"]), (&json!(9), &json!("learner")));
 
-        assert!(difference(Some(&file), &present).contains("lists others"));
+        assert!(difference(Some(&file), &present).contains("is out of date"));
         let written = write(&file, None, &present, None).expect("written");
         assert!(written.ends_with("room.toml has the members 1, 2, 3 now"), "{written}");
         assert_eq!(difference(Some(&file), &present), "");

@@ -19,17 +19,21 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 fn remedy(reason: Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::AlreadyMember => {
-            "If its disk is lost, `indelible replace ID -f FILE --store DIR` brings it back"
+            "If its disk is lost, recover it with `indelible replace ID -f FILE --store DIR`"
         }
-        Reason::OtherId => "Ids are never used again",
-        Reason::LastReplica => "Let another one join first",
-        Reason::TooManyWitnesses => "Let a replica join first, or remove a witness",
-        Reason::Busy => "Wait a moment, and try again",
-        Reason::Rejoining => "Its new store votes once a majority of all members has answered it",
-        Reason::FetchingSnapshot => "`indelible status -f FILE` shows how far it is",
-        Reason::Holes => "`indelible handover -f FILE` lets a new leader fill them",
-        Reason::LearnerSilent | Reason::MemberSilent => "Start it first, or check its network",
-        Reason::MembersSilent => "Start them first, or check their network",
+        Reason::OtherId => "Node IDs are never reused",
+        Reason::LastReplica => "Add another replica first",
+        Reason::TooManyWitnesses => "Add a replica first, or remove a witness",
+        Reason::Busy => "Try again in a moment",
+        Reason::Rejoining => {
+            "It can vote with its new store once a majority of all members have responded to it"
+        }
+        Reason::FetchingSnapshot => "Run `indelible status -f FILE` to see its progress",
+        Reason::Holes => "Run `indelible handover -f FILE` so that a new leader fills them",
+        Reason::LearnerSilent | Reason::MemberSilent => {
+            "Start it first, or check its network connection"
+        }
+        Reason::MembersSilent => "Start them first, or check their network connections",
         _ => return None,
     })
 }
@@ -50,7 +54,9 @@ pub(crate) fn impossible(why: &Impossible) -> Failure {
 pub(crate) fn no_answer(cluster: &Cluster) -> Failure {
     let all = cluster.nodes.iter().map(|member| member.address.as_str());
     let all = all.collect::<Vec<_>>().join(", ");
-    unanswered::no_quorum(&format!("none of {all} reports the members (0.1.0 never does)"))
+    unanswered::no_quorum(&format!(
+        "cannot get the member list from any of {all} (release 0.1.0 does not report it)"
+    ))
 }
 
 fn with_remedy(reason: Option<Reason>, sentence: &str) -> String {
@@ -111,14 +117,14 @@ pub(crate) fn check_voter(present: &Present, id: u16) -> Result<NodeId, Failure>
         Some((_, members)) if members.has_removed(NodeId(id)) => {
             let next = members.next_id.0;
             usage(format!(
-                "node {id} was removed, and ids are never used again: add a member with \
+                "node {id} was removed, and node IDs are never reused: add a new member with \
                  `indelible join {next} -f FILE --store DIR`"
             ))
         }
         Some(_) if present.learners.iter().any(|learner| learner.id == NodeId(id)) => {
             usage(format!(
-                "node {id} has no vote yet: give it a new store with `indelible join {id} -f FILE \
-                 --store DIR`"
+                "node {id} is not a voting member yet: create a new store for it with `indelible \
+                 join {id} -f FILE --store DIR`"
             ))
         }
         Some(_) | None => member(&present.cluster, id),

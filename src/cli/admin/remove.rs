@@ -16,20 +16,21 @@ use crate::paxos::{Ballot, Change, Members, NodeId, Slot};
 
 /// Remove a member from a cluster permanently.
 ///
-/// The reconfiguration is decided in the log, like any command. A leader can be removed, too: it
-/// transfers the leadership first. The last line names the new leader. Only then may the machine of
-/// the removed member be switched off: until then, its disk may hold the only copy of an
-/// acknowledged write.
+/// The membership change is decided in the log, like any other command. You can also remove the
+/// leader, which transfers leadership first. The last line of output reports the new leader. Do not
+/// shut down the removed member's machine before that line appears: until then, its disk may hold
+/// the only copy of an acknowledged write.
 ///
-/// The removed member exits with status 78. Its id is never reused. Wipe its store then: together
-/// with an old disk image of another member, it could form a majority of the earlier configuration.
-/// A machine under repair needs no removal, and `indelible replace` recovers a member whose disk is
-/// lost.
+/// The removed member exits with status 78, and its node ID is never reused. Wipe its store
+/// afterward: together with an old disk image of another member, it could form a majority of the
+/// previous configuration. You do not need to remove a member while its machine is being repaired.
+/// To recover a member whose disk is lost, use `indelible replace`.
 ///
-/// If the command was interrupted, run it again: it waits for the leader.
+/// If the command was interrupted, run it again to wait for the new leader.
 ///
-/// Exit status 69 if no reconfiguration is possible now, for example because no majority of the
-/// others answers, and 77 if the client lacks the permission. In both cases nothing has changed.
+/// Exits with status 69 if the membership cannot be changed right now, for example because a
+/// majority of the remaining members cannot be reached, and 77 if permission is denied. In both
+/// cases nothing is changed.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -37,8 +38,8 @@ Example:
 pub(crate) struct RemoveArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Id of the member, as `indelible members` shows it. A terminal asks before it uses the
-    /// variable
+    /// Node ID of the member, as shown by `indelible members`. If the ID comes from the
+    /// environment, the command asks for confirmation when run in a terminal
     #[arg(env = "INDELIBLE_ID")]
     id: u16,
 }
@@ -49,7 +50,7 @@ pub(crate) fn run(args: &RemoveArgs, matches: &ArgMatches) -> Result<(), Failure
     let source = matches.subcommand().and_then(|(_, own)| own.value_source("id"));
     let question = format!("INDELIBLE_ID is {0}. Remove node {0} permanently?", args.id);
     if source == Some(ValueSource::EnvVariable) && !confirm::ask(&question) {
-        let line = "nothing has changed. To name a member, type `indelible remove ID`";
+        let line = "canceled; nothing was changed. To specify a member, run `indelible remove ID`";
         return Err(Failure::new(Status::Failed, line));
     }
     unanswered::run(&cluster, remove(&cluster, NodeId(args.id)))
@@ -82,15 +83,17 @@ async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
             write_line(&format!("{leads}. Machine {} may be switched off", node.0))?;
             // Scripts read the last line of stdout.
             crate::cli::common::logging::print(&format!(
-                "Wipe the store of node {}, and never start it again: with an old disk image of \
-                 another member, it could form a majority of the earlier members",
+                "Wipe the store of node {} and never start the node again: together with an old \
+                 disk image of another member, it could form a majority of the previous \
+                 configuration",
                 node.0
             ));
             Ok(())
         }
         None => {
             let line = format!(
-                "the others have no leader yet: leave machine {} on, and type the command again",
+                "the remaining members have no leader yet: keep the machine of node {} running, \
+                 and run the command again",
                 node.0
             );
             Err(Failure::new(Status::Unavailable, line))

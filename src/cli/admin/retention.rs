@@ -22,16 +22,16 @@ use crate::wire::retention::{History, RetentionHold, RetentionReport};
 /// By default a cluster keeps everything. Without flags, the command prints the policy, the first
 /// slot and the size of the history.
 ///
-/// --max-age and --max-bytes set a policy, which replaces the previous one. The members then cut
-/// the oldest history by themselves. --before cuts once. The command says what will go, and asks on
-/// a terminal. What is cut can only be read from an earlier backup. The disks have the room back
-/// within seconds.
+/// --max-age and --max-bytes set a policy, replacing the previous one. The members then truncate
+/// the oldest history automatically. --before truncates the history once. The command prints what
+/// will be deleted, and asks for confirmation when run in a terminal. Truncated history can only be
+/// read from an earlier backup. The disk space is freed within seconds.
 ///
-/// Cuts wait after a restore, and after a step of log time that the members' monotonic clocks did
-/// not see. The command then says what waits, and --resume ends the wait.
+/// Truncation is paused after a restore, and after a jump in log time that the members' monotonic
+/// clocks did not confirm. The command reports such a pause, and --resume ends it.
 ///
-/// Exit status 69 if no leader answers, 77 if the client is no admin, and 78 if the service keeps
-/// all its history or a member needs an upgrade.
+/// Exits with status 69 if no leader responds, 77 if the client is not an admin, and 78 if the
+/// service keeps all its history or a member needs an upgrade.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -43,20 +43,20 @@ Examples:
 pub(crate) struct RetentionArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Cut history that is older than this, such as 90d or 12h
+    /// Truncate history older than this age, such as 90d or 12h
     #[arg(long, env = "INDELIBLE_MAX_AGE", value_name = "DUR", value_parser = parse_age)]
     max_age: Option<u64>,
-    /// Cut the oldest history above this size, such as 500MB or 10GiB
+    /// Truncate the oldest history when the total exceeds this size, such as 500MB or 10GiB
     #[arg(long, env = "INDELIBLE_MAX_BYTES", value_name = "SIZE", value_parser = parse_size)]
     max_bytes: Option<u64>,
-    /// Cut the history below this slot, once
+    /// Truncate the history before this slot, once
     #[arg(long, env = "INDELIBLE_BEFORE", value_name = "SLOT")]
     #[arg(conflicts_with_all = ["max_age", "max_bytes", "off"])]
     before: Option<u64>,
-    /// End the policy, and keep everything from now on
+    /// Disable the policy, and keep everything from now on
     #[arg(long, env = "INDELIBLE_OFF", conflicts_with_all = ["max_age", "max_bytes"])]
     off: bool,
-    /// Make the cuts that wait after a restore or a step of log time
+    /// Resume truncation that was paused by a restore or a jump in log time
     #[arg(long, env = "INDELIBLE_RESUME")]
     #[arg(conflicts_with_all = ["max_age", "max_bytes", "off", "before"])]
     resume: bool,
@@ -120,7 +120,7 @@ async fn retain(cluster: &Cluster, order: Option<Retain>) -> Result<Kept, Failur
     let Some(order) = order else { return Ok(before) };
     identity.confirm().await.map_err(unanswered::by_link)?;
     if order == Retain::Resume && before.hold.is_none() {
-        write_line("No cut waits.")?;
+        write_line("Truncation is not paused.")?;
         return Ok(before);
     }
     let RetentionReport { current, planned, .. } = leader.ask(Some(&order), true).await?;
@@ -135,9 +135,10 @@ async fn retain(cluster: &Cluster, order: Option<Retain>) -> Result<Kept, Failur
     let cuts = planned.entries < current.entries || planned.policy != current.policy || ends_hold;
     let is_off = matches!(order, Retain::Policy(policy, _) if policy.is_off());
     let name = harmless(leader.cluster.short_name().as_bytes());
-    let question = format!("What is cut from \"{name}\" cannot be brought back. Go on?");
+    let question =
+        format!("History truncated from cluster \"{name}\" cannot be recovered. Continue?");
     if cuts && !is_off && !confirm::ask(&question) {
-        return Err(Failure::new(Status::Failed, "nothing has changed"));
+        return Err(Failure::new(Status::Failed, "canceled; nothing was changed"));
     }
     let is_decided = |kept: &Kept| match order {
         Retain::Before(slot) => kept.history.first >= slot,
@@ -159,7 +160,9 @@ async fn retain(cluster: &Cluster, order: Option<Retain>) -> Result<Kept, Failur
             return Ok(kept);
         }
         if start.elapsed() > TIMEOUT {
-            return Err(unanswered::no_quorum("the order is not decided yet, but may still be"));
+            return Err(unanswered::no_quorum(
+                "timed out waiting for the command to be decided; it may still take effect",
+            ));
         }
     }
 }
@@ -203,7 +206,7 @@ impl Leader {
             }
             sleep(POLL_INTERVAL).await;
         }
-        Err(unanswered::no_quorum("no leader answers (see `indelible status -f FILE`)"))
+        Err(unanswered::no_quorum("no leader responded (see `indelible status -f FILE`)"))
     }
 }
 
@@ -211,7 +214,7 @@ fn refused(why: &str) -> Failure {
     match Reason::parse(why) {
         None => Failure::new(
             Status::Config,
-            format!("nothing has changed: {}", harmless(why.as_bytes())),
+            format!("nothing was changed: {}", harmless(why.as_bytes())),
         ),
         reason => unanswered::with_reason(reason, why),
     }
@@ -220,9 +223,9 @@ fn refused(why: &str) -> Failure {
 /// Says what an order changes.
 fn announce(current: &History, planned: &History) -> String {
     let goes = match current.entries.saturating_sub(planned.entries) {
-        0 => "No entry goes now".to_owned(),
+        0 => "No entries will be deleted now".to_owned(),
         entries => format!(
-            "The history before slot {} goes now: {entries} of {} entries, {}",
+            "The history before slot {} will be deleted now: {entries} of {} entries, {}",
             planned.first,
             current.entries,
             size(current.bytes.saturating_sub(planned.bytes))
@@ -233,8 +236,11 @@ fn announce(current: &History, planned: &History) -> String {
     }
     let (from, to) = (policy(current.policy), policy(planned.policy));
     // The unit `m` means minutes, and is easily taken for months.
-    let age = planned.policy.max_age_ms.map(|ms| format!(", which keeps {}", span(ms)));
-    format!("The policy changes from \"{from}\" to \"{to}\"{}. {goes}.", age.unwrap_or_default())
+    let age = planned.policy.max_age_ms.map(|ms| format!(", which keeps {} of history", span(ms)));
+    format!(
+        "The policy will change from \"{from}\" to \"{to}\"{}. {goes}.",
+        age.unwrap_or_default()
+    )
 }
 
 fn describe(Kept { history, hold }: &Kept) -> String {
@@ -270,15 +276,17 @@ fn size(bytes: u64) -> String {
 /// Parses an age, and returns it in milliseconds.
 fn parse_age(text: &str) -> Result<u64, String> {
     match humantime::parse_duration(text.trim()) {
-        Ok(age) if age < AGE_MIN => Err("the least age is 1s. --off keeps everything".to_owned()),
+        Ok(age) if age < AGE_MIN => {
+            Err("the minimum age is 1s. To keep everything, pass --off".to_owned())
+        }
         Ok(age) => Ok(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
-        Err(error) => Err(format!("{error}. Give an age such as 90d or 12h")),
+        Err(error) => Err(format!("{error}; expected an age such as 90d or 12h")),
     }
 }
 
 /// Parses a size with a unit in any case. `M` means `MB`, and no unit means bytes.
 fn parse_size(text: &str) -> Result<u64, &'static str> {
-    const FORM: &str = "give a size such as 500MB or 10GiB";
+    const FORM: &str = "expected a size such as 500MB or 10GiB";
     let number = text.trim().trim_end_matches(|char: char| char.is_ascii_alphabetic());
     let short = |name: &str| {
         let name = name.to_ascii_lowercase();
@@ -288,7 +296,7 @@ fn parse_size(text: &str) -> Result<u64, &'static str> {
     let (_, unit) = UNITS.iter().find(|(name, _)| short(name) == given).ok_or(FORM)?;
     let number: f64 = number.trim().parse().map_err(|_| FORM)?;
     let bytes = Some((number * *unit as f64).round() as u64).filter(|bytes| *bytes >= BYTES_MIN);
-    bytes.ok_or("the least size is 1kB. Add a unit, as in 10GB; --off keeps everything")
+    bytes.ok_or("the minimum size is 1kB. Add a unit, as in 10GB, or pass --off to keep everything")
 }
 
 #[cfg(test)]

@@ -20,31 +20,32 @@ use crate::wire::introduction::{Connections, Introduction, ServiceVersions};
 
 /// Show the state of each member of a cluster.
 ///
-/// Prints a row for each member. Lines below the table report the id of the cluster, addresses that
-/// lead to other clusters, each alert with its remedy, the version of a service that has several,
-/// and the progress of snapshot transfers. If any member has a certificate, the last line counts
-/// the encrypted connections: the links between members, and the clients.
+/// Prints a row for each member. The lines below the table report the cluster ID, addresses that
+/// belong to other clusters, alerts and how to resolve them, the active service version (if there
+/// are several), and the progress of snapshot transfers. If any member has a certificate, the last
+/// line shows how many connections between members, and from clients, are encrypted.
 ///
-/// Exit status 69 if no majority answered. Otherwise 0, or with --check 1 if there is an alert.
+/// Exits with status 69 if fewer than a majority of the members respond. Otherwise the status is 0,
+/// or 1 if --check is set and there is an alert.
 ///
-/// The table includes reconfigurations since the cluster file was written, as long as one member in
-/// the file still answers.
+/// The table reflects membership changes made since the cluster file was written, as long as at
+/// least one member in the file is reachable.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Columns:
   ROLE     leader or follower; canvassing (pre-vote) or campaigning (phase 1) in
            an election; witness, if it votes but executes nothing; learner, if
-           it does not vote yet because it has just joined or started, or
-           replaces a lost store
+           it does not vote yet because it has just joined or started, or is
+           replacing a lost store
   VIEW     number of the newest view (leader term) that the member knows. It
            restarts at each reconfiguration: 3:4 is view 4 of configuration 3
   PRIMARY  leader of this view, which may have failed since
   BALLOT   Paxos ballot of this view
-  LEADER   member that leads now, or - if this member knows of none
-  DECIDED  every slot below is decided
-  APPLIED  every slot below is applied to the state machine
-  HOLES    slots that the member lacks
-  STATE    hash of its applied state: equal wherever APPLIED is equal
+  LEADER   current leader, or - if this member does not know of one
+  DECIDED  all slots below this one are decided
+  APPLIED  all slots below this one are applied to the state machine
+  HOLES    slots that the member is missing
+  STATE    hash of the applied state; identical on members with the same APPLIED
   VERSION  release that the member runs
 
 Examples:
@@ -53,10 +54,10 @@ Examples:
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Print for each member only the decided slots that it lacks
+    /// Print only the decided slots that each member is missing
     #[arg(long, env = "INDELIBLE_HOLES")]
     holes: bool,
-    /// Timeout for the answer of each member
+    /// How long to wait for each member to respond
     #[arg(long, env = "INDELIBLE_TIMEOUT", default_value = "2s", value_name = "DUR")]
     timeout: humantime::Duration,
     /// Print the result as JSON: an array with an object for each member
@@ -103,7 +104,7 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     };
     crate::cli::write_line(&text)?;
     if answers < cluster.quorum() {
-        let what = format!("{answers} of {} members answered", cluster.members());
+        let what = format!("{answers} of {} members responded", cluster.members());
         let errors = reports.iter().filter_map(|report| report.status.as_ref().err());
         let failure = unanswered::by_members(errors, &what);
         let Some(symptom) = failure.quorum_symptom() else { return Err(failure) };
@@ -132,8 +133,8 @@ fn cluster_id(reports: &[MemberReport]) -> String {
     let awaited = |report: &MemberReport| {
         let node = report.member.id.0;
         match &report.introduction {
-            None => Some(format!("node {node} to answer")),
-            Some(it) if it.affiliation.is_none() => Some(format!("the upgrade of node {node}")),
+            None => Some(format!("node {node} to respond")),
+            Some(it) if it.affiliation.is_none() => Some(format!("node {node} to be upgraded")),
             Some(_) => None,
         }
     };
@@ -141,7 +142,7 @@ fn cluster_id(reports: &[MemberReport]) -> String {
     if awaited.is_empty() {
         awaited.push("all members to reach each other".to_owned());
     }
-    format!("\ncluster id: not settled, waits for {}", awaited.join(", "))
+    format!("\ncluster id: not settled, waiting for {}", awaited.join(", "))
 }
 
 /// Returns a warning if the listed addresses lead to more than one cluster.
@@ -150,10 +151,10 @@ fn several_clusters(clusters: &[(Affiliation, Vec<String>)]) -> Option<String> {
         return None;
     }
     let describe = |(cluster, addresses): &(Affiliation, Vec<String>)| {
-        format!("{} to {}", addresses.join(" and "), cluster.describe())
+        format!("{} ({})", addresses.join(" and "), cluster.describe())
     };
     let all: Vec<String> = clusters.iter().map(describe).collect();
-    Some(format!("the addresses lead to several clusters: {}", all.join("; ")))
+    Some(format!("the addresses belong to several clusters: {}", all.join("; ")))
 }
 
 /// Returns a line with the number of encrypted connections, or an empty string if no member has a
@@ -238,8 +239,8 @@ fn transfers(reports: &[MemberReport]) -> String {
         let (done, all, rate) = (it.done, it.done + it.to_come, it.rate());
         let left = it.seconds_left().map_or("?".to_owned(), |left| format!("{left:.1}"));
         let (node, from) = (member.id.0, it.from.0);
-        let came = format!("{done} of {all} entries of the archive, {rate:.0}/s, {left} s left");
-        Some(format!("\nnode {node} gets a snapshot from node {from}: {came}"))
+        let came = format!("{done} of {all} archive entries, {rate:.0}/s, {left} s left");
+        Some(format!("\nnode {node} is receiving a snapshot from node {from}: {came}"))
     });
     lines.collect()
 }

@@ -49,13 +49,13 @@ fn statuses(reports: &[MemberReport]) -> impl Iterator<Item = &NodeStatus> {
 }
 
 fn of_member(report: &MemberReport, reports: &[MemberReport]) -> Vec<Alert> {
-    const SEE_LOG: &str = "its log says for what, with --log info";
+    const SEE_LOG: &str = "run it with --log info to see what it is waiting for";
     let NodeId(node) = report.member.id;
     let status = match &report.status {
         Ok(status) => status,
         Err(error) if error.is_silence() => {
             let state = format!("node {node} is down or unreachable");
-            let remedy = "check its log and the network, and start it if it has ended";
+            let remedy = "check its log and the network, and start it if it has exited";
             return vec![Alert::new("NodeDown", format!("{state}: {remedy}"))];
         }
         Err(error) => {
@@ -71,27 +71,34 @@ fn of_member(report: &MemberReport, reports: &[MemberReport]) -> Vec<Alert> {
     let mut alerts = Vec::new();
     let mut add = |name, message| alerts.push(Alert::new(name, message));
     if !status.votes {
-        add("NodeNotVoting", format!("node {node} does not vote, and waits: {SEE_LOG}"));
+        add("NodeNotVoting", format!("node {node} is not voting yet: {SEE_LOG}"));
     }
     // The members answer at different times, so the lag of a busy one may be an illusion.
     let lag = statuses(reports).map(|other| other.decided.since(status.decided)).max().unwrap_or(0);
     if status.catching_up && lag > Limits::default().window_slots {
         add(
             "NodeBehind",
-            format!("node {node} is behind by {lag} slots, and catches up by itself"),
+            format!("node {node} is {lag} slots behind and is catching up automatically"),
         );
     }
     let leader = statuses(reports).find(|other| other.leader == Some(other.node));
     let is_silent = |(peer, millis): &(NodeId, u64)| peer.0 == node && *millis > SILENCE_MS_MAX;
     let remedy = "check firewalls, addresses and certificates";
     if leader.is_some() && status.leader.is_none() {
-        add("NodeCutOff", format!("node {node} does not hear the member that leads: {remedy}"));
+        add(
+            "NodeCutOff",
+            format!("node {node} is not receiving messages from the leading member: {remedy}"),
+        );
     } else if leader.is_some_and(|leader| leader.silences.iter().any(is_silent)) {
-        add("PeerSilent", format!("the member that leads does not hear node {node}: {remedy}"));
+        add(
+            "PeerSilent",
+            format!("the leading member is not receiving messages from node {node}: {remedy}"),
+        );
     }
     let ends = report.connections.certificate_ends.map(|at| UNIX_EPOCH + Duration::from_secs(at));
     if let Some(ends) = ends.filter(|ends| *ends <= SystemTime::now() + NOTICE) {
-        let ends = format!("the certificate of node {node} ends on {}", date(ends));
+        let ends =
+            format!("the certificate of node {node} has expired or expires soon ({})", date(ends));
         add("CertificateEnds", format!("{ends}: {RENEW}"));
     }
     alerts
@@ -106,12 +113,13 @@ pub(super) fn leaderless(cluster: &Cluster, reports: &[MemberReport]) -> Option<
     }
     let voters = answers.iter().filter(|status| status.votes).count();
     let cause = if voters < quorum {
-        format!("{voters} of {members} members vote, and an election needs {quorum}")
+        format!("only {voters} of {members} members can vote, but an election needs {quorum}")
     } else {
-        "an election is under way, or the members cannot reach each other".to_owned()
+        "an election is in progress, or the members cannot reach each other".to_owned()
     };
-    let message =
-        format!("nobody leads, so clients wait: {cause}. The logs of the members say more");
+    let message = format!(
+        "no member is leading, so requests are blocked: {cause}. See the members' logs for details"
+    );
     Some(Alert::new("NoLeader", message))
 }
 
