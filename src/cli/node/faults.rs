@@ -9,9 +9,9 @@ pub(super) struct FaultArgs {
     /// master`
     #[arg(long, env = "INDELIBLE_ALLOW_FAULTS", help_heading = FAULTS, hide_short_help = true)]
     pub(super) allow_faults: bool,
-    /// Propose nothing in this slot if this member leads when the log reaches it; otherwise its log
-    /// says why not. Later slots wait until the next view fills the slot. Give the flag once for
-    /// each slot
+    /// Leave this slot empty if this member is the leader when the log reaches it; otherwise, log
+    /// why the slot was not left empty. Later slots are blocked until the next view fills the slot.
+    /// May be repeated
     #[arg(long, alias = "skip-slot", env = "INDELIBLE_SKIP_SLOT", value_name = "SLOT")]
     #[arg(value_delimiter = ',', help_heading = FAULTS, hide_short_help = true)]
     pub(super) leave_slot_empty: Vec<u64>,

@@ -12,13 +12,14 @@ use crate::storage::wal::{Identity, Store};
 /// Flags for a node that creates its store.
 #[derive(clap::Args, Debug)]
 pub(super) struct InitArgs {
-    /// Create the store if the folder has none. Safe at every start: the new store votes only after
-    /// ALL other members have answered that they know no earlier store of this member
+    /// Create the store if the directory does not contain one. Safe to pass at every start: a node
+    /// with a new store votes only after ALL other members have confirmed that they know of no
+    /// earlier store for this member
     #[arg(long, env = "INDELIBLE_INIT")]
     pub(super) init: bool,
-    /// If the folder has no store although this member has had one, replace the lost store as
-    /// `indelible replace` does. A volume that is merely not mounted counts as lost, too. A damaged
-    /// or replaced store is first moved into DIR/set-aside, and never deleted
+    /// If this member had a store but the directory no longer contains it, replace the lost store
+    /// as `indelible replace` does. An unmounted volume also counts as a lost store. A corrupted or
+    /// superseded store is first moved to DIR/set-aside, and is never deleted
     #[arg(long, env = "INDELIBLE_REPLACE_LOST", requires = "init")]
     pub(super) replace_lost: bool,
     #[command(flatten)]
@@ -39,10 +40,10 @@ impl InitArgs {
         if cluster.member(node).is_none() {
             let (path, id, last) = (store.display(), node.0, cluster.members() - 1);
             let line = format!(
-                "{path}: there is no store here, and --init creates one only for the founding \
-                 members, 0 to {last}. If this member has a store, check the path and mount its \
-                 volume. `indelible join {id} -f FILE --store DIR` adds a member, and `indelible \
-                 replace {id} -f FILE --store DIR` replaces a lost store"
+                "{path}: there is no store here, and --init creates one only for the initial \
+                 members (0 to {last}). If this member already has a store, check the path and \
+                 mount its volume. To add a member, run `indelible join {id} -f FILE --store DIR`. \
+                 To replace a lost store, run `indelible replace {id} -f FILE --store DIR`"
             );
             return Err(Failure::new(Status::Usage, line));
         }
@@ -68,21 +69,21 @@ pub(super) fn check_founds_nothing(own: &Own<'_>, store: &Store) -> Result<(), F
     // The usual advice, to replace the store, would discard the restored state.
     if store.restored().is_some() {
         let line = format!(
-            "{}: this store is freshly restored, and a restored cluster gets a new id. Remove {}, \
-             and pin the new id once the cluster runs",
+            "{}: this store was just restored, and a restored cluster gets a new cluster ID. \
+             Remove {}, and pin the new ID once the cluster is running",
             own.store.display(),
             own.named.id_source()
         );
         return Err(Failure::new(Status::Config, line));
     }
-    Err(refuse_to_found(own, "this store has never run in a cluster"))
+    Err(refuse_to_found(own, "this store has never been used in a cluster"))
 }
 
 fn refuse_to_found(own: &Own<'_>, cause: &str) -> Failure {
     let line = format!(
-        "{}: {cause}, and {} says that the cluster exists. Check the path, and mount the volume. \
-         If the store is lost, run `indelible replace {} -f FILE --store DIR`. A new or restored \
-         cluster gets a new id, so start it without one",
+        "{}: {cause}, but {} indicates that the cluster already exists. Check the path and mount \
+         the volume. If the store is lost, run `indelible replace {} -f FILE --store DIR`. A new \
+         or restored cluster gets a new cluster ID, so start it without that setting",
         own.store.display(),
         own.named.id_source(),
         own.node.0

@@ -19,23 +19,24 @@ use crate::storage::wal::Store;
 
 /// Add a member to a running cluster, and run it.
 ///
-/// Run it on the new machine, with --address for the others. It first checks the flags, the folder,
-/// and that the members can connect to the address. Then it requests the reconfiguration, creates
-/// the store, and runs the member like `node`. At first the member is a learner: it fetches the
-/// decided log, and does not vote. Once it has caught up, it is promoted to a voting member
-/// automatically, and logs that.
+/// Run this command on the new machine, and set --address to the address at which the other members
+/// can reach it. The command first checks the flags, the directory, and that the members can
+/// connect to that address. It then requests the membership change, creates the store, and runs the
+/// member as `node` does. The member starts as a learner, which fetches the decided log but does
+/// not vote. Once it has caught up, it is automatically promoted to a voting member and logs the
+/// promotion.
 ///
-/// The id is the next one that no member ever had: `indelible members` shows the ids in use. The
-/// others and the clients learn the address from the cluster, so their files may stay as they are.
-/// To update them, use `indelible members --write`.
+/// Use the next node ID that has never been assigned; `indelible members` shows the IDs in use. The
+/// other members and the clients learn the new address from the cluster, so their cluster files
+/// keep working. To update the files, use `indelible members --write`.
 ///
-/// If the command was interrupted, run it again. Once there is a store, `indelible node` also
-/// continues the join. A cluster of even size tolerates no more failures than with one member less,
-/// so add two.
+/// If the command was interrupted, run it again. Once the store exists, `indelible node` can also
+/// resume the join. A cluster with an even number of members tolerates no more failures than a
+/// cluster with one member fewer, so add members in pairs.
 ///
-/// Exit status 69 if no reconfiguration is possible now or the members cannot reach the address, 77
-/// if the client lacks the permission, and 78 if the members run another service. Then nothing has
-/// changed.
+/// Exits with status 69 if the membership cannot be changed right now or the members cannot reach
+/// the address, 77 if permission is denied, and 78 if the members run a different service. In these
+/// cases nothing is changed.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -43,13 +44,13 @@ Example:
 pub(crate) struct JoinArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Id of the new member
+    /// Node ID of the new member
     #[arg(env = "INDELIBLE_ID")]
     id: u16,
-    /// Folder of the new store. It must not exist yet, unless an earlier call has created it
+    /// Directory for the new store. It must not exist yet, unless an earlier `join` created it
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
-    /// Add a witness, which votes but executes nothing and never leads
+    /// Add a witness, which votes but does not execute commands or become leader
     #[arg(long, env = "INDELIBLE_WITNESS")]
     witness: bool,
     #[command(flatten)]
@@ -67,7 +68,8 @@ pub(crate) fn run(args: &JoinArgs) -> Result<(), Failure> {
     if !Store::exists(&args.store) {
         let listed = || cluster.member(node).map(|member| member.address.clone());
         let Some(address) = args.run.address.clone().or_else(listed) else {
-            let line = "at which address do the others reach this member? Give --address HOST:PORT";
+            let line = "the new member has no address: pass --address HOST:PORT so that the other \
+                        members can reach it";
             return Err(Failure::new(Status::Usage, line));
         };
         let newcomer = Newcomer { node, address, is_witness: args.witness };
@@ -105,7 +107,8 @@ async fn check(own: &Own<'_>, newcomer: &Newcomer) -> Result<Present, Failure> {
     voter.map_err(|why| reconfiguration::impossible(&why))?;
     let is_same = |other: &&Member| other.id != *node && other.address == *address;
     if let Some(other) = present.all().iter().find(is_same) {
-        let line = format!("{address} is the address of node {}: give another one", other.id.0);
+        let line =
+            format!("{address} is already used by node {}: pass a different address", other.id.0);
         return Err(Failure::new(Status::Usage, line));
     }
     if !is_witness {
@@ -120,9 +123,9 @@ async fn any_replica(mut present: Present) -> Result<Probe, Failure> {
         let MemberAnswer { probe, .. } = answer.ok()?;
         (!present.cluster.member(probe.node())?.witness).then_some(probe)
     });
-    replica.await.ok_or_else(|| unanswered::no_quorum("no member that can lead answers"))
+    replica.await.ok_or_else(|| unanswered::no_quorum("no replica (non-witness member) responded"))
 }
 
 fn learns(NodeId(node): NodeId, since: Slot) -> String {
-    format!("node {node} is a learner from slot {since} on, and fetches what is decided")
+    format!("node {node} is a learner from slot {since} on, and is catching up with the log")
 }

@@ -37,15 +37,16 @@ use crate::tools::local::process::{Output, Process};
 
 /// Run a whole cluster on this machine.
 ///
-/// The first start creates a folder with a cluster file, `cluster.toml`, and a store for each
-/// member. Later starts reuse these. Ctrl-C stops all members, and the folder stays.
+/// The first run creates a directory with a cluster file, `cluster.toml`, and a store for each
+/// member. Later runs reuse them. Ctrl-C stops all members and keeps the directory.
 ///
-/// Each member is a process of its own and logs to a file in the folder. Kill one to see how the
-/// others go on: `local` prints the command that starts it again, and stays while any member runs.
+/// Each member runs as a separate process and logs to a file in the directory. Kill one to see how
+/// the others continue: `local` prints the command that restarts it, and keeps running as long as
+/// any member is up.
 ///
-/// With --web, `local` also serves the room's page, as `indelible web` does. Give the flags of the
-/// page and of the API at each start: the folder does not keep them. The same holds for --commit
-/// and the fault flags, which go to every member.
+/// With --web, `local` also serves the web UI, as `indelible web` does. The flags for the web UI
+/// and the API are not saved, so pass them on every run. The same applies to --commit and the fault
+/// injection flags, which are passed to every member.
 ///
 /// With --service poll --witness, the cluster has a primary, a backup and a witness, and the
 /// primary restarts a replica that has failed.
@@ -60,41 +61,41 @@ Examples:
   indelible local hall --service poll --witness
   indelible local vault --service lock --port 7200")]
 pub(crate) struct LocalArgs {
-    /// Folder of the cluster. Its name becomes the name of a new cluster
+    /// Cluster directory. A new cluster is named after it
     #[arg(value_name = "DIR")]
     dir: PathBuf,
-    /// Number of members of a new cluster, 3 by default
+    /// Number of members in a new cluster, 3 by default
     #[arg(long, env = "INDELIBLE_MEMBERS", value_name = "N")]
     members: Option<u16>,
-    /// Number of members that may fail at the same time: a new cluster gets 2N+1 members
+    /// Number of simultaneous member failures to tolerate: a new cluster gets 2N+1 members
     #[arg(long = "f", env = "INDELIBLE_F", value_name = "N", value_parser = failures)]
     failures: Option<u16>,
-    /// Make the last member of a new cluster a witness, which votes but never leads
+    /// Make the last member of a new cluster a witness, which votes but never becomes leader
     #[arg(long, env = "INDELIBLE_WITNESS")]
     witness: bool,
-    /// Election timeout of a new cluster: by default 400ms, and 8s for polls
+    /// Election timeout of a new cluster. Defaults to 400ms, or 8s for the poll service
     #[arg(long, env = "INDELIBLE_ELECTION", value_name = "DUR")]
     election: Option<humantime::Duration>,
-    /// For polls with a witness: time before the primary restarts a failed replica. By default 30s,
-    /// and at least two election timeouts
+    /// For a poll service with a witness: how long the primary waits before it restarts a failed
+    /// replica. Defaults to 30s; the delay is at least two election timeouts
     #[arg(long, env = "INDELIBLE_RESTART_DELAY", value_name = "DUR")]
     restart_delay: Option<humantime::Duration>,
-    /// Port of member 0 of a new cluster, 7100 by default. The other members get the next ports
+    /// Port of node 0 in a new cluster, 7100 by default. The other nodes use the following ports
     #[arg(long, env = "INDELIBLE_PORT")]
     port: Option<u16>,
     #[arg(help = format!(
-        "Service of a new cluster: {}. By default {}", table::names(), table::DEFAULT.name
+        "Service that a new cluster runs: {}. Defaults to {}", table::names(), table::DEFAULT.name
     ))]
     #[arg(long, env = "INDELIBLE_SERVICE", value_parser = service)]
     service: Option<&'static ServiceSpec>,
-    /// Serve metrics and health checks, as `node --http` does: member 0 at this address, and the
-    /// others on the next ports
+    /// Serve metrics and health checks, as `node --http` does: node 0 at this address, and the
+    /// other nodes on the following ports
     #[arg(long, env = "INDELIBLE_HTTP", value_name = "[HOST:]PORT")]
     #[arg(value_parser = address::monitoring)]
     http: Option<String>,
-    /// Write a web page that explains this run when it ends: who led when, why each slot holds its
-    /// value, and the last steps. The page holds the texts of the commands. Recording slows the
-    /// members, and takes disk space in DIR until the end
+    /// On exit, write a web page that explains this run: which node was leader when, why each slot
+    /// has its value, and the last steps. The page includes the contents of the commands. Recording
+    /// slows the nodes down, and uses disk space in DIR until the run ends
     #[arg(long, env = "INDELIBLE_REPLAY", value_name = "FILE")]
     replay: Option<PathBuf>,
     #[command(flatten)]
@@ -131,7 +132,7 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         let is_new = !file.exists();
         let cluster = if is_new { describe(args)? } else { reopen(args, &file)? };
         if args.restart_delay.is_some() && !revival::is_on(&cluster) {
-            let line = "--restart-delay is for a cluster with --service poll --witness";
+            let line = "--restart-delay requires a cluster with --service poll --witness";
             return Err(Failure::new(Status::Usage, line));
         }
         let page = args.replay.as_deref().map(RunPage::check).transpose()?;
@@ -169,11 +170,13 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         for (id, process) in &mut nodes {
             record_exit(&mut journal, *id, process);
         }
-        journal.record_end("The cluster stops, so the run ends here.");
+        journal.record_end("The cluster is shutting down, so the run ends here.");
         stop(nodes).await;
         let _ = timeout(STOP_TIMEOUT, revival::stop(&args.dir, &cluster)).await;
         for NodeId(id) in members_with_open_store(&args.dir, &cluster) {
-            logging::print_warning(&format!("node {id} still runs: stop it where it was started"));
+            logging::print_warning(&format!(
+                "node {id} is still running: stop it from where it was started"
+            ));
         }
         let written = page.map_or(Ok(()), |page| recording::finish(&page, journal));
         written.and(outcome)
@@ -185,11 +188,11 @@ fn check_folder(dir: &Path) -> Result<(), Failure> {
     let what = if dir.is_file() {
         "a file"
     } else if paths::is_store(dir) && !dir.join(CLUSTER_FILE).exists() {
-        "the store of one member"
+        "a single member's store"
     } else {
         return Ok(());
     };
-    let line = format!("{} is {what}: give the folder of a cluster, or a new one", dir.display());
+    let line = format!("{} is {what}: pass a cluster directory or a new directory", dir.display());
     Err(Failure::new(Status::Usage, line))
 }
 
@@ -211,10 +214,10 @@ fn introduce(
     gateway: &Gateway,
 ) -> Result<(), Failure> {
     if let Some(line) = no_failover(cluster) {
-        tracing::warn!("{line}. For a new cluster, give --witness in place of --members 2");
+        tracing::warn!("{line}. For a new cluster, pass --witness instead of --members 2");
     }
     let client = table::of(cluster).example.replace("FILE", &quote_os(file));
-    write_line(&format!("In another terminal, type: {client}"))?;
+    write_line(&format!("In another terminal, run: {client}"))?;
     gateway.lines().try_for_each(|line| write_line(&line))?;
     // Gateway flags (such as the join code) and node flags are not saved: users must repeat them.
     let has_flags = args.restart_delay.is_some() || args.shared_flags().next().is_some();
@@ -248,8 +251,8 @@ fn reopen(args: &LocalArgs, file: &Path) -> Result<Cluster, Failure> {
     let election = election.map(|election| format!("--election {election}"));
     if let Some(flag) = port.or(members).or(service).or(failures).or(witness).or(election) {
         let line = format!(
-            "{flag} does not fit the cluster that {} has already: leave the flag out, or choose \
-             another folder",
+            "{flag} does not match the existing cluster in {}: omit the flag, or choose a \
+             different directory",
             args.dir.display()
         );
         return Err(Failure::new(Status::Usage, line));
@@ -264,8 +267,8 @@ fn reserve_ports(
     is_new: bool,
 ) -> Result<Vec<TcpListener>, Failure> {
     let advice = match is_new {
-        true => "choose other ports with --port",
-        false => "end the program that listens there, perhaps a member of this cluster",
+        true => "choose different ports with --port",
+        false => "stop the process that is listening on it, which may be a member of this cluster",
     };
     let listen = |address: &str, advice: &str| match listener::listen(address) {
         Err(listener::Error::Taken(address)) => {
@@ -279,7 +282,7 @@ fn reserve_ports(
     }
     for member in &cluster.nodes {
         if let Some(address) = args.http_of(member.id.0)? {
-            listeners.push(listen(&address, "choose other ports with --http")?);
+            listeners.push(listen(&address, "choose different ports with --http")?);
         }
     }
     Ok(listeners)
@@ -291,16 +294,16 @@ impl LocalArgs {
         let needed = self.failures.map(|failures| (failures, 2 * usize::from(failures) + 1));
         let members = match (self.members, needed) {
             (_, Some((failures, needed))) if needed > MEMBERS_MAX => {
-                return Err(format!("--f {failures}: give 0 to {}", MEMBERS_MAX / 2));
+                return Err(format!("--f {failures}: must be between 0 and {}", MEMBERS_MAX / 2));
             }
             (Some(members), Some((failures, needed))) if usize::from(members) != needed => {
-                return Err(format!("--f {failures} needs {needed} members, not {members}"));
+                return Err(format!("--f {failures} requires --members {needed}, not {members}"));
             }
             (_, Some((failures, _))) => 2 * failures + 1,
             (members, None) => members.unwrap_or(MEMBERS_DEFAULT),
         };
         if !(1..=MEMBERS_MAX).contains(&usize::from(members)) {
-            return Err(format!("--members {members}: give 1 to {MEMBERS_MAX}"));
+            return Err(format!("--members {members}: must be between 1 and {MEMBERS_MAX}"));
         }
         if self.witness && members < 3 {
             return Err(format!("--witness needs at least 3 members, not {members}"));
@@ -329,7 +332,12 @@ impl LocalArgs {
             let port = port.parse::<u16>().ok()?.checked_add(id)?;
             Some(format!("{host}:{port}"))
         });
-        let too_high = || Failure::new(Status::Usage, format!("--http {first}: give a lower port"));
+        let too_high = || {
+            Failure::new(
+                Status::Usage,
+                format!("--http {first}: too high to assign consecutive ports to all members"),
+            )
+        };
         port.ok_or_else(too_high).map(Some)
     }
 }
@@ -341,7 +349,9 @@ fn describe(args: &LocalArgs) -> Result<Cluster, Failure> {
     let (port, service) =
         (args.port.unwrap_or(PORT_DEFAULT), args.service.unwrap_or(table::DEFAULT));
     let last = port.checked_add(members - 1);
-    let last = last.ok_or_else(|| usage(format!("--port {port}: give a lower one")))?;
+    let last = last.ok_or_else(|| {
+        usage(format!("--port {port}: too high to assign consecutive ports to all members"))
+    })?;
     let addresses: Vec<_> = (port..=last).map(|port| format!("127.0.0.1:{port}")).collect();
     let name = std::path::absolute(&args.dir).map_err(|error| Failure::system(&error))?;
     let name = name.file_name().unwrap_or_default().to_string_lossy();
@@ -351,7 +361,7 @@ fn describe(args: &LocalArgs) -> Result<Cluster, Failure> {
     }
     if let Some(election) = args.election {
         if !ELECTION_RANGE.contains(&*election) {
-            return Err(usage(format!("--election {election}: give 50ms to 10m")));
+            return Err(usage(format!("--election {election}: must be between 50ms and 10m")));
         }
         cluster.election = *election;
     }
@@ -408,7 +418,7 @@ async fn watch(
     while is_any_running(&args.dir, cluster).await {
         sleep(RESTARTED_POLL_INTERVAL).await;
     }
-    Err(Failure::new(Status::Unavailable, "all members have ended"))
+    Err(Failure::new(Status::Unavailable, "all members have exited"))
 }
 
 /// Whether any member runs. An open store shows even a member that is starting or paused. Only a
@@ -445,15 +455,15 @@ fn report(
     let flags = args.flags_of(cluster, id)?;
     let flags = flags.iter().fold(String::new(), |all, flag| all + " " + &quote_os(flag));
     let start = match revival::replicas(cluster).any(|node| node.0 == id) {
-        true => "If it has failed, the primary restarts it. To start it yourself",
+        true => "If it crashed, the primary will restart it. To start it yourself",
         false => "To start it again",
     };
     let dir = &args.dir;
     let ended = process.ended().map_or_else(String::new, |status| format!(" ({status})"));
     let (store, file) = (quote_os(store(dir, id)), quote_os(dir.join(CLUSTER_FILE)));
     write_line(&format!(
-        "node {id} has ended{ended}, and its log is {}. {start}, type in another terminal: \
-         indelible node -f {file} --id {id} --store {store}{flags}",
+        "node {id} exited{ended}; its log is {}. {start}, run this in another terminal: indelible \
+         node -f {file} --id {id} --store {store}{flags}",
         log(dir, id).display()
     ))
 }

@@ -32,13 +32,15 @@ use faults::FaultArgs;
 use revive::{Own, ReviveArgs};
 use runner::serve;
 
-/// Create the store of a member. Run this once for each member, before its first start.
+/// Create a member's store (its data directory). Run this once for each member, before its first
+/// start.
 ///
 /// A store belongs to one member of one cluster and is never overwritten. Never create a new store
-/// for a member that has voted: it would forget its promises. `indelible replace` recovers a member
-/// whose store is lost.
+/// for a member that has voted: it would forget its promises. To recover a member whose store is
+/// lost, use `indelible replace`.
 ///
-/// The other members need not run. A new store takes 73 MB; --ballast 0 makes it smaller.
+/// The other members do not need to be running. A new store uses 73 MB; pass --ballast 0 to make it
+/// smaller.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -46,10 +48,10 @@ Example:
 pub(super) struct FormatArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Id of the member, as in the cluster file
+    /// Node ID of the member in the cluster file
     #[arg(long, env = "INDELIBLE_ID")]
     id: u16,
-    /// Folder of the store. It must not exist yet
+    /// Store directory to create. It must not exist yet
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
     #[command(flatten)]
@@ -59,22 +61,22 @@ pub(super) struct FormatArgs {
 /// Flags for a new store.
 #[derive(clap::Args, Debug)]
 pub(super) struct BallastArgs {
-    /// Bytes of disk space to reserve in the file `ballast` of the store: at least 16 MiB, or 0 for
-    /// none. When the disk is full, remove that file to start the member again
+    /// Disk space to reserve in the store's `ballast` file, in bytes: at least 16 MiB, or 0 for
+    /// none. If the disk fills up, delete that file so that the member can start again
     #[arg(long, env = "INDELIBLE_BALLAST", value_name = "BYTES")]
     #[arg(default_value_t = Options::BALLAST_DEFAULT)]
     ballast: u64,
 }
 
-/// Run a member of a cluster until SIGTERM or Ctrl-C.
+/// Run a cluster member until SIGTERM or Ctrl-C.
 ///
-/// Start the members in any order: the cluster works as soon as a majority of them runs. After a
-/// crash or a power cut, start the member again with the same command. It reads its store and
-/// fetches what it missed from the others.
+/// Start the members in any order: the cluster is available as soon as a majority of them are
+/// running. After a crash or power failure, restart the member with the same command. It recovers
+/// from its store and fetches what it missed from the other members.
 ///
-/// A member syncs its write-ahead log before it acknowledges anything. Before it votes, it checks
-/// with the others that its store was not rolled back. If the store has lost data, the member stops
-/// with status 74, and the message explains the recovery.
+/// A member fsyncs its write-ahead log before it acknowledges anything. Before it votes, it checks
+/// with the other members that its store was not rolled back. If the store has lost data, the
+/// member exits with status 74 and explains how to recover.
 #[derive(clap::Args, Debug)]
 #[command(after_long_help = "\
 Examples:
@@ -84,10 +86,10 @@ Examples:
 pub(super) struct NodeArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Id of the member, as in the cluster file
+    /// Node ID of the member in the cluster file
     #[arg(long, env = "INDELIBLE_ID")]
     id: u16,
-    /// Folder of its store, which `indelible format` or --init has created
+    /// Store directory, created by `indelible format` or --init
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
     #[command(flatten)]
@@ -99,34 +101,34 @@ pub(super) struct NodeArgs {
 /// Flags for a running member.
 #[derive(clap::Args, Debug)]
 pub(super) struct RunArgs {
-    /// Address of this member, if it has moved from the one in the cluster file. The others learn
-    /// it from the member, so give it at every start until the cluster files have it
+    /// Address of this member, if it differs from the one in the cluster file. The other members
+    /// learn the address from this member, so pass it at every start until the cluster files are
+    /// updated
     #[arg(long, env = "INDELIBLE_ADDRESS", value_name = "HOST:PORT", value_parser = host_and_port)]
     pub(super) address: Option<String>,
-    /// Local address to listen on, if the others reach this member by another one: behind a router,
-    /// or in a container. 0.0.0.0:PORT means all addresses of this machine
+    /// Local address to listen on, if the other members reach this one at a different address, for
+    /// example behind a router or in a container. 0.0.0.0:PORT listens on all interfaces
     #[arg(long, env = "INDELIBLE_LISTEN", value_name = "HOST:PORT", value_parser = host_and_port)]
     pub(super) listen: Option<String>,
     /// Serve HTTP for monitoring on this port: /metrics for Prometheus, /livez and /readyz for
-    /// probes. The port has no authentication, so open it on 127.0.0.1 or on a network that you
-    /// trust
+    /// probes. The port has no authentication, so bind it to 127.0.0.1 or to a trusted network
     #[arg(long, env = "INDELIBLE_HTTP", value_name = "[HOST:]PORT", value_parser = monitoring)]
     http: Option<String>,
-    /// Append each executed line to this file, as `SLOT SENDER: text`. A restarted member continues
-    /// the file, repairs it after a power cut, and refuses one that is not its own. To rotate it,
-    /// move it away and send SIGHUP
+    /// Append each executed command to this file, as `SLOT SENDER: text`. A restarted member
+    /// continues the file, repairs it after a power failure, and rejects a file that is not its
+    /// own. To rotate the file, move it and send SIGHUP
     #[arg(long, env = "INDELIBLE_LOG_FILE", value_name = "FILE")]
     log_file: Option<PathBuf>,
-    /// Append each step of this member to this file, for `indelible audit --trace` and `indelible
-    /// replay --trace`: records, syncs, messages and decisions, a JSON line each. A kill may lose
-    /// the last tenth of a second
+    /// Append a trace of this member to this file, for `indelible audit --trace` and `indelible
+    /// replay --trace`: one JSON line per record, fsync, message and decision. If the process is
+    /// killed, the last 100 ms may be lost
     #[arg(long, env = "INDELIBLE_TRACE", value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// Write each line of the trace at once, so that a kill loses none
+    /// Write each trace line immediately, so that none is lost if the process is killed
     #[arg(long, env = "INDELIBLE_TRACE_AT_ONCE", requires = "trace", hide = true)]
     trace_at_once: bool,
-    /// Record this member for the page of `indelible local --replay`, in a file beside its store.
-    /// Unlike a trace, that file holds the texts of commands
+    /// Record this member's activity for `indelible local --replay`, in a file next to its store.
+    /// Unlike a trace, the file includes the contents of commands
     #[arg(long, env = "INDELIBLE_RECORD_FOR_REPLAY", conflicts_with = "trace")]
     #[arg(hide_short_help = true)]
     record_for_replay: bool,
@@ -136,35 +138,34 @@ pub(super) struct RunArgs {
     #[arg(default_value_t = Pace::default().snapshot_slots)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     snapshot_every: u64,
-    /// Number of slots that log compaction keeps below the older of the two snapshots. A member
-    /// that lags by no more than that catches up without a snapshot
+    /// Number of slots that log compaction keeps before the older of the two snapshots. A member
+    /// that is at most this far behind catches up without a snapshot
     #[arg(long, env = "INDELIBLE_MARGIN_SLOTS", value_name = "SLOTS")]
     #[arg(default_value_t = Pace::default().margin_slots)]
     margin_slots: u64,
-    /// Keep the log, which is in memory, below this many bytes: where commands are long, take
-    /// snapshots more often and keep fewer slots. With the default a node takes less than 250 MiB
-    /// of memory. Use the same value on all members
+    /// Maximum size of the in-memory log, in bytes. With large commands, the node takes snapshots
+    /// more often and keeps fewer slots. With the default, a node uses less than 250 MiB of memory.
+    /// Use the same value on all members
     #[arg(long, env = "INDELIBLE_LOG_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = LOG_BYTES)]
     #[arg(value_parser = clap::value_parser!(u64).range(1 << 20..))]
     log_bytes: u64,
-    /// Free space below which the disk counts as almost full. The cluster refuses new lines unless
-    /// a majority has more. By default a quarter of the disk, but at most 256 MiB, plus the size of
-    /// the next snapshot
+    /// Free space below which the disk is considered almost full. The cluster rejects new messages
+    /// unless a majority of the members have more free space than this. Defaults to a quarter of
+    /// the disk (at most 256 MiB) plus the size of the next snapshot
     #[arg(long, env = "INDELIBLE_MIN_FREE", value_name = "BYTES")]
     min_free: Option<u64>,
-    /// For a witness: number of slots that its log may hold. A longer log (or one above
+    /// For a witness: maximum number of slots in its log. A longer log (or one larger than
     /// --log-bytes) means that a replica is down; the witness then copies a snapshot from another
-    /// and compacts its log
+    /// replica and compacts its log
     #[arg(long, alias = "witness-log-slots", value_name = "SLOTS")]
     #[arg(env = "INDELIBLE_WITNESS_LOG_SLOTS", default_value_t = Pace::default().witness_log_slots)]
     witness_log_limit: u64,
-    /// Place where each group commit is synced before the reply. The mode may change at any start,
+    /// Where each group commit is fsynced before replying. The mode can be changed at any restart,
     /// and may differ between members
     #[arg(long, env = "INDELIBLE_COMMIT", value_name = "PLACE", default_value = "tail")]
     commit: Commit,
-    /// Number of clients to accept from one address at the same time. 127.0.0.1 and ::1 have no
-    /// limit
+    /// Maximum number of concurrent clients from one IP address. 127.0.0.1 and ::1 have no limit
     #[arg(long, env = "INDELIBLE_CLIENTS_PER_ADDRESS", value_name = "CLIENTS")]
     #[arg(default_value_t = server::CLIENTS_PER_ADDRESS)]
     clients_per_address: usize,
@@ -176,7 +177,8 @@ pub(super) struct RunArgs {
     corrupt_at: Option<u64>,
     #[command(flatten)]
     revive: ReviveArgs,
-    /// End at once when this process, which holds the other end of standard input, ends
+    /// Exit immediately when the process with this PID exits. It must hold the other end of
+    /// standard input
     #[arg(long, env = "INDELIBLE_TIED", value_name = "PID", hide = true)]
     tied: Option<u32>,
 }
@@ -194,7 +196,7 @@ impl BallastArgs {
     pub(super) fn options(&self) -> Result<Options, Failure> {
         if (1..Options::BALLAST_LEAST).contains(&self.ballast) {
             let (given, least) = (self.ballast, Options::BALLAST_LEAST);
-            let line = format!("--ballast {given}: give at least {least} bytes, or 0 for none");
+            let line = format!("--ballast {given}: must be at least {least} bytes, or 0 for none");
             return Err(Failure::new(Status::Usage, line));
         }
         Ok(Options { ballast_bytes: self.ballast })
@@ -228,10 +230,9 @@ pub(super) fn check_is_new(cluster: &ClusterArgs) -> Result<(), Failure> {
         return Ok(());
     };
     let line = format!(
-        "{} has a line `{key}`: it lists the members of a running cluster. Another one \
-         joins with `indelible join ID -f FILE --store DIR`, and a lost store comes back with \
-         `indelible replace ID -f FILE --store DIR`. A new cluster needs a file without that \
-         line. {RENUMBER}",
+        "{} sets `{key}`, so it describes an existing cluster. To add a member, run `indelible \
+         join ID -f FILE --store DIR`. To replace a lost store, run `indelible replace ID -f FILE \
+         --store DIR`. To create a new cluster, use a file without that setting. {RENUMBER}",
         file.display()
     );
     Err(Failure::new(Status::Config, line))
@@ -244,12 +245,12 @@ pub(super) fn member(cluster: &Cluster, id: u16) -> Result<NodeId, Failure> {
     }
     let ids: Vec<u16> = cluster.nodes.iter().map(|member| member.id.0).collect();
     let known = if ids.iter().copied().eq(0..cluster.members()) {
-        format!("ids are 0 to {}", cluster.members() - 1)
+        format!("the node IDs are 0 to {}", cluster.members() - 1)
     } else {
         let ids: Vec<String> = ids.iter().map(u16::to_string).collect();
         format!("the members are {}", ids.join(", "))
     };
-    Err(Failure::new(Status::Usage, format!("the addresses list no member {id}: {known}")))
+    Err(Failure::new(Status::Usage, format!("node {id} is not in the member list: {known}")))
 }
 
 /// Reports a wrong id or path, which would otherwise look like a lost store.
@@ -291,7 +292,7 @@ fn warn_of_ignored_variables(args: &NodeArgs) {
         let is_same = super::common::home::expand(set.clone().into()).is_ok_and(|set| set == used);
         if !is_same && !set.trim().is_empty() {
             tracing::warn!(
-                "INDELIBLE_{name}={set} is ignored, because the command line has --{flag} {}. To \
+                "INDELIBLE_{name}={set} is ignored because the command line has --{flag} {}. To \
                  move the store of a systemd unit, see docs/running.md",
                 used.display()
             );
@@ -341,9 +342,9 @@ impl RunArgs {
 fn no_failover(cluster: &Cluster) -> Option<&'static str> {
     let is_poll = table::of(cluster).service == Service::Poll;
     (is_poll && cluster.nodes.len() == 2).then_some(
-        "two members cannot fail over: one alone is no majority, so the service stops if either \
-         fails. Add a witness as the third member: `indelible join ID -f FILE --store DIR \
-         --address HOST:PORT --witness`",
+        "a two-member cluster cannot fail over: a single member is not a majority, so the service \
+         is unavailable if either one fails. Add a witness as the third member: `indelible join ID \
+         -f FILE --store DIR --address HOST:PORT --witness`",
     )
 }
 
@@ -355,7 +356,7 @@ fn check_log_file(path: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let line = format!(
-        "{} is not the log of a node. It stays as it is: give another file with --log-file",
+        "{} is not a node's log file and was left unchanged: pass a different file to --log-file",
         path.display()
     );
     Err(Failure::new(Status::Config, line))

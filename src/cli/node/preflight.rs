@@ -40,13 +40,13 @@ impl RunArgs {
 pub(super) fn check_service(cluster: &Cluster, replica: &Probe) -> Result<(), Failure> {
     let own = table::of(cluster).name;
     let other = match replica.service() {
-        Some("") => "a service without a name".to_owned(),
+        Some("") => "an unnamed service".to_owned(),
         Some(other) if other != own => format!("the service {other:?}"),
         Some(_) | None => return Ok(()),
     };
     let line = format!(
-        "node {} of cluster {:?} runs {other}, but this member would run {own:?}. Only the program \
-         of that service can add or replace a replica: see docs/service.md. Nothing has changed",
+        "node {} of cluster {:?} runs {other}, but this member would run {own:?}. Use that \
+         service's binary to add or replace a replica (see docs/service.md). Nothing was changed",
         replica.node().0,
         cluster.short_name()
     );

@@ -25,25 +25,25 @@ use crate::tools::blocking::Blocking;
 /// Maximum wait for a member to report its status or the current members.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Recover a member whose store is lost, damaged or an old copy.
+/// Recover a member whose store is lost, corrupted or outdated.
 ///
-/// Run it on the machine that takes the place of the old one. It creates an empty store that does
-/// not vote, and then runs the member like `node`. The member asks the others what they have
-/// promised and accepted, and fetches what is decided. It votes as soon as it can break no promise
-/// of the lost store. Until then it logs which members it waits for.
+/// Run this command on the replacement machine. It creates an empty store, and then runs the member
+/// as `node` does, initially without voting. The member asks the other members what they have
+/// promised and accepted, and fetches the decided log. It starts voting as soon as it can no longer
+/// break a promise recorded in the lost store. Until then, it logs which members it is waiting for.
 ///
-/// The OTHER members that run and vote must form a majority of all members: 2 of 2 in a cluster of
-/// three, 3 of 3 in one of four, 3 of 4 in one of five. With fewer, `replace` waits. A member of a
-/// cluster of one or two cannot be replaced.
+/// The OTHER members that are running and voting must form a majority of the whole cluster: both of
+/// them in a cluster of three, all 3 in a cluster of four, 3 of 4 in a cluster of five. Otherwise,
+/// `replace` waits. Members of a one- or two-member cluster cannot be replaced.
 ///
-/// The command is safe to repeat: it resumes the store that it has created, as `indelible node`
-/// does. Never use `format` for a member that has voted: an empty store has forgotten its promises.
-/// If the old machine comes back, the others refuse it, and it stops with status 78. On a terminal,
-/// `replace` asks first if the member still answers. `indelible node --init --replace-lost`
-/// replaces a lost store without an operator.
+/// The command is safe to repeat: it resumes with the store that it created, as `indelible node`
+/// does. Never use `format` for a member that has voted: an empty store has no record of its
+/// promises. If the old machine comes back, the other members reject it, and it exits with status
+/// 78. When run in a terminal, `replace` asks for confirmation if the member is still responding.
+/// To replace a lost store automatically, use `indelible node --init --replace-lost`.
 ///
-/// A new address (--address) reaches the other members and the clients automatically. Write it into
-/// the cluster files as well, for programs that start later.
+/// The other members and the clients learn a new address (--address) automatically. Also update it
+/// in the cluster files, for processes that start later.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -51,11 +51,11 @@ Example:
 pub(crate) struct ReplaceArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Id of the member, as in the cluster file
+    /// Node ID of the member in the cluster file
     #[arg(env = "INDELIBLE_ID")]
     id: u16,
-    /// Folder of the new store. It may hold the store of an earlier `replace`, or an empty one of
-    /// `node --init`, but no other
+    /// Directory for the new store. It must not contain a store, except one from an earlier
+    /// `replace` or an empty one from `node --init`
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
     #[command(flatten)]
@@ -70,8 +70,8 @@ pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
     let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
     if Store::is_replacement(&args.store) {
         tracing::warn!(
-            "{} was created by an earlier `replace`, and this node resumes on it. To replace that \
-             store, too, use another folder",
+            "resuming with the store in {}, which an earlier `replace` created. To replace that \
+             store as well, use a different directory",
             args.store.display()
         );
         return serve(&own, None, &args.run);
@@ -115,10 +115,10 @@ pub(super) fn check_replaceable(present: &Present, node: NodeId) -> Result<(), F
         return Ok(());
     }
     let line = format!(
-        "node {} cannot be replaced: {needed} other members must report what they know, but \
-         cluster \"{}\" has only {others}. Begin a new cluster from the store that is left, with \
-         `indelible backup --from-store DIR --to BACKUP`, and from an older backup only if none is \
-         left. {LOST_MAJORITY}",
+        "node {} cannot be replaced: recovery needs a quorum of {needed} among the other members, \
+         but cluster \"{}\" has only {others} besides this node. Create a new cluster from the \
+         remaining store with `indelible backup --from-store DIR --to BACKUP`; use an older backup \
+         only if no store is left. {LOST_MAJORITY}",
         node.0,
         present.cluster.short_name()
     );
@@ -134,11 +134,11 @@ async fn answers(cluster: &Cluster, member: &Member) -> bool {
 fn confirm(member: &Member) -> Result<(), Failure> {
     let (id, address) = (member.id.0, &member.address);
     let question = format!(
-        "Node {id} runs and answers at {address}. If you replace it, it stops, and its store can \
-         never be used again. Replace it?"
+        "Node {id} is still running at {address}. If you replace it, it will shut down and its \
+         store can never be used again. Replace it?"
     );
     if confirm::ask(&question) {
         return Ok(());
     }
-    Err(Failure::new(Status::Failed, format!("node {id} was not replaced: nothing has changed")))
+    Err(Failure::new(Status::Failed, format!("canceled; node {id} was not replaced")))
 }

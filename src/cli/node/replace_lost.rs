@@ -86,10 +86,10 @@ async fn replace(
     }
     tracing::warn!(
         target: LOG_TARGET,
-        "{} {loss}. This member takes its store for lost (--replace-lost)",
+        "{} {loss}. Treating the store as lost (--replace-lost)",
         store.display()
     );
-    meter.record_wait_for_store("it asks the other members");
+    meter.record_wait_for_store("contacting the other members");
     match wait_for_members(own, args, &loss, meter).await {
         Ok(true) => (),
         Ok(false) => return Ok(None),
@@ -99,7 +99,7 @@ async fn replace(
         let kept = Store::set_aside(store)?;
         tracing::warn!(
             target: LOG_TARGET,
-            "the old store is now in {}",
+            "moved the old store to {}",
             kept.display()
         );
     }
@@ -107,7 +107,7 @@ async fn replace(
     let made = replacement::format_checked(store, cluster, node, options, check).await?;
     tracing::warn!(
         target: LOG_TARGET,
-        "replaced the lost store of node {}. If the earlier one still exists, it can never be used \
+        "replaced the lost store of node {}. If the old store still exists, it can never be used \
          again",
         node.0
     );
@@ -144,14 +144,15 @@ async fn wait_for_members(
                     break true;
                 }
                 format!(
-                    "the others do not reach this process at the address of node {id}. Check --id, \
-                     --listen and the firewall. If the member has moved, run `indelible replace \
-                     {id} -f FILE --store DIR --address HOST:PORT`",
+                    "the other members cannot reach this process at the address of node {id}. \
+                     Check --id, --listen and the firewall. If the member has moved, run \
+                     `indelible replace {id} -f FILE --store DIR --address HOST:PORT`",
                     id = node.0
                 )
             }
             Step::RunFoundingStore => {
-                let line = "no member that answers knows an earlier store: nothing is replaced";
+                let line = "not replacing the store: no reachable member knows of an earlier store \
+                            for this node";
                 tracing::warn!(target: LOG_TARGET, "{line}");
                 // The founding store may be refused again at once.
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -163,7 +164,7 @@ async fn wait_for_members(
             }
         };
         if reason != logged {
-            tracing::warn!(target: LOG_TARGET, "the store is not replaced yet: {reason}");
+            tracing::warn!(target: LOG_TARGET, "cannot replace the store yet: {reason}");
             meter.record_wait_for_store(&reason);
             logged = reason;
         }

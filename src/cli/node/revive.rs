@@ -18,20 +18,21 @@ const LOG_TARGET: &str = "indelible::cli::revive";
 /// Which member is restarted, and when.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ReviveArgs {
-    /// While this member is the primary, restart member ID when it fails, on its existing store on
-    /// this machine. Its log goes to STORE.log. A member that somebody has stopped stays stopped
+    /// While this member is the primary, restart member ID on this machine if it fails, using its
+    /// existing store. Its log is written to STORE.log. A member that was stopped deliberately is
+    /// not restarted
     #[arg(long, env = "INDELIBLE_REVIVE", value_name = "ID=STORE", value_delimiter = ',')]
     #[arg(value_parser = member_store, help_heading = POLLS)]
     revive: Vec<(u16, PathBuf)>,
-    /// Time that the member must have been silent before the restart: at least two election
-    /// timeouts
+    /// How long a member must be unresponsive before it is restarted. The delay is at least two
+    /// election timeouts
     #[arg(long, env = "INDELIBLE_RESTART_DELAY", default_value = "30s", value_name = "DUR")]
     #[arg(help_heading = POLLS)]
     restart_delay: humantime::Duration,
 }
 
 /// The heading of these flags in `--help`.
-const POLLS: &str = "Members of a poll service";
+const POLLS: &str = "Poll service";
 
 /// The member that this process runs: its cluster, id and store.
 pub(crate) struct Own<'a> {
@@ -58,27 +59,31 @@ impl ReviveArgs {
         let service = table::of(own.cluster);
         if !service.has_supervisor {
             return Err(usage(format!(
-                "only members of a poll service restart each other, and this is a {} service",
+                "only members of a poll service can restart each other, but this cluster runs the \
+                 {} service",
                 service.name
             )));
         }
         let member = |node: NodeId| {
             let member = own.cluster.member(node);
-            member.ok_or_else(|| usage(format!("the list of members has no node {}", node.0)))
+            member.ok_or_else(|| usage(format!("node {} is not in the member list", node.0)))
         };
         let (other, me) = (member(NodeId(id))?, member(own.node)?);
         if other.witness || me.witness {
             return Err(usage(
-                "a witness neither restarts another member nor is restarted".to_owned(),
+                "a witness cannot restart other members or be restarted by them".to_owned(),
             ));
         }
         if id == own.node.0 {
-            return Err(usage("this is the member itself".to_owned()));
+            return Err(usage("a member cannot restart itself".to_owned()));
         }
         let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
         if host(&other.address) != host(&me.address) {
             let (there, here) = (&other.address, &me.address);
-            return Err(usage(format!("it is on another host: {there}, not {here}")));
+            return Err(usage(format!(
+                "cannot restart a member on a different host (it is at {there}, and this member is \
+                 at {here})"
+            )));
         }
         Ok(())
     }
@@ -124,8 +129,8 @@ impl Own<'_> {
             let store = self.store.display();
             tracing::warn!(
                 target: LOG_TARGET,
-                "{store}: cannot record whether somebody stopped this member, so --revive may \
-                 restart it: {error}"
+                "{store}: cannot record whether this member was stopped deliberately, so --revive \
+                 may restart it: {error}"
             );
         }
     }
@@ -145,7 +150,7 @@ pub(crate) fn flag(name: &str, path: &Path) -> OsString {
 
 fn member_store(text: &str) -> Result<(u16, PathBuf), String> {
     let (id, store) = text.split_once('=').ok_or("expected ID=STORE")?;
-    let id = id.parse().map_err(|_| "the id must be a number")?;
+    let id = id.parse().map_err(|_| "the node ID must be a number")?;
     if store.is_empty() {
         Err("expected ID=STORE".to_owned())
     } else {
@@ -206,9 +211,9 @@ mod tests {
     fn what_cannot_be_started_again_is_refused() {
         let cases = [
             ("--service=lock --replicas=h:1,h:2 --revive=1=/s", "only members of a poll service"),
-            ("--service=poll --replicas=h:1,h:2 --revive=0=/s", "the member itself"),
-            ("--service=poll --replicas=h:1,i:2 --revive=1=/s", "on another host"),
-            ("--service=poll --replicas=h:1,h:2 --revive=2=/s", "has no node 2"),
+            ("--service=poll --replicas=h:1,h:2 --revive=0=/s", "cannot restart itself"),
+            ("--service=poll --replicas=h:1,i:2 --revive=1=/s", "on a different host"),
+            ("--service=poll --replicas=h:1,h:2 --revive=2=/s", "node 2 is not in the member list"),
             ("--service=poll --replicas=h:1,h:2 --revive=1", "expected ID=STORE"),
         ];
         for (line, expected) in cases {

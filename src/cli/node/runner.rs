@@ -193,7 +193,7 @@ impl<'a> Runner<'a> {
             "recovered"
         );
         if cluster.witnesses().contains(&node) && self.args.log_file.is_some() {
-            let line = "a witness executes nothing: its --log-file stays empty";
+            let line = "--log-file will stay empty because a witness does not execute commands";
             tracing::warn!(target: LOG_TARGET, "{line}");
         }
         Ok(Opened { storage, supervision })
@@ -266,9 +266,9 @@ fn open_http(address: &str) -> Result<TcpListener, Failure> {
     if !own.ip().is_loopback() {
         tracing::warn!(
             target: LOG_TARGET,
-            "{own} shows the metrics of this node to everybody who reaches it (--http {address})"
+            "this node's metrics are exposed to anyone who can reach {own} (--http {address})"
         );
     }
-    tracing::info!(target: LOG_TARGET, "{}/metrics has the metrics of this node", http::url(own));
+    tracing::info!(target: LOG_TARGET, "serving metrics at {}/metrics", http::url(own));
     Ok(listener)
 }

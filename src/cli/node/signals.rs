@@ -66,7 +66,7 @@ pub(crate) fn stop(hangups: Hangups, reopen: Arc<Notify>) -> io::Result<impl Fut
             _ = interrupt.recv() => (SignalKind::interrupt(), interrupt),
             _ = terminate.recv() => (SignalKind::terminate(), terminate),
             () = hangups.end(reopen) => {
-                tracing::info!(target: LOG_TARGET, "the terminal was closed: this node stops");
+                tracing::info!(target: LOG_TARGET, "shutting down because the terminal was closed");
                 (SignalKind::terminate(), terminate)
             }
         };

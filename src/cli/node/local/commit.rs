@@ -4,8 +4,8 @@ use crate::cli::node::Commit;
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct CommitArgs {
-    /// Place where the nodes sync each group commit before the reply [default: sled for `master`
-    /// and `demo kill`, otherwise tail]
+    /// Where the nodes fsync each group commit before replying [default: sled for `master` and
+    /// `demo kill`, otherwise tail]
     #[arg(long, global = true, env = "INDELIBLE_COMMIT", value_name = "PLACE")]
     commit: Option<Commit>,
 }

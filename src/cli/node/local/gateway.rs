@@ -18,8 +18,8 @@ use crate::services::table;
 
 #[derive(clap::Args)]
 pub(super) struct GatewayArgs {
-    /// Serve the room's page at this address, by default 127.0.0.1:7080. 0.0.0.0:7080 opens it to
-    /// other machines
+    /// Serve the web UI at this address, 127.0.0.1:7080 by default. Use 0.0.0.0:7080 to allow
+    /// access from other machines
     #[arg(long, env = "INDELIBLE_WEB", value_name = "[HOST:]PORT", value_parser = address::http)]
     #[arg(num_args = 0..=1, default_missing_value = DEFAULT_LISTEN)]
     web: Option<String>,
@@ -47,7 +47,8 @@ impl GatewayArgs {
     fn open_page(&self, cluster: &Cluster) -> Result<Option<(WebPage, Clusters)>, Failure> {
         let Some(address) = &self.web else {
             if self.page.has_entry_rules() || self.page.check_service(false).is_err() {
-                let line = "a join code, a login or a moderator secret is for the page: add --web";
+                let line = "a join code, a login or a moderator secret applies only to the web UI: \
+                            add --web";
                 return Err(Failure::new(Status::Usage, line));
             }
             return Ok(None);
@@ -55,8 +56,8 @@ impl GatewayArgs {
         let clusters = web::for_page(std::slice::from_ref(cluster)).map_err(|_| {
             let service = table::of(cluster).name;
             let line = format!(
-                "--web needs the chat, which a {service} cluster lacks: use --service all for a \
-                 new cluster"
+                "--web requires the chat service, which a {service} cluster does not run: create a \
+                 new cluster with --service all"
             );
             Failure::new(Status::Usage, line)
         })?;

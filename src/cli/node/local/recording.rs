@@ -30,7 +30,7 @@ pub(super) fn begin(dir: &Path, cluster: &Cluster) -> Result<Journal, Failure> {
     for member in &cluster.nodes {
         journal.add_trace(&store(dir, member.id.0)).map_err(|error| Failure::file(dir, &error))?;
     }
-    journal.record_step(None, "The nodes of the cluster start.".to_owned());
+    journal.record_step(None, "The cluster's nodes start.".to_owned());
     Ok(journal)
 }
 
@@ -42,5 +42,5 @@ pub(super) fn finish(page: &RunPage, journal: Journal) -> Result<(), Failure> {
     for trace in traces {
         fs::remove_file(&trace).map_err(|error| Failure::file(&trace, &error))?;
     }
-    write_line(&format!("The page of this run is {}.", page.path().display()))
+    write_line(&format!("Wrote the replay of this run to {}.", page.path().display()))
 }

@@ -96,23 +96,31 @@ fn is_unusable(error: &node::Error<wal::Error>) -> bool {
 
 /// Adds the obstacle to the failure of a store, which keeps its exit status.
 fn not_replaced(failure: Failure, obstacle: impl fmt::Display) -> Failure {
-    failure.and(format_args!("--replace-lost leaves the store as it is: {obstacle}"))
+    failure.and(format_args!("--replace-lost left the store unchanged: {obstacle}"))
 }
 
 /// Continues a sentence whose subject is the folder.
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Loss::Missing => write!(f, "has no store that has voted, but the cluster is not new"),
+            Loss::Missing => {
+                write!(f, "has no store with voting history, but the cluster already exists")
+            }
             Loss::Refused { by, .. } => {
-                write!(f, "has no store that has voted, but node {} knows an earlier one", by.0)
+                write!(
+                    f,
+                    "has no store with voting history, but node {} knows of an earlier store",
+                    by.0
+                )
             }
             Loss::Unusable(failure) => {
                 // The later sentences tell an operator to do what this process is about to do.
                 let line = failure.to_string();
                 write!(f, "has an unusable store ({})", line.split(". ").next().unwrap_or(&line))
             }
-            Loss::PartlySetAside => write!(f, "has an unusable store that is partly set aside"),
+            Loss::PartlySetAside => {
+                write!(f, "has an unusable store that was only partly moved aside")
+            }
         }
     }
 }

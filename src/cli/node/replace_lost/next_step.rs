@@ -40,7 +40,7 @@ pub(super) async fn next_step(own: &Own<'_>, loss: &Loss) -> Result<Step, Failur
         Evidence::NoLoss => return Ok(Step::RunFoundingStore),
         Evidence::Contradictory(one, other) => {
             let (one, other) = (describe(listed, one), describe(listed, other));
-            let reason = format!("the addresses lead to several clusters: {one}, and {other}");
+            let reason = format!("the addresses belong to several clusters: {one}; {other}");
             return Ok(Step::Wait(reason));
         }
         Evidence::Missing(missing) => missing,
@@ -52,8 +52,9 @@ pub(super) async fn next_step(own: &Own<'_>, loss: &Loss) -> Result<Step, Failur
     let may_be_first_start = !loss.has_store() && answers.iter().all(|it| !it.status.votes);
     if may_be_first_start && named.given_id().is_some() {
         reason = format!(
-            "{reason}. It founds no cluster, because {} says that the cluster exists: remove that \
-             setting only to begin a new, empty cluster, or for a restore",
+            "{reason}. Not bootstrapping a new cluster, because {} indicates that the cluster \
+             already exists: remove that setting only to start a new, empty cluster or to restore \
+             a backup",
             named.id_source()
         );
     }
@@ -61,7 +62,7 @@ pub(super) async fn next_step(own: &Own<'_>, loss: &Loss) -> Result<Step, Failur
         return Ok(Step::Wait(format!("{reason}. {refusal}")));
     }
     Ok(Step::Wait(format!(
-        "{reason}. If members have left or moved, restart with a current cluster file. \
+        "{reason}. If members have left or moved, restart with an up-to-date cluster file. \
          {LOST_MAJORITY}"
     )))
 }
@@ -78,7 +79,7 @@ async fn ask(cluster: &Cluster, member: &Member) -> Result<Option<Answer>, LinkE
 /// Names the address of an answer, and the cluster to which it leads.
 fn describe(listed: &Cluster, answer: &Answer) -> String {
     let member = listed.member(answer.status.node).expect("only listed members are asked");
-    format!("{} to {}", member.address, answer.affiliation.describe())
+    format!("{} ({})", member.address, answer.affiliation.describe())
 }
 
 /// Applies the rules of `replace` to the current members, which the cluster file may not list.
@@ -97,8 +98,8 @@ async fn step_in_confirmed_cluster(own: &Own<'_>) -> Result<Step, Failure> {
     if missing == 0 && present.log.as_ref().is_some_and(|(_, log)| node >= log.next_id) {
         let id = node.0;
         let line = format!(
-            "the cluster has never had a member {id}, so no store is lost. `indelible join {id} -f \
-             FILE --store DIR` adds a member"
+            "node {id} has never been a member of this cluster, so there is no store to replace. \
+             To add it, run `indelible join {id} -f FILE --store DIR`"
         );
         return Err(Failure::new(Status::Usage, line));
     }
@@ -109,7 +110,8 @@ async fn step_in_confirmed_cluster(own: &Own<'_>) -> Result<Step, Failure> {
     // `replace` asks the operator here. This process does not listen, so another one has this id.
     if statuses.iter().any(|status| status.node == node) {
         return Ok(Step::Wait(format!(
-            "another process answers as node {}. Check --id and the addresses, or stop it",
+            "another process is already running as node {}. Check --id and the addresses, or stop \
+             that process",
             node.0
         )));
     }
@@ -127,5 +129,8 @@ async fn step_in_confirmed_cluster(own: &Own<'_>) -> Result<Step, Failure> {
 
 fn awaiting<'a>(missing: usize, members: impl Iterator<Item = &'a Member>) -> String {
     let places: Vec<_> = members.map(|it| format!("node {} at {}", it.id.0, it.address)).collect();
-    format!("it waits until {missing} more of the others run and vote: {}", places.join(", "))
+    format!(
+        "waiting for {missing} more of these members to be running and voting: {}",
+        places.join(", ")
+    )
 }
