@@ -69,12 +69,13 @@ pub(crate) const ALL_SUFFIX: &str = "/chat/lock/poll";
 
 /// The last sentence of each message about a missing majority.
 pub(crate) const LOST_MAJORITY: &str =
-    "If a majority of the stores is lost, see docs/lost-majority.md";
+    "If a majority of the stores are lost, see docs/lost-majority.md";
 
 /// The advice for a new cluster whose file was copied from a cluster that has been reconfigured.
-pub(crate) const RENUMBER: &str = "A new or restored cluster numbers its members from 0. To keep a \
-    member's certificate, set its `tls_name` to the name in that certificate, such as \
-    \"node-1.OLD-CLUSTER\": see docs/backup.md";
+pub(crate) const RENUMBER: &str = "In a new or restored cluster, node IDs start at 0. To keep a \
+                                   member's certificate, set its `tls_name` to the name in that \
+                                   certificate, such as \"node-1.OLD-CLUSTER\" (see \
+                                   docs/backup.md)";
 
 /// A cluster: its name, its election timeout, and its members.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -299,8 +300,8 @@ impl Cluster {
     /// hold it: use [`read_with_id`](Cluster::read_with_id).
     pub fn read(path: &Path) -> Result<Cluster, Error> {
         let (cluster, None) = Cluster::read_with_id(path)? else {
-            let reason = "cluster_id: this program would ignore the id. Remove the line, or read \
-                          the file with `Cluster::read_with_id`";
+            let reason = "cluster_id: this application would ignore the cluster ID. Remove the \
+                          line, or read the file with `Cluster::read_with_id`";
             return Err(Error::Bad { path: path.to_owned(), reason: reason.to_owned() });
         };
         Ok(cluster)
@@ -402,9 +403,7 @@ impl Cluster {
         let file = File::parse(text)?;
         file.tls.check()?;
         if file.cluster_id.as_ref().is_some_and(|id| uuid::Uuid::try_parse(id.trim()).is_err()) {
-            return Err(
-                "cluster_id: expected 32 hexadecimal digits, as `status` prints them".into()
-            );
+            return Err("cluster_id: expected 32 hexadecimal digits, as printed by `status`".into());
         }
         Cluster::check(file)
     }
@@ -426,12 +425,13 @@ impl Cluster {
 
     fn check(file: File) -> Result<Cluster, String> {
         if file.cluster.trim().is_empty() || file.cluster.len() > 255 {
-            return Err("the cluster needs a name of 1 to 255 bytes".to_owned());
+            return Err("the cluster name must be 1 to 255 bytes long".to_owned());
         }
         if !Service::of_identity(&file.cluster).is_chat() || file.cluster.ends_with(ALL_SUFFIX) {
             let name = file.cluster;
             return Err(format!(
-                "the name \"{name}\" ends like the name of a service: choose another"
+                "the cluster name \"{name}\" ends with a suffix that is reserved for a service: \
+                 choose a different name"
             ));
         }
         let service = file.service.service();
@@ -510,7 +510,10 @@ fn first_gap(ids: impl IntoIterator<Item = u16>) -> Option<u16> {
 
 fn check_nodes(listed: Vec<FileNode>, configuration: Option<u32>) -> Result<Vec<Member>, String> {
     if listed.is_empty() || listed.len() > MEMBERS_MAX {
-        return Err(format!("a cluster has 1 to {MEMBERS_MAX} nodes, not {}", listed.len()));
+        return Err(format!(
+            "expected 1 to {MEMBERS_MAX} nodes in the cluster, found {}",
+            listed.len()
+        ));
     }
     let mut nodes = BTreeMap::new();
     let mut addresses = BTreeSet::new();
@@ -519,7 +522,7 @@ fn check_nodes(listed: Vec<FileNode>, configuration: Option<u32>) -> Result<Vec<
             return Err(format!("node {id}: address \"{address}\" is not HOST:PORT"));
         }
         if !addresses.insert(address.clone()) {
-            return Err(format!("node {id}: address {address} is given twice"));
+            return Err(format!("node {id}: address {address} is listed twice"));
         }
         if nodes.insert(id, Member { id: NodeId(id), address, witness }).is_some() {
             return Err(format!("node {id} is listed twice"));
@@ -528,15 +531,14 @@ fn check_nodes(listed: Vec<FileNode>, configuration: Option<u32>) -> Result<Vec<
     let gap = first_gap(nodes.keys().copied()).filter(|_| configuration.is_none());
     if let Some(missing) = gap {
         return Err(format!(
-            "ids must count from 0 without a gap, but node {missing} is missing. If members were \
-             removed from a cluster that still runs, `indelible members --write FILE` writes the \
-             file. {RENUMBER}"
+            "node IDs must be consecutive and start at 0, but node {missing} is missing. If \
+             members were removed from a running cluster, generate the file with `indelible \
+             members --write FILE`. {RENUMBER}"
         ));
     }
     if nodes.values().all(|node| node.witness) {
-        return Err(
-            "every node is a witness, but one node at least must be able to lead".to_owned()
-        );
+        return Err("every node is a witness, but at least one node must be able to become leader"
+            .to_owned());
     }
     Ok(nodes.into_values().collect())
 }
@@ -616,7 +618,7 @@ mod tests {
             assert_eq!(read(&saved).expect("a cluster").name, "caf\u{e9}");
         }
         let latin = read(b"# one\ncluster = \"caf\xe9\"\n").expect_err("in another encoding");
-        assert!(latin.contains("c.toml: line 2: the byte 0xe9 is not UTF-8"), "{latin}");
+        assert!(latin.contains("c.toml: line 2: byte 0xe9 is not valid UTF-8"), "{latin}");
     }
 
     /// Fails if a program loses the id of its file without noticing.
@@ -629,7 +631,7 @@ mod tests {
         let (_, id) = Cluster::read_with_id(file.path()).expect("a cluster");
         assert_eq!(id.as_deref(), Some(ID));
         let refused = Cluster::read(file.path()).expect_err("it has an id").to_string();
-        assert!(refused.contains("would ignore the id"), "{refused}");
+        assert!(refused.contains("would ignore the cluster ID"), "{refused}");
     }
 
     #[test]
@@ -638,13 +640,13 @@ mod tests {
         let cases = [
             (String::new(), "1 to 63 nodes"),
             (node(1, "a:1"), "node 0 is missing"),
-            (two.clone() + &node(0, "b:1"), "listed twice"),
-            (two.clone() + &node(1, "a:1"), "given twice"),
+            (two.clone() + &node(0, "b:1"), "node 0 is listed twice"),
+            (two.clone() + &node(1, "a:1"), "address a:1 is listed twice"),
             (node(0, "nowhere"), "not HOST:PORT"),
             (node(0, "host:0"), "not HOST:PORT"),
             (node(0, ":70"), "not HOST:PORT"),
             (two.clone() + "wittness = true\n", "line 5: unknown field"),
-            (two.clone() + "witness = true\n", "must be able to lead"),
+            (two.clone() + "witness = true\n", "must be able to become leader"),
             (two.replace("[[node]]", "[node]"), "line 2: [node] needs double brackets"),
             (two.clone() + "[node] # 1\nid = 1\n", "line 5: [node] needs double brackets"),
             ("service = \"clock\"\n".to_owned() + &two, "line 2: unknown variant `clock`"),
@@ -669,7 +671,7 @@ mod tests {
             assert_eq!(Cluster::parse(&cluster.to_toml()).expect("again"), cluster);
         }
         let reason = Cluster::parse("cluster = \"a/lock\"\n").expect_err("a name like that");
-        assert!(reason.contains("choose another"), "{reason}");
+        assert!(reason.contains("choose a different name"), "{reason}");
     }
 
     /// Fails if the written file has the suffix in its name or lacks the service, if the choice of

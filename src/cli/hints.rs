@@ -23,7 +23,7 @@ pub(super) fn add(error: &mut Error, program: &Command, line: &[OsString]) {
         _ if word.starts_with('-') => for_flag(command, word).map(str::to_owned),
         Some(command) if error.kind() == ErrorKind::UnknownArgument => for_argument(command, word),
         Some(command) if command.get_name() == "poll" => {
-            Some("`indelible poll open -f FILE QUESTION` asks a question".to_owned())
+            Some("to ask a question, run `indelible poll open -f FILE QUESTION`".to_owned())
         }
         _ => for_command(word).map(str::to_owned),
     };
@@ -39,8 +39,10 @@ fn for_command(word: &str) -> Option<&'static str> {
             "`indelible local DIR` runs a whole cluster, and `indelible node -f FILE --id ID \
              --store DIR` runs one server (replica)"
         }
-        "stop" | "down" => "Ctrl-C or SIGTERM stops a member, or a cluster that `local` runs",
-        "client" => "the clients are chat, lock and poll, as in `indelible chat -f FILE`",
+        "stop" | "down" => "to stop a node or a `local` cluster, press Ctrl-C or send it SIGTERM",
+        "client" => {
+            "the client commands are chat, lock and poll; for example, `indelible chat -f FILE`"
+        }
         "test" => "`indelible grade DIR` runs test cases",
         _ => return None,
     })
@@ -49,15 +51,20 @@ fn for_command(word: &str) -> Option<&'static str> {
 fn for_flag(command: Option<&Command>, flag: &str) -> Option<&'static str> {
     Some(match (command.map(Command::get_name), flag) {
         (_, "-f") if command.is_none_or(takes_cluster_file) => {
-            "flags follow the command, as in `indelible poll ls -f FILE`"
+            "flags go after the command, as in `indelible poll ls -f FILE`"
         }
-        (Some("local"), "-f") => "give the folder of the cluster. A number of failures is --f N",
-        (_, "-f") => "this command reads no cluster file (-f FILE)",
+        (Some("local"), "-f") => {
+            "pass the cluster directory without a flag. To set the number of tolerated failures, \
+             use --f N"
+        }
+        (_, "-f") => "this command does not take a cluster file (-f FILE)",
         (Some("local"), "--nodes" | "--replicas" | "-n") => {
             "--members N sets the size of a new cluster"
         }
-        (Some("web"), "--port" | "--web") => "--listen PORT sets the port of the page",
-        (Some("backup"), "--store") => "--from-store DIR reads stopped members",
+        (Some("web"), "--port" | "--web") => "--listen PORT sets the port of the web UI",
+        (Some("backup"), "--store") => {
+            "use --from-store DIR to back up the store of a stopped member"
+        }
         _ => return None,
     })
 }
@@ -67,20 +74,28 @@ fn for_argument(command: &Command, word: &str) -> Option<String> {
     let path = Path::new(word);
     let is_cluster = word.ends_with(".toml") || path.join(CLUSTER_FILE).exists();
     if is_cluster && takes_cluster_file(command) {
-        return Some(format!("name the cluster with a flag: -f {}", quote_os(path)));
+        return Some(format!("pass the cluster file with a flag: -f {}", quote_os(path)));
     }
     let hint = match command.get_name() {
-        "chat" => "chat sends the lines of standard input: echo hello | indelible chat -f FILE",
-        "lock" => "write NAME,NAME for several locks, and -- before the command to run",
-        "handover" => "--to ID names the next leader",
-        "backup" => "--to FILE names the backup to write, and --check FILE one to read",
-        "node" | "format" => "name the member with flags: -f FILE --id ID --store DIR",
-        "local" => "`local` takes one folder. --members N sets the size of a new cluster",
-        "inspect" => "`inspect` reads one store. `indelible audit DIR` reads those of a cluster",
-        "master" => "`master` runs one script, such as a file with `start 3 2`. `grade` runs many",
-        "sim" => "--seed N runs one seed",
+        "chat" => "`chat` reads messages from standard input: echo hello | indelible chat -f FILE",
+        "lock" => {
+            "separate multiple locks with commas (NAME,NAME), and put -- before the command to run"
+        }
+        "handover" => "use --to ID to choose the new leader",
+        "backup" => "use --to FILE to write a backup, or --check FILE to verify one",
+        "node" | "format" => "specify the member with flags: -f FILE --id ID --store DIR",
+        "local" => "`local` takes a single directory. --members N sets the size of a new cluster",
+        "inspect" => {
+            "`inspect` reads a single store. To read all stores of a cluster, run `indelible audit \
+             DIR`"
+        }
+        "master" => {
+            "`master` runs a single script, such as a file containing `start 3 2`. Use `grade` to \
+             run several"
+        }
+        "sim" => "use --seed N to run a single seed",
         "replay" => {
-            "--to FILE names the page to write. For the page of your own run, give --replay FILE \
+            "use --to FILE to choose the output file. To replay your own run, pass --replay FILE \
              to `master`, `grade` or `local`"
         }
         _ => return None,
@@ -110,12 +125,12 @@ mod tests {
             ("client", "indelible chat"),
             ("local room -f 2", "--f N"),
             ("local room --nodes 5", "--members N"),
-            ("status --f room.toml", "give -f FILE"),
+            ("status --f room.toml", "pass -f FILE"),
             ("status room.toml", "with a flag: -f room.toml"),
-            ("-f room.toml chat", "flags follow the command"),
-            ("poll -f room.toml ls", "flags follow the command"),
+            ("-f room.toml chat", "flags go after the command"),
+            ("poll -f room.toml ls", "flags go after the command"),
             ("poll Lunch?", "poll open"),
-            ("sim -f room.toml", "reads no cluster file"),
+            ("sim -f room.toml", "does not take a cluster file"),
             ("chat -f room.toml hello", "standard input"),
             ("lock x echo", "-- before the command"),
             ("web --port 8080", "--listen PORT"),

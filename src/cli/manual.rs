@@ -9,9 +9,10 @@ use clap_complete::aot::{Shell, generate};
 
 use super::common::exit::Failure;
 
-/// Print the completions for a shell, which then completes commands and flags with the Tab key.
+/// Generate a shell completion script for commands and flags.
 ///
-/// The output is a shell script. Save it in the folder where the shell looks for completions.
+/// The script is printed to standard output. Save it in the directory where your shell looks for
+/// completions.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -19,17 +20,17 @@ Examples:
   indelible completions fish > ~/.config/fish/completions/indelible.fish
   indelible completions zsh > /usr/local/share/zsh/site-functions/_indelible")]
 pub(super) struct CompletionsArgs {
-    /// The shell: bash, zsh or fish
+    /// Shell to generate completions for: bash, zsh or fish
     #[arg(value_parser = shell)]
     shell: Shell,
 }
 
-/// Write the manual pages into a folder: a page for the program, and one for each command.
+/// Generate man pages in a directory: one for `indelible`, and one for each command.
 ///
-/// The pages have the same text as `indelible help`. To read one, type `man -l FILE`.
+/// The pages have the same text as `indelible help`. To read one, run `man -l FILE`.
 #[derive(clap::Args)]
 pub(super) struct ManArgs {
-    /// Folder of the pages, which is created if it is missing
+    /// Output directory, created if it does not exist
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }

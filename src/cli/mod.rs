@@ -50,16 +50,16 @@ pub use crate::compat::cli::*;
 /// A durable Multi-Paxos log with chat, polls, locks, event topics and an HTTP API.
 ///
 /// A cluster is a group of members that agree on a replicated log by consensus. A cluster file
-/// names the members and their addresses. Each member has a store on disk: a write-ahead log and
+/// lists the members and their addresses. Each member has a store on disk: a write-ahead log and
 /// snapshots. `format` creates the store once, and `node` runs the member. The cluster is available
-/// while a majority of its members runs.
+/// as long as a majority of its members are running.
 ///
-/// Clients need only the cluster file (-f FILE) or the addresses (--replicas). Programs use topics,
-/// locks and the room through the HTTP API of `web --api`.
+/// Clients need only the cluster file (-f FILE) or the member addresses (--replicas). Applications
+/// can use topics, locks and the chat room through the HTTP API, which `web --api` serves.
 ///
-/// To begin, type `indelible local team --service all --web`, as `make run` does: it runs three
-/// members and their page on this machine. `indelible demo kill` shows that crashes lose no
-/// acknowledged message. `indelible help COMMAND` explains a command.
+/// To get started, run `indelible local team --service all --web` (or `make run`), which starts
+/// three nodes and the web UI on this machine. `indelible demo kill` shows that no acknowledged
+/// message is lost in a crash. Run `indelible help COMMAND` for details on a command.
 #[derive(clap::Parser)]
 #[command(name = "indelible", version, max_term_width = 100, after_help = exit::TABLE)]
 struct Cli {
@@ -68,7 +68,7 @@ struct Cli {
     #[arg(long, global = true, env = "INDELIBLE_LOG", default_value = levels::DEFAULT)]
     #[arg(value_name = "LEVEL", value_parser = levels::parse, display_order = 900)]
     log: String,
-    /// Log format: text, or json for a JSON object on each line
+    /// Log format: text, or json for one JSON object per line
     #[arg(long, global = true, env = "INDELIBLE_LOG_FORMAT", default_value = "text")]
     #[arg(value_name = "FORMAT", hide_possible_values = true, display_order = 901)]
     log_format: logging::Format,
@@ -83,9 +83,9 @@ struct Cli {
 enum Command {
     #[command(about = "Run a whole cluster on this machine")]
     Local(node::local::LocalArgs),
-    #[command(about = "Create the store of a member")]
+    #[command(about = "Create a member's store (its data directory)")]
     Format(node::FormatArgs),
-    #[command(about = "Run a member")]
+    #[command(about = "Run a cluster member")]
     Node(node::NodeArgs),
     #[command(about = "Recover a member whose store is lost")]
     Replace(node::replace::ReplaceArgs),
@@ -99,50 +99,50 @@ enum Command {
     Certs(admin::certs::CertsArgs),
     #[command(about = "Show the state of each member")]
     Status(admin::status::StatusArgs),
-    #[command(about = "Transfer the leadership to another member")]
+    #[command(about = "Transfer leadership to another member")]
     Handover(admin::handover::HandoverArgs),
-    #[command(about = "Compare the members' clocks, or set log time back")]
+    #[command(about = "Compare the members' clocks, or set the log's clock back")]
     Clock(admin::clock::ClockArgs),
-    #[command(about = "Cut or heal the link between two members that allow faults")]
+    #[command(about = "Cut or heal the link between two members (fault injection)")]
     Link(admin::link::LinkArgs),
     #[command(about = "Show or limit how much history the cluster keeps")]
     Retention(admin::retention::RetentionArgs),
     #[command(about = "Back up a cluster to a file")]
     Backup(admin::backup::BackupArgs),
-    #[command(about = "Create the store of a member from a backup")]
+    #[command(about = "Create a member's store from a backup")]
     Restore(admin::backup::RestoreArgs),
     #[command(about = "Send messages to the chat room, or print its log")]
     Chat(chat::ChatArgs),
-    #[command(about = "Serve the chat room to browsers, and the HTTP API with its topics")]
+    #[command(about = "Serve the web UI and the HTTP API, including topics")]
     Web(apps::web::WebArgs),
     #[command(about = "Hold locks while a command runs; list, show, check and break locks")]
     Lock(lock::LockArgs),
-    #[command(about = "Release a lock that `lock` without a command has taken")]
+    #[command(about = "Release a lock acquired by running `lock` without a command")]
     Unlock(lock::UnlockArgs),
-    #[command(about = "Open a poll, answer polls, and show results")]
+    #[command(about = "Open polls, answer them, and show results")]
     Poll(poll::PollArgs),
     #[command(about = "Read the store of a stopped member")]
     Inspect(check::inspect::InspectArgs),
-    #[command(about = "Check the invariants of Paxos on the stores of a cluster")]
+    #[command(about = "Check a cluster's stores against the Paxos invariants")]
     Audit(check::audit::AuditArgs),
-    #[command(about = "Compare the executed logs of members")]
+    #[command(about = "Compare the logs that the members have executed")]
     Verify(check::verify::VerifyArgs),
     #[command(about = "Measure the throughput and latency of a cluster")]
     Bench(apps::bench::BenchArgs),
     #[command(about = "Watch servers fail and recover on this machine")]
     Demo(apps::demo::DemoCommand),
-    #[command(about = "Drive a test cluster by the commands of a script")]
+    #[command(about = "Control a test cluster from a script")]
     Master(apps::master::MasterCommand),
-    #[command(about = "Run test cases for `master`, as a grader does")]
+    #[command(about = "Run test cases for `master` and check their output")]
     Grade(apps::grade::GradeArgs),
-    #[command(about = "Test the protocol by deterministic simulation")]
+    #[command(about = "Test the protocol with deterministic simulation")]
     Sim(apps::sim::SimArgs),
-    #[command(about = "Generate a web page that explains the protocol, step by step")]
+    #[command(about = "Generate a web page that explains the protocol step by step")]
     Replay(apps::replay::ReplayArgs),
-    #[command(about = "Print the completions for a shell")]
+    #[command(about = "Generate shell completions")]
     Completions(manual::CompletionsArgs),
     // Only packagers need this command.
-    #[command(hide = true, about = "Write the manual pages into a folder")]
+    #[command(hide = true, about = "Generate man pages in a directory")]
     Man(manual::ManArgs),
     // Short forms of `lock ls` and so on.
     #[command(hide = true)]

@@ -57,7 +57,7 @@ impl Permissions {
 
 /// The error message for an invalid certificate name.
 const INVALID_NAME: &str =
-    "cannot be in a certificate: use lower-case letters, digits, hyphens and dots";
+    "is not a valid certificate name: use only lowercase letters, digits, hyphens and dots";
 
 impl Access {
     /// Returns the default certificate names for a cluster without a file, and no admins.
@@ -174,8 +174,10 @@ mod tests {
             let text = format!("cluster = \"room\"\n{NODES}{table}");
             Access::parse(&text).expect_err(table)
         };
-        assert!(read("[tls]\nadmins = [\"Ann\"]\n").contains("\"Ann\" cannot be in a certificate"));
-        assert!(read("[tls]\ndenied = [\"*.a\"]\n").contains("\"*.a\" cannot be"));
+        assert!(
+            read("[tls]\nadmins = [\"Ann\"]\n").contains("\"Ann\" is not a valid certificate name")
+        );
+        assert!(read("[tls]\ndenied = [\"*.a\"]\n").contains("\"*.a\" is not a valid"));
         assert!(read("[tls]\nadmin = [\"ann\"]\n").contains("unknown field `admin`"));
         assert!(read("tls_name = \"db1.example.com\"\n").contains("the same tls_name"));
     }

@@ -37,7 +37,12 @@ pub fn revise(text: &str, cluster: &Cluster, configuration: u32) -> Result<Strin
     let edited = edit(text, &wanted);
     // The edit fails on other TOML forms, such as `node = [{ id = 0, .. }]`.
     let is_right = File::parse(&edited).is_ok_and(|found| found.sorted() == wanted);
-    if is_right { Ok(edited) } else { Err("give each member a block [[node]] first".to_owned()) }
+    if is_right {
+        Ok(edited)
+    } else {
+        Err("cannot update the members: rewrite each member as a separate [[node]] table first"
+            .to_owned())
+    }
 }
 
 /// Returns the text of a cluster file with this `cluster_id`.
@@ -225,7 +230,7 @@ admins = [\"ops\"]
     fn a_file_in_another_form_is_refused() {
         let text = "cluster = \"room\"\nnode = [{ id = 0, address = \"a:1\" }]\n";
         let new = members(&[(0, "a:1"), (1, "b:1")]);
-        assert!(revise(text, &new, 2).expect_err("refused").contains("[[node]] first"));
+        assert!(revise(text, &new, 2).expect_err("refused").contains("[[node]] table first"));
         assert!(revise("cluster = 7", &new, 2).is_err());
     }
 }

@@ -32,13 +32,13 @@ pub struct Unreadable {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Cause {
     /// The line holds a byte that is not valid UTF-8 at its place.
-    #[error("the byte 0x{0:02x} is not UTF-8: save the file in UTF-8")]
+    #[error("byte 0x{0:02x} is not valid UTF-8: save the file as UTF-8")]
     NotUtf8(u8),
     /// The line holds a zero byte, which never occurs in text.
-    #[error("there is a zero byte: this is no text in UTF-8 or UTF-16")]
+    #[error("found a NUL byte: the input is not UTF-8 or UTF-16 text")]
     Zero,
     /// The line holds an incomplete UTF-16 character.
-    #[error("half a character in UTF-16: the text is damaged or cut short")]
+    #[error("incomplete UTF-16 character: the text is corrupted or truncated")]
     NotUtf16,
     /// The line has more bytes than the reader accepts.
     #[error("longer than {0} bytes")]

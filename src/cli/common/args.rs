@@ -28,12 +28,12 @@ const HEADING: &str = "Cluster";
 /// The cluster that a command works with: a file, or the same by flags.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct ClusterArgs {
-    /// Read the name, the members and their addresses from this cluster file (TOML). A folder
-    /// stands for its cluster.toml
+    /// Cluster file (TOML) with the cluster name, the members and their addresses. If FILE is a
+    /// directory, its cluster.toml is used
     #[arg(long, short = 'f', env = "INDELIBLE_CLUSTER_FILE", value_name = "FILE")]
     #[arg(help_heading = HEADING)]
     cluster_file: Option<PathBuf>,
-    /// Addresses of all members in place of a cluster file, in the order of their ids from 0 on
+    /// Addresses of all members in node ID order, starting at 0. Use instead of a cluster file
     #[arg(
         long,
         env = "INDELIBLE_REPLICAS",
@@ -42,30 +42,30 @@ pub(crate) struct ClusterArgs {
         help_heading = HEADING
     )]
     replicas: Vec<String>,
-    /// Id and address of one member, in place of a cluster file. Give it once for each member
+    /// Node ID and address of one member; repeat for each member. Use instead of a cluster file
     #[arg(long, env = "INDELIBLE_PEERS", value_name = "ID=HOST:PORT", value_delimiter = ',')]
     #[arg(help_heading = HEADING)]
     peer: Vec<String>,
-    /// Name of the cluster: `room` if neither this nor a file names it. With a file, the name that
-    /// the file must have
+    /// Cluster name, `room` by default. With a cluster file, the command fails unless the name in
+    /// the file matches
     #[arg(long, env = "INDELIBLE_CLUSTER_NAME", value_name = "NAME")]
     #[arg(help_heading = HEADING)]
     cluster_name: Option<String>,
-    /// The name that release 0.1.0 has for both: the cluster file, but beside another flag that
-    /// describes the cluster its name
+    /// Legacy flag from release 0.1.0: the cluster file, or the cluster name if another flag
+    /// specifies the cluster
     #[arg(long, env = "INDELIBLE_CLUSTER", value_name = "FILE|NAME", value_parser = file_or_name)]
     #[arg(hide = true)]
     cluster: Option<String>,
     #[arg(help = format!(
-        "Service that a cluster without a file runs: {}. By default the one that the command is \
-         for",
+        "Service that the cluster runs, if there is no cluster file: {}. Defaults to the service \
+         that the command uses",
         table::names()
     ))]
     #[arg(long, env = "INDELIBLE_SERVICE", value_name = "SERVICE", value_parser = service)]
     #[arg(help_heading = HEADING)]
     service: Option<&'static ServiceSpec>,
-    /// Number of members that may fail at the same time. The command refuses a cluster that does
-    /// not have exactly 2N+1 members
+    /// Number of simultaneous member failures to tolerate. The command fails unless the cluster has
+    /// exactly 2N+1 members
     #[arg(long = "f", env = "INDELIBLE_F", value_name = "N", value_parser = failures)]
     #[arg(help_heading = HEADING)]
     faults: Option<u16>,
@@ -183,7 +183,7 @@ impl ClusterArgs {
             Some(faults) if u32::from(cluster.members()) != 2 * u32::from(faults) + 1 => {
                 let (members, needed) = (cluster.members(), 2 * u32::from(faults) + 1);
                 let line = format!(
-                    "--f {faults} needs a cluster of {needed} members, but \"{}\" has {members}",
+                    "--f {faults} requires a cluster size of {needed}, but \"{}\" has {members}",
                     cluster.short_name()
                 );
                 Err(Failure::new(Status::Config, line))
@@ -207,20 +207,21 @@ impl ClusterArgs {
         let missing = file.filter(|file| !file.exists()).and_then(Path::to_str);
         if let Some(number) = missing.and_then(|word| word.parse::<u16>().ok()) {
             let line = format!(
-                "there is no cluster file {number}: -f names a file. For the number of failures, \
-                 give --f {number}"
+                "cluster file {number} not found (-f takes a file). To set the number of tolerated \
+                 failures, pass --f {number}"
             );
             return Err(Failure::new(Status::Missing, line));
         }
         if let Some(path) = self.replicas.iter().find(|address| address.contains('/')) {
-            let advice = "give HOST:PORT of each member, or a cluster file with -f";
+            let advice = "expected HOST:PORT for each member. To use a cluster file, pass -f FILE";
             return Err(usage(&format!("--replicas {path}: {advice}")));
         }
         match (self.replicas.is_empty(), self.peer.is_empty(), file) {
             (true, true, Some(file)) => self.read_file(file, name),
-            (true, true, None) => {
-                Err(usage("which cluster? Give its file (-f FILE) or its addresses (--replicas)"))
-            }
+            (true, true, None) => Err(usage(
+                "no cluster specified: pass a cluster file (-f FILE) or the member addresses \
+                 (--replicas)",
+            )),
             (false, true, None) => {
                 Ok(Cluster::from_addresses(name.unwrap_or(NAME_DEFAULT), &self.replicas)?)
             }
@@ -228,12 +229,13 @@ impl ClusterArgs {
                 Ok(Cluster::from_flags(name.unwrap_or(NAME_DEFAULT), &self.peer)?)
             }
             (false, false, _) => Err(usage(
-                "--replicas (or INDELIBLE_REPLICAS) and --peer (or INDELIBLE_PEERS) exclude each \
-                 other: give one of them",
+                "--replicas (or INDELIBLE_REPLICAS) and --peer (or INDELIBLE_PEERS) cannot be used \
+                 together",
             )),
             (_, _, Some(_)) => Err(usage(
-                "--cluster-file (or INDELIBLE_CLUSTER_FILE) excludes --replicas and --peer (or \
-                 INDELIBLE_REPLICAS, INDELIBLE_PEERS): give the file or the addresses",
+                "--cluster-file (or INDELIBLE_CLUSTER_FILE) cannot be used with --replicas or \
+                 --peer (or INDELIBLE_REPLICAS, INDELIBLE_PEERS): pass either the file or the \
+                 addresses",
             )),
         }
     }
@@ -252,7 +254,8 @@ impl ClusterArgs {
         match name {
             Some(name) if name != cluster.short_name() => {
                 let (found, file) = (cluster.short_name(), file.display());
-                let line = format!("cluster file {file} describes \"{found}\", not \"{name}\"");
+                let line =
+                    format!("cluster file {file} describes cluster \"{found}\", not \"{name}\"");
                 Err(Failure::new(Status::Config, line))
             }
             Some(_) | None => Ok(cluster),
@@ -263,7 +266,7 @@ impl ClusterArgs {
 /// Parses the path of a file or the name of a cluster. Only a path can begin with `~`.
 fn file_or_name(text: &str) -> Result<String, String> {
     let path = home::expand(text.into())?.into_os_string();
-    path.into_string().map_err(|path| format!("{}: not UTF-8", path.display()))
+    path.into_string().map_err(|path| format!("{}: the path is not valid UTF-8", path.display()))
 }
 
 /// Whether the value of `--cluster` is a file, not a name.
@@ -274,7 +277,7 @@ fn is_file(word: &str) -> bool {
 
 /// Parses the value of `--f`, which is easily confused with `-f`.
 pub(crate) fn failures(text: &str) -> Result<u16, &'static str> {
-    text.parse().map_err(|_| "--f is the number of failures. For a cluster file, give -f FILE")
+    text.parse().map_err(|_| "expected a number of failures. For a cluster file, pass -f FILE")
 }
 
 /// Parses the name of a service.
@@ -324,28 +327,31 @@ mod tests {
             (format!("--cluster {file}"), "hall a:1"),
             (format!("--cluster {file} --f 0"), "hall a:1"),
             (format!("-f {file} --cluster hall"), "hall a:1"),
-            (format!("-f {file} --cluster room"), "describes \"hall\", not \"room\""),
+            (format!("-f {file} --cluster room"), "describes cluster \"hall\", not \"room\""),
             (format!("-f {file} --cluster-name hall"), "hall a:1"),
-            (format!("--cluster {file} --cluster-name room"), "describes \"hall\", not \"room\""),
-            (format!("-f {file} --replicas a:1"), "exclude"),
-            (format!("-f {file} --peer 0=a:1"), "exclude"),
-            (format!("--cluster {file} --f 1"), "--f 1 needs a cluster of 3 members"),
+            (
+                format!("--cluster {file} --cluster-name room"),
+                "describes cluster \"hall\", not \"room\"",
+            ),
+            (format!("-f {file} --replicas a:1"), "cannot be used"),
+            (format!("-f {file} --peer 0=a:1"), "cannot be used"),
+            (format!("--cluster {file} --f 1"), "--f 1 requires a cluster size of 3"),
             ("--replicas a:1,b:2,c:3".to_owned(), "room a:1 b:2 c:3"),
             ("--replicas a:1,b:2,c:3 --f 1 --cluster hall".to_owned(), "hall a:1 b:2 c:3"),
-            ("--replicas a:1,b:2,c:3 --f 2".to_owned(), "of 5 members, but \"room\" has 3"),
-            ("--replicas a:1,b:2,c:3 --f 0".to_owned(), "of 1 members, but \"room\" has 3"),
+            ("--replicas a:1,b:2,c:3 --f 2".to_owned(), "size of 5, but \"room\" has 3"),
+            ("--replicas a:1,b:2,c:3 --f 0".to_owned(), "size of 1, but \"room\" has 3"),
             ("--replicas a:1,b:2,c:3,d:4 --f 1".to_owned(), "but \"room\" has 4"),
             ("--peer 1=b:2 --peer 0=a:1".to_owned(), "room a:1 b:2"),
             ("--peer 1=b:2,0=a:1 --cluster hall".to_owned(), "hall a:1 b:2"),
             ("--replicas a:1 --cluster-name hall".to_owned(), "hall a:1"),
-            ("--cluster-name hall".to_owned(), "which cluster?"),
-            ("--peer 0=a:1 --replicas a:1".to_owned(), "exclude"),
-            ("--replicas a:1,a:1".to_owned(), "given twice"),
+            ("--cluster-name hall".to_owned(), "no cluster specified"),
+            ("--peer 0=a:1 --replicas a:1".to_owned(), "cannot be used"),
+            ("--replicas a:1,a:1".to_owned(), "listed twice"),
             ("--replicas nowhere".to_owned(), "not HOST:PORT"),
-            ("--replicas http://a:1".to_owned(), "give HOST:PORT of each member"),
+            ("--replicas http://a:1".to_owned(), "expected HOST:PORT for each member"),
             ("--cluster none.toml".to_owned(), "none.toml: No such file"),
-            ("-f 2 --replicas a:1".to_owned(), "give --f 2"),
-            (String::new(), "which cluster?"),
+            ("-f 2 --replicas a:1".to_owned(), "pass --f 2"),
+            (String::new(), "no cluster specified"),
         ];
         for (line, expected) in cases {
             let found = named(&line);

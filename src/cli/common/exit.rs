@@ -20,23 +20,23 @@ use crate::tools::local;
 pub(crate) const TABLE: &str = "\
 Exit statuses:
    0  success
-   1  the answer is no: a test failed, logs differ, or a lock is free
-  64  the command line is wrong
+   1  negative result: a test failed, logs differ, or a lock is free
+  64  invalid command line
   65  the audit found a violated invariant
   66  a store or a file is missing
-  69  no quorum or no server answers, or the port is in use
-  70  the state of a node has diverged from the others; or a bug
-  73  the store exists already
-  74  the disk failed or is full, or a store is damaged
-  75  a store, a file, a name or a lock is in use; or a deadlock
-  76  the lock was lost while its command ran
-  77  the lock is not held with this fencing token; or the client lacks a permission
-  78  the cluster file or a certificate is wrong; or a store or a file belongs to another cluster
-      or member, or a newer store has replaced it
- 141  the reader of the output has closed the pipe
+  69  no quorum, no server is reachable, or the port is in use
+  70  a node's state has diverged from the other nodes, or an internal error occurred
+  73  the store already exists
+  74  the disk failed or is full, or a store is corrupted
+  75  a store, a file, a name or a lock is in use, or a deadlock was detected
+  76  the lock was lost while its command was running
+  77  the lock is not held with this fencing token, or permission was denied
+  78  the cluster file or a certificate is invalid, a store or a file belongs to a different
+      cluster or member, or the store has been replaced by a newer one
+ 141  the output pipe was closed (broken pipe)
 
-Each flag has an environment variable, which its help shows. A flag overrides the environment.
-An empty variable counts as not set. To switch a flag on, set 1, yes or true.";
+Each flag can also be set with the environment variable shown in its help. Flags take precedence,
+and empty variables are ignored. To enable a boolean flag, set its variable to 1, yes or true.";
 
 /// The exit statuses of the program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,7 +181,7 @@ pub(crate) fn usage(error: &clap::Error, variables: &[String]) -> ExitCode {
     // A write error means that the terminal is gone, and is ignored.
     let _ = error.print();
     for variable in variables {
-        let _ = writeln!(io::stderr(), "This comes from the environment: {variable}");
+        let _ = writeln!(io::stderr(), "note: this value was set in the environment: {variable}");
     }
     if error.use_stderr() { ExitCode::from(Status::Usage as u8) } else { ExitCode::SUCCESS }
 }
@@ -261,7 +261,7 @@ impl From<node::Error<wal::Error>> for Failure {
                 ArchiveError::Io { .. } => Failure::archive(&error),
                 // A node repairs most damage. Only that which has stopped it needs a new store.
                 ArchiveError::Damaged { .. } => Failure::archive(&error).and(
-                    "Move the folder of the store away, keep it, and bring the node back with \
+                    "Move the store directory aside (do not delete it), and recover the node with \
                      `indelible replace ID -f FILE --store DIR`",
                 ),
             },
@@ -282,15 +282,16 @@ impl From<node::Error<wal::Error>> for Failure {
 /// author of a custom service, where the usual cause is nondeterminism.
 fn diverged(difference: &Difference) -> String {
     format!(
-        "this node stops, because a majority has another state ({difference}). Its answers since \
-         then may be wrong: compare the executed logs with `indelible verify -f FILE`. If the \
-         members run different programs, one has probably changed the service's snapshot or \
-         commands without a new version (docs/service.md): run the majority's program here. Start \
-         the node again: it rebuilds its state from its snapshot and its log. If it stops again, \
-         keep its folder. If the others lack acknowledged writes, they have begun a second history \
-         on empty or old stores: stop them, and start them on their earlier ones. If not, the \
-         snapshot is wrong, too: replace the node, in another folder. With equal programs, the \
-         cause is bad memory or a bug: please report it"
+        "shutting down because this node's state differs from the majority's ({difference}). Its \
+         responses since then may be wrong: compare the executed logs with `indelible verify -f \
+         FILE`. If the members run different binaries, one of them has probably changed the \
+         service's snapshot or commands without a new version (docs/service.md): run the same \
+         binary here as the majority does. Restart the node to rebuild its state from its snapshot \
+         and log. If it exits again, keep its directory. If the other members are missing \
+         acknowledged writes, they have started a second history from empty or outdated stores: \
+         stop them, and restart them on their previous stores. Otherwise this node's snapshot is \
+         also wrong: replace the node, using a different directory. If all members run the same \
+         binary, the cause is faulty memory or a bug; please report it"
     )
 }
 

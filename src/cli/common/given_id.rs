@@ -15,7 +15,7 @@ pub(crate) const KEY: &str = "`cluster_id` in the cluster file";
 /// Reads a cluster file and its id.
 pub(crate) fn read_file(file: &Path) -> Result<(Cluster, Option<ClusterId>), Failure> {
     let (cluster, id) = Cluster::read_with_id(file)?;
-    let id = id.map(|id| id.parse().expect("a file with an invalid id is refused"));
+    let id = id.map(|id| id.parse().expect("a file with an invalid ID is rejected"));
     Ok((cluster, id))
 }
 
@@ -27,7 +27,7 @@ pub(crate) fn agreed(
     if let Some((given, listed)) = in_flag.zip(in_file)
         && given != listed
     {
-        let line = format!("{FLAG} is {given}, but the cluster file has the id {listed}");
+        let line = format!("{FLAG} is {given}, but the ID in the cluster file is {listed}");
         return Err(Failure::new(Status::Config, line));
     }
     Ok(in_flag.or(in_file))
@@ -47,7 +47,7 @@ pub(crate) fn check_store(
     {
         let folder = folder.display();
         let line =
-            format!("{folder} belongs to the cluster with id {own}, but {source} is {expected}");
+            format!("{folder} belongs to the cluster with ID {own}, but {source} is {expected}");
         return Err(Failure::new(Status::Config, line));
     }
     Ok(())

@@ -20,12 +20,13 @@ pub(crate) fn expand(path: PathBuf) -> Result<PathBuf, String> {
     if !is_home && !is_of_another || Path::new(first).symlink_metadata().is_ok() {
         return Ok(path);
     }
-    let write_out = "write the whole path";
+    let write_out = "use the full path";
     if !is_home {
         return Err(format!("only ~/ is expanded, not {}/: {write_out}", first.display()));
     }
     let home = std::env::home_dir().filter(|home| home.is_absolute());
-    home.map(|home| home.join(rest)).ok_or(format!("there is no home folder for ~: {write_out}"))
+    home.map(|home| home.join(rest))
+        .ok_or(format!("cannot find a home directory to expand ~: {write_out}"))
 }
 
 #[cfg(test)]
@@ -44,7 +45,7 @@ mod tests {
             ("~a.log", Ok("~a.log".into())),
             ("./~/s", Ok("./~/s".into())),
             ("", Ok("".into())),
-            ("~ann/s", Err("only ~/ is expanded, not ~ann/: write the whole path".to_owned())),
+            ("~ann/s", Err("only ~/ is expanded, not ~ann/: use the full path".to_owned())),
         ];
         for (given, meant) in cases {
             assert_eq!(expand(given.into()), meant, "{given}");

@@ -36,7 +36,7 @@ pub(crate) fn parse(filter: &str) -> Result<String, String> {
         let words = filter.split(',').map(str::trim).filter(|word| !word.is_empty());
         let words = words.map(|word| directive(word).ok_or_else(|| word.to_owned()));
         let words = words.collect::<Result<Vec<_>, _>>();
-        words.map_err(|word| refused(format!("\"{word}\" is no level")))?.join(",")
+        words.map_err(|word| refused(format!("\"{word}\" is not a log level")))?.join(",")
     };
     let parsed = if parsed.is_empty() { DEFAULT.to_owned() } else { parsed };
     EnvFilter::try_new(&parsed).map_err(|error| refused(error.to_string()))?;
@@ -97,10 +97,10 @@ mod tests {
     fn a_word_that_is_no_level_is_refused_with_the_levels() {
         let levels = "expected off, error, warn, info, debug, trace";
         for (given, word) in [
-            ("warnign", "\"warnign\" is no level"),
-            ("info,sled", "\"sled\" is no level"),
-            ("indelible::paxos=loud", "\"indelible::paxos=loud\" is no level"),
-            ("warn indelible::paxos=debug", "is no level"),
+            ("warnign", "\"warnign\" is not a log level"),
+            ("info,sled", "\"sled\" is not a log level"),
+            ("indelible::paxos=loud", "\"indelible::paxos=loud\" is not a log level"),
+            ("warn indelible::paxos=debug", "is not a log level"),
         ] {
             let line = parse(given).expect_err(given);
             assert!(line.contains(word) && line.contains(levels), "{given:?}: {line}");

@@ -29,7 +29,7 @@ pub(crate) enum Format {
     /// Human-readable lines
     #[default]
     Text,
-    /// A JSON object on each line
+    /// One JSON object per line
     Json,
 }
 

@@ -3,17 +3,17 @@
 use crate::wire::drop::Loss;
 
 /// The `--help` heading of all fault injection flags.
-pub(crate) const FAULTS: &str = "Faults, for tests";
+pub(crate) const FAULTS: &str = "Fault injection (for testing)";
 
 /// The messages that are lost on purpose.
 #[derive(clap::Args, Clone, Copy, Debug)]
 pub(crate) struct LossArgs {
-    /// Drop this fraction of the messages that this process sends, from 0 to 1. Connections stay
-    /// open, and the protocol retransmits lost messages
+    /// Drop this fraction (0 to 1) of the messages that this process sends. Connections stay open,
+    /// and the protocol retransmits lost messages
     #[arg(long, alias = "drop", env = "INDELIBLE_DROP", default_value = "0", value_name = "SHARE")]
     #[arg(value_parser = share, help_heading = FAULTS, hide_short_help = true)]
     drop_messages: f64,
-    /// Seed that selects the dropped messages, together with the id of this process
+    /// Random seed for choosing which messages to drop. It is combined with the ID of this process
     #[arg(long, env = "INDELIBLE_DROP_SEED", default_value_t = 0, value_name = "SEED")]
     #[arg(help_heading = FAULTS, hide_short_help = true)]
     drop_seed: u64,
@@ -36,7 +36,7 @@ impl LossArgs {
 
 fn share(text: &str) -> Result<f64, String> {
     let share = text.parse().ok().filter(|share| Loss::new(*share, 0).is_some());
-    share.ok_or_else(|| "a share lies between 0 and 1".to_owned())
+    share.ok_or_else(|| "expected a fraction between 0 and 1".to_owned())
 }
 
 #[cfg(test)]

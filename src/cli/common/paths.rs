@@ -83,7 +83,7 @@ pub(crate) fn read_store(path: &Path) -> Result<Storage<Contents, ReadOnlyArchiv
             no_store(path, &nearby_stores(path))
         }
         node::Error::Log(locked @ wal::Error::Locked { .. }) => {
-            let advice = "Stop the member first, or ask it with `indelible status -f FILE`";
+            let advice = "Stop the member first, or query it with `indelible status -f FILE`";
             Failure::new(Status::Busy, format!("{locked}. {advice}"))
         }
         error => error.into(),
@@ -113,8 +113,8 @@ fn nearby_stores(path: &Path) -> Vec<PathBuf> {
 fn no_store(path: &Path, nearby: &[PathBuf]) -> Failure {
     let names: Vec<String> = nearby.iter().map(|store| store.display().to_string()).collect();
     let advice = match &names[..] {
-        [] if path.is_file() => "This is a file, and a store is a folder".to_owned(),
-        [] => "Check the path, and whether its volume is mounted".to_owned(),
+        [] if path.is_file() => "The path is a file, but a store is a directory".to_owned(),
+        [] => "Check that the path is correct and its volume is mounted".to_owned(),
         [name] => format!("Did you mean {name}?"),
         names => format!("Did you mean one of {}?", names.join(", ")),
     };

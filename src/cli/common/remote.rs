@@ -20,16 +20,16 @@ use crate::wire::introduction::Stores;
 pub(crate) struct RemoteArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Id that the cluster must have, as `indelible status` shows it. Any other cluster of the same
-    /// name is refused, and a node never founds a new one
+    /// Expected cluster ID, as shown by `indelible status`. Any other cluster with the same name is
+    /// rejected, and a node never bootstraps a new cluster
     #[arg(long, env = "INDELIBLE_CLUSTER_ID", value_name = "ID", help_heading = "Cluster")]
     cluster_id: Option<ClusterId>,
-    /// Folder with the certificate of this member or client, from `indelible certs`. All
+    /// Directory with the certificate of this member or client, created by `indelible certs`. All
     /// connections then use mutual TLS
     #[arg(long, env = "INDELIBLE_CERTS", value_name = "DIR", help_heading = HEADING)]
     certs: Option<PathBuf>,
-    /// Connections that are allowed: only encrypted ones (require, the default with --certs), both
-    /// kinds while a cluster migrates to TLS (prefer), or only unencrypted ones (off)
+    /// Which connections to allow: encrypted only (require, the default with --certs), both kinds
+    /// while the cluster migrates to TLS (prefer), or unencrypted only (off)
     #[arg(long, env = "INDELIBLE_TLS", value_name = "off|prefer|require", help_heading = HEADING)]
     #[arg(value_enum, hide_possible_values = true)]
     tls: Option<Allowed>,
@@ -90,7 +90,7 @@ impl RemoteArgs {
     /// Names the setting behind a refusal, which itself only has the two ids.
     pub(crate) fn warn_if_caused_by_id(&self, refusal: &LinkError) {
         if refusal.is_other_cluster() && self.given_id().is_some() {
-            tracing::warn!("{refusal}. The expected id is that of {}", self.id_source());
+            tracing::warn!("{refusal}. The expected cluster ID comes from {}", self.id_source());
         }
     }
 
@@ -162,7 +162,8 @@ impl RemoteArgs {
                 tls::install(&cluster, tls);
             }
             None if self.tls.is_some() => {
-                let line = "--tls prefer and --tls require need a certificate: give --certs DIR";
+                let line =
+                    "`--tls prefer` and `--tls require` need a certificate: pass --certs DIR";
                 return Err(Failure::new(Status::Usage, line));
             }
             None => (),
@@ -180,8 +181,8 @@ impl RemoteArgs {
             if !folder.ends_with(name(own)) {
                 let (own, other) = (name(own), name(other));
                 let line = format!(
-                    "--revive needs the certificates of both members in folders side by side, \
-                     named {own} and {other}: --certs is {}",
+                    "--revive requires the certificates of both members to be in sibling \
+                     directories named {own} and {other}, but --certs is {}",
                     folder.display()
                 );
                 return Err(Failure::new(Status::Usage, line));
@@ -219,7 +220,7 @@ mod tests {
         let both = to_flags("--certs=/c/node-0 --tls=prefer").expect("words");
         assert_eq!(both, "--replicas=h:1,h:2 --certs=/c/node-1 --tls=prefer");
         let other = to_flags("--certs=/c/mine").expect_err("refused");
-        assert!(other.contains("side by side, named node-0 and node-1"), "{other}");
+        assert!(other.contains("sibling directories named node-0 and node-1"), "{other}");
     }
 
     /// Fails if a command that was to be encrypted runs without a certificate.
@@ -227,6 +228,6 @@ mod tests {
     fn tls_needs_a_certificate() {
         let line = RemoteCli::try_parse_from(["x", "--replicas=h:1", "--tls=require"]);
         let refused = line.expect("it parses").cluster.cluster().expect_err("refused");
-        assert!(refused.is(Status::Usage) && refused.to_string().contains("give --certs"));
+        assert!(refused.is(Status::Usage) && refused.to_string().contains("pass --certs"));
     }
 }

@@ -26,7 +26,11 @@ pub(crate) async fn by_client(cluster: &Cluster, refusal: Option<&Refused>, what
 
 /// Like [`by_client`], for a client that no member refuses.
 pub(crate) fn by_diagnosis(diagnosis: &Diagnosis, what: &str) -> Failure {
-    let state = if diagnosis.has_majority() { "the request waits" } else { "no quorum answers" };
+    let state = if diagnosis.has_majority() {
+        "the request is still pending"
+    } else {
+        "no quorum is available"
+    };
     let line = format!("{state}: {what} (see `indelible status -f FILE`). {}", diagnosis.advice());
     Failure::new(status_of_diagnosis(diagnosis), harmless(line.as_bytes()))
 }
@@ -42,7 +46,7 @@ pub(crate) async fn diagnosed(cluster: &Cluster, failure: Failure) -> Failure {
     let Some(symptom) = failure.quorum_symptom() else { return failure };
     let diagnosis = Diagnosis::of(cluster).await;
     if diagnosis.has_majority() {
-        return by_diagnosis(&diagnosis, "no answer in time");
+        return by_diagnosis(&diagnosis, "timed out waiting for a response");
     }
     with_advice(symptom, &diagnosis)
 }
@@ -124,7 +128,7 @@ pub(crate) fn status_of_kind(kind: ErrorKind) -> Option<Status> {
 /// Returns the failure of a message that the chat room has refused for this reason.
 pub(crate) fn by_room(why: &str) -> Failure {
     let why = harmless(why.as_bytes());
-    Failure::new(Status::NotOwner, format!("the room refuses the message: {why}"))
+    Failure::new(Status::NotOwner, format!("the chat room rejected the message: {why}"))
 }
 
 /// Returns the exit status for a client that a member refuses.

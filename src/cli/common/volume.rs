@@ -19,8 +19,8 @@ pub(crate) fn warning(path: &Path) -> Option<String> {
     let volume = std::env::var("INDELIBLE_VOLUME").ok().filter(|volume| !volume.is_empty())?;
     (!is_lasting(&mounts::existing_part(path)?, &mounts::table()?)).then(|| {
         format!(
-            "{} is outside every volume, and is lost when this container is removed. Give a path \
-             in the volume {volume}, or in a mounted folder",
+            "{} is not on a persistent volume and will be lost when this container is removed. Use \
+             a path in the volume {volume} or in a mounted directory",
             path.display()
         )
     })
