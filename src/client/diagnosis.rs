@@ -12,7 +12,8 @@ use crate::paxos::{NodeId, Slot};
 use crate::wire::client::Role;
 
 /// The remedy for addresses that leave members out, or have them under other ids.
-pub(crate) const LIST_ALL: &str = "give the addresses of all members, each under its own id";
+pub(crate) const LIST_ALL: &str =
+    "list the addresses of all members, each under the correct node ID";
 
 /// The state of the voting members.
 #[derive(Debug)]
@@ -104,33 +105,41 @@ impl Diagnosis {
         let answering = members - self.failed.len();
         // A part of the members shows neither that a majority is missing, nor that nobody leads.
         if self.lacks_addresses && (self.leader.is_none() || !self.has_majority()) {
-            return format!("The cluster has more members than the {members} given: {LIST_ALL}");
+            return format!(
+                "The cluster has more members than the {members} specified; {LIST_ALL}"
+            );
         }
         if !self.has_majority() {
             return self.advice_without_majority();
         }
         let cause = match self.leader {
             Some(Leader { node: NodeId(node), hole: Some(slot) }) => format!(
-                "node {node} has left slot {slot} empty. Later slots wait until the next view \
+                "node {node} left slot {slot} empty. Later slots are blocked until the next view \
                  fills it"
             ),
             Some(Leader { node: NodeId(node), hole: None }) => match &self.slow_name {
-                Some(address) => format!("{address} was reached late, because {SLOW_LOOKUP}"),
-                None => format!("their leader, node {node}, is slow or has only just taken over"),
+                Some(address) => {
+                    format!("connecting to {address} was delayed because {SLOW_LOOKUP}")
+                }
+                None => format!("the leader, node {node}, is slow or has only just taken over"),
             },
             None if self.voters < quorum => format!(
-                "only {} of them vote. A new store votes once all other members have answered, and \
-                 a replaced store once it has caught up: each node logs what it waits for",
+                "only {} of them can vote. A new store can vote once all other members have \
+                 responded, and a replacement store once it has caught up. Each node logs what it \
+                 is waiting for",
                 self.voters
             ),
             None => match obstacle(self.failed.iter().map(|(_, error)| error)) {
                 // The leader may be the member that this client cannot ask.
-                Some(error) if !error.is_other_cluster() => format!("none of them leads. {error}"),
-                _ => "nobody leads. An election is under way, or the nodes cannot reach each other"
+                Some(error) if !error.is_other_cluster() => {
+                    format!("none of them is the leader. {error}")
+                }
+                _ => "there is no leader. Either an election is in progress, or the nodes cannot \
+                      reach each other"
                     .to_owned(),
             },
         };
-        format!("{answering} of {members} nodes answer, but {cause}")
+        format!("{answering} of {members} nodes responded, but {cause}")
     }
 
     fn advice_without_majority(&self) -> String {
@@ -138,16 +147,15 @@ impl Diagnosis {
         let silent = self.nodes_with(LinkError::is_silence);
         let emptied = self.nodes_with(LinkError::is_empty_store);
         if silent.len() == members {
-            let start = "No node answers: start the nodes, or check their addresses";
+            let start = "No node is responding; start the nodes, or check their addresses";
             return format!("{start}. {LOST_MAJORITY}");
         }
-        let mut advice = format!("A majority is {quorum} of {members} nodes");
+        let mut advice = format!("A majority requires {quorum} of {members} nodes");
         if !emptied.is_empty() {
-            advice += &format!(", and these have empty stores: {}", emptied.join(", "));
+            advice += &format!(". Nodes with empty stores: {}", emptied.join(", "));
         }
         if !silent.is_empty() {
-            advice +=
-                &format!(", and these do not answer: {}. Start them first", silent.join(", "));
+            advice += &format!(". Nodes not responding: {}. Start them first", silent.join(", "));
         }
         match self.obstacle() {
             Some(refusal) => format!("{advice}. {refusal}"),
@@ -198,13 +206,13 @@ mod tests {
     fn each_cause_has_its_advice() {
         // The members, the cause, and whether the advice names a lost majority, and the twin.
         let cases = [
-            ("ddd", "No node answers: start", true, false),
-            ("d.d", "these do not answer: 0, 2. Start them first", true, false),
-            ("ed.", "these have empty stores: 0, and these do not answer: 1.", true, false),
+            ("ddd", "No node is responding; start", true, false),
+            ("d.d", "Nodes not responding: 0, 2. Start them first", true, false),
+            ("ed.", "Nodes with empty stores: 0. Nodes not responding: 1.", true, false),
             ("rdr", "requires TLS", false, false),
             ("trr", "requires TLS", false, false),
-            ("td.", "these do not answer: 1.", false, true),
-            ("t..", "2 of 3 nodes answer, but nobody leads", false, false),
+            ("td.", "Nodes not responding: 1.", false, true),
+            ("t..", "2 of 3 nodes responded, but there is no leader", false, false),
         ];
         for (members, cause, names_loss, names_twin) in cases {
             let advice = advice(members, None);
@@ -213,9 +221,6 @@ mod tests {
             assert_eq!(advice.contains("twin"), names_twin, "{members}: {advice}");
         }
         let hole = advice("...", Some(Leader { node: NodeId(1), hole: Some(Slot(4)) }));
-        assert!(
-            hole.starts_with("3 of 3 nodes answer, but node 1 has left slot 4 empty"),
-            "{hole}"
-        );
+        assert!(hole.starts_with("3 of 3 nodes responded, but node 1 left slot 4 empty"), "{hole}");
     }
 }

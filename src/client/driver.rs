@@ -35,7 +35,7 @@ use crate::wire::drop::Dropper;
 use connection::Connection;
 
 /// The reason for disconnecting from a node that was removed from the cluster.
-const REMOVED: &str = "it has left the cluster";
+const REMOVED: &str = "the node was removed from the cluster";
 
 /// A request from the `Client` handle to the driver task.
 #[derive(Debug)]
@@ -378,7 +378,11 @@ impl Driver {
         // The router would credit the connection to the wrong member. The addresses that this node
         // has reported still help the next attempt.
         if link.node != node {
-            return Err(End::Failed(format!("{} answers at {}", link.node, link.address())));
+            return Err(End::Failed(format!(
+                "unexpectedly reached {} at {}",
+                link.node,
+                link.address()
+            )));
         }
         self.missed.remove(&node);
         // The other members may never be dialed again, and a stranger of long ago would then be

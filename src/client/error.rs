@@ -22,7 +22,7 @@ const LOST: usize = 1001;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The cluster has forgotten this session, so it is unknown whether the request was applied.
-    #[error("the cluster has forgotten this session")]
+    #[error("the cluster no longer has a record of this session")]
     UnknownSession,
     /// The request was not sent, because its size, given in bytes, exceeds the limit. **Small
     /// numbers stand for other causes**, which [`Error::kind`] tells apart.
@@ -164,11 +164,13 @@ fn too_long(number: usize) -> String {
     }
     match number {
         LONG_REPLY => {
-            "the service has executed the request, but its reply exceeds 1 MiB".to_owned()
+            "the request was applied, but its response exceeds the limit of 1 MiB".to_owned()
         }
-        GONE => "the query asks for history that retention has cut".to_owned(),
-        LOST => "the query asks for history that is damaged: see `indelible status`".to_owned(),
-        bytes => format!("a request of {bytes} bytes is too long: the limit is {BODY_BYTES_MAX}"),
+        GONE => "the requested history was removed by retention".to_owned(),
+        LOST => "the requested history is corrupted; see `indelible status`".to_owned(),
+        bytes => {
+            format!("a request of {bytes} bytes is too long: the limit is {BODY_BYTES_MAX} bytes")
+        }
     }
 }
 

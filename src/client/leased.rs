@@ -20,17 +20,15 @@ use crate::wire::service_message::ServiceMessage;
 pub enum Error {
     /// No answer arrived in time.
     #[error(
-        "no quorum answered within {} (see `indelible status -f FILE`)",
+        "no quorum responded within {} (see `indelible status -f FILE`)",
         humantime::format_duration(*.0)
     )]
     Silent(Duration),
     /// The session has ended. The locks of the session are free or belong to another session.
-    #[error(
-        "the session has ended after its time to live: somebody else may hold its locks by now"
-    )]
+    #[error("the session expired; another client may now hold its locks")]
     Over,
     /// The answer cannot be decoded as a message of this service.
-    #[error("this cluster runs another service")]
+    #[error("this cluster runs a different service")]
     Foreign,
     /// The session cannot be used.
     #[error(transparent)]

@@ -25,23 +25,24 @@ use crate::wire::protocol::{INTRODUCED, NEWEST, Since};
 use crate::wire::reason::{BY_CLIENT, Reason, with_address};
 
 /// The reason in the error for a node that runs on an empty store.
-pub(super) const EMPTY_STORE: &str = "its store is empty, and has no vote";
+pub(super) const EMPTY_STORE: &str = "its store is empty, so it cannot vote";
 
 /// The ends of the errors for a host name that resolves too late, or not at all.
-pub(super) const SLOW_LOOKUP: &str = "the lookup of its name is slow: check the name servers";
-const FAILED_LOOKUP: &str = "check the name and the name servers. A stopped container has no name";
+pub(super) const SLOW_LOOKUP: &str = "the DNS lookup is slow; check the name servers";
+const FAILED_LOOKUP: &str =
+    "check the host name and the name servers. A stopped container has no DNS entry";
 
 /// The reason why a connection could not be opened, or has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
     /// No node answers at the address.
-    #[error("{0} does not answer: {1}")]
+    #[error("{0} is unavailable: {1}")]
     Unreachable(String, String),
     /// The node answers, but it refuses the client or the client refuses it.
     #[error("{}", with_address(.0, .1))]
     Refused(String, String),
     /// The connection broke, or carried invalid data.
-    #[error("the connection to {0} broke: {1}")]
+    #[error("the connection to {0} failed: {1}")]
     Broken(String, String),
 }
 
@@ -183,7 +184,10 @@ impl Link {
                 writer.flush().await?;
                 reader.read().await
             });
-            match greeting.await.map_err(|_| unreachable("no greeting in time"))?? {
+            match greeting
+                .await
+                .map_err(|_| unreachable("timed out waiting for the handshake"))??
+            {
                 Greeting::Welcome { node, leader, found } => {
                     let round_trip = hello_at.elapsed();
                     // Only the greeting says which node this is, and the certificate must be that
@@ -195,8 +199,9 @@ impl Link {
                     }
                     let introducing = introduce(&mut reader, &mut writer, protocol, expected);
                     let introduction = time::timeout(timeout, introducing).await;
-                    let introduction =
-                        introduction.map_err(|_| unreachable("no introduction in time"))??;
+                    let introduction = introduction.map_err(|_| {
+                        unreachable("timed out waiting for the node to identify itself")
+                    })??;
                     writer.protocol = introduction.protocol.min(NEWEST);
                     return Ok(Link {
                         node,
@@ -208,13 +213,15 @@ impl Link {
                         writer,
                     });
                 }
-                Greeting::Replaced(_) => return Err(unreachable("it takes us for a node")),
+                Greeting::Replaced(_) => {
+                    return Err(unreachable("it mistook this client for a node"));
+                }
                 // Under `Mode::Prefer`, a handshake that was cut short has looked like a node
                 // without TLS. The client has a certificate, so the next attempt may succeed.
                 Greeting::Refused(why)
                     if tls.is_some() && Reason::parse(&why) == Some(Reason::TlsRequired) =>
                 {
-                    return Err(unreachable("it has closed the connection in the TLS handshake"));
+                    return Err(unreachable("it closed the connection during the TLS handshake"));
                 }
                 Greeting::Refused(why) => match speaks_only(&why) {
                     // Each round lowers the version, so the loop ends.
@@ -252,11 +259,11 @@ async fn connect(
 ) -> Result<(Reader, Writer, Option<Certificate>), LinkError> {
     let unreachable = |why: String| LinkError::Unreachable(address.to_owned(), why);
     let dialled = time::timeout(timeout, tls::connect(address, tls)).await;
-    let late = || if dns::is_slow(address) { SLOW_LOOKUP } else { "no connection in time" };
+    let late = || if dns::is_slow(address) { SLOW_LOOKUP } else { "connection timed out" };
     let stream = dialled.map_err(|_| unreachable(late().to_owned()))?;
     let stream = stream.map_err(|error| match error {
         Failed::Io(error) if dns::is_unresolved(address) => {
-            unreachable(format!("{error}: {FAILED_LOOKUP}"))
+            unreachable(format!("{error}; {FAILED_LOOKUP}"))
         }
         Failed::Io(error) => unreachable(error.to_string()),
         Failed::Distrusted(why) => LinkError::by_client(address, &why),
@@ -344,7 +351,7 @@ impl Reader {
                 Some(why) => LinkError::Refused(self.address.clone(), why),
                 None => self.broken(&error),
             }),
-            None => Err(self.broken(&"the other end closed it")),
+            None => Err(self.broken(&"closed by the remote end")),
         }
     }
 

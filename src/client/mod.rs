@@ -559,7 +559,9 @@ impl Client {
         match self.refusal() {
             Some(refused) => refused.cause,
             None if self.is_backlogged() => {
-                "The connection to the leader is slow, and other data is ahead".to_owned()
+                "The connection to the leader is slow, and other data is queued ahead of this \
+                 request"
+                    .to_owned()
             }
             None => Diagnosis::of(&self.cluster).await.advice(),
         }

@@ -135,7 +135,7 @@ impl MultiplexedSession {
         self.carrier.requests.send(call).await.map_err(|_| Error::Closed)?;
         match result.await.map_err(|_| Error::Closed)? {
             CallResult::Denied(why) => {
-                self.denial.get_or_init(|| format!("the cluster refuses: {why}"));
+                self.denial.get_or_init(|| format!("the cluster rejected the request: {why}"));
                 Err(Error::Closed)
             }
             result => Ok(result),

@@ -149,8 +149,11 @@ impl Probe {
             Ok(probe) if probe.link.node == member.id => return Ok(probe),
             // The address may have passed to another member, which must not get the commands.
             Ok(probe) => {
-                let why = format!("it is node {}, not node {}", probe.link.node.0, member.id.0);
-                LinkError::by_client(&member.address, &format!("{why}: {LIST_ALL}"))
+                let why = format!(
+                    "this address belongs to node {}, not node {}",
+                    probe.link.node.0, member.id.0
+                );
+                LinkError::by_client(&member.address, &format!("{why}; {LIST_ALL}"))
             }
             Err(error) => error,
         };
@@ -193,7 +196,7 @@ impl Probe {
         match present.all().iter().find(|member| member.id == node) {
             Some(member) => Probe::find(&present.cluster, member, timeout).await,
             None => {
-                let why = "it is no member".to_owned();
+                let why = "it is not a member of the cluster".to_owned();
                 Err(LinkError::Unreachable(format!("node {}", node.0), why))
             }
         }
@@ -309,7 +312,8 @@ impl Probe {
     #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "it serves `verify`"))]
     pub(crate) async fn state_hashes(mut self) -> Result<Vec<Digest>, LinkError> {
         if self.link.protocol() < STATE_HASHES {
-            let why = "an earlier release reports no hashes of its state".to_owned();
+            let why =
+                "the node runs an earlier release that does not report state hashes".to_owned();
             return Err(LinkError::Refused(self.address, why));
         }
         // A node that hangs is noticed before the long wait begins.
@@ -357,7 +361,10 @@ impl Probe {
     /// Fails if the node does not answer in time.
     pub async fn hand_over(&mut self, to: Option<NodeId>) -> Result<Result<(), String>, LinkError> {
         if self.link.protocol() < HANDOVER {
-            return Ok(Err(format!("node {} runs an earlier release", self.link.node.0)));
+            return Ok(Err(format!(
+                "node {} runs an earlier release that does not support this command",
+                self.link.node.0
+            )));
         }
         let asked = self.next_id();
         self.ask(ToNode::Handover { id: asked, to }, Resend::Never, |answer| {
@@ -427,7 +434,10 @@ impl Probe {
         resend: Resend,
     ) -> Result<Result<(Slot, Members), NoChange>, LinkError> {
         if self.link.protocol() < CHANGING {
-            let why = format!("node {} runs an earlier release", self.link.node.0);
+            let why = format!(
+                "node {} runs an earlier release that does not support this command",
+                self.link.node.0
+            );
             return Ok(Err(NoChange { why, passes: false }));
         }
         let asked = self.next_id();
@@ -504,7 +514,7 @@ impl Probe {
     }
 
     fn entry_too_long(&self, slot: Slot) -> LinkError {
-        self.broken(&format!("the archive entry of slot {slot} does not fit into a frame"))
+        self.broken(&format!("the archive entry for slot {slot} exceeds the maximum frame size"))
     }
 
     fn broken(&self, why: &str) -> LinkError {

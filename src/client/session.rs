@@ -462,7 +462,7 @@ impl Session {
             | FromNode::Alerts { .. }
             | FromNode::Clocks { .. }
             | FromNode::Snapshot { .. }
-            | FromNode::Members { .. } => Action::Leave("it answers what was not asked"),
+            | FromNode::Members { .. } => Action::Leave("the node sent an unexpected response"),
         }
     }
 
@@ -614,7 +614,7 @@ impl Session {
         let Some(feed) = &mut self.feed else { return Action::Continue };
         let cursor = feed.cursor();
         match feed.take(first, next, entries, now) {
-            PageOutcome::Invalid => return Action::Leave("its entries are out of order"),
+            PageOutcome::Invalid => return Action::Leave("the node sent entries out of order"),
             // A duplicate or a page behind a gap is no progress, and must not keep the client at
             // this node.
             PageOutcome::Handled if feed.cursor() > cursor => return Action::Advanced,

@@ -17,6 +17,7 @@ use crate::client::session::{Action, Awaited, Session};
 use crate::paxos::NodeId;
 use crate::wire::client::{FromNode, NodeStatus, Refusal, ToNode};
 use crate::wire::protocol::{BACKPRESSURE, MULTIPLEXING, WATCHES};
+use crate::wire::reason::with_address;
 
 /// The timeout for closing a connection on which the node sends pings but no answers. Such a
 /// connection works in one direction only.
@@ -194,7 +195,7 @@ impl<'d> Connection<'d> {
         };
         // A retry would be denied again, so a denial ends the driver and not only the connection.
         if let FromNode::Rejected { why: Refusal::Denied(why), .. } = message {
-            return Some(End::Denied(format!("{} refuses: {why}", self.link.address())));
+            return Some(End::Denied(with_address(self.link.address(), &why)));
         }
         let now = Instant::now();
         self.driver.router.on_received(now);
@@ -368,13 +369,13 @@ impl<'d> Connection<'d> {
         // On a slow link one frame can take longer than the silence timeout, so its parts count.
         self.driver.router.on_received(self.link.reader.part_at());
         if self.driver.router.is_silent(now) {
-            return Some(End::Failed("it has fallen silent".to_owned()));
+            return Some(End::Failed("timed out waiting for data from the node".to_owned()));
         }
         // Pings prove only that the node can send. A barrier that stays unanswered after the
         // backlog shows that it does not receive.
         let due = self.driver.holdback.backlog_ends(self.link.carried());
         if due.is_some_and(|due| now >= due.max(self.answered_at) + UNANSWERED_TIMEOUT) {
-            return Some(End::Failed("it answers nothing".to_owned()));
+            return Some(End::Failed("the node is not responding to requests".to_owned()));
         }
         self.update_route(now);
         if now.duration_since(self.members_at) >= MEMBERSHIP_REFRESH_INTERVAL {

@@ -49,12 +49,16 @@ impl KnownCluster {
             Relation::SameCluster => self.merge(node),
             // Whoever gives an id asks for proof, and an earlier release has none.
             Relation::Unknown | Relation::OtherCluster if is_only_told => {
-                return Err(format!("{}, but the one {} is expected", by_id(node), by_id(&self.0)));
+                return Err(format!(
+                    "{}, but the cluster {} was expected",
+                    by_id(node),
+                    by_id(&self.0)
+                ));
             }
             Relation::OtherCluster => {
                 return Err(format!(
-                    "{}, not the one {} that this client has met first. Correct the address, or \
-                     restart the client if it is meant for that cluster",
+                    "{}, not the cluster {} that this client first connected to. Correct the \
+                     address, or restart the client to use the new cluster",
                     by_id(node),
                     self.describe()
                 ));
@@ -76,7 +80,7 @@ impl KnownCluster {
 
     /// Returns the words that tell this cluster from another in a message.
     pub(super) fn describe(&self) -> String {
-        if self.id().is_some() { by_id(&self.0) } else { "on other stores".to_owned() }
+        if self.id().is_some() { by_id(&self.0) } else { "with different stores".to_owned() }
     }
 
     fn merge(&mut self, node: &Affiliation) {
@@ -92,8 +96,8 @@ impl KnownCluster {
 /// Returns the words that follow the name of a cluster in a message.
 pub(super) fn by_id(node: &Affiliation) -> String {
     match node.id.settled() {
-        Some(id) => format!("with id {id}"),
-        None => "without an id".to_owned(),
+        Some(id) => format!("with ID {id}"),
+        None => "without an ID".to_owned(),
     }
 }
 

@@ -125,7 +125,9 @@ impl ClusterIdentity {
     /// process, and cannot yield to a majority later.
     pub(crate) fn objection_to_store(&self) -> Option<String> {
         if self.is_overruled() {
-            return Some("a majority of the addresses shows another cluster now".to_owned());
+            return Some(
+                "a majority of the addresses now belong to a different cluster".to_owned(),
+            );
         }
         let doubt = self.directory.with_choice(|choice| choice.doubt().cloned())?;
         // Without an id, the operator would have no means to confirm the cluster.
@@ -153,15 +155,17 @@ impl ClusterIdentity {
         }
         if let Some(doubt) = choice.doubt().filter(|doubt| !doubt.moved.is_empty()) {
             let difference = format!(
-                "{}, whose other members are not at the given addresses, so it may be another of \
-                 the same name. Correct the addresses, or give the --cluster-id of your own",
+                "{}, whose other members are not at the configured addresses, so it may be a \
+                 different cluster with the same name. Correct the addresses, or pass your \
+                 cluster's ID with --cluster-id",
                 by_id(&doubt.evidence)
             );
             return Err(self.refusal(&doubt.address, &Objection::OtherCluster(difference)));
         }
         tracing::warn!(
-            "no majority of the addresses confirms the cluster, so this order may go to another of \
-             the same name. Correct the addresses, or give --cluster-id"
+            "the cluster's identity was not confirmed by a majority of the addresses, so this \
+             admin command may reach a different cluster with the same name. Correct the \
+             addresses, or pass --cluster-id"
         );
         Ok(())
     }
@@ -263,12 +267,15 @@ impl ClusterIdentity {
     async fn take_census(&self, listed: &[Member], timeout: Duration) -> Census {
         let census = Census::take(self, listed, timeout, Tally::has_majority).await;
         match self.directory.with_choice(|choice| choice.on_tally(&census.tally)) {
-            Some(Effect::Warn(doubt)) => tracing::warn!("going on: {}", describe_doubt(&doubt)),
+            Some(Effect::Warn(doubt)) => {
+                tracing::warn!("continuing, but {}", describe_doubt(&doubt));
+            }
             Some(Effect::Yield(successor)) => {
                 self.directory.yield_to(successor);
                 tracing::warn!(
-                    "a majority of the addresses now shows another cluster than the one that this \
-                     process has used. Its sessions there end, and new ones go to the majority"
+                    "a majority of the addresses now belong to a different cluster than the one \
+                     this process was using. Closing the existing sessions; new sessions will use \
+                     the cluster at those addresses"
                 );
             }
             None => (),
@@ -309,10 +316,10 @@ impl ClusterIdentity {
             return Ok(());
         }
         let runs = match node.service.as_str() {
-            "" => "a service of its own".to_owned(),
+            "" => "a custom service".to_owned(),
             other => format!("the service {other:?}"),
         };
-        let difference = format!("with {runs}, not with {wanted:?}");
+        let difference = format!("running {runs}, not {wanted:?}");
         Err(self.refusal(link.address(), &Objection::OtherCluster(difference)))
     }
 
@@ -340,12 +347,12 @@ impl ClusterIdentity {
 
 fn describe_doubt(Answer { address, evidence, .. }: &Answer) -> String {
     let remedy = match evidence.id.settled() {
-        Some(_) => "Check the other addresses, or give --cluster-id",
+        Some(_) => "Check the other addresses, or pass --cluster-id",
         None => "Check the other addresses",
     };
     format!(
-        "most addresses are silent, so the cluster {} at {address} may be another of the same \
-         name. {remedy}",
+        "most addresses are not responding, so the cluster {} at {address} may be a different \
+         cluster with the same name. {remedy}",
         by_id(evidence)
     )
 }
@@ -355,7 +362,10 @@ impl Unidentified {
     pub(super) fn error_of(&self, member: &Member) -> LinkError {
         let error = self.errors.get(&member.address).or(self.conflict.as_ref()).cloned();
         error.unwrap_or_else(|| {
-            LinkError::Unreachable(member.address.clone(), "no listed member answers".to_owned())
+            LinkError::Unreachable(
+                member.address.clone(),
+                "none of the listed members responded".to_owned(),
+            )
         })
     }
 

@@ -70,7 +70,9 @@ impl Probe {
         download: &mut Download,
     ) -> Result<Result<Vec<Bytes>, Refusal>, LinkError> {
         if self.link.protocol() < BACKUP {
-            return Err(self.broken("an earlier release gives no snapshots"));
+            return Err(self.broken(
+                "the node runs an earlier release that does not support snapshot downloads",
+            ));
         }
         // The first part is requested alone, because the offsets of the others depend on it.
         let lengths = download.lengths.unwrap_or(Lengths { total: 1, part: 1 });
@@ -96,7 +98,7 @@ impl Probe {
             // An empty part means that the node's snapshot has failed. A part of another length
             // would not end at the offset of the next request.
             if length == 0 || length != lengths.part.min(lengths.total - download.received) {
-                return Err(self.broken("the node has not sent all of its data"));
+                return Err(self.broken("the node sent incomplete data"));
             }
             download.received += length;
             parts.push(bytes);
@@ -150,7 +152,10 @@ impl Probe {
             // Pings extend the wait, but a node that only pings must not hold the client for ever.
             let deadline = silent_at.min(progress_at + timeout * BUSY_TIMEOUTS);
             if deadline <= Instant::now() {
-                let why = format!("no snapshot or entry within {} s", start.elapsed().as_secs());
+                let why = format!(
+                    "no snapshot or entry was received within {} s",
+                    start.elapsed().as_secs()
+                );
                 return Err(LinkError::Unreachable(self.address.clone(), why));
             }
             let Ok(message) = time::timeout_at(deadline, self.receive()).await else { continue };
@@ -158,7 +163,7 @@ impl Probe {
             match message? {
                 FromNode::Snapshot { id, result } if id == wanted => return Ok(result),
                 FromNode::Snapshot { id, .. } | FromNode::Status { id, .. } if id > wanted => {
-                    return Err(self.broken("a part of the data was lost"));
+                    return Err(self.broken("part of the data was lost in transit"));
                 }
                 FromNode::Pulse => self.link.writer.enqueue(&ToNode::Status { id: barrier }),
                 FromNode::Members { result: Ok(log), .. } => self.log = Some(log),

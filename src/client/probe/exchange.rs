@@ -80,7 +80,7 @@ impl Probe {
             let waited = progress_at.elapsed();
             let quiet = progress_at.max(exchange.sent_at).elapsed();
             if waited >= self.timeout {
-                let why = "no answer in time".to_owned();
+                let why = "timed out waiting for a response".to_owned();
                 return Err(LinkError::Unreachable(self.address.clone(), why));
             }
             if quiet >= exchange.resend_interval {

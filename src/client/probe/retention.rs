@@ -24,13 +24,16 @@ impl Probe {
         if self.link.protocol() < RETENTION {
             let node = self.link.node.0;
             let why = format!(
-                "retention needs release 0.4.0 or later on every member: upgrade node {node}"
+                "retention requires release 0.4.0 or later on every member; upgrade node {node}"
             );
             return Ok(Err(NoChange { why, passes: false }));
         }
         // The link drops a message that the node cannot decode, which would end in a timeout.
         if order.as_ref().is_some_and(|order| !order.is_known_to(self.link.protocol())) {
-            let why = format!("no cut waits: node {} runs release 0.4.0", self.link.node.0);
+            let why = format!(
+                "there is no paused truncation to resume: node {} runs release 0.4.0",
+                self.link.node.0
+            );
             return Ok(Err(NoChange { why, passes: false }));
         }
         let asked = self.next_id();

@@ -91,7 +91,7 @@ impl Stepped {
         no_op: Option<Bytes>,
         now_ms: u64,
     ) -> (RequestNumber, Option<ToNode>) {
-        let permit = Arc::clone(&self.window).try_acquire_owned().expect("the window has room");
+        let permit = Arc::clone(&self.window).try_acquire_owned().expect("the window is not full");
         let (on_reply, reply) = oneshot::channel();
         self.last.0 += 1;
         self.replies.push((self.last, reply));
