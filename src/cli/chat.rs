@@ -36,58 +36,61 @@ use lines::{Delivery, Format};
 
 /// Send messages to the chat room, or print its log.
 ///
-/// Each line of standard input becomes a message. Each decided message becomes a line of standard
-/// output, `SLOT NAME: text`, in the order of the log. When the input ends, `chat` waits until all
-/// messages are decided and printed. With empty input it prints the log so far.
+/// Each line of standard input is sent as a message. Decided messages are printed on standard
+/// output as `SLOT NAME: text`, in log order. At the end of the input, `chat` waits until all
+/// messages are decided and printed. With empty input, it prints the existing log.
 ///
-/// On a terminal, decided lines appear above the prompt. Lines that begin with `--` are not from
-/// the log: they report the replica in use, the primary, and messages that are not decided yet.
-/// Ctrl-D exits when all messages are decided, and Ctrl-C exits at once.
+/// On a terminal, decided messages appear above the prompt. Lines that begin with `--` are status
+/// lines: they show the connected replica, the primary, and messages that are not yet decided.
+/// Ctrl-D exits once all messages are decided, and Ctrl-C exits immediately.
 ///
-/// Control characters are printed as `\u{..}`, invalid UTF-8 as `\x..`, and a backslash as `\u{5c}`
-/// where it would look like one of these. A moderator's name has `[moderator]` before it.
+/// Control characters are printed as `\u{..}` and invalid UTF-8 as `\x..`. A backslash that could
+/// be mistaken for one of these escapes is printed as `\u{5c}`. A moderator's name is prefixed with
+/// `[moderator]`.
 ///
-/// With --batch, `chat` reads and prints no messages. Each client runs a closed loop: it sends its
-/// next message after the reply to the previous one. At the end `chat` prints counts, throughput
-/// and latencies. A message reads `NUMBER client C seq S xxx..`: its number in the batch, its
-/// client, and its sequence number at that client, cut or filled up to --size.
+/// With --batch, `chat` generates messages instead of reading and printing them. Each client runs a
+/// closed loop: it sends its next message after the response to the previous one. At the end,
+/// `chat` prints counts, throughput and latencies. Messages have the form
+/// `NUMBER client C seq S xxx..` (position in the batch, client, and per-client sequence number),
+/// truncated or padded to --size.
 ///
-/// Exit status: 69 if no answer arrives within --wait; 78 if only another cluster answers; 64 if a
-/// line was too long. Such a line is reported and skipped; the others are sent. 77 if the room
-/// refuses the messages, as it does for a name that is claimed or blocked on its page.
+/// Exit status: 69 if no response arrives within --wait; 78 if only a different cluster responds;
+/// 64 if an input line was too long (it is reported and skipped, and the other lines are sent); 77
+/// if the chat room rejects the messages, for example because the name was claimed or blocked in
+/// the web UI.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
   indelible chat -f room.toml --name ann
   echo hello | indelible chat -f room.toml --name ann
-  indelible chat -f room.toml < /dev/null              # the log so far
-  indelible chat -f room.toml --tail 20 < /dev/null    # its last 20 lines
+  indelible chat -f room.toml < /dev/null              # print the existing log
+  indelible chat -f room.toml --tail 20 < /dev/null    # print the last 20 messages
   indelible chat -f room.toml --batch 1000 --clients 8")]
 pub(super) struct ChatArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Name of the sender. With a certificate, its name is the default, and only admins may use
-    /// another
+    /// Name of the sender. With a certificate, defaults to the name in the certificate, and only
+    /// admins may use a different name
     #[arg(long, env = "INDELIBLE_NAME", default_value = ANONYMOUS)]
     name: String,
-    /// First slot to print. If retention has cut it, `chat` says so. A script that has named the
-    /// slot then gets exit status 66
+    /// First slot to print. If retention has already removed this slot, `chat` reports the gap. In
+    /// non-interactive use with a slot above 0, it also exits with status 66
     #[arg(long, env = "INDELIBLE_FROM", default_value_t = 0, value_name = "SLOT")]
     from: u64,
-    /// Print only the last LINES lines of the log so far, and what follows
+    /// Print only the last LINES messages of the existing log, followed by new messages
     #[arg(long, env = "INDELIBLE_TAIL", value_name = "LINES", conflicts_with = "from")]
     tail: Option<usize>,
-    /// Begin each line with its date and time, in the zone of this machine (TZ). Only a cluster
-    /// with `service = "all"` records times
+    /// Prefix each message with its date and time, in the local time zone (TZ). Only a cluster with
+    /// `service = "all"` records timestamps
     #[arg(long, env = "INDELIBLE_TIMES")]
     times: bool,
-    /// Timeout: exit after this long without an answer
+    /// Exit after this long without a response
     #[arg(long, env = "INDELIBLE_WAIT", default_value = "30s", value_name = "DUR")]
     wait: humantime::Duration,
-    /// Keep printing after the input has ended, without a timeout
+    /// Keep printing new messages after the end of the input, without a timeout
     #[arg(long, env = "INDELIBLE_FOLLOW")]
     follow: bool,
-    /// Report for each message its number in this session, and the slot it was decided in
+    /// Report each message's number in this session, and the slot in which it was decided
     #[arg(long, short = 'v', env = "INDELIBLE_VERBOSE")]
     verbose: bool,
     #[command(flatten)]
@@ -97,7 +100,7 @@ pub(super) struct ChatArgs {
     /// Read commands from a test harness on standard input
     #[arg(long, env = "INDELIBLE_DRIVEN", hide = true)]
     driven: bool,
-    /// Exit as soon as the process with this id exits
+    /// Exit as soon as the process with this ID exits
     #[arg(long, env = "INDELIBLE_TIED", value_name = "PID", hide = true)]
     tied: Option<u32>,
     /// Whether the cluster runs all services. No flag sets this.
@@ -133,8 +136,8 @@ pub(super) fn run(mut args: ChatArgs) -> Result<(), Failure> {
     args.runs_all = cluster.runs_all();
     if args.times && !args.runs_all {
         let line = format!(
-            "cluster \"{}\" records no times: leave out --times. A cluster with service = \"all\" \
-             does, and docs/chat.md shows how to move the room to one",
+            "cluster \"{}\" does not record timestamps; omit --times. Only a cluster with service \
+             = \"all\" records them, and docs/chat.md explains how to migrate to one",
             cluster.name
         );
         return Err(Failure::new(Status::Config, line));

@@ -168,7 +168,7 @@ impl Awaited {
     fn on_answer(&mut self, answer: Result<Answer, Error>) -> Result<(), Failure> {
         let answer = answer.map_err(|error| unanswered::by_error(&self.client, &error))?;
         if let Some(recovery_text) = self.recovery_text {
-            print_notice(&format!("{recovery_text}, after {:.1} s", self.silent.as_secs_f64()));
+            print_notice(&format!("{recovery_text} after {:.1} s", self.silent.as_secs_f64()));
         }
         self.reset_timeout();
         match answer {
@@ -200,11 +200,14 @@ impl Awaited {
         let should_warn = self.silent >= WARNING_DELAY && self.recovery_text.is_none();
         match self.client.refusal() {
             Some(refusal) if refusal.is_final || self.is_timed_out() => {
-                return Err(unanswered::refused(&refusal, &self.backlog("messages ")));
+                return Err(unanswered::refused(&refusal, &self.backlog()));
             }
             Some(Refused { cause, .. }) if should_warn => {
                 let (cause, at) = (harmless(cause.as_bytes()), clock(self.since));
-                self.report("an answer", &format!("{cause}; since {at} {}", self.backlog("")));
+                self.report(
+                    "responses resumed",
+                    &format!("{cause}; waiting since {at}: {}", self.backlog()),
+                );
             }
             None if (should_warn || self.is_timed_out()) && self.diagnosis.is_none() => {
                 let cluster = self.cluster.clone();
@@ -218,34 +221,34 @@ impl Awaited {
     fn on_diagnosis(&mut self, diagnosis: &Diagnosis) -> Result<(), Failure> {
         self.diagnosis = None;
         if self.is_timed_out() {
-            return Err(unanswered::by_diagnosis(diagnosis, &self.backlog("messages ")));
+            return Err(unanswered::by_diagnosis(diagnosis, &self.backlog()));
         }
-        let (at, what) = (clock(self.since), self.backlog(""));
+        let (at, what) = (clock(self.since), self.backlog());
         if diagnosis.has_majority() {
             self.report(
-                "an answer",
+                "responses resumed",
                 &format!("waiting since {at}: {what}. {}", diagnosis.advice()),
             );
         } else {
-            self.report("a quorum again", &format!("no quorum since {at}: {what}"));
+            self.report("quorum restored", &format!("no quorum since {at}: {what}"));
         }
         Ok(())
     }
 
     /// Reports an outage. `recovery_text` is printed when replies resume.
     fn report(&mut self, recovery_text: &'static str, line: &str) {
-        let paused = if self.is_reading_paused { "; reading has paused" } else { "" };
+        let paused = if self.is_reading_paused { "; paused reading input" } else { "" };
         self.recovery_text = Some(recovery_text);
         print_notice(&format!("{line}{paused}"));
     }
 
     /// Describes the undecided messages or unprinted lines, for a warning or an error.
-    fn backlog(&self, messages: &str) -> String {
+    fn backlog(&self) -> String {
         let in_hand = usize::from(self.is_reading_paused);
         match (self.answers.len() + in_hand, self.sent + in_hand) {
-            (0, _) => format!("the log is printed up to slot {} of {}", self.seen, self.through),
-            (_, 0) => "the log may have more lines".to_owned(),
-            (open, sent) => format!("{open} of {sent} {messages}undecided"),
+            (0, _) => format!("the log was printed up to slot {} of {}", self.seen, self.through),
+            (_, 0) => "the log may contain more messages".to_owned(),
+            (open, sent) => format!("{open} of {sent} messages undecided"),
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::tools::load::{Amount, Load, Tally, Work};
 /// Flags of a batch.
 #[derive(clap::Args)]
 pub(super) struct BatchArgs {
-    /// Send COUNT messages, shared by all clients, and measure
+    /// Send COUNT messages in total across all clients, and measure throughput and latency
     #[arg(long, env = "INDELIBLE_BATCH", value_name = "COUNT", help_heading = BATCH)]
     batch: Option<u64>,
     /// Number of clients
@@ -75,7 +75,7 @@ fn bar(count: u64) -> ProgressBar {
         let _ = write!(out, "{:.0}", state.per_sec());
     };
     let template = "{wide_bar} {pos}/{len} acknowledged, {rate}/s, {eta} left";
-    let style = ProgressStyle::with_template(template).expect("the template is sound");
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
     let bar = ProgressBar::new(count).with_style(style.with_key("rate", rate));
     // The bar shows the time even if no reply arrives.
     bar.enable_steady_tick(Duration::from_millis(200));

@@ -112,7 +112,7 @@ impl Interactive<'_> {
             tokio::select! {
                 typed = self.terminal.next() => match typed {
                     Typed::Line(text) => self.on_line(text).await,
-                    Typed::Garbled => self.terminal.print("-- not taken: it is not UTF-8").await,
+                    Typed::Garbled => self.terminal.print("-- not sent: invalid UTF-8").await,
                     Typed::End => self.on_end().await,
                     Typed::Left => return Ok(()),
                 },
@@ -160,11 +160,14 @@ impl Interactive<'_> {
         if self.undecided() == 0 {
             self.acknowledged_at = Instant::now();
         } else if self.waiting.len() >= WAITING_MAX {
-            let line = format!("-- not taken, too many wait: {}", harmless(text.as_bytes()));
+            let line =
+                format!("-- not sent (too many queued messages): {}", harmless(text.as_bytes()));
             return self.terminal.print(&line).await;
         } else {
             let (before, text) = (count(self.undecided()), harmless(text.as_bytes()));
-            self.terminal.print(&format!("-- waits for {before} not yet decided: {text}")).await;
+            self.terminal
+                .print(&format!("-- queued behind {before} not yet decided: {text}"))
+                .await;
         }
         self.waiting.push_back(text);
         self.send_next().await;
@@ -185,7 +188,7 @@ impl Interactive<'_> {
                         self.terminal.print(&format!("-- #{number} sent")).await;
                     }
                 }
-                Err(error) => self.terminal.print(&format!("-- not taken: {error}")).await,
+                Err(error) => self.terminal.print(&format!("-- not sent: {error}")).await,
             }
         }
         let pending = self.pending.as_ref().filter(|_| !self.client.is_backlogged());
@@ -197,7 +200,7 @@ impl Interactive<'_> {
         let pending = self.pending.take();
         let reply = match reply {
             Err(error) if !error.may_have_been_applied() => {
-                self.terminal.print(&format!("-- not taken: {error}")).await;
+                self.terminal.print(&format!("-- rejected: {error}")).await;
                 self.send_next().await;
                 return Ok(());
             }
@@ -220,7 +223,7 @@ impl Interactive<'_> {
         let undecided = self.undecided();
         if undecided > 0 {
             let lines = count(undecided);
-            let line = format!("-- {lines} not yet decided: waiting; Ctrl-C leaves at once");
+            let line = format!("-- {lines} not yet decided; waiting (press Ctrl-C to exit now)");
             self.terminal.print(&line).await;
         }
     }
@@ -242,9 +245,9 @@ impl Interactive<'_> {
     /// Returns the failure that reports how many lines are undecided at exit.
     fn left(&self) -> Failure {
         let waiting = self.waiting.len();
-        let mut line = format!("left with {} not decided", count(self.undecided()));
+        let mut line = format!("exited with {} not yet decided", count(self.undecided()));
         if self.pending.is_some() {
-            line += ": 1 was sent and may yet be";
+            line += ": 1 was sent and may still be decided";
         }
         if waiting > 0 {
             line += if self.pending.is_some() { ", " } else { ": " };
@@ -256,7 +259,7 @@ impl Interactive<'_> {
     async fn leave(self) -> Failure {
         let left = self.left();
         self.client.leave().await;
-        self.terminal.close("-- left the room").await;
+        self.terminal.close("-- left the chat room").await;
         left
     }
 }

@@ -70,8 +70,8 @@ impl Pipe<'_> {
         self.finish().await?;
         match self.refused {
             0 => Ok(()),
-            1 => Err(Failure::new(Status::Usage, "1 line was not sent")),
-            lines => Err(Failure::new(Status::Usage, format!("{lines} lines were not sent"))),
+            1 => Err(Failure::new(Status::Usage, "1 input line was not sent")),
+            lines => Err(Failure::new(Status::Usage, format!("{lines} input lines were not sent"))),
         }
     }
 
@@ -106,7 +106,7 @@ impl Pipe<'_> {
     /// Reports a line that is not sent.
     fn refuse(&mut self, why: &impl fmt::Display) {
         self.refused += 1;
-        print_notice(&format!("{why}: not sent"));
+        print_notice(&format!("{why}; the line was not sent"));
     }
 
     /// Sends a line; `number` is its number in the input.
@@ -173,7 +173,10 @@ impl Pipe<'_> {
             // A reader of the whole history expects it to begin after a cut, but not to have holes.
             Err(Gap { next: Some(next), why, is_lost }) if is_lost || self.args.from > 0 => {
                 let status = if is_lost { Status::Disk } else { Status::Missing };
-                return Err(Failure::new(status, format!("{why}. Read on with --from {next}")));
+                return Err(Failure::new(
+                    status,
+                    format!("{why}. To continue reading, pass --from {next}"),
+                ));
             }
             Err(Gap { next: Some(next), why, .. }) => {
                 print_notice(&why);

@@ -59,8 +59,8 @@ impl ChatStatus {
     pub(super) fn line(&self) -> String {
         let mut line = match self.replica {
             Some(replica) => format!("-- replica {}", replica.0),
-            None if self.refusal.is_some() => "-- no replica takes this client".to_owned(),
-            None => "-- no replica answers".to_owned(),
+            None if self.refusal.is_some() => "-- no replica accepts this client".to_owned(),
+            None => "-- no replica is responding".to_owned(),
         };
         line += &match (self.primary, self.view) {
             (Some(primary), Some(view)) => format!(", primary {}, view {view}", primary.0),
@@ -193,9 +193,9 @@ pub(super) fn clock(at: SystemTime) -> String {
     stamp.split_once('T').map_or_else(|| stamp.clone(), |(_, time)| time.to_owned())
 }
 
-/// Returns a number of lines as text.
+/// Returns a number of messages as text.
 pub(super) fn count(lines: usize) -> String {
-    if lines == 1 { "1 line".to_owned() } else { format!("{lines} lines") }
+    if lines == 1 { "1 message".to_owned() } else { format!("{lines} messages") }
 }
 
 #[cfg(test)]
@@ -231,26 +231,29 @@ mod tests {
             (status(two, one, None, None, 0), "-- replica 2, primary 1"),
             (
                 status(one, one, Some(4), None, 1),
-                "-- replica 1, primary 1, view 4; 1 line not yet decided",
+                "-- replica 1, primary 1, view 4; 1 message not yet decided",
             ),
             (
                 status(one, None, None, noon, 2),
-                "-- replica 1, no primary; no quorum since 12:03:55Z; 2 lines not yet decided",
+                "-- replica 1, no primary; no quorum since 12:03:55Z; 2 messages not yet decided",
             ),
             (
                 status(one, zero, Some(3), noon, 1),
-                "-- replica 1, primary 0, view 3; waiting since 12:03:55Z; 1 line not yet \
+                "-- replica 1, primary 0, view 3; waiting since 12:03:55Z; 1 message not yet \
                  decided",
             ),
-            (status(None, None, None, noon, 0), "-- no replica answers; no quorum since 12:03:55Z"),
-            (status(None, None, None, None, 0), "-- no replica answers"),
+            (
+                status(None, None, None, noon, 0),
+                "-- no replica is responding; no quorum since 12:03:55Z",
+            ),
+            (status(None, None, None, None, 0), "-- no replica is responding"),
         ];
         for (status, line) in cases {
             assert_eq!(status.line(), line);
         }
         let refusal = Some("a:1 refuses: it is full".to_owned());
         let refused = ChatStatus { refusal, no_quorum_since: noon, ..ChatStatus::default() };
-        let line = "-- no replica takes this client; a:1 refuses: it is full";
+        let line = "-- no replica accepts this client; a:1 refuses: it is full";
         assert_eq!(refused.line(), line);
     }
 
@@ -326,12 +329,12 @@ mod tests {
         let asked = harness.now(2000);
         harness.status_line.on_unanswered(Some(asked));
         assert_eq!(harness.line_at(2999, 1), None);
-        let expected = "-- replica 1, primary 0, view 0; waiting since 00:00:02Z; 1 line not yet \
-                    decided";
+        let expected =
+            "-- replica 1, primary 0, view 0; waiting since 00:00:02Z; 1 message not yet decided";
         assert_eq!(harness.line_at(3000, 1), Some(expected.to_owned()));
         harness.connect(4000, one, None);
         let expected =
-            "-- replica 1, no primary; no quorum since 00:00:02Z; 2 lines not yet decided";
+            "-- replica 1, no primary; no quorum since 00:00:02Z; 2 messages not yet decided";
         assert_eq!(harness.line_at(4000, 2), Some(expected.to_owned()));
         assert_eq!(harness.line_at(9000, 2), None);
         harness.connect(9100, one, one);
@@ -345,7 +348,7 @@ mod tests {
     fn nobody_at_all_is_no_quorum_from_the_start() {
         let mut harness = StatusHarness::new();
         assert_eq!(harness.line_at(999, 0), None);
-        let expected = "-- no replica answers; no quorum since 00:00:00Z";
+        let expected = "-- no replica is responding; no quorum since 00:00:00Z";
         assert_eq!(harness.line_at(1000, 0), Some(expected.to_owned()));
     }
 }

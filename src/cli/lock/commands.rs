@@ -17,11 +17,11 @@ use crate::services::lock::{Answer, Ask, By, Hold, Question, Said, names};
 use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
 
-/// Release a lock that `lock` without a command has taken.
+/// Release a lock that was acquired by running `lock` without a command.
 ///
-/// Give the fencing token and the session that `lock` printed. A delayed or repeated `unlock`
-/// cannot release a later grant, because each grant has a new token. Exit status 77 if the session
-/// does not hold the lock with this token.
+/// Pass the fencing token and the session ID that `lock` printed. A delayed or repeated `unlock`
+/// cannot release a later grant, because each grant has a new token. Exits with status 77 if the
+/// session does not hold the lock with this token.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -31,17 +31,17 @@ pub(crate) struct UnlockArgs {
     name: OsString,
     /// Fencing token that `lock` printed
     token: u64,
-    /// Session that `lock` printed: 32 hexadecimal digits
+    /// Session ID that `lock` printed (32 hexadecimal digits)
     #[arg(long, env = "INDELIBLE_SESSION", value_name = "ID", value_parser = session)]
     session: ClientId,
     #[command(flatten)]
     pub(crate) common: SessionArgs,
 }
 
-/// Show who holds a lock, and who waits for it.
+/// Show who holds a lock and who is waiting for it.
 ///
-/// Prints the holder, the time of the grant, its fencing token, and the time left on the lease of
-/// the holder. Exit status 1 if the lock is free. `indelible show` is a short form.
+/// Prints the holder, the time of the grant, the fencing token, and the time left on the holder's
+/// lease. Exits with status 1 if the lock is free. `indelible show` is a shortcut for this command.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -55,30 +55,30 @@ pub(crate) struct ShowArgs {
 
 /// List the locks that are held.
 ///
-/// Prints a line for each: its name, holder, time of the grant, fencing token, and the number of
-/// waiting sessions. `indelible ls` is a short form.
+/// Prints one line per lock: its name, holder, time of the grant, fencing token, and the number of
+/// waiting sessions. `indelible ls` is a shortcut for this command.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
   indelible lock ls -f vault.toml
   indelible lock ls -f vault.toml --breaks")]
 pub(crate) struct LsArgs {
-    /// Prefix of the names to list. Without it, all are listed
+    /// List only the locks whose names begin with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     prefix: OsString,
-    /// List the locks that were broken instead: when, by whom and why
+    /// List broken locks instead, showing when, by whom and why each was broken
     #[arg(long, env = "INDELIBLE_BREAKS")]
     breaks: bool,
     #[command(flatten)]
     pub(crate) common: SessionArgs,
 }
 
-/// Check whether a fencing token is the current one of a lock.
+/// Check whether a fencing token is a lock's current token.
 ///
-/// Exit status 0 if it is, and 77 if it is not. A service that a lock guards can ask this for each
-/// request. It is safer to keep the highest token that the service has seen, and to refuse lower
-/// ones: that also holds if the lock changes hands during the request. `indelible check` is a short
-/// form.
+/// Exits with status 0 if the token is current, and 77 if it is not. A service that is protected by
+/// a lock can run this check for each request. However, it is safer for the service to remember the
+/// highest token it has seen and reject lower ones, which also works if the lock changes hands
+/// during the request. `indelible check` is a shortcut for this command.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -94,10 +94,10 @@ pub(crate) struct CheckArgs {
 
 /// Break a lock: revoke it from its holder.
 ///
-/// `lock show` prints the fencing token. If the lock was granted to another session since, nothing
-/// happens, with exit status 77. `lock` terminates the command of the holder, but that may take a
-/// moment: the guarded resource must refuse the old token. `lock ls --breaks` lists who broke which
-/// lock, and why. `indelible break` is a short form.
+/// Use `lock show` to find the fencing token. If the lock has since been granted to a different
+/// session, nothing changes and the exit status is 77. `lock` terminates the holder's command, but
+/// that may take a moment, so the protected resource must reject the old token. `lock ls --breaks`
+/// lists who broke which lock, and why. `indelible break` is a shortcut for this command.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -108,7 +108,7 @@ pub(crate) struct BreakArgs {
     /// Fencing token of the grant to break
     #[arg(long, env = "INDELIBLE_TOKEN")]
     token: u64,
-    /// Reason, which is recorded in the log
+    /// Reason for breaking the lock, which is recorded in the log
     #[arg(long, env = "INDELIBLE_REASON", value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
@@ -310,7 +310,8 @@ fn not_done(output: Output, name: &[u8], token: Slot, said: Said) -> Failure {
 
 fn not_owner(output: Output, name: &[u8], token: Slot, holder: Option<&Hold>) -> Failure {
     let state = holder.map_or("free".to_owned(), |hold| hold_line(hold, None));
-    let line = format!("not owner: \"{}\" is {state}, not held with token {token}", harmless(name));
+    let line =
+        format!("not owner: \"{}\" is not held with token {token}; it is {state}", harmless(name));
     let held: Value = holder.map_or(Value::Null, |hold| by_object(&By::Held(hold.clone()), None));
     let object = json!({ "result": "not owner", "lock": text(name), "by": held });
     output.failure(Status::NotOwner, &line, &object)
@@ -318,5 +319,5 @@ fn not_owner(output: Output, name: &[u8], token: Slot, holder: Option<&Hold>) ->
 
 fn session(text: &str) -> Result<ClientId, String> {
     let id = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
-    id.map(ClientId).ok_or_else(|| "a session has 32 hexadecimal digits".to_owned())
+    id.map(ClientId).ok_or_else(|| "expected a session ID of 32 hexadecimal digits".to_owned())
 }

@@ -121,7 +121,7 @@ impl Process {
 pub(super) fn adopt_orphans() -> std::io::Result<()> {
     if Process::without_masks("self").is_none_or(|it| it.id.pid != process::getpid().as_raw_pid()) {
         return Err(std::io::Error::other(
-            "/proc does not list this process: mount the /proc of this container",
+            "cannot find this process in /proc; mount the container's own /proc",
         ));
     }
     Ok(process::set_child_subreaper(Some(process::getpid()))?)

@@ -245,7 +245,7 @@ impl Supervisor<'_> {
                 held = &mut check => {
                     check.set(next_check());
                     if !held {
-                        self.terminate("the servers have given it up", Some(KILL_DELAY));
+                        self.terminate("this session no longer holds it", Some(KILL_DELAY));
                     }
                     self.check_front();
                 }
@@ -315,13 +315,15 @@ impl Supervisor<'_> {
         match (self.client.lease(), self.stage) {
             // Kill again: a process may have forked before it was killed.
             (_, Stage::Killed) => self.kill_all(),
-            _ if process::getppid() != Some(self.front) => self.kill("`lock` itself was killed"),
-            (Lease::Over, _) => self.kill("the session is over"),
+            _ if process::getppid() != Some(self.front) => {
+                self.kill("the `lock` process was killed");
+            }
+            (Lease::Over, _) => self.kill("the session expired"),
             (_, Stage::Terminating(Some(until))) if until <= now => self.kill_all(),
             (Lease::Until(until), _) => {
                 let left = until.saturating_duration_since(now);
                 let ttl = self.client.terms().ttl;
-                let why = || format!("no quorum has renewed the session for {:?}", ttl - left);
+                let why = || format!("no quorum has renewed the lease for {:.1?}", ttl - left);
                 if left <= ttl * TENTHS_LEFT.1 / 10 {
                     self.kill(&why());
                 } else if left <= ttl * TENTHS_LEFT.0 / 10 {
@@ -359,7 +361,10 @@ impl Supervisor<'_> {
         let is_alone = is_stopped(self.front) && !is_stopped(self.command);
         self.stopped_alone = if is_alone { self.stopped_alone + 1 } else { 0 };
         if self.stopped_alone == CHECKS_PER_TTL {
-            self.terminate("`lock` itself is stopped, but its command runs", Some(KILL_DELAY));
+            self.terminate(
+                "the `lock` process is suspended, but its command is still running",
+                Some(KILL_DELAY),
+            );
         }
     }
 
@@ -439,7 +444,7 @@ impl Supervisor<'_> {
     async fn finish(self, status: WaitStatus) -> Result<(), Failure> {
         drop(self.sentinel);
         let is_over = self.client.lease() == Lease::Over;
-        if let Some(why) = self.lost.as_deref().or(is_over.then_some("the session is over")) {
+        if let Some(why) = self.lost.as_deref().or(is_over.then_some("the session expired")) {
             if self.given_up.is_none() {
                 // Release the other locks of the session, if a quorum answers.
                 let _ = timeout(END_TIMEOUT, self.client.end()).await;

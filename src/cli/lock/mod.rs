@@ -58,38 +58,41 @@ pub(super) use tied::{TiedArgs, run_tied};
 
 /// Hold locks while a command runs; list, show, check and break locks.
 ///
-/// `lock` waits until it has all the named locks, runs the command, and releases the locks when the
-/// command ends. Everything after `--` belongs to the command, which finds its fencing token in
-/// INDELIBLE_LOCK_TOKEN. With a command, --json prints to stderr. Without a command, `lock` prints
-/// each lock with its fencing token and its session, and exits. The locks stay held until
-/// `indelible unlock`, or until the lease (--ttl) expires.
+/// `lock` waits until it has acquired all the named locks, runs the command, and releases the locks
+/// when the command exits. Everything after `--` is the command, which receives its fencing token
+/// in INDELIBLE_LOCK_TOKEN. With a command, --json prints to stderr. Without a command, `lock`
+/// prints each lock with its fencing token and session ID, and exits. The locks are then held until
+/// you run `indelible unlock` or the lease (--ttl) expires.
 ///
 /// While another session holds a lock, `lock` retries with random backoff. With --wait it joins a
-/// FIFO queue. With --nowait it exits at once. A request that would cause a deadlock is refused,
-/// and the cycle is named. A `lock` inside the command of another `lock` counts as a request of
-/// that holder.
+/// FIFO queue instead, and with --nowait it exits immediately. A request that would cause a
+/// deadlock is rejected, and the error shows the cycle. If `lock` runs inside the command of
+/// another `lock`, its request counts as a request by the outer holder.
 ///
-/// `lock` renews the lease of its session while the command runs, also while the job is stopped
-/// (Ctrl-Z). If no quorum answers, the command gets SIGTERM when 40 % of --ttl are left, and
-/// SIGKILL when 10 % are left: before the servers can grant the lock to another session. The same
-/// happens if somebody breaks the lock, or kills or stops `lock` alone. `lock` cannot terminate
-/// processes of other users (sudo), and does not see what another service starts for the command
-/// (systemd-run, docker, ssh). If the whole machine is paused (suspend, a frozen container), only
-/// the fencing token protects: the guarded resource must refuse every token below the highest that
-/// it has seen.
+/// `lock` renews its session's lease while the command runs, even while the job is suspended
+/// (Ctrl-Z). If no quorum responds, `lock` sends the command SIGTERM when 40% of --ttl remains and
+/// SIGKILL when 10% remains, before the cluster can grant the lock to another session. The command
+/// is also terminated if the lock is broken, or if only the `lock` process is killed or suspended.
+/// `lock` cannot terminate other users' processes (sudo), and cannot track processes that another
+/// service starts for the command (systemd-run, docker, ssh). If the whole machine is paused
+/// (suspend, a frozen container), the fencing token is the only protection: the protected resource
+/// must reject any token lower than the highest it has seen.
 ///
-/// A command that ends by itself may leave processes behind, which keep running without the lock.
-/// If a signal stops the job, the lock is held until the work that was running has ended. Work that
-/// the signal has missed gets SIGTERM. Daemons (setsid -f), and what the job starts after the
-/// signal, run on. Another Ctrl-C or `kill` of `lock` kills the work. SIGTERM, SIGHUP, SIGINT,
-/// SIGQUIT, SIGUSR1 and SIGUSR2 are forwarded after half a second, unless the command has got them
-/// from their sender. Signals that are ignored at the start (nohup) stay ignored.
+/// A command that exits on its own may leave processes behind, which keep running without the lock.
+/// If a signal terminates the job, the lock is held until the processes that were running at that
+/// moment have exited, and any that did not receive the signal are sent SIGTERM. Daemons (setsid
+/// -f) and processes started after the signal keep running. To kill the processes that `lock` is
+/// waiting for, press Ctrl-C again or `kill` the `lock` process. SIGTERM, SIGHUP, SIGINT, SIGQUIT,
+/// SIGUSR1 and SIGUSR2 are forwarded after half a second, unless the command received them
+/// directly. Signals that are ignored at startup (nohup) stay ignored.
 ///
-/// A lock may be called `ls`, `show`, `check` or `break`, too: `lock ls -- COMMAND` holds it.
+/// A lock may also be named `ls`, `show`, `check` or `break`. For example, `lock ls -- COMMAND`
+/// holds the lock named `ls`.
 ///
-/// Exit status: that of the command; 128 + N if signal N ended it; 126 or 127 if it cannot be run;
-/// 75 if a lock is busy, --wait times out, or the request is a deadlock (-E changes it); 76 if the
-/// lock was lost while the command ran; 69 if no quorum answers; 64 for a wrong command line.
+/// Exit status: the command's exit status; 128 + N if signal N terminated the command; 126 or 127
+/// if the command cannot be run; 75 if a lock is busy, --wait times out, or the request would
+/// deadlock (use -E to change this status); 76 if the lock was lost while the command was running;
+/// 69 if no quorum responds; 64 for invalid arguments.
 #[derive(clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(subcommand_negates_reqs = true, disable_help_subcommand = true)]
@@ -105,25 +108,25 @@ Examples:
 pub(super) struct LockArgs {
     #[command(subcommand)]
     about: Option<LockCommand>,
-    /// Names of the locks, with commas between them. A name is up to 1024 bytes; blanks around it
-    /// do not count
+    /// Comma-separated lock names. Each name can be up to 1024 bytes long, and surrounding
+    /// whitespace is ignored
     #[arg(required_unless_present = "script", value_name = "NAME[,NAME..]")]
     names: Option<OsString>,
-    /// Take the argument as one name, which may hold commas
+    /// Treat the argument as a single name, which may contain commas
     #[arg(long, env = "INDELIBLE_ONE", overrides_with = "one")]
     one: bool,
     /// Do not wait: exit with status 75 if a lock is busy
     #[arg(long, short = 'n', env = "INDELIBLE_NOWAIT", conflicts_with = "wait")]
     nowait: bool,
-    /// Wait in the queue, for this long at most
+    /// Wait in the queue for at most this long
     #[arg(long, short = 'w', env = "INDELIBLE_LOCK_WAIT", value_name = "DUR")]
     wait: Option<humantime::Duration>,
-    /// Exit status, in place of 75, if the locks cannot be acquired
+    /// Exit status to use instead of 75 if the locks cannot be acquired
     #[arg(long, short = 'E', env = "INDELIBLE_CONFLICT_EXIT_CODE", value_name = "N")]
     conflict_exit_code: Option<u8>,
-    /// Run the lines `lock NAME`, `unlock NAME` and `list [PREFIX]` of this file in one session,
-    /// and print each answer. `-` answers each line of standard input as it comes, with a prompt on
-    /// a terminal. The locks are released at the end
+    /// Run the `lock NAME`, `unlock NAME` and `list [PREFIX]` commands in this file in a single
+    /// session, and print each response. Pass `-` to run each line of standard input as it arrives,
+    /// with a prompt on a terminal. All locks are released on exit
     #[arg(long, env = "INDELIBLE_SCRIPT", value_name = "FILE")]
     #[arg(conflicts_with_all = ["names", "command", "wait"])]
     script: Option<PathBuf>,
@@ -139,9 +142,9 @@ pub(super) struct LockArgs {
 enum LockCommand {
     #[command(about = "List the locks that are held")]
     Ls(LsArgs),
-    #[command(about = "Show who holds a lock, and who waits for it")]
+    #[command(about = "Show who holds a lock and who is waiting for it")]
     Show(ShowArgs),
-    #[command(about = "Check whether a fencing token is the current one of a lock")]
+    #[command(about = "Check whether a fencing token is a lock's current token")]
     Check(CheckArgs),
     #[command(about = "Revoke a lock from its holder")]
     Break(BreakArgs),
@@ -155,24 +158,25 @@ pub(crate) struct SessionArgs {
     json: bool,
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Lease of the session: after this long without contact, the servers end the session and
-    /// release its locks
+    /// Session lease. After this long without contact, the session expires and its locks are
+    /// released
     #[arg(long, env = "INDELIBLE_TTL", default_value = "10s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
     ttl: humantime::Duration,
-    /// Timeout: exit with status 69 after this long without an answer from a quorum
+    /// Exit with status 69 after this long without a response from a quorum
     #[arg(long, env = "INDELIBLE_CONNECT_TIMEOUT", default_value = "5s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
     connect_timeout: humantime::Duration,
-    /// Replica that gets a request first: `leader`, `random`, `hash` (requests for the same locks
-    /// always go to the same one), or the id of a replica
+    /// Replica to send each request to first: `leader`, `random`, `hash` (requests for the same
+    /// locks always go to the same replica), or a node ID
     #[arg(long, env = "INDELIBLE_ROUTE", default_value = "leader", value_parser = way)]
     #[arg(help_heading = SESSION)]
     route: Way,
-    /// Print on stderr which replica gets each request first. Retries and reads go to the leader
+    /// Print on stderr which replica each request is sent to first. Retries and reads go to the
+    /// leader
     #[arg(long, short = 'v', env = "INDELIBLE_VERBOSE", help_heading = SESSION)]
     verbose: bool,
-    /// Text that shows others who holds a lock. By default `user@host pid N`
+    /// Label that identifies this lock holder to other clients. Defaults to `user@host pid N`
     #[arg(long, env = "INDELIBLE_LABEL", help_heading = SESSION)]
     label: Option<String>,
     #[command(flatten)]
@@ -238,7 +242,7 @@ impl SessionArgs {
     fn open(&self, cluster: &Cluster) -> Result<LockClient, Failure> {
         let (ttl, timeout) = (*self.ttl, *self.connect_timeout);
         if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
-            let line = format!("--ttl {}: give 200ms to 30days", self.ttl);
+            let line = format!("--ttl {}: must be between 200ms and 30days", self.ttl);
             return Err(Failure::new(Status::Usage, line));
         }
         let label = Bytes::from(self.label.clone().unwrap_or_else(own_label));
@@ -332,7 +336,7 @@ fn hint(args: &LockArgs) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "indelible: note: this takes a lock named {name:?}. If you meant the command, type \
+        "indelible: note: acquiring a lock named {name:?}. If you meant the subcommand, run \
          `indelible lock {meant}`, with all flags after `{meant}`"
     ))
 }
@@ -447,7 +451,7 @@ fn way(text: &str) -> Result<Way, String> {
         id => id
             .parse()
             .map(|id| Way::Node(NodeId(id)))
-            .map_err(|_| "expected leader, random, hash or the id of a replica".to_owned()),
+            .map_err(|_| "expected leader, random, hash or a node ID".to_owned()),
     }
 }
 

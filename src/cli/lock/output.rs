@@ -88,7 +88,7 @@ impl Output {
                 (Status::Busy, format!("deadlock: {}", cycle_line(&cycle, left_out)), object)
             }
             Outcome::Refused(refusal) => return self.invalid(refusal),
-            Outcome::Granted(_) => unreachable!("what is granted is not refused"),
+            Outcome::Granted(_) => unreachable!("a granted request is not a failure"),
         };
         self.failure(status, &line, &object)
     }
@@ -157,7 +157,7 @@ impl Output {
 
     /// Warns that the lock is at risk, and that the command is being sent `signal`.
     pub(super) fn danger(self, why: &str, signal: &str) {
-        let line = format!("the lock is in danger: {why}. The command gets {signal}");
+        let line = format!("the lock may be lost: {why}; sending {signal} to the command");
         self.warn(&line, &json!({ "result": "in danger", "why": why, "sent": signal }));
     }
 
@@ -165,22 +165,23 @@ impl Output {
     pub(super) fn signalled(self, process: &Process, signal: Signal) {
         let sent = if signal == Signal::KILL { "SIGKILL" } else { "SIGTERM" };
         let object = json!({ "result": "signalled", "processes": [process.id.pid], "sent": sent });
-        self.warn(&format!("process {} gets {sent}", process_name(process)), &object);
+        self.warn(&format!("sent {sent} to process {}", process_name(process)), &object);
     }
 
     /// Reports the processes for which the lock is still held.
     pub(super) fn awaited(self, processes: &[Process]) {
         let names = processes.iter().map(process_name).collect::<Vec<_>>().join(", ");
         let ids: Vec<i32> = processes.iter().map(|it| it.id.pid).collect();
-        let line = format!("the command has ended, but `lock` waits for these processes: {names}");
+        let line =
+            format!("the command exited, but `lock` is still waiting for these processes: {names}");
         self.warn(&line, &json!({ "result": "waiting", "processes": ids }));
     }
 
     /// Reports a process of the command that `lock` cannot signal.
     pub(super) fn out_of_reach(self, process: &Process) {
         let line = format!(
-            "`lock` cannot end processes of another user. They run on while somebody else may get \
-             the lock: {}. End them: sudo kill {}",
+            "cannot terminate process {} because it belongs to a different user. It may still be \
+             running when another client acquires the lock. To terminate it, run: sudo kill {}",
             process_name(process),
             process.id.pid
         );
@@ -197,7 +198,8 @@ impl Output {
             holder_label: hold.label.clone(),
         };
         let line = format!(
-            "deadlock: \"{}\" is {}. This command runs under that lock, and would wait for itself",
+            "deadlock: \"{}\" is {}. This command is running under that lock, so it would wait for \
+             itself",
             harmless(name),
             hold_line(hold, None)
         );
@@ -228,20 +230,20 @@ impl Output {
             }));
         } else {
             let request = harmless(&request);
-            logging::print(&format!("request {number} ({request}) goes to replica {}", node.0));
+            logging::print(&format!("sending request {number} ({request}) to replica {}", node.0));
         }
     }
 
     /// Returns the failure after the lock was lost.
     pub(super) fn lost(self, why: &str) -> Failure {
-        let line = format!("the lock was lost while the command ran: {why}");
+        let line = format!("the lock was lost while the command was running: {why}");
         self.failure(Status::LockLost, &line, &json!({ "result": "lost", "why": why }))
     }
 
     /// Reports that the command has ended, but its lock is not released yet.
     pub(super) fn not_freed(self, error: &Error, ttl: Duration) {
         let (why, ttl) = (error.to_string(), humantime::format_duration(ttl));
-        let line = format!("the lock is not released yet. It becomes free in {ttl} at most: {why}");
+        let line = format!("failed to release the lock, which will expire within {ttl}: {why}");
         self.warn(&line, &json!({ "result": "not freed", "why": why }));
     }
 
@@ -261,7 +263,8 @@ pub(super) fn explain_lease(
     let flags: Vec<String> = cluster_flags.iter().map(|it| shell::quote(it.as_bytes())).collect();
     let flags = format!("--session {} {}", full_id(session), flags.join(" "));
     let mut lines = format!(
-        "indelible: held for {} (--ttl), because no command renews the lease. To release earlier:",
+        "indelible: the lease expires in {} (--ttl) because no command is running to renew it. To \
+         unlock earlier, run:",
         humantime::format_duration(ttl)
     );
     for (name, token) in tokens {
@@ -337,7 +340,7 @@ pub(super) fn hold_object(hold: &Hold, left: Option<Duration>) -> Value {
 pub(super) fn waiter_line(waiter: &Waiter) -> String {
     let how = match waiter.line {
         Line::Queued => "waits in the queue",
-        Line::Trying => "asks again and again",
+        Line::Trying => "has been retrying",
     };
     let (label, session, since) = (harmless(&waiter.label), shown_id(waiter.session), waiter.since);
     format!("{label} (session {session}) {how} since slot {since}")
@@ -412,10 +415,10 @@ pub(super) fn edge_object(edge: &Edge) -> Value {
 
 pub(super) fn refusal_line(refusal: Refusal) -> &'static str {
     match refusal {
-        Refusal::NoNames => "give the name of a lock",
-        Refusal::TooManyNames => "a request may name 64 locks at most",
-        Refusal::EmptyName => "the name of a lock is empty: check the commas",
-        Refusal::LongName => "the name of a lock is longer than 1024 bytes",
+        Refusal::NoNames => "no lock name was specified",
+        Refusal::TooManyNames => "too many locks in one request (the limit is 64)",
+        Refusal::EmptyName => "a lock name is empty; check for stray commas",
+        Refusal::LongName => "a lock name is longer than 1024 bytes",
         Refusal::LongLabel => "the label is longer than 256 bytes",
         Refusal::LongReason => "the reason is longer than 1024 bytes",
     }

@@ -79,7 +79,7 @@ async fn execute(
     // A prompt would corrupt the next line of JSON.
     let has_prompt = is_interactive && logging::format() == logging::Format::Text;
     if is_interactive {
-        logging::print(&format!("Type {USAGE}. The locks are released at the end."));
+        logging::print(&format!("Enter {USAGE}. All locks are released on exit."));
     }
     loop {
         while under_way.len() == IN_FLIGHT || lines.is_empty() && !under_way.is_empty() {
@@ -118,7 +118,7 @@ async fn execute(
 
 fn read_file(path: &Path) -> Result<mpsc::Receiver<Parsed>, Failure> {
     let script = text::read_file(path, MIB_MAX).map_err(|error| {
-        Failure::new(Status::Missing, format!("script {}: {error}", path.display()))
+        Failure::new(Status::Missing, format!("cannot read script {}: {error}", path.display()))
     })?;
     let orders = parse(&script)?;
     let (sender, lines) = mpsc::channel(orders.len().max(1));
@@ -138,7 +138,10 @@ fn read_stdin() -> Result<mpsc::Receiver<Parsed>, Failure> {
             let parsed = match line {
                 Ok(line) => parse_line(reader.last_line(), &line),
                 Err(ReadError::Line(error)) => Err(Failure::new(Status::Usage, error)),
-                Err(error) => Err(Failure::new(Status::Missing, format!("script -: {error}"))),
+                Err(error) => Err(Failure::new(
+                    Status::Missing,
+                    format!("cannot read the script from standard input: {error}"),
+                )),
             };
             if sender.blocking_send(parsed).is_err() {
                 return;
@@ -182,13 +185,13 @@ fn parse_line(number: usize, line: &[u8]) -> Parsed {
 fn name_warning(name: &[u8]) -> Option<String> {
     let mut words = name.split(u8::is_ascii_whitespace);
     let advice = if words.clone().skip(1).any(|word| word.starts_with(b"#")) {
-        "A comment needs a line of its own"
+        "A comment must be on its own line"
     } else if name.contains(&b',') || words.nth(1).is_some() {
-        "For several locks, write a line for each"
+        "To use several locks, put each on its own line"
     } else {
         return None;
     };
-    Some(format!("all of \"{}\" is one name. {advice}", harmless(name)))
+    Some(format!("\"{}\" is treated as a single lock name. {advice}", harmless(name)))
 }
 
 /// Returns the request for a `lock` or `unlock` line, and `None` for other lines.

@@ -13,10 +13,10 @@ use super::output::Output;
 use crate::cli::common::exit::{Failure, Status};
 use crate::tools::local::tied;
 
-/// Run a command that ends when its parent ends.
+/// Run a command that is terminated when its parent exits.
 #[derive(clap::Args)]
 pub(crate) struct TiedArgs {
-    /// Process id of the parent
+    /// Process ID of the parent
     #[arg(long, env = "INDELIBLE_TIED", value_name = "PID")]
     parent: u32,
     /// Report a failure as `lock --json` does

@@ -33,18 +33,19 @@ use crate::services::poll::{Office, PollId, Row, Told};
 use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
 
-/// Join under a name, answer polls, and keep the results in a file.
+/// Join under a name, answer polls, and save the results to a file.
 ///
-/// The file gets a line `ID YES NO` for each poll that asked this name: in order, exactly once,
-/// even if the client or servers crash. After a crash, start the client again with the same name
-/// and file. A file that holds anything else, or results of another cluster, is left unchanged
-/// (exit status 78).
+/// For each poll that included this name, the client appends a line `ID YES NO` to the file.
+/// Results are written in order and exactly once, even if the client or the servers crash. After a
+/// crash, restart the client with the same name and file. If the file contains anything else, or
+/// results from a different cluster, the client leaves it unchanged and exits with status 78.
 ///
-/// Only one client can use a file or a name. A second client on the same file exits with status 75.
-/// If another client joins under the same name, the first one exits with status 75.
+/// Only one client at a time can use a given file or name. A second client that uses the same file
+/// exits with status 75. If a second client joins under the same name, the first client exits with
+/// status 75.
 ///
-/// With `--answer ask` the client reads `y` or `n` from standard input, a line for each open poll.
-/// On a terminal, a key is enough.
+/// With `--answer ask`, the client reads one line (`y` or `n`) from standard input for each open
+/// poll. On a terminal, press the key without Enter.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
@@ -58,7 +59,7 @@ pub(super) struct ClientArgs {
     /// File for the results. The client creates it if it does not exist
     #[arg(long, env = "INDELIBLE_RESULTS", value_name = "FILE")]
     results: PathBuf,
-    /// Answer to each poll
+    /// How to answer each poll
     #[arg(long, env = "INDELIBLE_ANSWER", value_enum, default_value_t = Answering::Ask)]
     answer: Answering,
 }
@@ -227,7 +228,7 @@ impl Voter {
         };
         match self.waiting() {
             Some(held) => held.given = Some(yes),
-            None => self.screen.print("no poll waits for your answer")?,
+            None => self.screen.print("no poll is waiting for your answer")?,
         }
         Ok(())
     }
@@ -379,14 +380,14 @@ impl Voter {
                         tokio::join!(no_quorum(&self.cluster), Diagnosis::of(&self.cluster));
                     let why = since.unwrap_or_else(|| error.to_string());
                     let advice = harmless(diagnosis.advice().as_bytes());
-                    self.screen.print(&format!("{why}; still asking. {advice}"))?;
+                    self.screen.print(&format!("{why}; retrying. {advice}"))?;
                 }
                 Ok(())
             }
             Error::Refused(refused) if !refused.is_final => {
                 if !std::mem::replace(&mut self.is_silent, true) {
                     let cause = harmless(refused.cause.as_bytes());
-                    self.screen.print(&format!("{cause}; still asking"))?;
+                    self.screen.print(&format!("{cause}; retrying"))?;
                 }
                 Ok(())
             }

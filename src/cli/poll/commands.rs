@@ -15,11 +15,11 @@ use crate::services::poll::messages::FOR_MS_MAX;
 use crate::services::poll::{Ask, PollId, Said, Tally};
 use crate::text::terminal::harmless;
 
-/// Ask all joined clients a question, yes or no.
+/// Ask all joined clients a yes-or-no question.
 ///
-/// Prints the id of the poll and the number of clients that it asks; with --wait also the result. A
-/// client that does not answer in time abstains. If no quorum answers (exit status 69), the poll
-/// may have been opened anyway: `poll ls` shows it.
+/// Prints the poll ID and the number of clients asked. With --wait, also prints the result. A
+/// client that does not answer in time counts as abstaining. If no quorum responds (exit status
+/// 69), the poll may have been opened anyway; check with `poll ls`.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -30,7 +30,7 @@ pub(super) struct OpenArgs {
     session: SessionArgs,
     /// Question to ask
     question: String,
-    /// Time after which the poll closes. Without it, the poll stays open until all have answered
+    /// Close the poll after this long. By default, it stays open until all clients have answered
     #[arg(long = "for", env = "INDELIBLE_FOR", value_name = "DUR")]
     lasts: Option<humantime::Duration>,
     /// Wait until the poll is closed, and print the result
@@ -49,12 +49,13 @@ pub(super) struct OpenArgs {
 
 /// Close a poll now, and print its result.
 ///
-/// Clients that have not answered abstain. A poll that is closed already keeps its result.
+/// Clients that have not answered count as abstaining. A poll that is already closed keeps its
+/// result.
 #[derive(clap::Args)]
 pub(super) struct CloseArgs {
     #[command(flatten)]
     session: SessionArgs,
-    /// Id of the poll
+    /// ID of the poll
     id: u64,
     /// Print the result as one JSON object
     #[arg(long, env = "INDELIBLE_JSON")]
@@ -63,22 +64,22 @@ pub(super) struct CloseArgs {
 
 /// Show a poll, with its result if it is closed.
 ///
-/// Exit status 1 if there is no such poll.
+/// Exits with status 1 if the poll does not exist.
 #[derive(clap::Args)]
 pub(super) struct ShowArgs {
     #[command(flatten)]
     session: SessionArgs,
-    /// Id of the poll
+    /// ID of the poll
     id: u64,
-    /// Print the result as one JSON object, with the answer of each client
+    /// Print the result as one JSON object, including each client's answer
     #[arg(long, env = "INDELIBLE_JSON")]
     json: bool,
 }
 
 /// List all polls, with their results.
 ///
-/// With --names, list the clients that have joined, and up to which poll each has the results in
-/// its file.
+/// With --names, lists the clients that have joined instead, and the last poll whose result each
+/// client has saved to its results file.
 #[derive(clap::Args)]
 pub(super) struct LsArgs {
     #[command(flatten)]
@@ -96,7 +97,10 @@ pub(super) fn open(args: &OpenArgs) -> Result<(), Failure> {
     let question = Bytes::from(args.question.clone());
     let every = args.every.map_or(std::time::Duration::from_secs(1), Into::into);
     if every.is_zero() {
-        return Err(Failure::new(Status::Usage, "--every 0s: give a longer time"));
+        return Err(Failure::new(
+            Status::Usage,
+            "--every 0s: the interval must be greater than zero",
+        ));
     }
     args.session.with_client(async |poll_client| {
         let mut every = interval(every);
@@ -198,5 +202,5 @@ async fn names(poll_client: &PollClient, json: bool) -> Result<(), Failure> {
 }
 
 fn none(id: u64) -> Failure {
-    Failure::new(Status::Failed, format!("there is no poll {id}"))
+    Failure::new(Status::Failed, format!("poll {id} does not exist"))
 }

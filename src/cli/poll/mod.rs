@@ -27,9 +27,10 @@ use crate::tools::blocking::Blocking;
 
 /// Open a poll, answer polls, and show results.
 ///
-/// A poll asks one question, yes or no. `open` asks all clients that have joined at that moment.
-/// The poll closes when all have answered, when the time of --for expires, or by `close`. `client`
-/// joins under a name, answers, and keeps the results in a file.
+/// A poll asks one yes-or-no question. `open` sends the question to all clients that have joined at
+/// that moment. The poll closes when all of them have answered, when the time set by --for expires,
+/// or when you run `close`. `client` joins under a name, answers polls, and saves the results to a
+/// file.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -52,7 +53,7 @@ enum PollCommand {
     Ls(commands::LsArgs),
     #[command(about = "Show the primary, the backup, and the clients of each")]
     Status(status::StatusArgs),
-    #[command(about = "Join, answer polls, and keep the results in a file")]
+    #[command(about = "Join, answer polls, and save the results to a file")]
     Client(client::ClientArgs),
 }
 
@@ -61,12 +62,12 @@ enum PollCommand {
 struct SessionArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Lease of the session: after this long without contact, the servers end the session, and its
-    /// client counts as gone
+    /// Session lease. After this long without contact, the session expires and the client is
+    /// considered to have left
     #[arg(long, env = "INDELIBLE_TTL", default_value = "10s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
     ttl: humantime::Duration,
-    /// Timeout: exit with status 69 after this long without an answer from a quorum
+    /// Exit with status 69 after this long without a response from a quorum
     #[arg(long, env = "INDELIBLE_CONNECT_TIMEOUT", default_value = "15s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
     connect_timeout: humantime::Duration,
@@ -88,7 +89,7 @@ impl SessionArgs {
     fn terms(&self) -> Result<Terms, Failure> {
         let (ttl, timeout) = (*self.ttl, *self.connect_timeout);
         if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
-            let line = format!("--ttl {}: give 200ms to 30days", self.ttl);
+            let line = format!("--ttl {}: must be between 200ms and 30days", self.ttl);
             return Err(Failure::new(Status::Usage, line));
         }
         Ok(Terms { ttl, patience: timeout, loss: self.lossy.loss() })

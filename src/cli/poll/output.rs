@@ -95,13 +95,16 @@ pub(super) fn refusal_line(refusal: Refusal) -> &'static str {
     match refusal {
         Refusal::EmptyName => "the name is empty",
         Refusal::LongName => "the name is longer than 64 bytes",
-        Refusal::TooManyNames => "256 clients have joined already: one of them must leave first",
+        Refusal::TooManyNames => {
+            "cannot join: the limit of 256 clients has been reached; another client must leave \
+             first"
+        }
         Refusal::EmptyQuestion => "the question is empty",
         Refusal::LongQuestion => "the question is longer than 1024 bytes",
-        Refusal::LongTime => "--for may be 30 days at most",
+        Refusal::LongTime => "--for must be at most 30 days",
         Refusal::TooManyPolls => {
-            "at least 256 polls wait for the first open one: close that with \
-             `indelible poll close ID`"
+            "too many polls: at least 256 are waiting for the oldest open poll to close; close it \
+             with `indelible poll close ID`"
         }
     }
 }

@@ -24,12 +24,13 @@ use crate::wire::client::{NodeStatus, Role};
 
 /// Show the primary, the backup, the open polls, and the clients of each member.
 ///
-/// The role of a member is `primary`; `backup`; `joining`, while it catches up; `taking over`;
-/// `witness`; or `suspended`, if it has missed five heartbeats of the primary. Exit status 69 if no
-/// quorum answers: then only the members that answer are shown.
+/// A member's role is `primary`, `backup`, `joining` (catching up), `taking over`, `witness`, or
+/// `suspended` (it has missed five heartbeats from the primary). If no quorum responds, only the
+/// responding members are shown and the exit status is 69.
 ///
-/// The epoch counts the primaries so far, from 1. It is not the view of `indelible status`, which
-/// also counts failed elections. --json has the epoch under its former name `view`, too.
+/// The epoch starts at 1 and increases with each new primary. It differs from the view in
+/// `indelible status`, which also counts failed elections. --json also reports the epoch under its
+/// former name, `view`.
 #[derive(clap::Args)]
 pub(super) struct StatusArgs {
     #[command(flatten)]
@@ -95,7 +96,7 @@ pub(super) async fn no_quorum(cluster: &Cluster) -> Option<String> {
     let longest = members.iter().filter_map(|it| Some((silence(it)?, it.member.id.0)));
     let (silence, node) = longest.max()?;
     let since = clock(Duration::from_millis(silence));
-    Some(format!("no quorum since {since}, reports node {node}"))
+    Some(format!("no quorum since {since} (reported by node {node})"))
 }
 
 /// Returns a member's role and, if the member is suspended, the time when that began.
