@@ -20,23 +20,24 @@ const CALL_CONNECTIONS: u64 = 512;
 
 #[derive(clap::Args)]
 pub(crate) struct ApiArgs {
-    /// Serve the HTTP API for lines, locks and polls at this address. Without --tokens, it must be
-    /// a loopback address, such as 127.0.0.1:7081
+    /// Serve the HTTP API for messages, locks and polls at this address. Without --tokens, it must
+    /// be a loopback address, such as 127.0.0.1:7081
     #[arg(long, env = "INDELIBLE_API", value_name = "[HOST:]PORT", value_parser = address::http)]
     #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1:7081")]
     api: Option<String>,
-    /// File with the callers of the API, one in each line: NAME SECRET. Further words narrow a
-    /// token: read or write, room, locks, polls, topics, topic:NAME. The file is read again when it
-    /// changes, and at SIGHUP. An API with tokens answers to any host name
+    /// File of API tokens, one `NAME SECRET` per line. Additional words on a line restrict the
+    /// token: read or write, room, locks, polls, topics, topic:NAME. The file is reloaded when it
+    /// changes, and on SIGHUP. With tokens, the API accepts requests for any host name
     #[arg(long, env = "INDELIBLE_TOKENS", value_name = "FILE", requires = "api")]
     tokens: Option<PathBuf>,
-    /// The lines of such a file, with commas between them. Other users of this machine can read a
-    /// command line: prefer the variable or the file
+    /// Comma-separated API tokens, in the same format as the lines of the --tokens file. Command
+    /// lines are visible to other users of this machine, so prefer the environment variable or the
+    /// file
     #[arg(long, env = "INDELIBLE_API_TOKENS", hide_env_values = true, value_name = "LIST")]
     #[arg(requires = "api", conflicts_with = "tokens")]
     api_tokens: Option<String>,
-    /// The most streams that the API keeps open. Each takes a connection, and the API uses at most
-    /// half of `ulimit -Hn`. By default 256, or fewer if that limit is below 1024
+    /// Maximum number of open API streams. Each stream uses a connection, and the API's connections
+    /// are limited to half of `ulimit -Hn`. Defaults to 256, or fewer if `ulimit -Hn` is below 1024
     #[arg(long, env = "INDELIBLE_API_STREAMS", value_name = "COUNT", requires = "api")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     api_streams: Option<u16>,
@@ -74,25 +75,27 @@ impl ApiArgs {
         let tokens = tokens.or(listed).transpose()?;
         let listener = listener::listen(wanted).map_err(|error| match error {
             listener::Error::Taken(_) => {
-                let line = format!("{wanted} is in use: choose another address with --api");
+                let line =
+                    format!("{wanted} is already in use; choose a different address with --api");
                 Failure::new(Status::Unavailable, line)
             }
             listener::Error::Unknown(_, why) => {
-                let line = format!("--api {wanted}: {why}. Give HOST:PORT, as in 127.0.0.1:7081");
+                let line =
+                    format!("--api {wanted}: {why}. Expected HOST:PORT, such as 127.0.0.1:7081");
                 Failure::new(Status::Usage, line)
             }
             listener::Error::Other(..) => Failure::new(Status::Unavailable, error),
         })?;
         let address = listener.local_addr().map_err(|error| Failure::system(&error))?;
         let danger = if address.ip().to_canonical().is_loopback() {
-            has_entry_rules.then_some("bypass the page's join code or login")
+            has_entry_rules.then_some("bypass the web UI's join code or login")
         } else {
             Some("let other machines write under any name")
         };
         if let (Some(danger), None) = (danger, &tokens) {
             let line = format!(
-                "--api {wanted} would {danger}: add --tokens FILE, with a line `NAME SECRET` for \
-                 each caller"
+                "--api {wanted} would {danger}; pass --tokens FILE, with one `NAME SECRET` line \
+                 per client"
             );
             return Err(Failure::new(Status::Usage, line));
         }
@@ -106,7 +109,10 @@ impl ApiArgs {
         let room = u16::try_from(room).unwrap_or(u16::MAX);
         let streams = self.api_streams.unwrap_or(api::STREAMS_DEFAULT.min(room));
         if streams > room {
-            let line = format!("--api-streams {streams}: raise `ulimit -Hn`, which allows {room}");
+            let line = format!(
+                "--api-streams {streams}: the open file limit allows at most {room} streams; raise \
+                 it with `ulimit -Hn`"
+            );
             return Err(Failure::new(Status::Usage, line));
         }
         Ok(streams)

@@ -19,24 +19,25 @@ use crate::tools::local::{self, LocalCluster};
 
 /// Measure the throughput and latency of a cluster.
 ///
-/// The load is a closed loop: each client sends its next message when a reply has arrived.
-/// `bench` prints the rate of acknowledged messages and the percentiles of their latency. The
-/// messages stay in the log of the room. With --locks each client locks and unlocks a lock of its
-/// own, and `bench` counts these pairs.
+/// The load is a closed loop: each client sends its next message after it receives a response.
+/// `bench` prints the rate of acknowledged messages and their latency percentiles. The messages
+/// remain in the chat log. With --locks, each client repeatedly acquires and releases its own lock,
+/// and `bench` counts these pairs.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
-  indelible bench --local 3       # on three nodes that are started for this, and removed
+  indelible bench --local 3       # on a temporary three-node cluster
   indelible bench -f room.toml --clients 64 --seconds 10
   indelible bench --local 3 --clients 1 --depth 256")]
 pub(crate) struct BenchArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Start NODES nodes on this machine and measure these. With --service all, they run all
-    /// services
+    /// Start and measure a temporary cluster of NODES nodes on this machine. With --service all,
+    /// the nodes run all services
     #[arg(long, env = "INDELIBLE_LOCAL", value_name = "NODES")]
     local: Option<u16>,
-    /// Folder for the stores of --local. If it cannot be written, a temporary folder is used
+    /// Directory for the stores of the --local cluster. If it is not writable, a temporary
+    /// directory is used
     #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
     data: PathBuf,
     /// Number of clients
@@ -45,13 +46,13 @@ pub(crate) struct BenchArgs {
     /// Number of messages that each client has in flight, up to 256
     #[arg(long, env = "INDELIBLE_DEPTH", default_value_t = 1, value_name = "N")]
     depth: usize,
-    /// Seconds to measure. A tenth of this is added before, to warm up
+    /// Number of seconds to measure, after an additional warm-up of one tenth of that time
     #[arg(long, env = "INDELIBLE_SECONDS", default_value_t = 5)]
     seconds: u64,
     /// Length of each message in bytes
     #[arg(long, env = "INDELIBLE_SIZE", default_value_t = 256, value_name = "BYTES")]
     size: usize,
-    /// Measure a lock service in place of a chat room
+    /// Measure the lock service instead of the chat room
     #[arg(long, env = "INDELIBLE_LOCKS")]
     locks: bool,
     /// Print the result as one JSON object
@@ -78,11 +79,12 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
         return Err(Failure::new(Status::Usage, "--clients and --seconds must be at least 1"));
     }
     if !(1..=IN_FLIGHT_MAX).contains(&args.depth) {
-        let line = format!("--depth {}: a client has 1 to {IN_FLIGHT_MAX} in flight", args.depth);
+        let line = format!("--depth {}: must be between 1 and {IN_FLIGHT_MAX}", args.depth);
         return Err(Failure::new(Status::Usage, line));
     }
     if args.locks && args.depth > 1 {
-        let line = "--depth is for messages: a client must have its lock before it releases it";
+        let line = "--depth must be 1 with --locks, because a client has to acquire its lock \
+                    before releasing it";
         return Err(Failure::new(Status::Usage, line));
     }
     let tally = crate::cli::runtime()?.wait_for(async {
@@ -98,11 +100,12 @@ pub(crate) fn run(args: &BenchArgs) -> Result<(), Failure> {
 /// Starts a cluster on this machine, measures it, and removes it.
 async fn measure_here(nodes: u16, args: &BenchArgs) -> Result<Tally, Failure> {
     if nodes == 0 || usize::from(nodes) > MEMBERS_MAX {
-        let line = format!("--local {nodes}: a cluster has 1 to {MEMBERS_MAX} nodes");
+        let line =
+            format!("--local {nodes}: the number of nodes must be between 1 and {MEMBERS_MAX}");
         return Err(Failure::new(Status::Usage, line));
     }
     if args.cluster.wants_tls() {
-        tracing::warn!("--certs and --tls are ignored: the cluster of --local does not use TLS");
+        tracing::warn!("ignoring --certs and --tls because a --local cluster does not use TLS");
     }
     let options = local::Options {
         nodes,
@@ -134,7 +137,7 @@ async fn measure(cluster: &Cluster, args: &BenchArgs) -> Result<Tally, Failure> 
     let load = Load::new(args.clients, name, work, amount).with_depth(args.depth);
     let tally = load.run(open, || ()).await?;
     if tally.acknowledged == 0 {
-        return Err(load::timed_out(cluster, &tally, "nothing was acknowledged").await);
+        return Err(load::timed_out(cluster, &tally, "no requests were acknowledged").await);
     }
     Ok(tally)
 }

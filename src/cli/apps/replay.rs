@@ -29,22 +29,23 @@ const OUTPUT_BYTES_MAX: usize = 200;
 
 /// Generate a web page that explains the protocol, step by step.
 ///
-/// The page is a book of short scenes: what a majority is for, what happens when a leader crashes,
-/// why a vote waits for the disk. It shows what each disk holds, which messages travel, and what
-/// happens, in words. The scenes run the real protocol code.
+/// The page contains a series of short scenes: why a majority is needed, what happens when a leader
+/// crashes, and why a vote must wait for the disk. Each scene shows the contents of each disk and
+/// the messages in flight, and explains every step. The scenes run the real protocol code.
 ///
-/// With --seed, the page plays a run of the simulator instead: the same run as `indelible sim` with
-/// this seed. It shows the first 300 steps. If the run violates an invariant, it shows the last 300
-/// steps, and then the invariant. Heartbeats and idle time are left out.
+/// With --seed, the page instead replays the simulator run that `indelible sim` performs with the
+/// same seed. It shows the first 300 steps. If the run violates an invariant, it shows the last 300
+/// steps, followed by the invariant. Heartbeats and idle time are omitted.
 ///
-/// With --trace, the page plays what real members did. `indelible node --trace FILE` writes such
-/// files. Give one for each member. For a cluster on this machine, the
-/// flag --replay of `master`, `grade` and `local` is simpler and shows more.
+/// With --trace, the page replays a real cluster from the files written by
+/// `indelible node --trace FILE`. Pass one file per member. For a cluster on this machine, the
+/// --replay flag of `master`, `grade` and `local` is simpler and shows more.
 ///
-/// With --scene, the page plays a script of your own, in the language of the scenes.
+/// With --scene, the page plays your own script, written in the same language as the built-in
+/// scenes.
 ///
-/// `replay` writes the page to standard output, or to the file of --to. Open the file in a browser;
-/// it needs no server and no network.
+/// `replay` writes the page to standard output, or to the file specified by --to. Open the file in
+/// a browser; it needs no server or network access.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -54,21 +55,21 @@ Examples:
   indelible replay --trace 0.trace 1.trace 2.trace > run.html
   indelible replay --scene mine > mine.html")]
 pub(crate) struct ReplayArgs {
-    /// Play the run of the simulator with this seed
+    /// Replay the simulator run with this seed
     #[arg(long, env = "INDELIBLE_REPLAY_SEED")]
     seed: Option<u64>,
     /// Number of nodes in this run, from 1 to 9. By default the seed determines it
     #[arg(long, env = "INDELIBLE_REPLAY_NODES", requires = "seed")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: Option<u16>,
-    /// Play what members did, from their traces
+    /// Replay a real cluster from its members' trace files
     #[arg(long, env = "INDELIBLE_REPLAY_TRACE", value_name = "FILE", num_args = 1..)]
     #[arg(value_delimiter = ',', conflicts_with_all = ["seed", "scene"])]
     trace: Vec<PathBuf>,
     /// Play this script. docs/replay.md lists the commands
     #[arg(long, env = "INDELIBLE_REPLAY_SCENE", value_name = "FILE", conflicts_with = "seed")]
     scene: Option<PathBuf>,
-    /// Write the page to this file, in place of standard output
+    /// Write the page to this file instead of standard output
     #[arg(long, env = "INDELIBLE_REPLAY_TO", value_name = "FILE")]
     to: Option<PathBuf>,
 }
@@ -84,8 +85,8 @@ impl RunPage {
             // The name of the flag suggests an input, so the file may be the user's script.
             if !is_replaceable(path).map_err(failed)? {
                 let line = format!(
-                    "--replay {}: this is no page of a replay, and stays as it is. The flag names \
-                     the page to write, such as run.html",
+                    "--replay {}: cannot overwrite a file that is not a replay page. This flag \
+                     specifies the output file, such as run.html",
                     path.display()
                 );
                 return Err(Failure::new(Status::Usage, line));
@@ -110,10 +111,10 @@ impl RunPage {
 /// Adds to the page of a failed case its name, and the first line in which its output differs.
 pub(crate) fn add_failure(page: &Path, case: &str, expected: &[u8], got: &[u8]) -> io::Result<()> {
     let why = first_difference(expected, got).unwrap_or_else(|| {
-        "Its output is right, but it took too long or wrote to standard error.".to_owned()
+        "Its output is correct, but it took too long or wrote to standard error.".to_owned()
     });
     let case = shortened(case.as_bytes(), OUTPUT_BYTES_MAX);
-    let line = json!({ "failure": format!("The case \u{201c}{case}\u{201d} fails. {why}") });
+    let line = json!({ "failure": format!("The case \u{201c}{case}\u{201d} failed. {why}") });
     // The file COMMAND may name a master that writes some other page.
     match web::with_line(&String::from_utf8_lossy(&fs::read(page)?), &line.to_string()) {
         Some(text) => fs::write(page, text),
@@ -176,7 +177,7 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
             }
             (None, None) => "indelible replay > book.html".to_owned(),
         };
-        let line = format!("the page is for a browser. Give --to FILE, or type `{way}`");
+        let line = format!("cannot write a web page to a terminal; pass --to FILE, or run `{way}`");
         return Err(Failure::new(Status::Usage, line));
     }
     // Silence the panic hook. The page reports a failing run; an error reports a failing script.
@@ -186,7 +187,7 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
     let lines = lines.map_err(|panic| {
         Failure::new(
             Status::Internal,
-            format!("cannot play this: {}", from_script::message(&*panic)),
+            format!("cannot generate the replay: {}", from_script::message(&*panic)),
         )
     })??;
     let page = web::page(TITLE, &lines);

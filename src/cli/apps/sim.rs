@@ -22,12 +22,12 @@ use crate::tools::audit;
 /// and delays messages, partitions the network, crashes nodes, cuts the power, corrupts disks and
 /// sets clocks back. The same seed gives the same run on every machine.
 ///
-/// Without --count, `sim` shows one run, a line for each event: time, node, event, ballot, slot,
-/// and the progress of the node's disk. With --count it runs that many seeds and reports the first
-/// that fails. --explore is model checking: it tries every order of events in a small cluster.
+/// Without --count, `sim` prints a single run, one line per event: time, node, event, ballot, slot,
+/// and the progress of the node's disk. With --count, it runs that many seeds and reports the first
+/// failure. --explore performs model checking: it tries every order of events in a small cluster.
 ///
-/// With --wal it runs the write-ahead log of one node instead, on a simulated disk that loses and
-/// tears unsynced blocks, and fails writes and syncs.
+/// With --wal, `sim` instead tests the write-ahead log of one node, on a simulated disk that loses
+/// or tears blocks that were not fsynced, and injects write and fsync errors.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -36,7 +36,7 @@ Examples:
   indelible sim --count 20000 --pairs
   indelible sim --wal --count 20000")]
 pub(crate) struct SimArgs {
-    /// Seed of the run, or of the first of many
+    /// Seed of the run, or the first seed with --count
     #[arg(long, env = "INDELIBLE_SIM_SEED", default_value_t = 0)]
     seed: u64,
     /// Number of seeds to run
@@ -45,23 +45,23 @@ pub(crate) struct SimArgs {
     /// Number of nodes, from 1 to 9. By default the seed determines it
     #[arg(long, env = "INDELIBLE_SIM_NODES", value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: Option<u16>,
-    /// Number of threads for --count. By default one for each core
+    /// Number of threads for --count. Defaults to one per core
     #[arg(long, env = "INDELIBLE_SIM_JOBS")]
     jobs: Option<NonZeroUsize>,
     /// With --count, also print how many runs had each pair of features and faults
     #[arg(long, env = "INDELIBLE_SIM_PAIRS", requires = "count", conflicts_with = "wal")]
     pairs: bool,
-    /// Write the trace of each node to a file in this folder, for `indelible audit --trace`:
-    /// `N.trace`, or `N-2.trace` for the second store of node N
+    /// Write each node's trace to a file in this directory, for use with `indelible audit --trace`.
+    /// The files are named `N.trace`, or `N-2.trace` for the second store of node N
     #[arg(long, env = "INDELIBLE_SIM_TRACE", value_name = "FOLDER")]
     #[arg(conflicts_with_all = ["count", "explore"])]
     trace: Option<PathBuf>,
-    /// Search every order of events in this cluster. `small` takes seconds, the others take minutes
-    /// and 6 GB of memory
+    /// Explore every order of events in this scenario. `small` and `leaving` take seconds; the
+    /// others take minutes and 6 GB of memory
     #[arg(long, env = "INDELIBLE_SIM_EXPLORE", value_name = "WORLD")]
     #[arg(conflicts_with_all = ["seed", "count", "nodes", "jobs"])]
     explore: Option<SmallWorld>,
-    /// Simulate the write-ahead log of one node in place of a cluster
+    /// Simulate the write-ahead log of one node instead of a cluster
     #[arg(long, env = "INDELIBLE_SIM_WAL", conflicts_with_all = ["nodes", "trace", "explore"])]
     wal: bool,
     /// With --count or --explore, print the result as one JSON object
@@ -146,7 +146,10 @@ fn run_one(args: &SimArgs) -> Result<(), Failure> {
     let run = std::panic::AssertUnwindSafe(|| sim::run_traced(args.seed, scenario, sinks));
     let report = std::panic::catch_unwind(run);
     let report = report.map_err(|_| {
-        Failure::new(Status::Internal, format!("seed {} fails: the lines above say why", args.seed))
+        Failure::new(
+            Status::Internal,
+            format!("seed {} failed; see the output above for the cause", args.seed),
+        )
     })?;
     writeln!(std::io::stdout(), "{report:?}").map_err(|error| Failure::system(&error))
 }
@@ -206,7 +209,10 @@ fn run_many(args: &SimArgs, count: u64) -> Result<(), Failure> {
 
 fn failure(seed: u64, nodes: Option<u16>, why: &str) -> Failure {
     let command = replay::command(seed, nodes);
-    Failure::new(Status::Internal, format!("seed {seed} fails: {why}. See the run: `{command}`"))
+    Failure::new(
+        Status::Internal,
+        format!("seed {seed} failed: {why}. To replay it, run `{command}`"),
+    )
 }
 
 /// Prints one simulated run of the write-ahead log.
@@ -214,8 +220,8 @@ fn run_one_wal(seed: u64) -> Result<(), Failure> {
     let mut trace = Vec::new();
     let ended = wal::sim::run(seed, Some(&mut trace));
     writeln!(std::io::stdout(), "{}", trace.join("\n")).map_err(|error| Failure::system(&error))?;
-    let counts =
-        ended.map_err(|why| Failure::new(Status::Internal, format!("seed {seed} fails: {why}")))?;
+    let counts = ended
+        .map_err(|why| Failure::new(Status::Internal, format!("seed {seed} failed: {why}")))?;
     writeln!(std::io::stdout(), "{counts:?}").map_err(|error| Failure::system(&error))
 }
 
@@ -246,13 +252,13 @@ fn run_many_wals(args: &SimArgs, count: u64) -> Result<(), Failure> {
         format!(
             "{runs} runs of the log in {seconds:.1} s; {commits} commits, {steps} writes to sled; \
              {kills} kills, {power_cuts} power cuts, {torn_blocks} torn blocks, {errors} failed \
-             writes and syncs"
+             writes and fsyncs"
         )
     };
     writeln!(std::io::stdout(), "{line}").map_err(|error| Failure::system(&error))?;
     let Some((seed, why)) = failed else { return Ok(()) };
     let line =
-        format!("seed {seed} fails: {why}. See the run: `indelible sim --wal --seed {seed}`");
+        format!("seed {seed} failed: {why}. To replay it, run `indelible sim --wal --seed {seed}`");
     Err(Failure::new(Status::Internal, line))
 }
 
@@ -315,12 +321,12 @@ fn summary(findings: &Findings, seconds: f64) -> String {
     let (total, sum) = (findings.total, findings.total.sum);
     format!(
         "{} runs in {seconds:.1} s ({:.0}/s), {} events, {:.1} simulated hours; {} decided, {} \
-         answered, {} reads; {} locks granted, {} deadlocks refused, {} polls closed, {} of their \
-         results written, {} sessions ended; {} crashes, {} disks refused, {} mended, {} stores \
-         replaced, {} came to vote, {} changes of members, {} rolled back and found out, {} \
-         clusters lost for good, {} trims, {} snapshots installed, {} copied by witnesses, {} \
-         entries fetched for them and {} regained after a crash, {} gone astray and stopped, {} \
-         histories not searched; trace {:016x}",
+         answered, {} reads; {} locks granted, {} deadlocks prevented, {} polls closed, {} poll \
+         results written, {} sessions ended; {} crashes, {} corrupted disks detected, {} logs \
+         repaired, {} stores replaced, {} admitted to vote, {} membership changes, {} rollbacks \
+         detected, {} clusters permanently lost, {} trims, {} snapshots installed, {} copied by \
+         witnesses, {} entries fetched and {} recovered after a crash, {} diverged nodes stopped, \
+         {} histories inconclusive; trace {:016x}",
         total.runs,
         total.runs as f64 / seconds,
         sum.events,
@@ -407,7 +413,7 @@ mod tests {
     #[test]
     fn a_failing_seed_names_the_command_that_shows_it() {
         let lines = [None, Some(3)].map(|nodes| failure(7, nodes, "R1 is broken").to_string());
-        let line = "seed 7 fails: R1 is broken. See the run: `indelible replay --seed 7";
+        let line = "seed 7 failed: R1 is broken. To replay it, run `indelible replay --seed 7";
         assert_eq!(lines, [format!("{line} > run.html`"), format!("{line} --nodes 3 > run.html`")]);
     }
 }

@@ -29,21 +29,24 @@ pub(crate) use page::{DEFAULT_LISTEN, PageArgs, WebPage};
 
 /// Serve the chat room to browsers, and the HTTP API to programs.
 ///
-/// On a cluster with the service `all`, the page has messages with times, owned names, moderation,
-/// polls and locks. On a chat cluster it has messages; if files of a poll cluster and a lock
-/// cluster are given, too, people can vote, and see which locks are held.
+/// On a cluster with the `all` service, the web UI offers timestamped messages, protected names,
+/// moderation, polls and locks. On a chat cluster, it offers only messages; if you also pass the
+/// files of a poll cluster and a lock cluster, users can vote and see which locks are held.
 ///
-/// The page survives the failure of any node. If you run `web` on several machines, and name the
-/// others with --others, the page also fails over between them.
+/// The web UI survives the failure of any node. If you run `web` on several machines and list the
+/// other gateways with --others, browsers also fail over between gateways.
 ///
-/// Both ports answer /livez, /readyz and /metrics without a token. Ready means that a majority
-/// answers. SIGHUP reloads the certificates and the files of all secrets.
+/// Both ports serve /livez, /readyz and /metrics without a token. The gateway is ready when a
+/// majority of the members responds. SIGHUP reloads the certificates and all files that contain
+/// secrets.
 ///
-/// A gateway serves the cluster with the given id, or else the one at a majority of the addresses.
-/// It keeps to that cluster, so restart it if the cluster is restored or created again.
+/// A gateway serves the cluster with the specified ID or, without an ID, the cluster that it finds
+/// at a majority of the addresses. It stays with that cluster, so restart the gateway if the
+/// cluster is restored or recreated.
 ///
-/// Without --join-code or --user-header, everybody who reaches the page gets in. The page has no
-/// TLS: on an open network, put a reverse proxy in front. Ctrl-C ends the command.
+/// Without --join-code or --user-header, anyone who can reach the web UI can use it. The web UI
+/// does not support TLS, so put a reverse proxy in front of it on an untrusted network. Press
+/// Ctrl-C to stop the gateway.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -53,15 +56,15 @@ Examples:
   indelible web room.toml hall.toml vault.toml
   indelible web room.toml --listen 10.0.0.1:7080 --others 10.0.0.2:7080,10.0.0.3:7080")]
 pub(crate) struct WebArgs {
-    /// Cluster files: of an `all` cluster, or of a chat cluster and at most one poll cluster and
-    /// one lock cluster
+    /// Cluster files: either one `all` cluster, or one chat cluster plus at most one poll cluster
+    /// and one lock cluster
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// The same, with the flag that other commands have
+    /// Cluster files, as an alternative to the positional arguments
     #[arg(long, short = 'f', env = "INDELIBLE_CLUSTER_FILE", value_name = "FILE")]
     #[arg(num_args = 1.., conflicts_with = "files")]
     cluster_file: Vec<PathBuf>,
-    /// Addresses of all members in place of a cluster file, in the order of their ids from 0 on
+    /// Addresses of all members in node ID order, starting at 0. Use this instead of a cluster file
     #[arg(long, env = "INDELIBLE_REPLICAS", value_name = "HOST:PORT,HOST:PORT..")]
     #[arg(value_delimiter = ',', conflicts_with_all = ["files", "cluster_file"])]
     replicas: Vec<String>,
@@ -71,18 +74,18 @@ pub(crate) struct WebArgs {
     /// With --replicas: service that the cluster runs [default: chat]
     #[arg(long, env = "INDELIBLE_SERVICE", value_name = "SERVICE", value_parser = service)]
     service: Option<&'static ServiceSpec>,
-    /// Id that the cluster must have, as `indelible status` shows it: one for each file, in the
-    /// same order. Any other cluster of the same name is refused
+    /// Expected cluster ID, as shown by `indelible status`: one per cluster file, in the same
+    /// order. Any other cluster with the same name is rejected
     #[arg(long, env = "INDELIBLE_CLUSTER_ID", value_name = "ID", value_delimiter = ',')]
     cluster_id: Vec<ClusterId>,
-    /// Address for browsers. 0.0.0.0:7080 opens the page to other machines
-    /// [default: 127.0.0.1:7080; with --api, no page]
+    /// Address of the web UI. Use 0.0.0.0:7080 to accept connections from other machines [default:
+    /// 127.0.0.1:7080; with --api, no web UI]
     #[arg(long, env = "INDELIBLE_WEB_LISTEN", value_name = "[HOST:]PORT")]
     #[arg(value_parser = address::http)]
     listen: Option<String>,
-    /// Folder with the certificate that `indelible certs client` makes: one for all clusters, or
-    /// one for each file, in the same order. The page and the API write under the names of all
-    /// their users, so the name in the certificate must be in `admins` of the cluster file
+    /// Directory containing a certificate created by `indelible certs client`: one for all
+    /// clusters, or one per cluster file, in the same order. The web UI and the API write on behalf
+    /// of their users, so the certificate's name must be listed in `admins` in the cluster file
     #[arg(long, env = "INDELIBLE_CERTS", value_name = "DIR", value_delimiter = ',')]
     certs: Vec<PathBuf>,
     #[command(flatten)]
@@ -164,18 +167,24 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
         return Ok(vec![cluster]);
     }
     if files.is_empty() {
-        return Err(usage("name the cluster: give -f FILE, INDELIBLE_CLUSTER_FILE or --replicas"));
+        return Err(usage(
+            "no cluster was specified; pass -f FILE or --replicas, or set INDELIBLE_CLUSTER_FILE",
+        ));
     }
     let mut clusters: Vec<Cluster> = Vec::new();
     for (at, file) in files.iter().enumerate() {
         let (cluster, id_in_file) = given_id::read_file(file)?;
         let (service, path) = (table::of(&cluster).name, file.display());
         if cluster.runs_all() && files.len() > 1 {
-            return Err(usage(format!("{path} has chat, polls and locks: give no other file")));
+            return Err(usage(format!(
+                "{path} already provides chat, polls and locks; omit the other cluster files"
+            )));
         }
         if let Some(first) = clusters.iter().position(|first| table::of(first).name == service) {
             let first = files[first].display();
-            return Err(usage(format!("{first} and {path} are both {service} clusters: give one")));
+            return Err(usage(format!(
+                "{first} and {path} are both {service} clusters; pass only one"
+            )));
         }
         expect_id(&cluster, id_in_flag(args, at, files.len())?, id_in_file)?;
         client::pin_members(&cluster, Some(file));
@@ -190,11 +199,11 @@ fn clusters(args: &WebArgs) -> Result<Vec<Cluster>, Failure> {
 /// Checks the number of certificate folders against the number of cluster files.
 fn check_certs(certs: &[PathBuf], files: usize) -> Result<(), Failure> {
     if certs.len() > 1 && certs.len() != files {
-        return Err(usage("--certs: give one folder, or one for each cluster file"));
+        return Err(usage("--certs: expected one directory, or one per cluster file"));
     }
     // This command has no such flag, but must not use plaintext where all other clients refuse to.
     if certs.is_empty() && std::env::var("INDELIBLE_TLS").is_ok_and(|mode| mode == "require") {
-        return Err(usage("INDELIBLE_TLS=require needs a certificate: pass --certs DIR"));
+        return Err(usage("INDELIBLE_TLS=require needs a certificate; pass --certs DIR"));
     }
     Ok(())
 }
@@ -204,7 +213,7 @@ fn id_in_flag(args: &WebArgs, at: usize, count: usize) -> Result<Option<ClusterI
     match args.cluster_id.len() {
         0 => Ok(None),
         given if given == count => Ok(Some(args.cluster_id[at])),
-        _ => Err(usage(format!("{}: give one for each cluster", given_id::FLAG))),
+        _ => Err(usage(format!("{}: expected one ID per cluster", given_id::FLAG))),
     }
 }
 
@@ -223,7 +232,8 @@ fn expect_id(
 /// Returns the clusters that back the web page. Fails if none of them runs the chat service.
 pub(crate) fn for_page(clusters: &[Cluster]) -> Result<Clusters, Failure> {
     let of = |service| clusters.iter().find(|it| table::of(it).service == service).cloned();
-    let none = || usage("none of the files is of a chat cluster or an `all` cluster: give one");
+    let none =
+        || usage("the web UI requires a chat cluster or an `all` cluster, but none was specified");
     let chat = of(Service::Chat).ok_or_else(none)?;
     Ok(Clusters { chat, polls: of(Service::Poll), locks: of(Service::Lock) })
 }
@@ -235,8 +245,8 @@ fn install(folder: &Path, cluster: &Cluster, file: &Path) -> Result<(), Failure>
     // A gateway holds locks under its own name, so a lock cluster asks for no admin rights.
     if cluster.service != Service::Lock && !tls.access().admins.contains(&name) {
         let line = format!(
-            "a gateway writes under the names of all visitors and API callers, so it must be an \
-             admin: add \"{name}\" to `admins` in {}",
+            "the gateway is not an admin, so it cannot write on behalf of web UI users and API \
+             clients; add \"{name}\" to `admins` in {}",
             file.display()
         );
         return Err(Failure::new(Status::NotOwner, line));

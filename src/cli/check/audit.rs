@@ -26,19 +26,19 @@ use report::Row;
 
 /// Check the invariants of Paxos on the stores of a stopped cluster.
 ///
-/// `audit` reads logs, archives and snapshots, and proves or refutes that one cluster can have
-/// written them: each record follows the rules of the protocol, each slot has one decided value,
-/// and a majority accepted that value in one ballot. With --acks it also checks that each
-/// acknowledged line is at its slot on a majority. The stores stay as they are: `audit` reads
-/// copies of the logs, one after the other, in the temporary folder.
+/// `audit` reads the write-ahead logs, archives and snapshots, and checks that a single correct
+/// cluster could have written them: each record follows the protocol, each slot has one decided
+/// value, and a majority accepted that value in one ballot. With --acks, it also checks that a
+/// majority holds each acknowledged message in the expected slot. The stores are not modified:
+/// `audit` copies the logs to the temporary directory, one at a time, and reads the copies.
 ///
-/// Give the cluster file if you have it. Without it, `audit` assumes that the stores know all
-/// members, and cannot tell which of them are witnesses. Slots that cannot be checked, because of
-/// log compaction or a missing store, are counted with the reason.
+/// Pass the cluster file if you have it. Without it, `audit` takes the membership from the stores,
+/// and cannot tell which members are witnesses. Slots that cannot be checked, because of log
+/// compaction or a missing store, are counted and reported with the reason.
 ///
-/// Prints a table of the stores, and how much was checked for each invariant. The invariants A1 to
-/// R4 are those of "Paxos Made Moderately Complex". Exit status 65 if an invariant is violated,
-/// with the records that show it.
+/// Prints a table of the stores, and how much was checked for each invariant. Invariants A1 to R4
+/// are from "Paxos Made Moderately Complex". If an invariant is violated, `audit` prints the
+/// offending records and exits with status 65.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -47,22 +47,22 @@ Examples:
   indelible audit -f room.toml --acks told.log store-0 store-1 store-2
   indelible audit --trace 0.trace 1.trace 2.trace")]
 pub(crate) struct AuditArgs {
-    /// Folders of the stores, or the folder of a cluster that `indelible local` has run
+    /// Store directories, or the directory of a cluster created by `indelible local`
     #[arg(value_name = "STORE", required_unless_present = "trace")]
     stores: Vec<PathBuf>,
-    /// Check traces in place of stores: whether each member synced its records before it sent
-    /// messages that depend on them. `node --trace` writes such files
+    /// Check trace files written by `node --trace` instead of stores. This verifies that each
+    /// member fsynced its records before sending messages that depend on them
     #[arg(long, env = "INDELIBLE_TRACES", value_name = "FILE", num_args = 1..)]
     #[arg(conflicts_with_all = ["stores", "acks"])]
     trace: Vec<PathBuf>,
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Lines that were acknowledged to clients, `SLOT SENDER: text` in any order, as `chat` prints
-    /// them. An unfinished last line does not count
+    /// File of messages that were acknowledged to clients, in any order, formatted as `chat` prints
+    /// them (`SLOT SENDER: text`). An incomplete last line is ignored
     #[arg(long, env = "INDELIBLE_ACKS", value_name = "FILE")]
     acks: Option<PathBuf>,
-    /// Apply no commands, as for the stores of a service that this program lacks. Logs are checked
-    /// in full, archives and states only up to the newest snapshot of each store
+    /// Do not apply commands, for example if this binary does not include the stores' service. Logs
+    /// are checked in full, but archives and states only up to each store's latest snapshot
     #[arg(long, env = "INDELIBLE_NO_REPLAY")]
     no_replay: bool,
     /// Print the result as one JSON object
@@ -175,7 +175,7 @@ fn service(opened: &[Opened]) -> Result<&'static ServiceSpec, Failure> {
     let recording = opened.iter().find(|it| it.storage.wal.service().is_some());
     let Opened { name, storage, .. } = recording.unwrap_or(&opened[0]);
     table::of_store(&storage.wal.identity().cluster, storage.wal.service()).map_err(|unknown| {
-        let advice = "Add --no-replay to check the logs and snapshots without the service";
+        let advice = "Pass --no-replay to check the logs and snapshots without the service";
         Failure::new(Status::Config, format!("{name}: {unknown}. {advice}"))
     })
 }
@@ -187,9 +187,9 @@ fn unreadable(error: node::Error<wal::Error>, named: Option<&Cluster>, store: &s
         && named.is_none()
     {
         let line = format!(
-            "{store}: the log begins at slot {begin}, and no snapshot covers the slots below. If \
-             the member is a witness, give the cluster file as well (-f FILE). If not, the store \
-             is damaged"
+            "{store}: the log begins at slot {begin}, and no snapshot covers the earlier slots. If \
+             the member is a witness, also pass the cluster file (-f FILE). Otherwise, the store \
+             is corrupted"
         );
         return Failure::new(Status::Config, line);
     }
@@ -236,7 +236,10 @@ fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure
             return config(format!("{name}: the cluster has no member {}", node.0));
         }
         if !nodes.insert(node) {
-            return config(format!("{name}: two stores of node {} are given", node.0));
+            return config(format!(
+                "{name}: more than one store was specified for node {}",
+                node.0
+            ));
         }
     }
     Ok(cluster)

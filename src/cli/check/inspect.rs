@@ -16,22 +16,23 @@ use crate::storage::wal::{self, Contents};
 
 /// Read the store of a stopped member.
 ///
-/// Prints the member that the store belongs to, its promises, its accepted and decided slots, and
-/// the missing ones. The store stays as it is: `inspect` reads a copy of the log, which takes as
-/// much space in the temporary folder. TMPDIR names another folder for that.
+/// Prints the member that the store belongs to, its promises, and its accepted, decided and missing
+/// slots. The store is not modified: `inspect` reads a copy of the write-ahead log, and needs
+/// enough free space for that copy in the temporary directory. Set TMPDIR to use a different
+/// directory.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
   indelible inspect /var/lib/indelible/0
-  indelible inspect /var/lib/indelible/0 --entries    # the chat lines")]
+  indelible inspect /var/lib/indelible/0 --entries    # print the chat messages")]
 pub(crate) struct InspectArgs {
-    /// Folder of the store
+    /// Store directory
     #[arg(value_name = "STORE")]
     store: PathBuf,
-    /// Print the decided chat lines only, as `SLOT SENDER: text`, also the hidden ones
+    /// Print only the decided chat messages, including hidden ones, as `SLOT SENDER: text`
     #[arg(long, env = "INDELIBLE_ENTRIES")]
     entries: bool,
-    /// Print all chat lines in the store only: those that are decided, and those that are accepted
+    /// Print only the chat messages in the store, both decided and accepted
     #[arg(long, env = "INDELIBLE_HELD", conflicts_with = "entries")]
     held: bool,
     /// Print the result as one JSON object. Has no effect with --entries or --held
@@ -47,7 +48,9 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     let service = table::of_store(&storage.wal.identity().cluster, storage.wal.service());
     let service = service.map_err(|unknown| {
         let store = args.store.display();
-        let advice = format!("`indelible audit --no-replay {store}` shows its promise and slots");
+        let advice = format!(
+            "Run `indelible audit --no-replay {store}` to see the store's promise and slots"
+        );
         Failure::new(Status::Config, format!("{store}: {unknown}. {advice}"))
     })?;
     let (machine, state) = (service.machine, storage.wal.state());
@@ -188,7 +191,7 @@ fn print_text(
     writeln!(out, "store      node {} of cluster {cluster}", identity.node.0)?;
     writeln!(out, "made       incarnation {}", identity.incarnation.0)?;
     if !state.is_fit() {
-        writeln!(out, "votes      not yet: it takes the place of a lost store")?;
+        writeln!(out, "votes      not yet: this store replaces a lost store")?;
     }
     writeln!(out, "promised   {promised}")?;
     writeln!(out, "decided    every slot below {decided}")?;
@@ -196,10 +199,13 @@ fn print_text(
         writeln!(out, "lines      {}", executor.archive().extent().entries)?;
         writeln!(out, "state      {:016x}", executor.digest().hash)?;
     } else if is_dropped {
-        writeln!(out, "state      none: dropped for a state transfer, which has not ended")?;
+        writeln!(out, "state      none: dropped for a state transfer, which has not finished")?;
     } else {
         let begin = state.trimmed();
-        writeln!(out, "state      none: the log begins at slot {begin}, as a witness' may")?;
+        writeln!(
+            out,
+            "state      none: the log begins at slot {begin}, which is normal for a witness"
+        )?;
     }
     for (slot, vote) in state.votes(decided) {
         let ballot = vote.ballot.map_or("learnt".to_owned(), |ballot| format!("in {ballot}"));

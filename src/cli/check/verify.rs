@@ -13,25 +13,25 @@ use crate::tools::blocking::Blocking;
 use crate::tools::verify::{Error, Found, StateVerdict, Verdict, verify};
 use crate::wire::reason::Reason;
 
-/// Compare the executed logs of members: files that `node --log-file` wrote, or running members.
+/// Compare the logs that members have executed, using `node --log-file` files or running members.
 ///
-/// Prints the length and a hash of each log, and a verdict: `identical`; `prefix`, with the number
-/// of lines that a log is behind; or `differ`, with the first line that is not the same.
+/// Prints the length and hash of each log, and a verdict: `identical`; `prefix`, with the number of
+/// lines by which each log is behind; or `differ`, with the first line that differs.
 ///
-/// A running member is compared up to the slot that it had executed when `verify` asked it. Members
-/// that do not answer are listed, and witnesses are left out. `verify` also accepts output of
-/// `chat`, whose hash may differ. If a file begins later than the others, all are compared from its
-/// first slot on. An unfinished last line, blank lines and blanks at the end of a line do not
-/// count.
+/// A running member is compared up to the slot it had executed when `verify` queried it. Members
+/// that do not respond are listed, and witnesses are skipped. `verify` also accepts the output of
+/// `chat`, although its hash may differ. If one file begins later than the others, the comparison
+/// starts at that file's first slot. An incomplete last line, blank lines and trailing whitespace
+/// are ignored.
 ///
-/// With `service = "all"`, the output of `chat` lacks hidden lines and those of locks and polls:
-/// check it with `audit --acks`.
+/// With `service = "all"`, the output of `chat` omits hidden messages and the entries for locks and
+/// polls, so check it with `audit --acks` instead.
 ///
-/// For an application's own service, `verify` compares the hashes of the replicas' states instead,
-/// at the newest slot that they share.
+/// For a custom service, `verify` instead compares the replicas' state hashes at the latest slot
+/// that they have in common.
 ///
-/// Exit status 0 if the logs are identical or prefixes of the longest, 1 if they differ, 69 if no
-/// majority answered or a member broke off, and 77 if the client lacks the permission.
+/// Exit status: 0 if the logs are identical or prefixes of the longest log; 1 if they differ; 69 if
+/// no majority responded or a member stopped responding partway; 77 if the client lacks permission.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -39,12 +39,12 @@ Examples:
   indelible verify 0.log 1.log 2.log
   indelible verify old.log --replicas a:7000,b:7000,c:7000")]
 pub(crate) struct VerifyArgs {
-    /// Files with executed logs
+    /// Log files to compare
     #[arg(value_name = "LOG")]
     logs: Vec<PathBuf>,
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Timeout for the answer of each member
+    /// How long to wait for each member's response
     #[arg(long, env = "INDELIBLE_TIMEOUT", default_value = "2s", value_name = "DUR")]
     timeout: humantime::Duration,
     /// Print the result as one JSON object
@@ -56,15 +56,15 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     let has_stores = |path: &&PathBuf| paths::is_store(path) || !paths::stores_in(path).is_empty();
     if let Some(folder) = args.logs.iter().find(has_stores) {
         let line = format!(
-            "{} is no log file. `indelible verify -f DIR` compares the members of a running \
-             cluster, and `indelible audit DIR` checks the stores of a stopped one",
+            "{} is not a log file. Run `indelible verify -f DIR` to compare the members of a \
+             running cluster, or `indelible audit DIR` to check the stores of a stopped cluster",
             folder.display()
         );
         return Err(Failure::new(Status::Usage, line));
     }
     let cluster = args.cluster.is_given().then(|| args.cluster.cluster()).transpose()?;
     if cluster.is_none() && args.logs.len() < 2 {
-        let line = "give two logs or more, or a cluster (-f FILE)";
+        let line = "nothing to compare; pass at least two log files, or a cluster (-f FILE)";
         return Err(Failure::new(Status::Usage, line));
     }
     let runtime = crate::cli::runtime()?;

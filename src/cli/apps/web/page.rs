@@ -20,45 +20,46 @@ use crate::server::transport::listener;
 /// The address of the page if none is given.
 pub(crate) const DEFAULT_LISTEN: &str = "127.0.0.1:7080";
 
-const HEADING: &str = "Page";
+const HEADING: &str = "Web UI";
 
 #[derive(clap::Args)]
 pub(crate) struct PageArgs {
-    /// Addresses of this page on other machines, or their URLs behind a proxy. Browsers go there
-    /// when this command ends
+    /// Addresses of other gateways that serve the web UI, or their URLs behind a proxy. Browsers
+    /// fail over to them when this gateway stops
     #[arg(long, env = "INDELIBLE_WEB_OTHERS", value_name = "HOST:PORT,HOST:PORT..")]
     #[arg(value_delimiter = ',', value_parser = gateway, help_heading = HEADING)]
     others: Vec<String>,
-    /// DNS name under which browsers may open the page, beside IP addresses and localhost. Also the
-    /// name or address of a proxy, and the names of the other gateways. NAME:PORT allows one port.
-    /// The API needs this flag only if it has no tokens
+    /// DNS name that browsers may use to open the web UI, in addition to IP addresses and
+    /// localhost. Include the name or address of any proxy, and the names of the other gateways.
+    /// NAME:PORT allows only that port. The API needs this flag only if it has no tokens
     #[arg(long, env = "INDELIBLE_WEB_HOST", value_name = "NAME", value_delimiter = ',')]
     #[arg(help_heading = HEADING)]
     pub(crate) host: Vec<String>,
-    /// Code that people must enter before they see anything. Case and blanks do not count. Other
-    /// users of this machine can read a command line: prefer the variable or the file
+    /// Code that users must enter to access the web UI. Case and whitespace are ignored. Command
+    /// lines are visible to other users of this machine, so prefer the environment variable or the
+    /// file
     #[arg(long, env = "INDELIBLE_JOIN_CODE", hide_env_values = true, value_name = "CODE")]
     #[arg(allow_hyphen_values = true, help_heading = HEADING)]
     join_code: Option<String>,
-    /// File with the join code. It is read again when it changes, and at SIGHUP
+    /// File containing the join code. It is reloaded when it changes, and on SIGHUP
     #[arg(long, env = "INDELIBLE_JOIN_CODE_FILE", value_name = "FILE")]
     #[arg(conflicts_with = "join_code", help_heading = HEADING)]
     join_code_file: Option<PathBuf>,
-    /// Secret of the moderators, who hide lines, free and block names, and close polls. Needs a
-    /// cluster with the service `all`
+    /// Secret for moderators, who can hide messages, release and block names, and close polls.
+    /// Requires a cluster with the `all` service
     #[arg(long, env = "INDELIBLE_MODERATOR_SECRET", hide_env_values = true)]
     #[arg(value_name = "SECRET", allow_hyphen_values = true, help_heading = HEADING)]
     moderator_secret: Option<String>,
-    /// File with the secret of the moderators. It is read again like that of the join code
+    /// File containing the moderator secret. It is reloaded when it changes, and on SIGHUP
     #[arg(long, env = "INDELIBLE_MODERATOR_SECRET_FILE", value_name = "FILE")]
     #[arg(conflicts_with = "moderator_secret", help_heading = HEADING)]
     moderator_secret_file: Option<PathBuf>,
-    /// Header in which a trusted proxy gives the name of the user, such as X-Remote-User. Nobody
-    /// gets in without it
+    /// Header in which a trusted proxy passes the user name, such as X-Remote-User. Users without
+    /// this header are denied access
     #[arg(long, env = "INDELIBLE_USER_HEADER", value_name = "HEADER")]
     #[arg(requires = "trusted_proxy", help_heading = HEADING)]
     user_header: Option<HeaderName>,
-    /// Address or network of a proxy whose --user-header and X-Forwarded-For are believed
+    /// Address or network of a proxy whose --user-header and X-Forwarded-For headers are trusted
     #[arg(long, env = "INDELIBLE_TRUSTED_PROXY", value_name = "IP[/BITS]")]
     #[arg(value_delimiter = ',', value_parser = network, help_heading = HEADING)]
     trusted_proxy: Vec<IpNet>,
@@ -73,7 +74,9 @@ impl PageArgs {
     /// Checks that a moderator secret is only given for a cluster that runs all services.
     pub(crate) fn check_service(&self, runs_all: bool) -> Result<(), Failure> {
         if !runs_all && (self.moderator_secret.is_some() || self.moderator_secret_file.is_some()) {
-            return Err(usage("moderators need a cluster with service = \"all\": give no secret"));
+            return Err(usage(
+                "moderation requires a cluster with service = \"all\"; omit the moderator secret",
+            ));
         }
         Ok(())
     }
@@ -101,7 +104,8 @@ impl WebPage {
         let secrets = args.secrets()?;
         let listener = listener::listen(listen).map_err(|error| match error {
             listener::Error::Taken(address) => {
-                let line = format!("{address} is in use: choose another address with {flag}");
+                let line =
+                    format!("{address} is already in use; choose a different address with {flag}");
                 Failure::new(Status::Unavailable, line)
             }
             listener::Error::Unknown(..) => Failure::new(Status::Usage, error),
@@ -110,8 +114,8 @@ impl WebPage {
         let address = listener.local_addr().map_err(|error| Failure::system(&error))?;
         if !address.ip().to_canonical().is_loopback() && !args.has_entry_rules() {
             tracing::warn!(
-                "everybody who reaches {address} can read and write in the room. Set --join-code, \
-                 or use --user-header behind a proxy with a login"
+                "anyone who can reach {address} can read and post in the chat room. Set \
+                 --join-code, or use --user-header behind an authenticating proxy"
             );
         }
         let rules = Rules {
@@ -129,7 +133,7 @@ impl WebPage {
         if !self.address.ip().is_unspecified() {
             return format!("The room is open at {url}/");
         }
-        format!("The room is open at {url}/, and for others at port {port} of this machine")
+        format!("The room is open at {url}/, and other machines can reach it on port {port}")
     }
 
     /// Serves these clusters until `ending` is cancelled.
@@ -157,7 +161,9 @@ fn gateway(text: &str) -> Result<String, String> {
         || !has_only(host, b".-_:[]")
         || !has_only(path, b".-_~%/")
     {
-        return Err("expected HOST:PORT or a URL, as in 10.0.0.2:7080 or https://b.example/".into());
+        return Err(
+            "expected HOST:PORT or a URL, such as 10.0.0.2:7080 or https://b.example/".into()
+        );
     }
     Ok(url.map_or_else(|| text.to_owned(), |_| format!("{}/", text.trim_end_matches('/'))))
 }
@@ -165,5 +171,6 @@ fn gateway(text: &str) -> Result<String, String> {
 fn network(text: &str) -> Result<IpNet, String> {
     let address = |_| text.trim().parse().map(|address: IpAddr| address.to_canonical().into());
     let network = text.trim().parse().or_else(address);
-    network.map_err(|_| "expected an address or a network, as in 127.0.0.1 or 10.0.0.0/24".into())
+    network
+        .map_err(|_| "expected an IP address or network, such as 127.0.0.1 or 10.0.0.0/24".into())
 }

@@ -96,12 +96,14 @@ impl SecretSources {
             match outcome {
                 Ok(true) => tracing::warn!(
                     target: LOG_TARGET,
-                    "{path} has a new {what}: the former one has stopped working"
+                    "loaded a new {what} from {path}; the previous one is no longer valid"
                 ),
-                Ok(false) => tracing::info!(target: LOG_TARGET, "{path} has the same {what}"),
+                Ok(false) => {
+                    tracing::info!(target: LOG_TARGET, "reloaded {path}; the {what} is unchanged");
+                }
                 Err(why) => tracing::error!(
                     target: LOG_TARGET,
-                    "{path}: {why}. The former {what} remains valid"
+                    "failed to reload {path}: {why}. The previous {what} remains valid"
                 ),
             }
         }
@@ -120,7 +122,8 @@ impl SecretSources {
 fn hash([code, moderator]: [Option<&str>; 2]) -> Result<Secrets, String> {
     let join_code = code.map(Secret::join_code);
     if join_code.is_some() && join_code == moderator.map(Secret::join_code) {
-        return Err("the moderator secret is the join code: choose another one".to_owned());
+        return Err("the moderator secret is the same as the join code; choose a different secret"
+            .to_owned());
     }
     Ok(Secrets { join_code, moderator: moderator.map(Secret::moderator) })
 }
@@ -139,7 +142,7 @@ fn parse(text: &str, source: &str) -> Result<String, String> {
     if text.chars().count() < SECRET_CHARS_ADVISED {
         tracing::warn!(
             target: LOG_TARGET,
-            "{source}: this is easy to guess. Use {SECRET_CHARS_ADVISED} characters or more"
+            "{source}: the secret is easy to guess; use at least {SECRET_CHARS_ADVISED} characters"
         );
     }
     Ok(text.to_owned())

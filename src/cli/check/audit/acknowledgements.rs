@@ -21,7 +21,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Acknowledged>, Failure> {
                 let path = path.display();
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "{path}: the last line is unfinished and does not count"
+                    "{path}: ignoring the incomplete last line"
                 );
             }
             Ok(list)

@@ -106,14 +106,16 @@ fn extent(invariant: Invariant, proof: &Proof) -> String {
         | Invariant::Incarnations
         | Invariant::Suffrage
         | Invariant::Pledges => count(proof.stores, "log"),
-        Invariant::R3 => format!("{} compared with another's", proof.states),
+        Invariant::R3 => format!("{} compared across stores", proof.states),
         Invariant::Runs => match read.unfollowed {
             0 => count(read.runs, "run"),
-            gone => format!("{}; what {gone} follow is trimmed", count(read.runs, "run")),
+            gone => format!("{}; {gone} with a trimmed predecessor", count(read.runs, "run")),
         },
         Invariant::Majority => majority(proof),
         Invariant::Once => count(slots.requests, "request"),
-        Invariant::Acknowledged if proof.acknowledged == 0 => "no list is given".to_owned(),
+        Invariant::Acknowledged if proof.acknowledged == 0 => {
+            "no messages provided with --acks".to_owned()
+        }
         Invariant::Acknowledged => count(proof.acknowledged, "line"),
     }
 }
@@ -129,12 +131,12 @@ fn majority(proof: &Proof) -> String {
         why.push(format!("{} trimmed", slots.trimmed));
     }
     if slots.lost > 0 {
-        why.push(format!("{} for a vote that may be lost", slots.lost));
+        why.push(format!("{} with a possibly lost vote", slots.lost));
     }
     if slots.absent > 0 {
-        why.push(format!("{} for want of a store", slots.absent));
+        why.push(format!("{} with a missing store", slots.absent));
     }
-    format!("{proved}; {} cannot be told: {}", slots.undecided, why.join(", "))
+    format!("{proved}; {} cannot be checked: {}", slots.undecided, why.join(", "))
 }
 
 fn promises(proof: &Proof) -> String {

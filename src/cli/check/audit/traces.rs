@@ -50,12 +50,17 @@ fn check(path: &Path) -> Result<CheckedTrace, Failure> {
     loop {
         let mut line = reader.next().unwrap_or(Ok(Vec::new())).map_err(|error| match error {
             ReadError::Input(error) => failed(error),
-            ReadError::Line(why) => Failure::new(Status::Disk, format!("{name}: no trace: {why}")),
+            ReadError::Line(why) => {
+                Failure::new(Status::Disk, format!("{name}: not a trace file: {why}"))
+            }
         })?;
         if line.pop_if(|last| *last == b'\n').is_none() {
             let (replayed, torn) = (replay.replayed(), line.len());
             if replayed.lines == 0 && skipped > 0 {
-                let line = format!("{name}: no trace: no start of a node follows the hole");
+                let line = format!(
+                    "{name}: no usable trace: the file begins with a hole, and no node start is \
+                     recorded after it"
+                );
                 return Err(Failure::new(Status::Disk, line));
             }
             return Ok(CheckedTrace { name, replayed, torn, skipped, broken: None });
@@ -66,7 +71,7 @@ fn check(path: &Path) -> Result<CheckedTrace, Failure> {
             Ok(Entry::Annotation(_)) if !is_after_hole => Line::At(0),
             Err(why) if !is_after_hole && !holes::has_hole(&line) => {
                 let place = replay.replayed().lines + skipped + 1;
-                let line = format!("{name}: line {place} is not a line of a trace: {why}");
+                let line = format!("{name}: line {place} is not a valid trace line: {why}");
                 return Err(Failure::new(Status::Disk, line));
             }
             // A power cut left a hole in the file. Skip lines until the node's next start.
