@@ -54,7 +54,7 @@ fn the_page_shows_what_the_nodes_hold() {
 fn agreement_is_lost_exactly_where_a_rule_is_broken() {
     let lines = book::lines().expect("a book");
     let mut lost = Vec::new();
-    for line in lines.lines().filter(|line| line.contains("Agreement is lost")) {
+    for line in lines.lines().filter(|line| line.contains("Agreement is violated")) {
         let head: serde_json::Value = serde_json::from_str(line).expect("JSON");
         lost.push(head["scene"].as_str().expect("the head of a scene").to_owned());
     }
@@ -78,7 +78,7 @@ fn every_step_has_words() {
         assert_eq!(silent, None, "{}", scene.name);
         for moment in &moments {
             let What::Sentence(text) = &moment.what else { continue };
-            for rest in text.split(" the message ").skip(1) {
+            for rest in text.split(" a message of type ").skip(1) {
                 let routine = ["ForkCheck", "Pledged", "Recall", "Recollection"];
                 assert!(routine.iter().any(|kind| rest.starts_with(kind)), "{text}");
             }

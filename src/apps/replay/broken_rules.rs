@@ -31,13 +31,17 @@ impl Commitment {
             Commitment::Promise => matches!(record, Record::Promised(_)),
             Commitment::Vote => matches!(record, Record::Accepted(_)),
         });
-        let last = last.ok_or_else(|| format!("this disk holds no {}", self.name()))?;
+        let last =
+            last.ok_or_else(|| format!("this node's disk has no {} to forget", self.name()))?;
         let later = records.split_off(last).into_iter().skip(1);
         match self {
             Commitment::Promise => {
                 records.extend(later);
                 if promised(records) == before {
-                    return Err("a vote on this disk implies the promise: forget it first".into());
+                    return Err(
+                        "cannot forget the promise while a vote implies it; forget the vote first"
+                            .into(),
+                    );
                 }
             }
             Commitment::Vote => {
@@ -113,12 +117,13 @@ impl Decisions {
     /// Records a decision. Callers also report what nodes learn, because a node that knows a slot
     /// to be decided votes there without a record.
     pub(super) fn record(&mut self, t: u64, slot: Slot, command: &Command, by: &str) {
-        let phrase = format!("{}, by {by}", show::command(command));
+        let phrase = format!("{} (by {by})", show::command(command));
         let decision = || Decision { command: command.clone(), phrase: phrase.clone() };
         let first = self.first.entry(slot).or_insert_with(decision);
         if first.command != *command && self.disagreement.is_none() {
             let sentence = format!(
-                "Agreement is lost. Two values are decided in slot {slot}: {}, and {phrase}.",
+                "Agreement is violated. Two different values were decided in slot {slot}: {} and \
+                 {phrase}.",
                 first.phrase
             );
             self.disagreement = Some(Disagreement { t, slot, sentence });

@@ -201,7 +201,7 @@ impl SceneCluster {
         commitment: Commitment,
     ) -> Result<String, Box<dyn Error>> {
         if self.replica(node).is_some() {
-            return Err(format!("{node} would remember: crash it first").into());
+            return Err(format!("{node} is still running; crash it before using `forget`").into());
         }
         let disk = &self.disks[usize::from(node.0)];
         commitment.forget(&mut disk.records.borrow_mut())?;
@@ -215,7 +215,7 @@ impl SceneCluster {
     pub(super) fn ignore_reports(&mut self, node: NodeId) {
         self.has_broken_rule = true;
         self.ignoring.insert(node);
-        let rest = "from now on the votes that promises report".to_owned();
+        let rest = "the votes reported in promises from now on".to_owned();
         self.timeline.does(node, vec![Phrase("ignore", rest)]);
     }
 
@@ -223,7 +223,7 @@ impl SceneCluster {
     pub(super) fn checkpoint(&mut self, node: NodeId, digest: Digest) {
         if let Some(live) = self.live[usize::from(node.0)].as_mut() {
             live.replica.record_applied(live.replica.decided(), [digest]);
-            let reached = format!("slot {} with the state {:x}", digest.slot, digest.hash);
+            let reached = format!("slot {} with state hash {:x}", digest.slot, digest.hash);
             self.timeline.does(node, vec![Phrase("reach", reached)]);
         }
     }
@@ -294,14 +294,14 @@ impl SceneCluster {
             }
             out += &self.deliver(&all);
         }
-        panic!("a hundred waves, and still no rest");
+        panic!("messages are still in flight after 100 rounds of delivery");
     }
 
     pub(super) fn lose(&mut self, filter: &Filter) -> String {
         let lost = self.take(filter);
         lost.iter().for_each(|packet| self.timeline.lose(packet));
         if !lost.is_empty() {
-            self.timeline.happens(narration::network("loses", &lost));
+            self.timeline.happens(narration::network("drops", &lost));
         }
         show::listed("lost", &lost)
     }
@@ -319,7 +319,7 @@ impl SceneCluster {
     /// Sends the held messages again, behind all others. The messages stay held.
     pub(super) fn replay(&mut self) -> String {
         if !self.held.is_empty() {
-            self.timeline.happens(narration::network("delivers only now", &self.held));
+            self.timeline.happens(narration::network("finally delivers", &self.held));
         }
         self.in_flight.extend(self.held.iter().cloned());
         show::listed("again", &self.held)
@@ -368,7 +368,9 @@ impl SceneCluster {
     pub(super) fn check_size(&self) -> Result<(), String> {
         const MOMENTS_MAX: usize = 100_000;
         if self.timeline.moments() + self.in_flight.len() + self.held.len() > MOMENTS_MAX {
-            return Err(format!("a scene has at most {MOMENTS_MAX} events and messages"));
+            return Err(format!(
+                "the scene is too large: the limit is {MOMENTS_MAX} events and messages"
+            ));
         }
         Ok(())
     }

@@ -223,11 +223,11 @@ impl Fold {
 
     fn sentence(&self, decided: Slot) -> String {
         let result = match decided.since(self.decided_before) {
-            0 => "no slot".to_owned(),
+            0 => "no slots".to_owned(),
             _ => narration::range(self.decided_before, decided),
         };
         let mut sentence = format!(
-            "This step stands for {} like steps without a new fault or leader. They decide \
+            "This step summarizes {} similar steps with no new fault or leader change. They decide \
              {result}.",
             self.steps
         );

@@ -19,7 +19,9 @@ pub fn lines(title: &str, file: &[u8]) -> Result<String, String> {
     let text = text::decode(file).map_err(|error| error.to_string())?;
     let commands = commands(&text)?;
     if commands.lines().all(|line| line.trim().is_empty() || line.starts_with('#')) {
-        return Err("there is no command: begin with `cluster 3`".to_owned());
+        return Err(
+            "the scene has no commands; start with a command such as `cluster 3`".to_owned()
+        );
     }
     let mut script = Script::default();
     let play = || script.lines("own", title, &format!("{commands}\n---\n"));
@@ -44,8 +46,8 @@ fn commands(text: &str) -> Result<String, String> {
         let word = line.split([' ', '\t']).next().unwrap_or_default();
         if is_output && (word.starts_with(['#', '(']) || COMMANDS.contains(&word)) {
             return Err(format!(
-                "line {number}: the lines after `---` are recorded output, and do not run: remove \
-                 the `---`, or put an empty line after it"
+                "line {number}: the lines after `---` are treated as recorded output and are not \
+                 run; remove the `---`, or add an empty line after it"
             ));
         }
         // A script from a web page may have no-break spaces.
@@ -54,7 +56,7 @@ fn commands(text: &str) -> Result<String, String> {
         // The runner of golden tests would drop the error of such a command.
         if line.split(['#', '/']).next().is_some_and(|command| command.contains('!')) && !is_output
         {
-            return Err(format!("line {number}: `!` has no meaning in a scene"));
+            return Err(format!("line {number}: `!` is not supported in a scene"));
         }
         is_output = (is_output || line == "---") && !line.is_empty();
         match line.strip_prefix("//") {
@@ -72,7 +74,7 @@ fn plain(error: &str) -> String {
     let mut lines = error.lines();
     let (first, quoted) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
     match first.strip_prefix("parse error at ").and_then(|rest| rest.split_once(" for ")) {
-        Some((place, _)) => format!("{place}: this is not a command: {quoted}"),
+        Some((place, _)) => format!("{place}: invalid command: {quoted}"),
         None => first.to_owned(),
     }
 }
@@ -81,7 +83,7 @@ fn plain(error: &str) -> String {
 pub(crate) fn message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string));
-    text.unwrap_or_else(|| "the nodes cannot do this".to_owned())
+    text.unwrap_or_else(|| "the command failed for an unknown reason".to_owned())
 }
 
 #[cfg(test)]
@@ -94,7 +96,10 @@ mod tests {
     fn a_script_plays_or_names_the_line() {
         let script = "# Three nodes.\ncluster 3\n---\nok\n\ntick n0 20\n(settle)\nstatus";
         let played = lines("mine", script.as_bytes()).expect("plays");
-        assert!(played.contains("Three nodes.") && played.contains("Node 0 leads"), "{played}");
+        assert!(
+            played.contains("Three nodes.") && played.contains("Node 0 is the leader"),
+            "{played}"
+        );
         let bare = script.replace("---\nok\n", "\n\n").replace('\n', "\r\n");
         assert_eq!(lines("mine", bare.as_bytes()).as_ref(), Ok(&played));
         let utf_16: Vec<u8> = "\u{feff}"
@@ -107,35 +112,38 @@ mod tests {
         let cases = [
             ("", "no command"),
             ("# Only a comment.\n", "no command"),
-            ("cluster 3\n\njump n0\n", "line 3: no such command: jump"),
-            ("cluster 3\ncrash n7\n", "line 2: there is no node n7: the nodes are n0 to n2"),
-            ("crash n0\n", "line 1: there is no cluster: begin with `cluster 3`"),
-            ("cluster 100\n", "line 1: a cluster has 1 to 9 nodes"),
-            ("cluster 3\n\ntick \u{e4}\n", "line 3 column 6: this is not a command: tick \u{e4}"),
-            ("cluster 3 4\n", "line 1: `cluster` takes one number"),
-            ("cluster 3 window=1 window=2\n", "line 1: `window=` is given twice"),
-            ("cluster 3 joiners=7\n", "line 1: a scene has at most 9 nodes"),
-            ("settle\n", "line 1: there is no cluster"),
-            ("cluster 3\nsettle n1\n", "line 2: `settle` takes no argument"),
+            ("cluster 3\n\njump n0\n", "line 3: unknown command `jump`"),
+            ("cluster 3\ncrash n7\n", "line 2: unknown node n7; the nodes are n0 to n2"),
+            ("crash n0\n", "line 1: no cluster has been created; start with a command such as"),
+            ("cluster 100\n", "line 1: the number of nodes must be between 1 and 9"),
+            ("cluster 3\n\ntick \u{e4}\n", "line 3 column 6: invalid command: tick \u{e4}"),
+            ("cluster 3 4\n", "line 1: `cluster` expects the number of nodes"),
+            ("cluster 3 window=1 window=2\n", "line 1: `window=` is specified more than once"),
+            ("cluster 3 joiners=7\n", "line 1: too many joiners: a scene can have at most 9 nodes"),
+            ("settle\n", "line 1: no cluster has been created"),
+            (
+                "cluster 3\nsettle n1\n",
+                "line 2: unexpected argument `n1`; `settle` takes no arguments",
+            ),
             ("cluster 3\ntick n0 20 to=n1\n", "line 2: `tick` has no setting `to=`"),
-            ("cluster 3\ntick 20\n", "line 2: a node is missing"),
-            ("cluster 3\npropose n0\n", "line 2: a request is missing"),
-            ("cluster 3\ndrop n1\n", "line 2: `n1` is no kind of message"),
-            ("cluster 3\ndrop to=n3\n", "line 2: there is no node n3"),
-            ("cluster 3\npartition n0 n1-n5\n", "line 2: there is no node n5"),
-            ("cluster 3\nhandover n0 n4\n", "line 2: there is no node n4"),
+            ("cluster 3\ntick 20\n", "line 2: expected a node"),
+            ("cluster 3\npropose n0\n", "line 2: expected a request"),
+            ("cluster 3\ndrop n1\n", "line 2: unknown message type `n1`"),
+            ("cluster 3\ndrop to=n3\n", "line 2: unknown node n3"),
+            ("cluster 3\npartition n0 n1-n5\n", "line 2: unknown node n5"),
+            ("cluster 3\nhandover n0 n4\n", "line 2: unknown node n4"),
             ("cluster 3\ncrash n0 n1\npropose n1 a1\n", "line 3: n1 is down"),
-            ("cluster 3\nforget n1 vote\n", "line 2: n1 would remember: crash it first"),
-            ("cluster 3\ncrash n1\nforget n1 vote\n", "line 3: this disk holds no vote"),
+            ("cluster 3\nforget n1 vote\n", "line 2: n1 is still running; crash it"),
+            ("cluster 3\ncrash n1\nforget n1 vote\n", "line 3: this node's disk has no vote"),
             (
                 "cluster 3\ntick n0 20\nsettle\npropose n0 a1\nsettle\ncrash n1\nforget n1 promise",
-                "line 7: a vote on this disk implies the promise",
+                "line 7: cannot forget the promise while a vote implies it",
             ),
-            ("cluster 3\nn1: settle\n", "line 2: `NAME:` and `[TAG]` have no meaning"),
-            ("cluster 3\n!crash n9\n", "line 2: `!` has no meaning"),
+            ("cluster 3\nn1: settle\n", "line 2: `NAME:` and `[TAG]` are not supported"),
+            ("cluster 3\n!crash n9\n", "line 2: `!` is not supported"),
             ("cluster 3\n---\ncrash n1\n", "line 3: the lines after `---`"),
-            ("cluster 3\nskip n0 99999999999\n", "line 2: not a number from 0 to 10000"),
-            (&format!("cluster 3\ntick n0 20\n{}", "hold\nreplay\n".repeat(40)), "at most 100000"),
+            ("cluster 3\nskip n0 99999999999\n", "line 2: expected a number from 0 to 10000"),
+            (&format!("cluster 3\ntick n0 20\n{}", "hold\nreplay\n".repeat(40)), "limit is 100000"),
             ("cluster 3\nsettle\0\n", "line 2: there is a zero byte"),
         ];
         for (script, expected) in cases {

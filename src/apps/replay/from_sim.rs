@@ -295,11 +295,11 @@ impl SimRecorder {
 /// Returns a sentence that explains why a node stopped, if the reason is unusual.
 fn end(line: &Line) -> Option<&'static str> {
     match (line.what, &*line.note) {
-        ("ends for good", _) => {
-            Some("It stays away: the others know of votes that its disk lacks.")
-        }
-        ("has left", _) => Some("It is no member any more."),
-        (_, "is rolled back") => Some("Somebody puts an earlier copy of its disk in place."),
+        ("ends for good", _) => Some(
+            "It stays down because the other nodes know of votes that are missing from its disk.",
+        ),
+        ("has left", _) => Some("It has been removed from the cluster."),
+        (_, "is rolled back") => Some("Its disk is replaced with an older copy."),
         _ => None,
     }
 }
@@ -308,15 +308,15 @@ fn end(line: &Line) -> Option<&'static str> {
 fn fault(node: NodeId, Line { what, note, .. }: &Line) -> Option<String> {
     let name = narration::nodes(&[node]);
     Some(match *what {
-        "cut" => format!("Links fail: {note} ms."),
-        "clog" => format!("A link holds back all its messages {note} ms."),
-        "deposed" => format!("Faults separate {name}, which leads, from the others: {note} ms."),
-        "pauses" => format!("{} stands still {note} ms.", narration::capital(&name)),
-        "clock jumps" => format!("The clock of {name} jumps ahead {note} ms."),
-        "clock stops" => format!("The clock of {name} stops {note} ms."),
-        "rot" => format!("The disk of {name} is damaged: {note}."),
-        "stays away" => format!("{} does not start: {note}.", narration::capital(&name)),
-        "stops" => format!("{} has another state than the others.", narration::capital(&name)),
+        "cut" => format!("Network fault: {note}."),
+        "clog" => format!("A link delays all its messages {note}."),
+        "deposed" => format!("The leader, {name}, is {note}."),
+        "pauses" => format!("{} is paused {note}.", narration::capital(&name)),
+        "clock jumps" => format!("The clock on {name} jumps ahead {note}."),
+        "clock stops" => format!("The clock on {name} stops {note}."),
+        "rot" => format!("Disk corruption on {name}: {note}."),
+        "stays away" => format!("{} fails to start: {note}.", narration::capital(&name)),
+        "stops" => format!("{} has diverged from the other nodes.", narration::capital(&name)),
         _ => return None,
     })
 }

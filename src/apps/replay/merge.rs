@@ -117,8 +117,8 @@ fn initial_roles(traces: &[TraceFile]) -> Result<Vec<&'static str>, Error> {
                 *role = DOWN;
                 continue;
             }
-            Some(_) => "another file has the trace of this node, too: give one of each node",
-            None => "this node belongs to a larger cluster than the others",
+            Some(_) => "another file contains a trace of the same node; pass one per node",
+            None => "this trace is from a larger cluster than the other traces",
         };
         return Err(trace.wrong(why));
     }
@@ -261,8 +261,8 @@ impl Merge {
 
 fn exit_sentence(NodeId(node): NodeId, process: &Process) -> String {
     match process.cause {
-        None => format!("Node {node} ends."),
-        Some(Cause::Crash { .. }) => format!("Node {node} dies, killed by the master."),
+        None => format!("Node {node} exits."),
+        Some(Cause::Crash { .. }) => format!("The master kills node {node}."),
         Some(Cause::Bomb { .. }) => {
             format!("The time bomb kills node {node}.{}", unsent(&process.unsent))
         }
@@ -277,7 +277,7 @@ fn unsent(messages: &[Sent]) -> String {
     };
     let same = messages.iter().filter(|it| it.kind == first.kind && it.slots == first.slots);
     let to: Vec<NodeId> = same.map(|it| it.to).collect();
-    format!(" It dies before it sends its {} to {}.", first.kind, narration::nodes(&to))
+    format!(" The node dies before sending its {} to {}.", first.kind, narration::nodes(&to))
 }
 
 fn ending(status: ExitStatus) -> String {

@@ -125,7 +125,7 @@ pub(super) fn decided(cells: &[Cell]) -> String {
     format!("{} {are} decided: {}.", capital(&slots(&places)), list(&values))
 }
 
-/// Returns sentences for undecided votes: `The disk of node 0 has a1 in slot 0, from ballot 0.0.`
+/// Returns sentences for undecided votes: `Node 0 has a1 in slot 0 on disk, from ballot 0.0.`
 pub(super) fn votes(votes: Vec<(Cell, Vec<NodeId>)>) -> Vec<String> {
     let mut groups: Vec<(Vec<NodeId>, Vec<Cell>)> = Vec::new();
     for (cell, holders) in votes {
@@ -138,10 +138,10 @@ pub(super) fn votes(votes: Vec<(Cell, Vec<NodeId>)>) -> Vec<String> {
         }
     }
     let one = |(holders, cells): &(Vec<NodeId>, Vec<Cell>)| {
-        let is_one = holders.len() == 1;
-        let (disk, has) = if is_one { ("disk", "has") } else { ("disks", "have") };
+        let who = capital(&nodes(holders));
+        let has = if holders.len() == 1 { "has" } else { "have" };
         let ballot = cells[0].1.as_deref().unwrap_or_default();
-        format!("The {disk} of {} {has} {}, from ballot {ballot}.", nodes(holders), placed(cells))
+        format!("{who} {has} {} on disk, from ballot {ballot}.", placed(cells))
     };
     groups.iter().map(one).collect()
 }
@@ -156,32 +156,31 @@ pub(super) fn inputs(inputs: &[Input]) -> Vec<Phrase> {
                 requests.push(show::name(request));
                 continue;
             }
-            Input::Read(_) => Phrase("get", "a read from a client".to_owned()),
+            Input::Read(_) => Phrase("receive", "a read from a client".to_owned()),
             Input::Reset(peer) => Phrase("lose", format!("the connection to {}", nodes(&[*peer]))),
             Input::Tick { elapsed: 0 } => continue,
             Input::Tick { elapsed: 1 } => Phrase("wait", "1 tick".to_owned()),
             Input::Tick { elapsed } => Phrase("wait", format!("{elapsed} ticks")),
-            Input::Skip(1) => Phrase("leave", "a slot empty, as it was ordered to".to_owned()),
-            Input::Skip(count) => {
-                Phrase("leave", format!("{count} slots empty, as it was ordered to"))
-            }
-            Input::Heal => Phrase("begin", "to fill the empty slots".to_owned()),
-            Input::Handover(successor) => {
-                Phrase("get", format!("the order to hand over to {}", nodes(&[*successor])))
-            }
+            Input::Skip(1) => Phrase("leave", "a slot empty, as instructed".to_owned()),
+            Input::Skip(count) => Phrase("leave", format!("{count} slots empty, as instructed")),
+            Input::Heal => Phrase("start", "filling the empty slots".to_owned()),
+            Input::Handover(successor) => Phrase(
+                "receive",
+                format!("a request to transfer leadership to {}", nodes(&[*successor])),
+            ),
             Input::Change(members) => {
-                Phrase("get", format!("the order to change the members to {members}"))
+                Phrase("receive", format!("a request to change the membership to {members}"))
             }
             Input::Trim(below) => Phrase("trim", format!("the log below slot {below}")),
             Input::Install(below) => {
-                Phrase("install", format!("a snapshot of everything below slot {below}"))
+                Phrase("install", format!("a snapshot that covers all slots below {below}"))
             }
             _ => continue,
         });
     }
     if !requests.is_empty() {
         let from = if requests.len() == 1 { "a client" } else { "clients" };
-        phrases.insert(0, Phrase("get", format!("{} from {from}", list(&requests))));
+        phrases.insert(0, Phrase("receive", format!("{} from {from}", list(&requests))));
     }
     phrases
 }
@@ -195,7 +194,23 @@ pub(super) fn has_vote(inputs: &[Input]) -> bool {
     inputs.iter().any(is_vote)
 }
 
-/// Returns a phrase for the messages that reach a node: `get Echo from nodes 1 and 2`.
+/// Names the messages of one kind from or to these nodes: `the vote` or `the Accept messages`.
+fn messages(kind: &str, peers: &[NodeId]) -> String {
+    let plural = if peers.iter().any(|peer| *peer != peers[0]) { "s" } else { "" };
+    let noun = match kind {
+        "Canvass" => "pre-vote request",
+        "CanvassAnswer" => "pre-vote response",
+        "Promise" => "promise",
+        "Accepted" => "vote",
+        "Heartbeat" => "heartbeat",
+        "Echo" => "heartbeat response",
+        "Forward" => "forwarded request",
+        _ => return format!("the {kind} message{plural}"),
+    };
+    format!("the {noun}{plural}")
+}
+
+/// Returns a phrase for the messages that reach a node: `receive the votes from nodes 1 and 2`.
 pub(super) fn received(inputs: &[Input]) -> Option<Phrase> {
     let mut kinds: Vec<(&str, Vec<NodeId>)> = Vec::new();
     for input in inputs {
@@ -205,9 +220,11 @@ pub(super) fn received(inputs: &[Input]) -> Option<Phrase> {
             None => kinds.push((message.kind(), vec![*from])),
         }
     }
-    let one = |(kind, from): &(&str, Vec<NodeId>)| format!("{kind} from {}", nodes(from));
+    let one = |(kind, from): &(&str, Vec<NodeId>)| {
+        format!("{} from {}", messages(kind, from), nodes(from))
+    };
     let all: Vec<String> = kinds.iter().map(one).collect();
-    (!all.is_empty()).then(|| Phrase("get", list(&all)))
+    (!all.is_empty()).then(|| Phrase("receive", list(&all)))
 }
 
 /// Returns phrases for a change of roles. `promised` is the highest ballot that the node knows.
@@ -215,12 +232,12 @@ pub(super) fn role(before: &str, after: &str, promised: Option<Ballot>) -> Vec<P
     let ballot = ballot(promised);
     match (before, after) {
         (_, "leads") => vec![
-            Phrase("have", "promises of a majority".to_owned()),
-            Phrase("lead", format!("in ballot {ballot} now")),
+            Phrase("have", "promises from a majority".to_owned()),
+            Phrase("become", format!("the leader in ballot {ballot}")),
         ],
-        (_, "campaigns") => vec![Phrase("start", format!("a campaign for ballot {ballot}"))],
+        (_, "campaigns") => vec![Phrase("start", format!("a campaign with ballot {ballot}"))],
         ("leads", _) => vec![Phrase("step", "down".to_owned())],
-        ("campaigns", _) => vec![Phrase("give", "up the campaign".to_owned())],
+        ("campaigns", _) => vec![Phrase("abandon", "the campaign".to_owned())],
         _ => Vec::new(),
     }
 }
@@ -228,12 +245,12 @@ pub(super) fn role(before: &str, after: &str, promised: Option<Ballot>) -> Vec<P
 /// Returns phrases for a node that has won an election.
 pub(super) fn takeover(takeover: &Takeover) -> Vec<Phrase> {
     let mut phrases = vec![
-        Phrase("have", format!("{}, a majority", promises(&takeover.promised_by))),
-        Phrase("lead", format!("in ballot {} now", takeover.ballot)),
+        Phrase("have", format!("{}, which is a majority", promises(&takeover.promised_by))),
+        Phrase("become", format!("the leader in ballot {}", takeover.ballot)),
     ];
     let kept = takeover.kept();
     if !kept.is_empty() {
-        phrases.push(Phrase("take", format!("over {}, as reported in a promise", slots(&kept))));
+        phrases.push(Phrase("adopt", format!("the reported votes for {}", slots(&kept))));
     }
     if !takeover.noops.is_empty() {
         phrases.push(Phrase("fill", format!("{} with a {NOOP}", slots(&takeover.noops))));
@@ -241,14 +258,14 @@ pub(super) fn takeover(takeover: &Takeover) -> Vec<Phrase> {
     phrases
 }
 
-/// Returns `the promise of node 0` or `the promises of nodes 0 and 2`.
+/// Returns `the promise from node 0` or `the promises from nodes 0 and 2`.
 pub(super) fn promises(of: &[NodeId]) -> String {
-    format!("the promise{} of {}", if of.len() == 1 { "" } else { "s" }, nodes(of))
+    format!("the promise{} from {}", if of.len() == 1 { "" } else { "s" }, nodes(of))
 }
 
 /// Returns a phrase for a leader that steps down for a recorded reason.
 pub(super) fn step_down(reason: &str) -> Phrase {
-    Phrase("step", format!("down, because {reason}"))
+    Phrase("step", format!("down because {reason}"))
 }
 
 /// Returns a phrase for a leader that steps down in a trace without reasons. It names only what the
@@ -264,23 +281,25 @@ pub(super) fn unexplained_step_down(node: NodeId, promised: Option<Ballot>) -> P
 pub(super) fn fault(fault: &Fault) -> Phrase {
     match fault {
         Fault::Bomb(_) => Phrase("arm", "the time bomb".to_owned()),
-        Fault::Skip(1) => Phrase("get", "the order to leave the next slot empty".to_owned()),
+        Fault::Skip(1) => {
+            Phrase("receive", "an instruction to leave the next slot empty".to_owned())
+        }
         Fault::Skip(count) => {
-            Phrase("get", format!("the order to leave the next {count} slots empty"))
+            Phrase("receive", format!("an instruction to leave the next {count} slots empty"))
         }
         Fault::EmptySlots(empty) => {
-            Phrase("run", format!("with the order to skip {}", slots(empty)))
+            Phrase("run", format!("with instructions to skip {}", slots(empty)))
         }
         Fault::LinkLoss { to, percent } => {
             let share = match percent {
                 0 => "none".to_owned(),
                 100.. => "all".to_owned(),
-                _ => format!("{percent} %"),
+                _ => format!("{percent}%"),
             };
             Phrase("drop", format!("{share} of the messages to {} from now on", nodes(&[*to])))
         }
         Fault::Loss(share) => {
-            Phrase("drop", format!("{} % of all messages", (share * 1e4).round() / 1e2))
+            Phrase("drop", format!("{}% of all messages", (share * 1e4).round() / 1e2))
         }
     }
 }
@@ -290,15 +309,7 @@ pub(super) fn action(action: &Action) -> Vec<Phrase> {
     match action {
         Action::Sends { message, to } => sends(message, &nodes(to)),
         Action::Gets { kind, from } => {
-            let what = match &**kind {
-                "Canvass" => "the question",
-                "CanvassAnswer" => "the answer",
-                "Promise" => "the promise",
-                "Accepted" => "the vote",
-                "Forward" => "the request",
-                kind => kind,
-            };
-            vec![Phrase("get", format!("{what} from {}", nodes(from)))]
+            vec![Phrase("receive", format!("{} from {}", messages(kind, from), nodes(from)))]
         }
         Action::Writes(records) => vec![written(records)],
         Action::Decides { first, end, leads } => {
@@ -336,28 +347,32 @@ fn sends(message: &MessageSummary, to: &str) -> Vec<Phrase> {
     let slots = message.slots.map_or("nothing".to_owned(), |_| range(first, end));
     let is_empty = message.slots.is_some() && first == end;
     let (verb, rest) = match (&*message.kind, message.bound) {
-        ("Canvass", _) => ("ask", format!("{to}: would you follow me?")),
+        ("Canvass", _) => ("ask", format!("{to} for support in a pre-vote")),
         ("CanvassAnswer", _) => {
-            ("answer", answer(message).map_or(to.to_owned(), |answer| format!("{to}: {answer}")))
+            let answer =
+                answer(message).map(|answer| format!(" with {answer}")).unwrap_or_default();
+            ("answer", format!("the pre-vote request from {to}{answer}"))
         }
         ("Prepare", _) => ("ask", format!("{to} to promise ballot {ballot}")),
         ("Promise", _) => {
-            let promise =
-                Phrase("promise", format!("{to} to accept nothing below ballot {ballot}"));
+            let promise = Phrase(
+                "promise",
+                format!("ballot {ballot} to {to}, and will reject all lower ballots"),
+            );
             return match message.votes.as_deref() {
                 None => vec![promise],
-                Some([]) => vec![promise, Phrase("have", "no vote to report".to_owned())],
+                Some([]) => vec![promise, Phrase("have", "no votes to report".to_owned())],
                 Some(votes) => vec![promise, Phrase("report", reported(votes))],
             };
         }
         ("Preempted", _) => {
             let refused = message.refused.map(|refused| format!("ballot {refused}"));
-            let refused = refused.unwrap_or_else(|| format!("the ballot of {to}"));
-            ("refuse", format!("{refused}, because ballot {ballot} is promised"))
+            let refused = refused.unwrap_or_else(|| format!("the ballot from {to}"));
+            ("reject", format!("{refused}, having already promised ballot {ballot}"))
         }
         ("Accept", _) => {
             let values = commands.map_or(slots, |commands| placed(&cells(first, commands)));
-            ("ask", format!("{to} to accept {values}, ballot {ballot}"))
+            ("ask", format!("{to} to accept {values} (ballot {ballot})"))
         }
         ("Accepted", _) if end.since(first) == 1 => {
             ("vote", format!("for slot {first} in ballot {ballot}"))
@@ -369,33 +384,33 @@ fn sends(message: &MessageSummary, to: &str) -> Vec<Phrase> {
         ("Decide", Some(below)) => {
             ("inform", format!("{to} that everything proposed below slot {below} is decided"))
         }
-        ("Decide", None) => ("inform", format!("{to} of what is decided")),
-        ("Heartbeat", _) => ("send", format!("{to} a heartbeat")),
-        ("Echo", _) => ("answer", format!("the heartbeat of {to}")),
+        ("Decide", None) => ("inform", format!("{to} of the latest decisions")),
+        ("Heartbeat", _) => ("send", format!("a heartbeat to {to}")),
+        ("Echo", _) => ("acknowledge", format!("the heartbeat from {to}")),
         ("Resend", _) => {
-            let repeat = Phrase("ask", format!("{to} to repeat it"));
-            return vec![Phrase("lack", "an earlier command".to_owned()), repeat];
+            let repeat = Phrase("ask", format!("{to} to resend it"));
+            return vec![Phrase("have", "missed an earlier command".to_owned()), repeat];
         }
         ("CatchUpAsk", Some(from)) => {
-            ("ask", format!("{to} for the decided commands from slot {from} on"))
+            ("ask", format!("{to} for the decided commands starting at slot {from}"))
         }
-        ("CatchUpAsk", None) => ("ask", format!("{to} for what is decided")),
+        ("CatchUpAsk", None) => ("ask", format!("{to} for the decided commands")),
         ("CatchUp", Some(below)) if is_empty => {
-            ("inform", format!("{to} that the slots below {below} are trimmed"))
+            ("inform", format!("{to} that the slots below {below} have been trimmed"))
         }
-        ("CatchUp", None) if is_empty => ("answer", format!("{to} without any decided slot")),
+        ("CatchUp", None) if is_empty => ("respond", format!("to {to} with no decided commands")),
         ("CatchUp", _) => {
             let values = commands.map_or(slots, list);
-            ("send", format!("{to} what is decided: {values}"))
+            ("send", format!("decided commands to {to}: {values}"))
         }
-        ("Rejoin", _) => ("ask", format!("{to} to admit the new disk")),
-        ("Testimony", _) => ("report", format!("to {to} every promise and vote")),
-        ("Transfer", _) => ("send", format!("{to} a message about a snapshot")),
-        ("Forward", _) => ("forward", format!("a request of a client to {to}")),
-        ("Repair", _) => ("send", format!("{to} a message about damaged history")),
-        ("Handover", _) => ("ask", format!("{to} to take over")),
-        ("Removed", _) => ("inform", format!("{to} that it is no member any more")),
-        (kind, _) => ("send", format!("{to} the message {kind}")),
+        ("Rejoin", _) => ("ask", format!("{to} to admit a replacement store")),
+        ("Testimony", _) => ("report", format!("all promises and votes to {to}")),
+        ("Transfer", _) => ("send", format!("a snapshot transfer message to {to}")),
+        ("Forward", _) => ("forward", format!("a client request to {to}")),
+        ("Repair", _) => ("send", format!("a history repair message to {to}")),
+        ("Handover", _) => ("ask", format!("{to} to take over as leader")),
+        ("Removed", _) => ("inform", format!("{to} of its removal from the cluster")),
+        (kind, _) => ("send", format!("a message of type {kind} to {to}")),
     };
     vec![Phrase(verb, rest)]
 }
@@ -420,8 +435,8 @@ pub(super) fn label(message: &MessageSummary) -> String {
             None if end.since(first) > 1 => format!("Accept slots {first}\u{2013}{}", end.0 - 1),
             None => format!("Accept slot {first}"),
         },
-        ("Canvass", ..) => "Canvass?".to_owned(),
-        ("CanvassAnswer", ..) => answer(message).unwrap_or("answer").to_owned(),
+        ("Canvass", ..) => "Pre-vote?".to_owned(),
+        ("CanvassAnswer", ..) => answer(message).unwrap_or("response").to_owned(),
         (kind, ..) => kind.to_owned(),
     }
 }
@@ -431,10 +446,10 @@ pub(super) fn writes(records: &[Record]) -> Option<Phrase> {
     let (mut all, mut votes) = (Vec::new(), Vec::new());
     for record in records {
         match record {
-            Record::Promised(ballot) => all.push(format!("the promise of ballot {ballot}")),
+            Record::Promised(ballot) => all.push(format!("a promise for ballot {ballot}")),
             Record::Accepted(run) => votes.extend(cells(run.first, &names(&run.commands))),
             Record::Learned { commands, .. } => {
-                all.push(format!("{}, as decided", list(&names(commands))));
+                all.push(format!("{} (already decided)", list(&names(commands))));
             }
             _ => {}
         }
@@ -451,14 +466,16 @@ fn written(records: &[Written]) -> Phrase {
     let mut votes: Option<(Slot, Slot)> = None;
     for record in records {
         match record {
-            Written::Promised(ballot) => all.push(format!("the promise of ballot {ballot}")),
+            Written::Promised(ballot) => all.push(format!("a promise for ballot {ballot}")),
             Written::Accepted { first, end, .. } => {
                 votes = Some((votes.map_or(*first, |(first, _)| first), *end));
             }
             Written::Learned { first, end } => {
-                all.push(format!("{}, as decided", range(*first, *end)));
+                all.push(format!("{} (already decided)", range(*first, *end)));
             }
-            Written::Imported { .. } => all.push("what the others have reported".to_owned()),
+            Written::Imported { .. } => {
+                all.push("the promises and votes that the other nodes reported".to_owned());
+            }
             _ => {}
         }
     }
@@ -479,7 +496,7 @@ pub(super) fn decisions(notices: &[Notice], is_counted: bool) -> Option<Phrase> 
 fn decision(slots: &str, is_plural: bool, is_counted: bool) -> Phrase {
     let decided = format!("{slots} {} decided", if is_plural { "are" } else { "is" });
     match is_counted {
-        true => Phrase("count", format!("the votes of a majority: {decided}")),
+        true => Phrase("count", format!("a majority of votes, so {decided}")),
         false => Phrase("learn", format!("that {decided}")),
     }
 }
@@ -491,26 +508,31 @@ pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Phrase> {
         phrases.push(match notice {
             Notice::Rejected(client, number, why) => {
                 let request = format!("{}{number}", show::letter(*client));
-                Phrase("refuse", format!("{request}{}", because(node, why)))
+                Phrase("reject", format!("{request}{}", because(node, why)))
             }
             Notice::ReadReady(_, index) => {
-                Phrase("answer", format!("the read, which sees everything below slot {index}"))
+                Phrase("serve", format!("the read, which sees all slots below {index}"))
             }
             Notice::ReadRejected(_, why) => {
-                Phrase("refuse", format!("the read{}", because(node, why)))
+                Phrase("reject", format!("the read{}", because(node, why)))
             }
-            Notice::Stranded(peer) => {
-                Phrase("need", format!("a snapshot: {} has trimmed the slots", nodes(&[*peer])))
-            }
+            Notice::Stranded(peer) => Phrase(
+                "need",
+                format!("a snapshot because {} has trimmed the missing slots", nodes(&[*peer])),
+            ),
             Notice::Differs(it) => {
                 let others: Vec<NodeId> = it.others.iter().map(|(node, _)| *node).collect();
-                Phrase("find", format!("another state at {}", nodes(&others)))
+                Phrase("detect", format!("a different state on {}", nodes(&others)))
             }
             Notice::Members(at, members) => {
-                Phrase("know", format!("that {members} are the members from slot {at} on"))
+                Phrase("switch", format!("to the membership {members}, starting at slot {at}"))
             }
-            Notice::Removed(_) => Phrase("stop", "because it is no member any more".to_owned()),
-            Notice::Stop(_) => Phrase("have", "to stop: a majority has another state".to_owned()),
+            Notice::Removed(_) => {
+                Phrase("shut", "down after being removed from the cluster".to_owned())
+            }
+            Notice::Stop(_) => {
+                Phrase("have", "to shut down because a majority has a different state".to_owned())
+            }
             _ => continue,
         });
     }
@@ -519,11 +541,13 @@ pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Phrase> {
 
 fn because(node: NodeId, why: &Rejection) -> String {
     match why {
-        Rejection::NotLeader(Some(leader)) if *leader == node => ", because it is not ready".into(),
-        Rejection::NotLeader(Some(leader)) => format!(", because {} leads", nodes(&[*leader])),
-        Rejection::NotLeader(None) => ", because it does not lead".into(),
-        Rejection::Busy => ", because it is busy".into(),
-        Rejection::Gap(number) => format!(", because request {number} of this client is missing"),
+        Rejection::NotLeader(Some(leader)) if *leader == node => " because it is not ready".into(),
+        Rejection::NotLeader(Some(leader)) => {
+            format!(" because {} is the leader", nodes(&[*leader]))
+        }
+        Rejection::NotLeader(None) => " because it is not the leader".into(),
+        Rejection::Busy => " because it is busy".into(),
+        Rejection::Gap(number) => format!(" because request {number} from this client is missing"),
     }
 }
 
@@ -538,7 +562,7 @@ pub(super) fn network(verb: &str, packets: &[Packet]) -> String {
         }
     }
     let one = |(kind, from, to): &(&str, NodeId, Vec<NodeId>)| {
-        format!("{kind} from {} to {}", nodes(&[*from]), nodes(to))
+        format!("{} from {} to {}", messages(kind, to), nodes(&[*from]), nodes(to))
     };
     format!("The network {verb} {}.", list(&groups.iter().map(one).collect::<Vec<_>>()))
 }

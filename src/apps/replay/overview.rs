@@ -98,7 +98,7 @@ impl Overview {
         match annotation {
             Annotation::Takeover(takeover) => self.record_takeover(when, takeover),
             Annotation::StepDown(reason) => {
-                self.record_end(when, node, &format!("It steps down, because {reason}."));
+                self.record_end(when, node, &format!("It steps down because {reason}."));
             }
             Annotation::DecidedBelow(end) => self.decided = self.decided.max(end),
             _ => {}
@@ -108,7 +108,7 @@ impl Overview {
     fn record_takeover(&mut self, when: When, takeover: Takeover) {
         let ballot = takeover.ballot;
         for term in self.terms.iter_mut().filter(|term| term.takeover.ballot < ballot) {
-            let sentence = format!("Node {} wins a higher ballot.", ballot.node.0);
+            let sentence = format!("Node {} is elected with a higher ballot.", ballot.node.0);
             term.end.get_or_insert(End { when, sentence });
         }
         let mut reports = self.reports.remove(&ballot).unwrap_or_default();
@@ -182,7 +182,7 @@ impl Overview {
         match &mut term.end {
             Some(end) => {
                 end.sentence = format!(
-                    "{} Node {} leads on, unaware of that. {sentence}",
+                    "{} Node {} does not know this, and still acts as the leader. {sentence}",
                     end.sentence, node.0
                 )
             }

@@ -151,7 +151,7 @@ impl Recorder {
             Line::Decided(slot) => self.decide(us, node, *slot, slot.next()),
             Line::Executed(first, end) => self.decide(us, node, *first, *end),
             Line::Installed(below) => {
-                let text = format!("a snapshot of everything below slot {below}");
+                let text = format!("a snapshot that covers all slots below {below}");
                 let t = self.act(us, node, Action::Does(Phrase("install", text)));
                 self.know(t, node, *below);
             }
@@ -227,8 +227,8 @@ impl Recorder {
     }
 
     fn start(&mut self, us: u64, node: NodeId, started: &Started, found: &[Value]) {
-        self.end(us, &[node], format!("{} ends.", narration::capital(&narration::nodes(&[node]))));
-        let does = Phrase("start", "with what is on disk".to_owned());
+        self.end(us, &[node], format!("{} exits.", narration::capital(&narration::nodes(&[node]))));
+        let does = Phrase("start", "with the state stored on disk".to_owned());
         let t = self.act(us, node, Action::Does(does));
         let known = self.node(node);
         known.disk.restart(started);
@@ -277,7 +277,11 @@ impl Recorder {
             Some(TracedTurn { t, last_us: us, is_synced: true, is_receiving: false });
         self.node(node).disk.sync();
         self.push(t, node, What::Synced {});
-        self.steps.act(t, node, Action::Does(Phrase("have", "it on disk".to_owned())));
+        self.steps.act(
+            t,
+            node,
+            Action::Does(Phrase("finish", "writing to disk (fsync)".to_owned())),
+        );
     }
 
     fn send(

@@ -17,7 +17,7 @@ use crate::sim::{self, Observation, Scenario};
 pub fn lines(seed: u64, nodes: Option<u16>) -> io::Result<String> {
     let scenario = Scenario::draw(seed, nodes);
     let title = format!("Seed {seed}, {} nodes", scenario.members);
-    let mut lines = format!("{}\n", json!({ "chapter": "A run of the simulator" }));
+    let mut lines = format!("{}\n", json!({ "chapter": "Simulator run" }));
     lines += &format!("{}\n", json!({ "scene": format!("seed-{seed}"), "title": title }));
     for moment in moments(seed, &scenario) {
         lines += &format!("{}\n", serde_json::to_string(&moment)?);
@@ -36,19 +36,21 @@ pub fn moments(seed: u64, scenario: &Scenario) -> Vec<Moment> {
     }
     let (first, last) = (moments.first().map_or(0, |it| it.t), moments.last().map_or(0, |it| it.t));
     let part = match (&failed, skipped) {
-        (None, 0) => "The page shows the whole run.".to_owned(),
-        (None, _) => format!("The page shows the first {} of {steps} steps.", last - first),
-        (Some(_), 0) => "The run fails. The page shows all of it.".to_owned(),
-        (Some(_), _) => format!("The run fails. The page shows the last {STEPS} of {steps} steps."),
+        (None, 0) => "This page shows the whole run.".to_owned(),
+        (None, _) => format!("This page shows the first {} of {steps} steps.", last - first),
+        (Some(_), 0) => "The run failed. This page shows the whole run.".to_owned(),
+        (Some(_), _) => {
+            format!("The run failed. This page shows the last {STEPS} of {steps} steps.")
+        }
     };
     let comment = format!(
-        "This is a run of the simulator with seed {seed}. {part} It leaves out heartbeats, reads \
-         and idle time, and joins events within {STEP_MS} ms that do not depend on each other. A \
-         small letter names a client, a capital letter names one that takes locks or votes."
+        "This is a simulator run with seed {seed}. {part} It omits heartbeats, reads and idle \
+         time, and combines independent events within {STEP_MS} ms into one step. Each client is \
+         shown as a letter; uppercase letters are clients that use locks or polls."
     );
     moments.insert(0, Moment { t: first, n: None, what: What::Note(comment) });
     if let Some(why) = failed {
-        let comment = format!("The run ends here, because it breaks a rule: {why}");
+        let comment = format!("The run ends here because a check failed: {why}");
         moments.push(Moment { t: last + 1, n: None, what: What::Note(comment) });
     }
     moments
@@ -85,8 +87,8 @@ mod tests {
         for seed in 0..8 {
             let moments = moments(seed, &scenario);
             let (first, last) = (text(moments.first()), text(moments.last()));
-            if first.contains("The run fails") {
-                assert!(last.contains("it breaks a rule: "), "seed {seed}: {last}");
+            if first.contains("The run failed") {
+                assert!(last.contains("a check failed: "), "seed {seed}: {last}");
             }
             if first.contains("the last 300 of") {
                 late += 1;

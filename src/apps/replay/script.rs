@@ -26,7 +26,7 @@ const WORDS_MAX: usize = 5000;
 /// The highest slot, and the highest number of slots to skip.
 const SLOT_MAX: u64 = 10_000;
 
-const NO_CLUSTER: &str = "there is no cluster: begin with `cluster 3`";
+const NO_CLUSTER: &str = "no cluster has been created; start with a command such as `cluster 3`";
 
 /// The commands. docs/replay.md explains them.
 pub(super) const COMMANDS: [&str; 25] = [
@@ -82,10 +82,13 @@ impl Runner for Script {
         self.commands += 1;
         self.words += 1 + command.args.len();
         if self.words > WORDS_MAX {
-            return Err(format!("the commands of a scene have at most {WORDS_MAX} words").into());
+            return Err(format!(
+                "the scene is too long: the limit is {WORDS_MAX} words of commands"
+            )
+            .into());
         }
         if context.prefix.is_some() || !context.tags.is_empty() {
-            return Err("`NAME:` and `[TAG]` have no meaning in a scene".into());
+            return Err("`NAME:` and `[TAG]` are not supported in a scene".into());
         }
         self.cluster.timeline.begin_command(context.silent);
         let mut args = command.consume_args();
@@ -96,7 +99,7 @@ impl Runner for Script {
         }
         while let Some(pair) = args.next_key() {
             if keys.iter().any(|(key, _)| *key == pair.0) {
-                return Err(format!("`{}=` is given twice", pair.0).into());
+                return Err(format!("`{}=` is specified more than once", pair.0).into());
             }
             keys.push(pair);
         }
@@ -165,11 +168,14 @@ impl Script {
     /// Parses the name of a node in the current cluster.
     fn node(&self, word: &str) -> Result<NodeId, Box<dyn Error>> {
         let number = word.strip_prefix('n').and_then(|number| number.parse().ok());
-        let node = NodeId(number.ok_or_else(|| format!("not a node: {word}"))?);
+        let node =
+            NodeId(number.ok_or_else(|| {
+                format!("invalid node name `{word}`; expected a name such as n0")
+            })?);
         let nodes = self.cluster.nodes();
         match nodes.last() {
             Some(last) if node > *last => {
-                Err(format!("there is no node {node}: the nodes are n0 to {last}").into())
+                Err(format!("unknown node {node}; the nodes are n0 to {last}").into())
             }
             Some(_) => Ok(node),
             None => Err(NO_CLUSTER.into()),
@@ -179,7 +185,7 @@ impl Script {
     /// Parses one or more node names.
     fn nodes(&self, words: &[&str]) -> Result<Vec<NodeId>, Box<dyn Error>> {
         match words {
-            [] => Err("a node is missing, such as n0".into()),
+            [] => Err("expected a node, such as n0".into()),
             words => words.iter().map(|word| self.node(word)).collect(),
         }
     }
@@ -192,7 +198,7 @@ impl Script {
         let node = self.node(word)?;
         self.cluster
             .replica(node)
-            .ok_or(format!("{node} is down, so this would have no effect"))?;
+            .ok_or(format!("{node} is down, so this command would have no effect"))?;
         Ok(vec![node])
     }
 
@@ -205,7 +211,9 @@ impl Script {
                 return Err(NO_CLUSTER.into());
             }
             ([word, ..], _) if !takes_words => {
-                return Err(format!("`{name}` takes no argument, but `{word}` follows").into());
+                return Err(
+                    format!("unexpected argument `{word}`; `{name}` takes no arguments").into()
+                );
             }
             (_, [(key, _), ..]) if !takes_keys => {
                 return Err(format!("`{name}` has no setting `{key}=`").into());
@@ -238,7 +246,7 @@ impl Script {
             "checkpoint" => self.checkpoint(words),
             "status" => Ok(self.cluster.status()),
             "disk" => self.each(words, |cluster, node| Ok(cluster.disk(node))),
-            unknown => Err(format!("no such command: {unknown}").into()),
+            unknown => Err(format!("unknown command `{unknown}`").into()),
         }
     }
 
@@ -246,10 +254,12 @@ impl Script {
     /// [recalls=true]` creates a new cluster whose nodes all have empty disks. Joiners start by
     /// `restart`. With `recalls`, a node that starts asks the others about its store first.
     fn cluster(&mut self, words: &[&str], keys: &[(&str, &str)]) -> Outcome {
-        let [members] = words else { return Err("`cluster` takes one number, such as 3".into()) };
+        let [members] = words else {
+            return Err("`cluster` expects the number of nodes, such as 3".into());
+        };
         let members: usize = members.parse()?;
         if !(1..=MEMBERS_MAX).contains(&members) {
-            return Err(format!("a cluster has 1 to {MEMBERS_MAX} nodes").into());
+            return Err(format!("the number of nodes must be between 1 and {MEMBERS_MAX}").into());
         }
         let timeline = std::mem::take(&mut self.cluster.timeline);
         self.cluster = SceneCluster::new(members);
@@ -267,11 +277,14 @@ impl Script {
                 "joiners" => {
                     let joiners: usize = value.parse()?;
                     if joiners > MEMBERS_MAX - members {
-                        return Err(format!("a scene has at most {MEMBERS_MAX} nodes").into());
+                        return Err(format!(
+                            "too many joiners: a scene can have at most {MEMBERS_MAX} nodes"
+                        )
+                        .into());
                     }
                     self.cluster = std::mem::take(&mut self.cluster).with_joiners(joiners);
                 }
-                unknown => return Err(format!("no such setting: {unknown}").into()),
+                unknown => return Err(format!("unknown setting `{unknown}`").into()),
             }
         }
         self.cluster.start()
@@ -279,7 +292,9 @@ impl Script {
 
     /// `change NODE learn|vote|remove OTHER` orders a leader to change the members.
     fn change(&mut self, words: &[&str]) -> Outcome {
-        let [at, what, other] = words else { return Err("a leader, an order and a node".into()) };
+        let [at, what, other] = words else {
+            return Err("expected `change LEADER learn|vote|remove NODE`".into());
+        };
         let (at, id) = (self.node(at)?, self.node(other)?);
         let member = || {
             let (address, store) = (bytes::Bytes::new(), Incarnation(1));
@@ -289,7 +304,7 @@ impl Script {
             "learn" => Change::Learn(member()),
             "vote" => Change::Vote(id),
             "remove" => Change::Remove(id),
-            unknown => return Err(format!("no such change: {unknown}").into()),
+            unknown => return Err(format!("unknown membership change `{unknown}`").into()),
         };
         let leader = self.cluster.replica(at).ok_or("the node is down")?;
         let members = leader.members_after(&change)?;
@@ -298,7 +313,7 @@ impl Script {
 
     /// `tick NODE... TICKS` or `tick all TICKS` lets time pass at these nodes.
     fn tick(&mut self, words: &[&str]) -> Outcome {
-        let (ticks, nodes) = words.split_last().ok_or("how many ticks?")?;
+        let (ticks, nodes) = words.split_last().ok_or("expected `tick NODE... TICKS`")?;
         let elapsed = ticks.parse()?;
         let nodes = match nodes {
             ["all"] => self.cluster.living(),
@@ -311,14 +326,18 @@ impl Script {
 
     /// `propose NODE REQUEST...` proposes requests that arrive together, such as `a1 a2 b1`.
     fn propose(&mut self, words: &[&str]) -> Outcome {
-        let [at, requests @ ..] = words else { return Err("at which node?".into()) };
+        let [at, requests @ ..] = words else {
+            return Err("expected `propose NODE REQUEST...`".into());
+        };
         if requests.is_empty() {
-            return Err("a request is missing, such as a1".into());
+            return Err("expected a request, such as a1".into());
         }
         self.running(at)?;
         let at = self.node(at)?;
         let requests = requests.iter().map(|word| show::request(word));
-        let requests = requests.collect::<Option<Vec<_>>>().ok_or("a letter and a number")?;
+        let requests = requests
+            .collect::<Option<Vec<_>>>()
+            .ok_or("invalid request; expected a lowercase letter and a number, such as a1")?;
         let inputs =
             requests.into_iter().map(|request| self.cluster.proposal(at, request)).collect();
         Ok(self.cluster.turn(at, inputs))
@@ -329,7 +348,7 @@ impl Script {
         let (at, commitment) = match words {
             [at, "promise"] => (self.node(at)?, Commitment::Promise),
             [at, "vote"] => (self.node(at)?, Commitment::Vote),
-            _ => return Err("a node, and `promise` or `vote`".into()),
+            _ => return Err("expected `forget NODE promise` or `forget NODE vote`".into()),
         };
         if self.keeps_rules {
             let keeps = Phrase("keep", format!("its {} on disk", commitment.name()));
@@ -343,7 +362,7 @@ impl Script {
     fn ignore(&mut self, words: &[&str]) -> Outcome {
         for node in self.nodes(words)? {
             if self.keeps_rules {
-                self.cluster.timeline.does(node, vec![Phrase("keep", "to the rules".to_owned())]);
+                self.cluster.timeline.does(node, vec![Phrase("follow", "the rules".to_owned())]);
             } else {
                 self.cluster.ignore_reports(node);
             }
@@ -353,7 +372,9 @@ impl Script {
 
     /// `checkpoint NODE SLOT HASH` sets the state hash of that node, or of `all`, at that slot.
     fn checkpoint(&mut self, words: &[&str]) -> Outcome {
-        let [at, slot, hash] = words else { return Err("a node, a slot and a hash".into()) };
+        let [at, slot, hash] = words else {
+            return Err("expected `checkpoint NODE SLOT HASH`".into());
+        };
         let (nodes, slot) = (self.running(at)?, Slot(slot.parse()?));
         let digest = Digest { slot, hash: u64::from_str_radix(hash, 16)? };
         nodes.into_iter().for_each(|node| self.cluster.checkpoint(node, digest));
@@ -366,7 +387,9 @@ impl Script {
         words: &[&str],
         input: impl Fn(&Script, &str) -> Result<Input, Box<dyn Error>>,
     ) -> Outcome {
-        let [at, word] = words else { return Err("a node and one word more".into()) };
+        let [at, word] = words else {
+            return Err("expected a node and exactly one more argument".into());
+        };
         let (nodes, input) = (self.running(at)?, input(self, word)?);
         Ok(nodes.into_iter().map(|node| self.cluster.turn(node, vec![input.clone()])).collect())
     }
@@ -396,7 +419,7 @@ impl Script {
                 cluster.cut_power(node, written.parse()?);
                 Ok(String::new())
             }
-            _ => Err("the only setting of `crash` is `commit=`".into()),
+            _ => Err("`crash` supports only the setting `commit=`".into()),
         })
     }
 
@@ -405,8 +428,8 @@ impl Script {
             let known = Message::KINDS.iter().find(|kind| kind.eq_ignore_ascii_case(word));
             known.copied().ok_or_else(|| {
                 format!(
-                    "`{word}` is no kind of message: select nodes with `from=` and `to=`, and \
-                     kinds among {}",
+                    "unknown message type `{word}`; select nodes with `from=` and `to=`, or use \
+                     one of these types: {}",
                     Message::KINDS.join(", ")
                 )
             })
@@ -417,7 +440,7 @@ impl Script {
             match *key {
                 "from" => filter.from = Some(self.node(value)?),
                 "to" => filter.to = Some(self.node(value)?),
-                unknown => return Err(format!("no such filter: {unknown}").into()),
+                unknown => return Err(format!("unknown filter `{unknown}`").into()),
             }
         }
         Ok(filter)
@@ -443,7 +466,7 @@ impl Filter {
 
 fn slot(word: &str) -> Result<Slot, Box<dyn Error>> {
     let slot = word.parse().ok().filter(|slot| *slot <= SLOT_MAX);
-    Ok(Slot(slot.ok_or(format!("not a number from 0 to {SLOT_MAX}: {word}"))?))
+    Ok(Slot(slot.ok_or(format!("expected a number from 0 to {SLOT_MAX}, found `{word}`"))?))
 }
 
 /// Returns the comments of a script, each with the number of commands before it. An empty comment

@@ -123,7 +123,7 @@ fn message(message: &Message) -> String {
             format!("{}{others}", m.pledges)
         }
         Message::Recall(m) => format!("store {}", m.incarnation.0),
-        Message::Recollection(m) => format!("store {} pledges {}", m.of.0, m.pledges),
+        Message::Recollection(m) => format!("store {} commitments {}", m.of.0, m.pledges),
         Message::Rejoin(m) => format!("store {}", m.incarnation.0),
         Message::Holds(m) => format!("below {}", m.below),
         Message::Handover(m) => m.ballot.to_string(),
@@ -195,7 +195,9 @@ fn notice(notice: &Notice) -> String {
         Notice::Members(at, members) => format!("members from {at}: {members}"),
         Notice::Removed(since) => format!("no member from {since} on"),
         Notice::Replaced(by) => format!("replaced by store {}", by.0),
-        Notice::Forgot { by, told, held } => format!("{by} was told of {told} pledges, not {held}"),
+        Notice::Forgot { by, told, held } => {
+            format!("{by} was told of {told} commitments, not {held}")
+        }
         Notice::Unadmitted { by, earlier } => format!("{by} knows the earlier store {}", earlier.0),
         Notice::ReadRejected(read, why) => format!("read {} rejected: {}", read.0, rejection(why)),
     }

@@ -59,15 +59,15 @@ fn of_poll(command: &[u8]) -> Option<String> {
         poll::Ask::Leave => "a voter leaves".to_owned(),
         poll::Ask::Open { question, .. } => format!("open poll: {}", short(&question)),
         poll::Ask::Vote { poll, yes } => {
-            format!("{} in poll {poll}", if yes { "yes" } else { "no" })
+            format!("vote {} in poll {poll}", if yes { "yes" } else { "no" })
         }
         poll::Ask::Close { poll } => format!("close poll {poll}"),
         poll::Ask::Confirm { name, up_to } => {
-            format!("{} has the results up to poll {up_to}", short(&name))
+            format!("{} confirms the results up to poll {up_to}", short(&name))
         }
         poll::Ask::Preside { server, .. } => format!("node {} becomes the primary", server.id),
         poll::Ask::Attend { server, .. } => format!("node {} joins as a backup", server.id),
-        poll::Ask::Dismiss { id, .. } => format!("node {id} is no backup any more"),
+        poll::Ask::Dismiss { id, .. } => format!("node {id} is no longer a backup"),
     })
 }
 
@@ -79,7 +79,7 @@ fn of_room(command: all::Command) -> String {
         Command::Identify { by } => format!("{} returns", shown(&by.name)),
         Command::Free { name, .. } => format!("free the name {}", shown(&name)),
         Command::Block { name, .. } => format!("block the name {}", shown(&name)),
-        Command::Hide { line, .. } => format!("hide the line in slot {line}"),
+        Command::Hide { line, .. } => format!("hide the message in slot {line}"),
         Command::Open { poll, .. } => format!("open poll: {}", short(poll.question.as_bytes())),
         // The page is shown to others, and must not tell who has voted for what.
         Command::Vote { poll, .. } => format!("a vote in poll {poll}"),
@@ -94,7 +94,7 @@ fn of_measure(measure: Measure) -> String {
             let verb = match change {
                 Some(NameChange::Free) => "free",
                 Some(NameChange::Block) => "block",
-                None => "hide the lines of",
+                None => "hide messages from",
             };
             let names: Vec<String> = match who {
                 Who::Names(names) => names.iter().map(shown).collect(),
@@ -103,10 +103,10 @@ fn of_measure(measure: Measure) -> String {
             format!("{verb} {}", short(names.join(", ").as_bytes()))
         }
         Measure::HidePoll(poll) => format!("hide poll {poll}"),
-        Measure::Close(true) => "close the room".to_owned(),
-        Measure::Close(false) => "open the room".to_owned(),
-        Measure::RestrictPolls(true) => "only moderators open polls".to_owned(),
-        Measure::RestrictPolls(false) => "everybody may open polls".to_owned(),
+        Measure::Close(true) => "close the chat room".to_owned(),
+        Measure::Close(false) => "open the chat room".to_owned(),
+        Measure::RestrictPolls(true) => "only moderators may open polls".to_owned(),
+        Measure::RestrictPolls(false) => "anyone may open polls".to_owned(),
         Measure::Pin(notice) if notice.is_empty() => "remove the pinned notice".to_owned(),
         Measure::Pin(notice) => format!("pin: {}", short(notice.as_bytes())),
     }
@@ -152,7 +152,7 @@ mod tests {
         let unlock = lock::Ask::Unlock { name: "x".into(), token: None, session: None }.encode();
         let cases = [
             ("chat", service_tag::CHAT, said.encode(), &*cut),
-            ("poll", service_tag::POLL, vote, "yes in poll 3"),
+            ("poll", service_tag::POLL, vote, "vote yes in poll 3"),
             ("lock", service_tag::LOCK, unlock, "unlock x"),
         ];
         for (service, tag, command, expected) in cases {

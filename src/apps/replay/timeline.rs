@@ -140,7 +140,7 @@ impl Timeline {
             return;
         }
         let fallback =
-            if since.iter().any(is_lost) { "Messages get lost." } else { "Time passes." };
+            if since.iter().any(is_lost) { "Some messages are lost." } else { "Time passes." };
         let Summary { mut facts, mut decided, mut votes } = self.summary();
         facts.retain(|fact| !before.facts.contains(fact));
         decided.retain(|cell| !before.decided.contains(cell));
@@ -170,7 +170,7 @@ impl Timeline {
             texts.entry(t).or_default().extend(events);
         }
         for moment in moments.iter().filter(|moment| matches!(moment.what, What::Lost(_))) {
-            let nobody = || vec!["A message comes to a node that is down.".to_owned()];
+            let nobody = || vec!["A message is lost because its recipient is down.".to_owned()];
             texts.entry(moment.t).or_insert_with(nobody);
         }
         let sentence = |(t, text): (u64, Vec<String>)| Moment {
@@ -224,9 +224,9 @@ impl Timeline {
         for (node, it) in &self.nodes {
             let (name, ballot) = (narration::nodes(&[*node]), show::ballot(it.disk.promised()));
             let does = match it.role {
-                "leads" => format!("leads in ballot {ballot}"),
-                "campaigns" => format!("campaigns for ballot {ballot}"),
-                "canvasses" => "asks who would follow it".to_owned(),
+                "leads" => format!("is the leader in ballot {ballot}"),
+                "campaigns" => format!("is campaigning with ballot {ballot}"),
+                "canvasses" => "is running a pre-vote".to_owned(),
                 "down" => "is down".to_owned(),
                 _ => String::new(),
             };
@@ -279,7 +279,10 @@ impl Timeline {
     /// Records that a node loses its disk.
     pub(super) fn lose_disk(&mut self, node: NodeId) {
         self.replace_disk(node, &AcceptorState::default());
-        self.does(node, vec![Phrase("lose", "its disk, and gets an empty one".to_owned())]);
+        self.does(
+            node,
+            vec![Phrase("lose", "its disk, which is replaced with an empty one".to_owned())],
+        );
     }
 
     /// Records that a node is down, and has a disk with other contents.
@@ -308,7 +311,7 @@ impl Timeline {
                 self.push(Some(node), What::Decided(decided));
             }
         }
-        self.happens("The disks hold this when the page begins.".to_owned());
+        self.happens("This is the state of the disks at the start of the replay.".to_owned());
     }
 }
 
@@ -323,10 +326,9 @@ impl Timeline {
         }
         self.push(None, What::Cluster(members));
         let nodes: Vec<NodeId> = (0..members).map(NodeId).collect();
-        self.happens(format!(
-            "{} start with empty disks.",
-            narration::capital(&narration::nodes(&nodes))
-        ));
+        let start =
+            if members == 1 { "starts with an empty disk" } else { "start with empty disks" };
+        self.happens(format!("{} {start}.", narration::capital(&narration::nodes(&nodes))));
     }
 
     /// Records a machine that has not joined yet.
@@ -341,7 +343,7 @@ impl Timeline {
         let started = Node { role: "follows", decided: disk.mark(), disk: disk.clone() };
         if self.nodes.insert(node, started).is_some() {
             self.push(Some(node), What::Started(Contents::of(disk)));
-            self.does(node, vec![Phrase("start", "again and reads its disk".to_owned())]);
+            self.does(node, vec![Phrase("restart", "and recovers from disk".to_owned())]);
         }
     }
 
@@ -409,7 +411,7 @@ impl Timeline {
             }
             self.push(Some(node), What::Cut(others));
         }
-        let whole = "All nodes reach each other again.".to_owned();
+        let whole = "All nodes can reach each other again.".to_owned();
         self.happens(if self.cuts.is_empty() { whole } else { self.cuts.join(" ") });
     }
 
@@ -430,7 +432,7 @@ impl Timeline {
         let moments = self.moments.len();
         if self.write(node) {
             self.pass();
-            self.does(node, vec![Phrase("have", "it on disk".to_owned())]);
+            self.does(node, vec![Phrase("finish", "writing to disk (fsync)".to_owned())]);
         }
         if self.moments.len() > moments {
             self.push(Some(node), What::Synced {});

@@ -70,7 +70,7 @@ impl TraceFile {
             let event = match entry {
                 Entry::Line(Line::Started(started)) => {
                     if self.members > 0 && self.node != started.node {
-                        return Err(self.wrong("this file has the traces of several nodes"));
+                        return Err(self.wrong("the file contains traces from more than one node"));
                     }
                     self.node = started.node;
                     self.members = started.members;
@@ -88,7 +88,8 @@ impl TraceFile {
                 }
                 _ if start.is_some() => {
                     return Err(self.wrong(
-                        "this trace has no times: the simulator or an earlier release wrote it",
+                        "the trace has no timestamps; it was written by the simulator or by an \
+                         older release",
                     ));
                 }
                 _ if self.members == 0 => continue,
@@ -111,20 +112,20 @@ impl TraceFile {
         self.simultaneous += 1;
         match entry {
             Entry::Line(Line::At(us)) if Duration::from_micros(*us) > text::DATE_MAX => {
-                return Some("the time is after the year 9999".to_owned());
+                return Some("the timestamp is after the year 9999".to_owned());
             }
             Entry::Line(Line::Started(started)) if started.members > MEMBERS_MAX => {
-                return Some(format!("the page shows at most {MEMBERS_MAX} members"));
+                return Some(format!("too many members: a replay can show at most {MEMBERS_MAX}"));
             }
             Entry::Annotation(Annotation::Takeover(it))
                 if it.end.since(it.first) > TAKEOVER_SLOTS_MAX || !it.noops.is_sorted() =>
             {
-                return Some("no leader takes over these slots".to_owned());
+                return Some("invalid slots in a leader takeover record".to_owned());
             }
             Entry::Annotation(Annotation::Fault(Fault::EmptySlots(slots)))
                 if !slots.is_sorted() =>
             {
-                return Some("the empty slots are not in order".to_owned());
+                return Some("the list of empty slots is not sorted".to_owned());
             }
             Entry::Line(Line::At(us)) if *us > self.us => self.simultaneous = 0,
             Entry::Line(Line::Recorded(..)) => self.unsynced += 1,
@@ -132,7 +133,8 @@ impl TraceFile {
             _ => {}
         }
         let is_past = self.simultaneous.max(self.unsynced) > PENDING_MAX;
-        is_past.then(|| format!("more than {PENDING_MAX} lines follow without a time or a sync"))
+        is_past
+            .then(|| format!("more than {PENDING_MAX} lines without a new timestamp or an fsync"))
     }
 
     /// Returns the next line; `None` at the end, which may be torn.
@@ -149,7 +151,7 @@ impl TraceFile {
         match Entry::read(&line) {
             Ok(entry) => Ok(Some(entry)),
             Err(_) if self.lines.next().is_none() => Ok(None),
-            Err(why) => Err(self.wrong(&format!("line {number} is not a line of a trace: {why}"))),
+            Err(why) => Err(self.wrong(&format!("line {number} is not a valid trace line: {why}"))),
         }
     }
 

@@ -15,9 +15,9 @@ use crate::text;
 use crate::tools::local::journal::{Journal, Trace};
 
 /// The statement of what the trace of an earlier release lacks.
-const ESTIMATES: &str = " These traces have no arrivals, no roles and no reasons for a step-down. \
-                         The ends of the arrows and the roles are estimates, so a decision may \
-                         seem to come before its votes.";
+const ESTIMATES: &str = " These traces do not record message arrivals, roles, or why a leader \
+                         stepped down. Arrival times and roles are estimated, so a decision may \
+                         appear to come before its votes.";
 
 /// The reason why traces cannot be played.
 #[derive(Debug, thiserror::Error)]
@@ -49,8 +49,8 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     let mut traces = Vec::new();
     for path in paths {
         let file = File::open(path).map_err(|error| Error::Io { path: path.clone(), error })?;
-        let why = "this is no trace of a node from its start on. A node that runs with --trace \
-                   FILE writes one";
+        let why = "not a trace, or the node's startup is missing from it; run a node with --trace \
+                   FILE to record a trace";
         let empty = || Error::Wrong { path: path.clone(), why: why.to_owned() };
         traces.push(TraceFile::new(path, file)?.ok_or_else(empty)?);
     }
@@ -58,16 +58,16 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     let run = merge::run(traces, Journal::default())?;
     let begin = text::date(Duration::from_micros(run.begin_us));
     let first = run.steps.recording.first();
-    let part = if first > 1 { " It shows the end of the run." } else { "" };
+    let part = if first > 1 { " It shows only the end of the run." } else { "" };
     let lacks = if run.has_estimates { ESTIMATES } else { "" };
     let comment = format!(
-        "This page plays the traces of {names}.{part} The times count from {begin}. The page \
-         leaves out heartbeats and idle time. A trace does not show a kill. Between machines, the \
-         order of the steps is only as exact as their clocks.{lacks}"
+        "This page replays the traces of {names}.{part} Times are relative to {begin}. Heartbeats \
+         and idle time are omitted. A trace does not record that a node was killed. The order of \
+         steps on different machines is only as accurate as their clocks.{lacks}"
     );
     let comment = json!({ "t": first, "note": comment });
     // Without a journal, nothing says who runs at the end.
-    let head = head(&format!("What {names} did"), &run, &[]);
+    let head = head(&format!("Traces of {names}"), &run, &[]);
     Ok(format!("{head}{comment}\n{}", run.steps.recording.lines()))
 }
 

@@ -78,13 +78,13 @@ impl Overview {
             let ballot = term.takeover.ballot;
             let node = ballot.node.0;
             lines.push(format!(
-                "In ballot {ballot}, node {node} left it empty, because of {order}."
+                "In ballot {ballot}, node {node} left this slot empty because of {order}."
             ));
             if first.is_none() {
                 lines.push("No later slot can be executed until it is filled.".to_owned());
             }
         } else if first.is_none() {
-            lines.push("The recording has no proposal for it.".to_owned());
+            lines.push("The recording contains no proposal for this slot.".to_owned());
         }
         let is_new = |(ballot, proposal): &(&Ballot, &Proposal)| {
             let is_adopted = self.term(**ballot).is_some_and(|term| slot < term.takeover.end);
@@ -137,7 +137,7 @@ impl Overview {
         let reporters = term.reporters(|vote| vote.slot == slot && vote.text == proposal.text);
         let all = promises(&term.takeover.promised_by);
         let nothing = match term.reporters(|vote| vote.slot == slot).is_empty() {
-            true => format!("{all} reported no vote for it"),
+            true => format!("{all} reported no vote for this slot"),
             false => format!("{all} reported only a vote that a later ballot had made obsolete"),
         };
         let is_free = slot >= term.takeover.end;
@@ -147,15 +147,15 @@ impl Overview {
             format!("In ballot {ballot}, {leader} proposed {value}.")
         } else if reporters.is_empty() && proposal.text == NOOP {
             format!(
-                "In ballot {ballot}, {leader} filled it with {value}: {nothing}, and an empty slot \
-                 blocks all later ones."
+                "In ballot {ballot}, {leader} filled the slot with {value}: {nothing}, and an \
+                 empty slot blocks all later slots."
             )
         } else {
             let report =
                 if reporters.is_empty() { "a promise".to_owned() } else { promises(&reporters) };
             format!(
                 "In ballot {ballot}, {leader} had to propose {value} again: {report} reported a \
-                 vote for it, so it might have been decided."
+                 vote for it, so it might already have been decided."
             )
         }
     }
@@ -166,12 +166,14 @@ impl Overview {
         let is_majority = voters.len() >= self.quorum();
         match decided_in {
             Some(it) if it == ballot && is_majority => {
-                format!("{} voted for it: a majority, so it was decided.", capital(&names))
+                format!("{} voted for it, which is a majority, so it was decided.", capital(&names))
             }
-            Some(it) if it == ballot => "It was decided, but the recording lacks votes.".to_owned(),
-            _ if voters.is_empty() => "Nobody voted for it.".to_owned(),
+            Some(it) if it == ballot => {
+                "It was decided, but some of the votes were not recorded.".to_owned()
+            }
+            _ if voters.is_empty() => "No node voted for it.".to_owned(),
             Some(it) if it < ballot => format!("{} voted for it.", capital(&names)),
-            _ => format!("Only {names} voted for it: no majority."),
+            _ => format!("Only {names} voted for it, which is not a majority."),
         }
     }
 }
@@ -185,10 +187,12 @@ impl Term {
 
     fn row(&self) -> TermRow {
         let takeover = &self.takeover;
-        let mut sentences = vec![format!("It wins with {}.", promises(&takeover.promised_by))];
+        let mut sentences =
+            vec![format!("It is elected with {}.", promises(&takeover.promised_by))];
         let kept = takeover.kept();
         if !kept.is_empty() {
-            sentences.push(format!("It takes over {}.", narration::slots(&kept)));
+            sentences
+                .push(format!("It adopts the reported votes for {}.", narration::slots(&kept)));
         }
         if !takeover.noops.is_empty() {
             sentences

@@ -44,7 +44,7 @@ impl SentMessages {
             messages.extend(lines.iter().map(|line| (*line, text)));
         }
         messages.sort_unstable();
-        messages.iter().map(|(line, text)| format!("{} of line {line}", quoted(text))).collect()
+        messages.iter().map(|(line, text)| format!("{} (line {line})", quoted(text))).collect()
     }
 }
 
@@ -58,7 +58,10 @@ impl Overview {
     ) -> Vec<Finding> {
         let mut findings = vec![self.majority(running, leader)];
         if has_cut_links {
-            findings.push(Finding { text: "Some links are still cut.".to_owned(), is_bad: true });
+            findings.push(Finding {
+                text: "Some links are still disconnected.".to_owned(),
+                is_bad: true,
+            });
         }
         findings.extend(self.undecided_slots());
         let messages = self.messages.describe();
@@ -68,7 +71,7 @@ impl Overview {
         }
         // No trace shows a request that waits at its client.
         if findings.iter().all(|finding| !finding.is_bad) {
-            let text = "Each slot that a leader has proposed is decided.".to_owned();
+            let text = "Every slot that a leader proposed was decided.".to_owned();
             findings.push(Finding { text, is_bad: false });
         }
         findings
@@ -76,17 +79,19 @@ impl Overview {
 
     fn majority(&self, running: &[NodeId], leader: Option<NodeId>) -> Finding {
         let who = match running.len() {
-            0 => "no node runs".to_owned(),
-            1 => format!("{} runs", narration::nodes(running)),
-            _ => format!("{} run", narration::nodes(running)),
+            0 => "no node is running".to_owned(),
+            1 => format!("{} is running", narration::nodes(running)),
+            _ => format!("{} are running", narration::nodes(running)),
         };
         let is_minority = running.len() < self.quorum();
         let verdict = match leader {
-            _ if is_minority => "no majority, so nothing can be decided".to_owned(),
-            Some(leader) => format!("a majority. Node {} leads", leader.0),
-            None => "a majority. No node leads, so any request waits".to_owned(),
+            _ if is_minority => "That is not a majority, so nothing can be decided".to_owned(),
+            Some(leader) => format!("That is a majority, and node {} is the leader", leader.0),
+            None => {
+                "That is a majority, but there is no leader, so requests have to wait".to_owned()
+            }
         };
-        let text = format!("At the end, {who}: {} of {}, {verdict}.", running.len(), self.members);
+        let text = format!("At the end, {who} ({} of {}). {verdict}.", running.len(), self.members);
         Finding { text, is_bad: is_minority || leader.is_none() }
     }
 
@@ -97,7 +102,7 @@ impl Overview {
         let slots = rows.iter().map(|row| narration::range(row.first, row.last.next())).collect();
         let are = if rows.len() == 1 && rows[0].last == first { "is" } else { "are" };
         let text = format!(
-            "{} {are} not decided, so nothing from slot {first} on is executed.",
+            "{} {are} not decided, so execution is blocked at slot {first}.",
             capital(&first_few(slots))
         );
         Some(Finding { text, is_bad: true })

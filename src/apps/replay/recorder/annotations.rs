@@ -71,8 +71,8 @@ impl Recorder {
         }
         let t = self.begin_turn(us, node);
         let phrases = match (before, role) {
-            ("canvasses", "follows") => vec![Phrase("stop", "asking for followers".to_owned())],
-            (_, "canvasses") => vec![Phrase("know", "no leader".to_owned())],
+            ("canvasses", "follows") => vec![Phrase("abandon", "the pre-vote".to_owned())],
+            (_, "canvasses") => vec![Phrase("have", "no known leader".to_owned())],
             _ => narration::role(before, role, promised),
         };
         for phrase in phrases {

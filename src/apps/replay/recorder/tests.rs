@@ -86,7 +86,7 @@ fn votes_are_counted_before_the_report() {
         nodes.feed(50_000, 0, r#"{"synced":1}"#);
         nodes.feed(50_010, 0, line);
         let moments = nodes.0.take(u64::MAX);
-        let text = "slot 0 is decided. It informs node 1 of what is decided.";
+        let text = "slot 0 is decided. It informs node 1 of the latest decisions.";
         let decided = step(&moments, 0, |it| matches!(it, What::Decided(_)));
         assert!(decided.is_some() && step_with(&moments, text) == decided, "{moments:?}");
     }
@@ -186,7 +186,7 @@ fn a_leader_that_steps_down_says_why() {
     nodes.sends(40_000, 1, 0, r#""Canvass""#);
     let moments = nodes.0.take(u64::MAX);
     let texts =
-        ["Node 0 steps down, because node 2 has the higher ballot 3.2.", "Node 1 steps down. "];
+        ["Node 0 steps down because node 2 has the higher ballot 3.2.", "Node 1 steps down. "];
     for text in texts {
         assert!(step_with(&moments, text).is_some(), "{text}: {moments:?}");
     }
@@ -195,7 +195,9 @@ fn a_leader_that_steps_down_says_why() {
 /// Fails if an empty answer seems to carry a decided slot.
 #[test]
 fn an_empty_answer_names_no_slot() {
-    for (end, text) in [(0, "node 1 without any decided slot"), (1, "what is decided: slot 0")] {
+    for (end, text) in
+        [(0, "node 1 with no decided commands"), (1, "decided commands to node 1: slot 0")]
+    {
         let mut nodes = TestRecorder::new();
         nodes.sends(10_000, 0, 1, &format!(r#""CatchUp","slots":[0,{end}]"#));
         let moments = nodes.0.take(u64::MAX);
@@ -208,14 +210,14 @@ fn an_empty_answer_names_no_slot() {
 #[test]
 fn a_sentence_has_only_the_values_of_the_trace() {
     let cases = [
-        ("CanvassAnswer", "answers node 1."),
-        ("Promise", "promises node 1 to accept nothing below ballot ?"),
-        ("Preempted", "refuses the ballot of node 1, because ballot ? is promised."),
-        ("CatchUpAsk", "asks node 1 for what is decided."),
-        ("Rejoin", "asks node 1 to admit the new disk."),
-        ("Testimony", "reports to node 1 every promise and vote."),
-        ("Transfer", "sends node 1 a message about a snapshot."),
-        ("Future", "sends node 1 the message Future."),
+        ("CanvassAnswer", "answers the pre-vote request from node 1."),
+        ("Promise", "promises ballot ? to node 1, and will reject all lower ballots."),
+        ("Preempted", "rejects the ballot from node 1, having already promised ballot ?"),
+        ("CatchUpAsk", "asks node 1 for the decided commands."),
+        ("Rejoin", "asks node 1 to admit a replacement store."),
+        ("Testimony", "reports all promises and votes to node 1."),
+        ("Transfer", "sends a snapshot transfer message to node 1."),
+        ("Future", "sends a message of type Future to node 1."),
     ];
     for (kind, text) in cases {
         let mut nodes = TestRecorder::new();
@@ -242,5 +244,5 @@ fn a_receipt_may_precede_its_message() {
     recorder.add_sentence(30_000, "The end.".to_owned());
     let moments = recorder.take(u64::MAX);
     assert!(step(&moments, 1, |it| *it == What::Got(0)).is_some(), "{moments:?}");
-    assert_eq!(step_with(&moments, "no vote to report"), None);
+    assert_eq!(step_with(&moments, "no votes to report"), None);
 }

@@ -54,7 +54,7 @@ fn each_slot_has_its_history() {
     assert!(rows[0].why.ends_with("until it is filled.") && rows[1].value.is_none(), "{rows:?}");
 
     write(&mut overview, 0, &details(old, &[(3, "b")]));
-    overview.record_exit(WHEN, NodeId(0), "Node 0 ends.".to_owned());
+    overview.record_exit(WHEN, NodeId(0), "Node 0 exits.".to_owned());
     let reports = [(2, details(old, &[(2, "a")])), (0, details(old, &[(2, "a"), (3, "b")]))];
     overview
         .reports
@@ -68,21 +68,20 @@ fn each_slot_has_its_history() {
         rows.iter().map(|it| (it.first.0, it.last.0, it.value.as_deref())).collect();
     assert_eq!(slots, [(0, 1, Some(NOOP)), (2, 2, Some("a")), (3, 3, Some("c"))]);
     let expected = [
-        "In ballot 0.0, node 0 left it empty, because of --leave-slot-empty.\n\
-         In ballot 0.1, node 1 filled it with a no-op: the promises of nodes 1 and 2 reported no \
-         vote for it, and an empty slot blocks all later ones.",
-        "In ballot 0.0, node 0 proposed 'a'. Only node 2 voted for it: no majority.\n\
-         In ballot 0.1, node 1 had to propose 'a' again: the promise of node 2 reported a vote for \
-         it, so it might have been decided.",
-        "In ballot 0.0, node 0 proposed 'b'. Nobody voted for it.\n\
-         In ballot 0.1, node 1 was free to propose 'c', because the promises of nodes 1 and 2 \
-         reported no vote for it.",
+        "In ballot 0.0, node 0 left this slot empty because of --leave-slot-empty.\nIn ballot 0.1, \
+         node 1 filled the slot with a no-op: the promises from nodes 1 and 2 reported no vote for \
+         this slot, and an empty slot blocks all later slots.",
+        "In ballot 0.0, node 0 proposed 'a'. Only node 2 voted for it, which is not a \
+         majority.\nIn ballot 0.1, node 1 had to propose 'a' again: the promise from node 2 \
+         reported a vote for it, so it might already have been decided.",
+        "In ballot 0.0, node 0 proposed 'b'. No node voted for it.\nIn ballot 0.1, node 1 was free \
+         to propose 'c', because the promises from nodes 1 and 2 reported no vote for this slot.",
     ];
     for (row, expected) in rows.iter().zip(expected) {
-        let decided = "Nodes 1 and 2 voted for it: a majority, so it was decided.";
+        let decided = "Nodes 1 and 2 voted for it, which is a majority, so it was decided.";
         assert_eq!(row.why.replace(['\u{201c}', '\u{201d}'], "'"), format!("{expected} {decided}"));
     }
-    assert!(overview.terms[0].row().why.ends_with("Node 0 ends."));
+    assert!(overview.terms[0].row().why.ends_with("Node 0 exits."));
 }
 
 /// Fails if a term ends for another reason than the recorded one, if a death in the next campaign
@@ -96,8 +95,8 @@ fn a_term_ends_for_its_recorded_reason() {
     elect(&mut overview, ballot(0, 0), 0, &[]);
     assert_eq!(overview.terms[0].row().until, "the end");
     step_down(&mut overview, 0);
-    overview.record_exit(WHEN, NodeId(0), "Node 0 ends.".to_owned());
-    assert!(overview.terms[0].row().why.ends_with("\nIt steps down, because why. Node 0 ends."));
+    overview.record_exit(WHEN, NodeId(0), "Node 0 exits.".to_owned());
+    assert!(overview.terms[0].row().why.ends_with("\nIt steps down because why. Node 0 exits."));
 
     elect(&mut overview, ballot(1, 1), 0, &[]);
     vote(&mut overview, &[1, 2], &details(ballot(1, 1), &[(0, NOOP)]));
@@ -105,7 +104,7 @@ fn a_term_ends_for_its_recorded_reason() {
 
     elect(&mut overview, ballot(1, 2), 1, &[]);
     step_down(&mut overview, 1);
-    assert!(overview.terms[1].row().why.ends_with("unaware of that. It steps down, because why."));
+    assert!(overview.terms[1].row().why.ends_with("as the leader. It steps down because why."));
 }
 
 /// Fails if routine slots keep their rows, or if a slot that was taken over is folded or dropped.
@@ -135,9 +134,10 @@ fn the_outcome_names_what_is_undecided() {
     vote(&mut overview, &[0], &details(ballot(0, 0), &[(1, "a")]));
     overview.explain_all();
     let texts = [
-        "At the end, node 0 runs: 1 of 3, no majority, so nothing can be decided.",
-        "Slot 1 is not decided, so nothing from slot 1 on is executed.",
-        "Sent, but not decided: \u{201c}a\u{201d} of line 4.",
+        "At the end, node 0 is running (1 of 3). That is not a majority, so nothing can be \
+         decided.",
+        "Slot 1 is not decided, so execution is blocked at slot 1.",
+        "Sent, but not decided: \u{201c}a\u{201d} (line 4).",
     ];
     let expected = texts.map(|text| json!({ "text": text, "is_bad": true }));
     assert_eq!(json!(overview.outcome(&[NodeId(0)], Some(NodeId(0)), false)), json!(expected));
