@@ -129,14 +129,24 @@ pub struct Counts {
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Counts { states, transitions, depth, moments, letters, constellations, decided } = self;
-        write!(f, "{states} states, {transitions} transitions, {depth} deep; {moments} moments, ")?;
-        write!(f, "{letters} letters, {constellations} constellations, {decided} slots decided")
+        write!(
+            f,
+            "{states} states, {transitions} transitions, depth {depth}; {moments} node states, "
+        )?;
+        write!(
+            f,
+            "{letters} messages, {constellations} node state combinations, {decided} slots decided"
+        )
     }
 }
 
 /// A schedule that breaks an invariant.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{broken}\nafter {} states, by this schedule:\n{}", counts.states, schedule.join("\n"))]
+#[error(
+    "{broken}\nfound after {} states, with this schedule:\n{}",
+    counts.states,
+    schedule.join("\n")
+)]
 pub struct Counterexample {
     /// The broken invariant.
     pub broken: Broken,
@@ -190,7 +200,7 @@ pub fn run_leaving(
     world: &World,
     mut on_progress: impl FnMut(&Counts),
 ) -> Result<Counts, Box<Counterexample>> {
-    assert_eq!(world.members, 3, "two nodes are a majority of three and of two");
+    assert_eq!(world.members, 3, "this search requires exactly 3 nodes");
     let options = SearchOptions { world: *world, changes: 1, keeps_all: false, is_lying: false };
     search(options, &mut on_progress)
 }
@@ -212,7 +222,7 @@ fn search(
     on_progress: &mut impl FnMut(&Counts),
 ) -> Result<Counts, Box<Counterexample>> {
     let members = options.world.members;
-    assert!((2..=NODES_MAX as u16).contains(&members), "a world of 2 to 5 nodes");
+    assert!((2..=NODES_MAX as u16).contains(&members), "the search requires 2 to 5 nodes");
     let mut search = Search::new(options);
     match search.all(on_progress) {
         Ok(()) => Ok(search.counts()),

@@ -49,7 +49,10 @@ impl Process {
         for notice in released.take_notices() {
             self.is_blamed |= matches!(notice, Notice::Forgot { held: 1.., .. });
             if let Notice::Decided(Slot(slot), Command::Request(request)) = notice {
-                assert_eq!(request.client, self.client, "forks: the sides mix in slot {slot}");
+                assert_eq!(
+                    request.client, self.client,
+                    "forks: slot {slot} has a command from the other side of the fork"
+                );
             }
         }
         self.outbox.extend(released.into_messages());
@@ -120,11 +123,18 @@ pub(super) fn run(seed: u64) {
         // The copies are old images, which have taken the places of a majority.
         copies.extend(members[quorum..].iter().map(|it| it.restarted(TRUE_CLIENT)));
         run_group(&mut copies, 8, rng);
-        assert_eq!(stopped(&copies[..quorum]), quorum, "forks: old images go on");
+        assert_eq!(
+            stopped(&copies[..quorum]),
+            quorum,
+            "forks: nodes restored from old images kept running"
+        );
         // The operator starts the true stores in their places.
         copies.splice(..quorum, members[..quorum].iter().map(|it| it.restarted(TRUE_CLIENT)));
         run_group(&mut copies, 8, rng);
-        return assert!(copies.iter().all(|it| it.replica.may_vote()), "forks: a true store stops");
+        return assert!(
+            copies.iter().all(|it| it.replica.may_vote()),
+            "forks: a genuine store stopped voting"
+        );
     }
     // One clone starts, beside its original or at the address of that.
     let clone = copies[0].restarted(COPY_CLIENT);
@@ -139,7 +149,14 @@ pub(super) fn run(seed: u64) {
     run_group(&mut members, 8, rng);
     let clone = members.pop().expect("the clone is the last");
     let expected = if is_provable || is_beside { 0 } else { members.len() };
-    assert_eq!(stopped(&members), expected, "forks: the members that a clone has stopped");
-    assert_eq!(clone.is_blamed, is_provable && !is_beside, "forks: whether the clone has stopped");
-    assert!(!members.iter().any(|it| it.is_blamed), "forks: a true store is to be replaced");
+    assert_eq!(stopped(&members), expected, "forks: a clone stopped the wrong number of members");
+    assert_eq!(
+        clone.is_blamed,
+        is_provable && !is_beside,
+        "forks: the clone was wrongly stopped or left running"
+    );
+    assert!(
+        !members.iter().any(|it| it.is_blamed),
+        "forks: a genuine store was marked for replacement"
+    );
 }

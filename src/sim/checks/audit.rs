@@ -43,7 +43,7 @@ impl World {
         let read = |node: &NodeId| {
             let archive = self.cluster[*node].archive.read_only();
             let archive =
-                archive.unwrap_or_else(|why| panic!("{node} would not start again: {why}"));
+                archive.unwrap_or_else(|why| panic!("{node} would fail to restart: {why}"));
             (*node, self.cluster[*node].disk.records(), archive)
         };
         let stores: Vec<_> = nodes.iter().map(read).collect();
@@ -65,7 +65,7 @@ impl World {
                 audit::Failed::Shelf(_) | audit::Failed::Replaced { .. } => &[],
             };
             let shown: Vec<String> = exhibits.iter().map(|it| format!("\n  {it}")).collect();
-            panic!("the audit refutes {failed}{}", shown.concat());
+            panic!("the audit failed: {failed}{}", shown.concat());
         }
     }
 
@@ -90,7 +90,7 @@ impl World {
                 .map(|executor: Executor<SimStateMachine>| executor.digest()),
         };
         let digest = digest.unwrap_or_else(|error: node::Error<std::fmt::Error>| {
-            panic!("{node} would not start again: {error}")
+            panic!("{node} would fail to restart: {error}")
         });
         // An archive entry differs from the command of its slot, so the audit cannot compare them.
         let base = snapshots.iter().map(|(_, snapshot)| base_of(snapshot).end).max();
@@ -99,7 +99,10 @@ impl World {
             let line = all::Event::decode(entry).and_then(|event| event.into_line()?.message());
             let decided = self.checks.log_from(*slot).next().and_then(|(_, it)| it.request());
             let asked = decided.and_then(|request| all::message_of_command(&request.body));
-            assert_eq!(line, asked, "R1: {node} has another line in slot {slot} than is decided");
+            assert_eq!(
+                line, asked,
+                "R1: the message that {node} has in slot {slot} is not the decided one"
+            );
         }
         Ok(Book { ledger: log, archive, is_whole: false, applied: digest.slot, digest, snapshots })
     }

@@ -32,7 +32,7 @@ fn check_restore(mut executor: Executor<SimStateMachine>) {
     let time_ms = snapshot.time_ms + LATER_MS;
     let check = TimeCheck { time_ms, previous: None, elapsed_ms: 0, order: None };
     executor.apply(executor.applied(), &Command::TimeCheck(check));
-    assert_eq!(kept(&executor), before, "aging: a restore does not give back all of the backup");
+    assert_eq!(kept(&executor), before, "aging: part of the backup was lost after a restore");
 }
 
 impl World {
@@ -103,12 +103,12 @@ impl World {
                 let members: Vec<NodeId> = nodes.iter().copied().filter(is_member).collect();
                 return self.check_backup_from(&members, rng);
             }
-            Err(error) => panic!("the backup from {nodes:?} is refused: {error}"),
+            Err(error) => panic!("the backup from {nodes:?} failed: {error}"),
         };
         if let Some(why) = shortfall {
             assert!(
                 !self.cluster.suffices_for_backup(nodes),
-                "the backup from {nodes:?} falls short: {why}"
+                "the backup from {nodes:?} is incomplete: {why}"
             );
         }
     }
@@ -122,12 +122,15 @@ impl World {
     fn compare_backup(&self, nodes: &[NodeId], backup: &Executor<SimStateMachine>) {
         let reference = self.divergence.reference();
         let (reached, applied) = (backup.applied(), reference.applied());
-        assert!(reached >= applied, "the backup from {nodes:?} lacks slots {reached}..{applied}");
+        assert!(
+            reached >= applied,
+            "the backup from {nodes:?} is missing slots {reached}..{applied}"
+        );
         let base = backup.retention().base().end;
         let mut entries = backup.archive().stored_page(base, usize::MAX);
         entries.retain(|(slot, _)| *slot < applied);
         let is_same = entries == reference.archive().stored_page(base, usize::MAX)
             && (reached > applied || backup.digest() == reference.digest());
-        assert!(is_same, "the backup from {nodes:?} has another history than the cluster");
+        assert!(is_same, "the backup from {nodes:?} differs from the cluster's history");
     }
 }

@@ -187,7 +187,7 @@ impl Divergence {
         self.learn(checks);
         let state = Digest { slot: executor.applied(), hash: hash(executor) };
         let is_known = self.states.contains_key(&state.slot);
-        assert!(is_known, "{id} has applied {} slots, more than are decided", state.slot);
+        assert!(is_known, "{id} has applied {} slots, more than have been decided", state.slot);
         if self.victims.contains(&id) && self.states.get(&state.slot) != Some(&state.hash) {
             self.ever = true;
             self.wrong.insert(id);
@@ -292,7 +292,10 @@ impl Divergence {
             && Some(*ballot) >= node.replica().state().promised()
             && node.replica().state().incarnation(ballot.node) <= Some(ballot.incarnation)
         {
-            assert!(of(digests) < majority, "{id} goes on, though its leader told it: {digests:?}");
+            assert!(
+                of(digests) < majority,
+                "{id} kept running although its leader reported that it has diverged: {digests:?}"
+            );
         }
         let leads = node.replica().tenure().map(|tenure| tenure.ballot);
         if let Some((ballot, echoes)) = self.echoes.get(&id)
@@ -304,7 +307,11 @@ impl Divergence {
             let is_newest = |from, store| node.replica().state().incarnation(from) == Some(store);
             let received = echoes.iter().filter(|(from, (store, _))| is_newest(**from, *store));
             let digests: Vec<_> = received.map(|(from, (_, digest))| (*from, *digest)).collect();
-            assert!(of(&digests) < majority, "{id} goes on, though echoes told it: {digests:?}");
+            assert!(
+                of(&digests) < majority,
+                "{id} kept running although heartbeat responses showed that it has diverged: \
+                 {digests:?}"
+            );
         }
     }
 
@@ -313,14 +320,17 @@ impl Divergence {
         let (node, majority) = (config.node, config.majority_of_replicas());
         // A bit may flip in the very turn in which the node stops.
         let may_differ = self.ever || self.may_diverge(node);
-        assert!(may_differ, "{node} stops, and all states are one: {difference}");
+        assert!(may_differ, "{node} stopped although no state has diverged: {difference}");
         let alike = difference.alike.len() + 1;
-        assert!(alike < majority, "{node} stops, and a majority is like it: {difference}");
+        assert!(
+            alike < majority,
+            "{node} stopped although a majority has the same state: {difference}"
+        );
         let is_wrong = |digest: &Digest| self.checkpoints.get(&digest.slot) != Some(&digest.hash);
         let own = Digest { slot: difference.to, hash: difference.own };
         let someone =
             is_wrong(&own) || difference.others.iter().any(|(_, received)| is_wrong(received));
-        assert!(someone, "{node} stops, and all that was told is right: {difference}");
+        assert!(someone, "{node} stopped although all reported hashes are correct: {difference}");
     }
 }
 
@@ -330,7 +340,7 @@ impl World {
         let node::Error::Differs(difference) = error else {
             if !self.upgrade_if_outdated(node, error) {
                 self.effects.insert(Effect::FailedCommit);
-                self.crash(node, "a commit fails");
+                self.crash(node, "a commit failed");
             }
             return;
         };
@@ -339,9 +349,9 @@ impl World {
         self.report.stopped += 1;
         self.log(node, "stops", || difference.to_string());
         let has_wrong_snapshot = self.divergence.has_wrong_snapshot(node);
-        self.crash(node, "its state is not that of the others");
+        self.crash(node, "its state has diverged");
         if has_wrong_snapshot {
-            self.cluster[node].gone = Some("its snapshot holds the wrong state".to_owned());
+            self.cluster[node].gone = Some("its snapshot contains a diverged state".to_owned());
         }
     }
 }

@@ -191,11 +191,11 @@ impl<M: Model> Operation<M> {
 /// Describes the operation and its outcome for a person.
 impl<M: Model> fmt::Display for Operation<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} of client {:x}", self.input, self.client.0)?;
+        write!(f, "{:?} from client {:x}", self.input, self.client.0)?;
         write!(f, " (invoked at tick {}, ", self.invoked.tick)?;
         match (&self.answer, self.decided.first()) {
             (Some(Answer { returned, at, .. }), _) => {
-                let place = if self.is_read() { "having seen" } else { "slot" };
+                let place = if self.is_read() { "after seeing all slots below" } else { "slot" };
                 write!(f, "answered at tick {}, {place} {at})", returned.tick)
             }
             (None, Some(slot)) => write!(f, "never answered, decided in slot {slot})"),

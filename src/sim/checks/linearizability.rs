@@ -217,7 +217,10 @@ impl<M: Model + Ord> Search<'_, M> {
         let (fit, all) = (self.farthest.len(), self.operations.len());
         let next = self.candidates(&self.farthest);
         let next: Vec<String> = next.iter().map(|index| self.describe(*index)).collect();
-        format!("{fit} of {all} operations fit; next can be none of: {}", next.join("; "))
+        format!(
+            "linearized {fit} of {all} operations; none of these can come next: {}",
+            next.join("; ")
+        )
     }
 
     fn describe(&self, index: usize) -> String {
@@ -225,7 +228,7 @@ impl<M: Model + Ord> Search<'_, M> {
         let answer = operation.answer.as_ref();
         answer.map_or_else(
             || operation.to_string(),
-            |answer| format!("{operation}, told {:?}", answer.output),
+            |answer| format!("{operation}, which returned {:?}", answer.output),
         )
     }
 }

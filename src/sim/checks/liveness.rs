@@ -61,7 +61,7 @@ impl World {
         self.clocks.reset_to_true_time();
         if !self.scenario.load.skip_slots.is_empty() {
             // The first leader never fills its skipped slots, so it must crash now.
-            self.crash(NodeId(0), "the first view ends");
+            self.crash(NodeId(0), "crashed to end the first view");
         }
         self.cluster.stale_nodes.clear();
         self.finish_rollout();
@@ -100,7 +100,7 @@ impl World {
         }
         assert!(
             self.is_stuck_on_wrong_snapshot(),
-            "not well {timeout} ticks after the last fault:\n{}",
+            "the cluster has not recovered {timeout} ticks after the last fault:\n{}",
             self.status_report()
         );
         false
@@ -248,7 +248,7 @@ impl World {
             let first = client.unanswered().next().map(|request| request.number);
             let number = first.map_or(0, |number| number.0);
             lines.push(format!(
-                "client {} waits for {} to answer request {number}",
+                "client {} is waiting for {} to respond to request {number}",
                 client.id,
                 client.target()
             ));
@@ -256,17 +256,17 @@ impl World {
         for machine in self.cluster.iter() {
             lines.push(match (&machine.node, &machine.gone) {
                 (Some(node), _) => format!("{:?}", node.status()),
-                (None, Some(why)) => format!("{} stays away: {why}", machine.id),
+                (None, Some(why)) => format!("{} is permanently down: {why}", machine.id),
                 (None, None) => format!("{} is not running", machine.id),
             });
         }
         for machine in self.cluster.iter().filter(|machine| machine.archive.needs_scrub()) {
             let parts = Vec::from_iter(machine.node.iter().flat_map(|node| node.unrepaired()));
-            lines.push(format!("{} has damaged files: {parts:?}", machine.id));
+            lines.push(format!("{} has corrupted files: {parts:?}", machine.id));
         }
         if !self.cluster.has_settled_id() {
             let ids = Vec::from_iter(self.cluster.iter().map(|machine| machine.id_file.id));
-            lines.push(format!("cluster id: the members have {ids:?}"));
+            lines.push(format!("the cluster ID is not settled: the members have {ids:?}"));
         }
         lines.extend(self.obstacle_of_sessions());
         lines.extend(self.parties.locks.status());
@@ -288,7 +288,7 @@ impl World {
         }
         self.record_unanswered();
         if let Err(contradiction) = self.parties.history.check_witness(ChatSummary::default()) {
-            panic!("the history contradicts its slots: {contradiction}");
+            panic!("the history contradicts the slot order: {contradiction}");
         }
         match self.parties.history.check_linear(ChatSummary::default()) {
             Verdict::Linear { .. } => (),

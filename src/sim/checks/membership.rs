@@ -52,23 +52,36 @@ impl Membership {
         let number = members.number as usize;
         if let Some(known) = self.all.get(number) {
             let is_same = known.since == since && known.members.as_ref() == Some(members);
-            assert!(is_same, "members: {members} from {since}, and {known:?}");
+            assert!(
+                is_same,
+                "members: configuration {members} from slot {since} conflicts with {known:?}"
+            );
             return false;
         }
         let before = self.all.last().expect("the first configuration");
-        assert_eq!(number, self.all.len(), "members: numbers rise by one: {members}");
-        assert!(since > before.since, "members: {members} from {since}, after {before:?}");
+        assert_eq!(
+            number,
+            self.all.len(),
+            "members: a configuration number was skipped before {members}"
+        );
+        assert!(
+            since > before.since,
+            "members: configuration {members} from slot {since} does not start after {before:?}"
+        );
         if let Some(before) = &before.members {
             let is_new = |members: &Members, member: &MemberEntry| !members.seats.contains(member);
             let came = members.seats.iter().filter(|member| is_new(before, member)).count();
             let went = before.seats.iter().filter(|member| is_new(members, member)).count();
             assert!(
                 came <= 1 && went <= 1,
-                "members: more than one seat: {before}, then {members}"
+                "members: more than one member changed between {before} and {members}"
             );
             let was_removed = |member: &&MemberEntry| before.has_removed(member.id);
             let returned = members.seats.iter().find(was_removed);
-            assert!(returned.is_none(), "members: {returned:?} returns after {before}");
+            assert!(
+                returned.is_none(),
+                "members: the removed member {returned:?} reappeared after {before}"
+            );
         }
         let voters = members.voters().collect();
         self.all.push(Configuration { since, voters, members: Some(members.clone()) });
@@ -110,7 +123,7 @@ impl Membership {
         });
         assert!(
             whole.len() >= self.quorum(configuration),
-            "members: {voters:?} have a leader, and only {whole:?} hold all below {since}"
+            "members: {voters:?} have a leader, but only {whole:?} have all slots below {since}"
         );
     }
 
@@ -126,7 +139,10 @@ impl Membership {
             return;
         }
         let (known, due) = (configuration(disk), self.configuration_of(mark));
-        assert_eq!(known, due, "members: {node} has decided {mark}, and knows other members");
+        assert_eq!(
+            known, due,
+            "members: {node} has decided all slots below {mark}, but has the wrong configuration"
+        );
         // An old copy has forgotten the stores that it had met, and never votes.
         if disk.is_rolled_back() {
             return;
@@ -135,7 +151,10 @@ impl Membership {
             let counts = since + 2 <= known && *other != node && self.voters(known).contains(other);
             let newest = disk.inspect(|image| image.incarnation(*other));
             let is_known = !counts || newest >= Some(*store);
-            assert!(is_known, "members: {node} knows {newest:?} of {other}, not {store:?}");
+            assert!(
+                is_known,
+                "members: {node} has recorded store {newest:?} for {other}, expected {store:?}"
+            );
         }
     }
 
@@ -154,7 +173,11 @@ impl Membership {
         };
         let count = self.voters(number).iter().filter(counts).count();
         let enough = count >= self.quorum(number);
-        assert!(enough, "members: {store:?} votes with {count} testimonies of {number}");
+        assert!(
+            enough,
+            "members: {store:?} started voting with too few reports ({count}) from configuration \
+             {number}"
+        );
         self.admitted.insert(store, number);
     }
 

@@ -180,7 +180,7 @@ impl Checks {
             if let Some(request) = command.request() {
                 let key = (request.client, request.number);
                 let first = self.requests.entry(key).or_insert(*slot);
-                assert_eq!(first, slot, "a request is decided once: {key:?}");
+                assert_eq!(first, slot, "request {key:?} was decided in two slots");
             }
         }
     }
@@ -288,7 +288,11 @@ impl Checks {
     /// Checks that a node's own snapshot at this slot is not ahead of its durable log.
     pub(super) fn check_snapshot(&self, disk: &Disk, end: Slot) {
         let mark = disk.inspect(AcceptorState::mark);
-        assert!(end <= mark, "the snapshot of {} at {end} overtakes its mark {mark}", disk.node());
+        assert!(
+            end <= mark,
+            "{} has a snapshot at slot {end}, ahead of its decided mark {mark}",
+            disk.node()
+        );
     }
 
     pub(super) fn on_read(&mut self, node: NodeId, id: u64) {
@@ -304,7 +308,8 @@ impl Checks {
         let Some(decided) = asked.and_then(VecDeque::pop_front) else { return };
         assert!(
             decided <= applied,
-            "stale read: {node} answers from {applied} slots, {decided} were decided when asked"
+            "stale read: {node} served a read with {applied} slots applied, but {decided} were \
+             decided when the read began"
         );
     }
 
@@ -325,7 +330,11 @@ fn check_configuration(disk: &Disk, envelope: &Envelope) {
         _ => return,
     };
     let is_own = ballot.configuration() <= configuration(disk);
-    assert!(is_own, "members: {} goes along with {ballot}", envelope.from);
+    assert!(
+        is_own,
+        "members: {} took part in ballot {ballot} without knowing its configuration",
+        envelope.from
+    );
 }
 
 /// Returns the number of the configuration that decides the next slot of a disk.

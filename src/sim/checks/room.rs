@@ -93,14 +93,20 @@ impl RoomModel {
             }
             Event::Voted { poll, .. } => {
                 let is_open = self.open.get(poll).is_some_and(|until| self.time_ms < *until);
-                assert!(is_open, "deadlines: room poll {poll} takes a late vote in slot {slot}");
+                assert!(
+                    is_open,
+                    "deadlines: chat room poll {poll} accepted a late vote in slot {slot}"
+                );
             }
             Event::Closed(polls) => {
                 for poll in polls {
                     let by = poll.outcome.as_ref().map(|outcome| outcome.closed_by);
                     let is_due = |until| by != Some(ClosedBy::Deadline) || until <= self.time_ms;
                     let may_close = self.open.remove(&poll.id).is_some_and(is_due);
-                    assert!(may_close, "deadlines: slot {slot} closes {poll:?} early or again");
+                    assert!(
+                        may_close,
+                        "deadlines: slot {slot} closed {poll:?} too early or a second time"
+                    );
                 }
             }
             Event::Hidden { line, .. } => _ = self.hidden.insert(*line, slot),
@@ -127,7 +133,10 @@ impl World {
             let event = entries.get(&slot).and_then(|entry| Event::decode(entry));
             event.iter().for_each(|event| model.check_event(slot, event));
             let line = event.and_then(|event| event.into_line()?.message());
-            assert_eq!(line, expected, "names and keys: the line in slot {slot}");
+            assert_eq!(
+                line, expected,
+                "names and keys: the message in slot {slot} differs from the model"
+            );
             lines.extend(line.map(|_| slot));
         }
         let correct = self.cluster.iter().filter(|it| !self.divergence.is_wrong(it.id));
@@ -136,7 +145,11 @@ impl World {
                 let is_hidden = model.hidden.get(slot).is_some_and(|at| *at < node.applied());
                 let shown = node.executor().shown(*slot, entries[slot].clone());
                 let text = Event::decode(&shown).and_then(|event| event.into_line()?.text);
-                assert_eq!(text.is_none(), is_hidden, "hiding: {id} and the line in slot {slot}");
+                assert_eq!(
+                    text.is_none(),
+                    is_hidden,
+                    "hiding: {id} wrongly shows or hides the message in slot {slot}"
+                );
             }
         }
         lines

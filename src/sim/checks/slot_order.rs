@@ -24,7 +24,7 @@ use crate::paxos::{ClientId, Slot};
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Contradiction {
     /// A write received two different answers.
-    #[error("{operation} was answered {first} at slot {at}, then {second} at slot {then}")]
+    #[error("{operation} returned {first} at slot {at}, then {second} at slot {then}")]
     AnsweredTwice {
         /// The write.
         operation: String,
@@ -38,7 +38,7 @@ pub enum Contradiction {
         second: String,
     },
     /// A write is in two slots.
-    #[error("{operation} stands in slot {at} and in slot {also}")]
+    #[error("{operation} appears in both slot {at} and slot {also}")]
     TwoSlots {
         /// The write.
         operation: String,
@@ -48,7 +48,7 @@ pub enum Contradiction {
         also: Slot,
     },
     /// Two writes are in the same slot.
-    #[error("one slot for two: {first}, and {second}")]
+    #[error("two writes share one slot: {first} and {second}")]
     OneSlot {
         /// One write.
         first: String,
@@ -56,7 +56,7 @@ pub enum Contradiction {
         second: String,
     },
     /// The order of the log contradicts real time.
-    #[error("{first} was answered before {second} was invoked, but that stands earlier")]
+    #[error("{first} completed before {second} was invoked, but comes later in the log")]
     RealTime {
         /// The operation that was answered first.
         first: String,
@@ -64,7 +64,7 @@ pub enum Contradiction {
         second: String,
     },
     /// The writes of a client are not in the order of its session.
-    #[error("one client wrote {first}, then {second}, but that stands earlier")]
+    #[error("a client wrote {first} and then {second}, but the log has them in reverse order")]
     Session {
         /// The write that was invoked first.
         first: String,
@@ -72,7 +72,7 @@ pub enum Contradiction {
         second: String,
     },
     /// An answer differs from the result of a replay in the order of the slots.
-    #[error("{operation} was answered {told}, but after {after} the answer is {computed}")]
+    #[error("{operation} returned {told}, but the correct result after {after} is {computed}")]
     Replay {
         /// The operation with the wrong answer.
         operation: String,
@@ -194,7 +194,7 @@ fn replay<M: Model>(mut placed: Vec<Placed<'_, M>>, mut model: M) -> Result<(), 
             let after = last.map(|last| last.operation.to_string());
             return Err(Contradiction::Replay {
                 operation: operation.to_string(),
-                after: after.unwrap_or_else(|| "nothing".to_owned()),
+                after: after.unwrap_or_else(|| "no operations".to_owned()),
                 told: format!("{:?}", answer.output),
                 computed: format!("{computed:?}"),
             });

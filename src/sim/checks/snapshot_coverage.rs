@@ -48,7 +48,7 @@ impl SnapshotCoverage {
         let (from, below) = (envelope.from, holds.below);
         assert!(
             older >= Some(below),
-            "{from} claims to hold all below {below}, but its older snapshot is at {older:?}"
+            "{from} claims to have all slots below {below}, but its older snapshot is at {older:?}"
         );
         let claimed = self.claimed.entry(disk.store()).or_default();
         *claimed = below.max(*claimed);
@@ -97,7 +97,7 @@ impl SnapshotCoverage {
         let holders: BTreeSet<NodeId> = claims.map(|((node, _), _)| *node).collect();
         assert!(
             has_copy || holders.len() >= quorum,
-            "the log of witness {me} is trimmed below {below}, which {holders:?} alone hold"
+            "witness {me} trimmed its log below slot {below}, but only {holders:?} have those slots"
         );
     }
 }

@@ -35,7 +35,7 @@ impl SnapshotSchedule {
     ) {
         self.examine(taken, checks, scenario);
         let is_due = self.due.contains_key(&taken);
-        assert!(is_due, "{node} takes a snapshot at slot {taken}, where others take none");
+        assert!(is_due, "{node} took a snapshot at slot {taken}, where none is scheduled");
     }
 
     /// Excuses the slots that a node has replayed at its start, during which it takes no snapshot.
@@ -66,8 +66,8 @@ impl SnapshotSchedule {
         let replayed = bytes.saturating_sub(covered);
         assert!(
             replayed <= 2 * snapshot_bytes,
-            "{id} skips the snapshot at slot {skipped}, so a start replays {replayed} bytes after \
-             a snapshot of {snapshot_bytes}"
+            "{id} skipped the snapshot at slot {skipped}, so a restart would replay {replayed} \
+             bytes on top of a snapshot of {snapshot_bytes} bytes"
         );
     }
 

@@ -59,7 +59,9 @@ impl Votes {
     pub(crate) fn accepted(&mut self, membership: &Membership, store: Store, run: &Run) -> Verdict {
         let ballot = run.ballot;
         let is_voter = membership.voters(ballot.configuration()).contains(&store.0);
-        hold(is_voter, "members", || format!("{} votes in {ballot}, and is no member", store.0))?;
+        hold(is_voter, "members", || {
+            format!("{} voted in ballot {ballot} but is not a voting member", store.0)
+        })?;
         let quorum = membership.quorum(ballot.configuration());
         for (slot, command) in run.iter() {
             self.check_consistent("A5", ballot, slot, command)?;
@@ -67,7 +69,8 @@ impl Votes {
             let cast =
                 cast.or_insert_with(|| BallotVotes { command: command.clone(), votes: Vec::new() });
             let first = &cast.command;
-            let detail = || format!("slot {slot} in {ballot}: {first} and {command}");
+            let detail =
+                || format!("ballot {ballot} has both {first} and {command} in slot {slot}");
             hold(first == command, "A4", detail)?;
             if cast.votes.iter().any(|(voter, _)| *voter == store) {
                 continue;
@@ -91,7 +94,11 @@ impl Votes {
     /// Checks R1: a quorum accepted each command in one ballot before any replica decides it.
     pub(crate) fn rests_on_a_quorum(&self, slot: Slot, command: &Command) -> Verdict {
         let decided = self.decided.get(&slot).map(|(_, decided)| decided);
-        let detail = || format!("{command} counts as decided in slot {slot}, it is {decided:?}");
+        let detail = || {
+            format!(
+                "{command} is treated as decided in slot {slot}, but a quorum accepted {decided:?}"
+            )
+        };
         hold(decided == Some(command), "R1", detail)
     }
 
@@ -106,7 +113,12 @@ impl Votes {
     fn check_configuration(&self, membership: &Membership, slot: Slot) -> Verdict {
         let Some((ballot, command)) = self.decided.get(&slot) else { return Ok(()) };
         let due = membership.configuration_of(slot);
-        let detail = || format!("{ballot} decides {command} in {slot}, a slot of {due}");
+        let detail = || {
+            format!(
+                "ballot {ballot} decided {command} in slot {slot}, which belongs to configuration \
+                 {due}"
+            )
+        };
         hold(ballot.configuration() == due, "members", detail)
     }
 
@@ -114,7 +126,12 @@ impl Votes {
         let later = self.cast.range((slot, ballot)..).take_while(|((at, _), _)| *at == slot);
         for ((_, later), cast) in later {
             let other = &cast.command;
-            let detail = || format!("{ballot} decides {command} in {slot}, {later} has {other}");
+            let detail = || {
+                format!(
+                    "ballot {ballot} decided {command} in slot {slot}, but ballot {later} has \
+                     {other}"
+                )
+            };
             hold(other == command, "A5", detail)?;
         }
         let lowest = self.decided.entry(slot).or_insert_with(|| (ballot, command.clone()));
@@ -132,7 +149,12 @@ impl Votes {
         command: &Command,
     ) -> Verdict {
         let Some((earlier, decided)) = self.decided.get(&slot) else { return Ok(()) };
-        let detail = || format!("{ballot} has {command} in {slot}, {earlier} decided {decided}");
+        let detail = || {
+            format!(
+                "ballot {ballot} has {command} in slot {slot}, but ballot {earlier} decided \
+                 {decided}"
+            )
+        };
         hold(*earlier >= ballot || decided == command, invariant, detail)
     }
 }

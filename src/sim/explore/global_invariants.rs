@@ -11,12 +11,16 @@ pub(super) fn fresh_ballot(
     after: Option<Ballot>,
 ) -> Verdict {
     let is_fresh = after.is_none() || after == before || after > promised;
-    hold(is_fresh, "fresh ballot", || format!("takes {after:?}, has promised {promised:?}"))
+    hold(is_fresh, "fresh ballot", || {
+        format!("a node chose ballot {after:?} after promising {promised:?}")
+    })
 }
 
 /// Checks that between two events a replica's acceptor state equals the state on its disk.
 pub(super) fn all_on_disk(state: &AcceptorState, image: &AcceptorState) -> Verdict {
-    hold(state == image, "record", || format!("works on {state:?}, on disk is {image:?}"))
+    hold(state == image, "record", || {
+        format!("the state in memory is {state:?}, but the disk has {image:?}")
+    })
 }
 
 /// Checks that a decided command is on the disks of a quorum, whether as a vote of any ballot (P2c)
@@ -30,7 +34,11 @@ pub(super) fn rests_on_a_quorum(
     let holds =
         |state: &&&AcceptorState| state.vote(slot).is_some_and(|vote| vote.command == *command);
     let count = states.iter().filter(holds).count();
-    let detail = || format!("{command} counts as decided in slot {slot}, {count} hold it");
+    let detail = || {
+        format!(
+            "{command} is treated as decided in slot {slot}, but too few nodes ({count}) have it"
+        )
+    };
     hold(count >= quorum, "quorum", detail)
 }
 
@@ -39,14 +47,14 @@ pub(super) fn no_vote_after_leaving(last: &AcceptorState) -> Verdict {
     let later = last
         .votes(Slot(0))
         .find(|(_, vote)| vote.ballot.is_some_and(|ballot| ballot.configuration() > 0));
-    hold(later.is_none(), "members", || format!("the node that has left votes: {later:?}"))
+    hold(later.is_none(), "members", || format!("the removed node voted: {later:?}"))
 }
 
 /// Checks that no request is decided in two slots.
 pub(super) fn each_request_once(decided: &[Command]) -> Verdict {
     for (slot, command) in decided.iter().enumerate() {
         let twice = *command != Command::Noop && decided[..slot].contains(command);
-        hold(!twice, "once", || format!("{command} is decided again in slot {slot}"))?;
+        hold(!twice, "once", || format!("{command} was decided a second time in slot {slot}"))?;
     }
     Ok(())
 }

@@ -142,7 +142,9 @@ impl Interner {
         let outcomes = self.ask(id, &self.facts(id).node_state.clone(), &input)?;
         if let Some(twin) = self.facts(id).twin.clone() {
             let same = self.ask(id, &twin, &input)? == outcomes;
-            hold(same, "search_key", || format!("twins differ after {input:?}: {twin:?}"))?;
+            hold(same, "search_key", || {
+                format!("two states with the same key differ after {input:?}: {twin:?}")
+            })?;
         }
         let outcomes: Rc<[Outcome]> = outcomes.into();
         self.node_states[id as usize].known.insert(call.clone(), Rc::clone(&outcomes));

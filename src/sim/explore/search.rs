@@ -233,7 +233,7 @@ impl Search {
 
     fn line(&self, event: &Event) -> String {
         match event {
-            Event::At(node, call) => format!("n{node} {}", self.describe(call)),
+            Event::At(node, call) => format!("n{node} is {}", self.describe(call)),
             Event::Cut(node, call) => format!("n{node} loses power while {}", self.describe(call)),
             Event::Lose(message_id) => {
                 format!("lost: {:?}", self.interner.message(*message_id).envelope)
@@ -245,12 +245,12 @@ impl Search {
         match call {
             Call::Deliver(message_id) => {
                 let envelope = &self.interner.message(*message_id).envelope;
-                format!("hearing from {}: {:?}", envelope.from, envelope.message)
+                format!("receiving from {}: {:?}", envelope.from, envelope.message)
             }
-            Call::Campaign(answers) => format!("campaigning after a yes of {answers:?}"),
-            Call::Propose(client) => format!("taking the request of client {client}"),
+            Call::Campaign(answers) => format!("campaigning with pre-votes from {answers:?}"),
+            Call::Propose(client) => format!("handling a request from client {client}"),
             Call::Change => "removing the last member".to_owned(),
-            Call::Restart => "starting again".to_owned(),
+            Call::Restart => "restarting".to_owned(),
         }
     }
 }

@@ -35,8 +35,8 @@ impl World {
             self.cluster.ids().filter(is_on).filter(|it| !survivors.contains(it)).collect();
         self.stop_faults();
         for node in &dead {
-            self.crash(*node, "stays dead");
-            self.cluster[*node].gone = Some("only a bare majority runs".to_owned());
+            self.crash(*node, "stays down");
+            self.cluster[*node].gone = Some("only a bare majority is kept running".to_owned());
         }
         for node in &survivors {
             // A node that starts must pass the rollback check with the survivors alone.
@@ -56,7 +56,11 @@ impl World {
         let is_damaged = |node: &NodeId| self.cluster[*node].is_damaged();
         let was_changing = !is_complete || self.cluster.present().number != number;
         let is_excused = was_changing || survivors.iter().any(is_damaged);
-        assert!(is_excused, "the majority {survivors:?} needs others:\n{}", self.status_report());
+        assert!(
+            is_excused,
+            "the majority {survivors:?} did not recover without the other nodes:\n{}",
+            self.status_report()
+        );
         dead.into_iter().for_each(|node| self.cluster[node].gone = None);
         false
     }

@@ -32,35 +32,35 @@ pub(crate) fn damage(
             let value = values.get_mut(&victim)?;
             let bit = rng.usize(0..value.len().max(1) * 8);
             *value.get_mut(bit / 8)? ^= 1 << (bit % 8);
-            ("a bit flips", victim, is_last)
+            ("a bit flipped in the log", victim, is_last)
         }
         1 => {
             let moved = values.get(&other)?.clone();
             values.insert(victim, moved);
-            ("a value lies where another was", victim, false)
+            ("a log value was overwritten with a different one", victim, false)
         }
         2 => {
             let moved = foreign.get(&victim)?.clone();
             values.insert(victim, moved);
-            ("a value of another node", victim, is_last && may_be_torn)
+            ("a log value was overwritten with another node's", victim, is_last && may_be_torn)
         }
         3 => {
             values.remove(&victim);
-            ("a value is gone", victim, is_last)
+            ("a log value was lost", victim, is_last)
         }
         4 => {
             values.split_off(&victim);
-            ("the tail is gone", victim, true)
+            ("the tail of the log was lost", victim, true)
         }
         5 => {
             // Restores a slightly older copy, which lacks values that had just been acknowledged.
             let from = acknowledged.saturating_sub(rng.u64(1..=4));
             values.split_off(&from);
-            ("the last values are gone", from, true)
+            ("the last log values were lost", from, true)
         }
         _ => {
             values.clear();
-            ("the log is empty", 0, true)
+            ("the log was erased", 0, true)
         }
     };
     Some((what, BitRot { lowest, is_like_a_torn_tail }))

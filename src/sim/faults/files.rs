@@ -67,7 +67,7 @@ impl World {
         let bytes = length(rng, FREE_BYTES_MAX) - 1;
         let inodes = length(rng, FREE_INODES_MAX) - 1;
         let until = self.now + rng.u64(0..self.scenario.election_ticks * FULL_ELECTIONS);
-        self.log(node, "disk fills", || format!("but for {bytes} bytes and {inodes} inodes"));
+        self.log(node, "disk fills", || format!("{bytes} bytes and {inodes} inodes left"));
         self.cluster[node].fill_disk(bytes, inodes, until);
     }
 
@@ -81,7 +81,7 @@ impl World {
         let kind = rng.u8(0..8);
         // The checks read snapshots and segments all the time, so only a start may find those.
         if kind > 0 {
-            self.crash(node, "stops before a file is damaged");
+            self.crash(node, "stopped so that a file can be corrupted");
         }
         let archive = self.cluster[node].archive.clone();
         let rng = &mut self.file_faults.rng;
@@ -97,7 +97,7 @@ impl World {
             archive.damage(&path, &mut self.file_faults.rng);
             self.file_faults.has_damage = true;
             self.effects.insert(Effect::Damage);
-            self.log(node, "rot", || format!("{path} is damaged"));
+            self.log(node, "rot", || format!("{path} was corrupted"));
         }
     }
 
@@ -118,7 +118,7 @@ impl World {
             self.crash(node, "its disk is full");
         } else if machine.node.is_some() {
             let open = machine.archive.descriptors();
-            assert!(open <= DESCRIPTORS_MAX, "open files: {node} has {open}");
+            assert!(open <= DESCRIPTORS_MAX, "too many open files: {node} has {open}");
         }
     }
 }

@@ -66,8 +66,9 @@ impl World {
     pub(crate) fn stop_failed_founders(&mut self) {
         for node in self.cluster.founders() {
             if self.cluster.may_fail_to_found(node) {
-                self.crash(node, "gives up founding");
-                self.cluster[node].gone = Some("its founding store did not vote".to_owned());
+                self.crash(node, "gave up on founding the cluster");
+                self.cluster[node].gone =
+                    Some("its founding store never became a voter".to_owned());
             }
         }
     }

@@ -98,8 +98,8 @@ impl World {
 
     /// Stops a member for good, and replaces its store if the others can help with that.
     fn take_out(&mut self, node: NodeId) {
-        self.crash(node, "has lost history");
-        self.cluster[node].gone = Some("it has lost history".to_owned());
+        self.crash(node, "lost part of its history");
+        self.cluster[node].gone = Some("it lost part of its history".to_owned());
         if self.cluster.may_lose(node) {
             self.replace(node, false);
             self.heal(node);

@@ -64,12 +64,12 @@ impl World {
         // A reconfiguration that was still undecided may have taken the majority away.
         assert!(
             is_served || self.cluster.present().number != configuration,
-            "no progress in {timeout} ticks of lasting faults:\n{}",
+            "no progress for {timeout} ticks under persistent faults:\n{}",
             self.status_report()
         );
         // A commit in flight would outlast the end of the faults.
         for node in self.cluster.ids().filter(|_| has_slow_disks) {
-            self.crash(node, "abandons a slow commit");
+            self.crash(node, "crashed to abort a slow commit");
         }
     }
 
@@ -103,7 +103,7 @@ impl World {
                 _ if self.rng.bool() => length(&mut self.rng, election * MAJORITY_SYNC_ELECTIONS),
                 _ => length(&mut self.rng, election * MINORITY_SYNC_ELECTIONS),
             };
-            self.log(node, "slow disk", || format!("{ticks} ticks a sync"));
+            self.log(node, "slow disk", || format!("{ticks} ticks per fsync"));
             self.cluster[node].disk.slow_down(ticks);
             slowest = slowest.max(if is_inside { ticks } else { 0 });
         }
@@ -122,7 +122,9 @@ impl World {
             let spared = if is_one_way && kind == 1 { self.rng.usize(0..4) } else { 2 };
             for (at, (from, to)) in [(one, other), (other, one)].into_iter().enumerate() {
                 if at != spared {
-                    self.log(from, "cut", || format!("to {to} for good"));
+                    self.log(from, "cut", || {
+                        format!("the link from {from} to {to} is down permanently")
+                    });
                     self.net.cut_link(from, to);
                 }
             }
@@ -135,7 +137,9 @@ impl World {
         let (node, election) =
             (NodeId(self.rng.u16(0..self.cluster.count())), self.scenario.election_ticks);
         let (bytes, delay) = (self.rng.u32(16_000..=64_000), self.rng.u64(0..=election * 3 / 16));
-        self.log(node, "slow links", || format!("{bytes} bytes a timeout, delay {delay}"));
+        self.log(node, "slow links", || {
+            format!("{bytes} bytes per election timeout, delay {delay} ms")
+        });
         self.net.throttle(node, f64::from(bytes) / election as f64, delay);
     }
 
@@ -143,7 +147,9 @@ impl World {
     fn disturb_leader(&mut self) {
         let away = 1 + self.rng.u64(0..self.scenario.election_ticks * 2);
         match (self.rng.u8(0..4), self.leader()) {
-            (0, _) => self.cluster.ids().for_each(|node| self.crash_for(node, "all restart", away)),
+            (0, _) => {
+                self.cluster.ids().for_each(|node| self.crash_for(node, "all nodes restart", away))
+            }
             (1, Some(leader)) => self.crash_for(leader, "restarts", away),
             (2, _) => {
                 let any = NodeId(self.rng.u16(0..self.cluster.count()));

@@ -120,7 +120,7 @@ impl World {
     /// Turns all machines off for this long in true time.
     pub(crate) fn outage(&mut self, lasts_ms: u64) {
         for node in self.cluster.ids() {
-            self.crash_for(node, "loses power with all others", self.scenario.election_ticks);
+            self.crash_for(node, "all nodes lose power", self.scenario.election_ticks);
         }
         self.effects.insert(Effect::Outage);
         self.clocks.outages_ms += lasts_ms;
@@ -160,7 +160,7 @@ impl World {
         assert!(
             ahead <= self.clocks.was_ahead(self.now) + ERROR_TICKS
                 || self.checks.had_one_member_since(0),
-            "one wrong clock: it has moved log time ahead by {ahead}"
+            "one wrong clock: a single clock moved log time ahead by {ahead} ms"
         );
     }
 }

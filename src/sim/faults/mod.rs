@@ -147,7 +147,7 @@ impl World {
         let node = NodeId(self.rng.u16(0..self.cluster.count()));
         match fault {
             Fault::Crash if self.rng.f64() < self.scenario.process.all => {
-                self.cluster.ids().for_each(|node| self.crash(node, "all crash"));
+                self.cluster.ids().for_each(|node| self.crash(node, "all nodes crash"));
             }
             Fault::Crash => self.crash(node, "crashes"),
             Fault::Retain => self.retain(),
@@ -156,35 +156,39 @@ impl World {
             Fault::Damage => self.damage_files(node),
             Fault::Away => {
                 let elections = self.rng.u64(2..16);
-                self.crash_for(node, "stays away", elections * self.scenario.election_ticks);
+                self.crash_for(
+                    node,
+                    "stays down for a long time",
+                    elections * self.scenario.election_ticks,
+                );
             }
             Fault::Cut => {
                 let until = self.now + 1 + self.rng.u64(0..self.scenario.network.heal_ticks);
                 let what = self.net.cut(&mut self.rng, node, until);
                 self.effects.insert(Effect::Partition);
-                self.log(node, "cut", || format!("{what} until {until}"));
+                self.log(node, "cut", || format!("{what} until {until} ms"));
             }
             Fault::Clog => {
                 let until = self.now + 1 + self.rng.u64(0..self.scenario.network.heal_ticks);
                 self.net.clog(&mut self.rng, until);
-                self.log(node, "clog", || format!("until {until}"));
+                self.log(node, "clog", || format!("until {until} ms"));
             }
             Fault::Pause => {
                 let ticks = 1 + self.rng.u64(0..self.scenario.process.paused_ticks);
                 self.effects.insert(Effect::Pause);
-                self.log(node, "pauses", || format!("for {ticks}"));
+                self.log(node, "pauses", || format!("for {ticks} ms"));
                 self.pause(node, ticks);
             }
             Fault::Jump => {
                 let ticks = self.rng.u64(0..self.scenario.election_ticks * 10);
-                self.log(node, "clock jumps", || format!("by {ticks}"));
+                self.log(node, "clock jumps", || format!("by {ticks} ms"));
                 self.effects.insert(Effect::ClockJump);
                 self.clock_jumps += ticks;
                 self.cluster[node].jump(ticks);
             }
             Fault::Stop => {
                 let (now, ticks) = (self.now, self.rng.u64(0..self.scenario.election_ticks * 10));
-                self.log(node, "clock stops", || format!("for {ticks}"));
+                self.log(node, "clock stops", || format!("for {ticks} ms"));
                 self.cluster[node].stop_clock(now, now + ticks);
             }
             Fault::Depose => self.depose(),
@@ -215,7 +219,7 @@ impl World {
         let elections = self.scenario.election_ticks * (2 + self.rng.u64(0..8));
         let (now, until) = (self.now, self.now + elections);
         self.effects.insert(Effect::DeposedLeader);
-        self.log(leader, "deposed", || format!("cut off until {until}"));
+        self.log(leader, "deposed", || format!("cut off until {until} ms"));
         if self.rng.bool() {
             self.net.isolate(leader, until);
         } else {
@@ -255,7 +259,7 @@ impl World {
         if let [away, lost, ..] = replicas[..] {
             let ticks = self.scenario.election_ticks * self.rng.u64(4..16);
             self.plan(ticks, SimEvent::Lose(lost));
-            self.crash_for(away, "is forsaken", ticks);
+            self.crash_for(away, "stays down until another replica loses its store", ticks);
         }
     }
 
@@ -295,7 +299,7 @@ impl World {
                 self.log(node, "rot", || what.to_owned());
             }
         } else if self.faults && self.has_log_repairs && self.cluster[node].disk.lose_commit() {
-            self.log(node, "rot", || "a commit is gone".to_owned());
+            self.log(node, "rot", || "a commit was lost".to_owned());
         }
         self.plan(away, SimEvent::Restart(node));
         // The operating system closes the sockets of a killed process, so most peers notice soon.

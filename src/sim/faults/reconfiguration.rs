@@ -84,7 +84,7 @@ impl World {
             && let Some(node) = self.rng.choice(others)
         {
             let rest = self.scenario.storm_ticks.saturating_sub(self.now);
-            self.crash_for(node, "misses the changes", rest + 1);
+            self.crash_for(node, "stays down during the membership changes", rest + 1);
         }
     }
 
@@ -156,7 +156,10 @@ impl World {
 
     /// Shuts down the machine of a removed node.
     pub(crate) fn leaves(&mut self, node: NodeId) {
-        assert!(self.checks.may_end(node), "{node} ends, and the others have no leader yet");
+        assert!(
+            self.checks.may_end(node),
+            "{node} exited before the remaining members had a leader"
+        );
         self.cluster[node].stop(&mut self.rng);
         self.cluster[node].gone = Some("it was removed".to_owned());
         self.log(node, "has left", String::new);

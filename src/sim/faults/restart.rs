@@ -46,7 +46,7 @@ impl World {
             && (is_disk_full(error) || may_crash && matches!(**error, ArchiveError::Io { .. }))
         {
             self.cluster[node].archive.crash(None);
-            self.log(node, "ends", || "while it starts".to_owned());
+            self.log(node, "ends", || "during startup".to_owned());
             let away = 1 + self.rng.u64(0..self.scenario.process.restart_ticks.max(1));
             return self.plan(away, SimEvent::Restart(node));
         }
@@ -68,7 +68,10 @@ impl World {
         match (opened, verdict) {
             (Ok(mut opened), None) => {
                 let is_excused = !opened.is_repairing() || self.cluster[node].archive.is_rotten();
-                assert!(is_excused, "{node} lacks trimmed slots on a disk that only crashed");
+                assert!(
+                    is_excused,
+                    "{node} is missing trimmed slots after a crash without corruption"
+                );
                 if let Some(observer) = self.trace.observer(disk.store(), self.late_commits.are_on)
                 {
                     opened.listen(observer);
@@ -93,11 +96,17 @@ impl World {
                 let (refused, disk) = (opened.is_err(), &self.cluster[node].disk);
                 let archive = &self.cluster[node].archive;
                 let is_rotten = disk.is_rotten() || archive.is_rotten();
-                assert!(is_rotten, "{node} refuses a disk that only crashed: {why}");
+                assert!(
+                    is_rotten,
+                    "{node} failed to recover from a crash without corruption: {why}"
+                );
                 let is_final = disk.is_rotten() || self.cluster.is_alone(node);
-                assert!(is_final, "{node} refuses damage that its peers can repair: {why}");
+                assert!(
+                    is_final,
+                    "{node} failed to start although its peers can repair the corruption: {why}"
+                );
                 let noticed = refused || disk.is_damage_undetectable();
-                assert!(noticed, "{node} votes from a disk that has lost something: {why}");
+                assert!(noticed, "{node} would vote with a disk that has lost data: {why}");
                 self.log(node, "stays away", || why.clone());
                 self.report.refused += 1;
                 self.cluster[node].archive.cancel_crash();

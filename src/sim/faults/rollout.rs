@@ -93,7 +93,7 @@ impl World {
         }
         self.rollout.upgraded.insert(node);
         self.rollout.ever_upgraded.insert(node);
-        self.crash(node, "gets the new program");
+        self.crash(node, "is upgraded to the new service version");
     }
 
     /// Upgrades a node that has refused to go on with its old program. Returns whether that is the
@@ -110,10 +110,13 @@ impl World {
         if !error.to_string().contains("this program knows only versions up to") {
             return false;
         }
-        assert!(!self.rollout.ever_upgraded.is_empty(), "{node} is outdated in vain: {error}");
+        assert!(
+            !self.rollout.ever_upgraded.is_empty(),
+            "{node} stopped as outdated although no node was upgraded: {error}"
+        );
         self.log(node, "is outdated", || error.to_string());
         if self.cluster.is_stale(node) {
-            self.crash(node, "cannot go on");
+            self.crash(node, "cannot continue");
         } else {
             self.upgrade_service(node);
         }
@@ -140,7 +143,10 @@ impl World {
                 activation.get_or_insert(slot);
                 for node in members.iter().filter(|node| !self.scenario.is_witness(**node)) {
                     let knew = ever_upgraded.contains(node);
-                    assert!(knew, "versions: slot {slot} activates what {node} has never known");
+                    assert!(
+                        knew,
+                        "versions: slot {slot} activated a version that {node} has never supported"
+                    );
                 }
             }
         }
@@ -165,7 +171,11 @@ impl World {
             && self.rollout.activation.is_none_or(|activation| *slot < activation);
         let is_new = running.executor().newest_version() == NEWEST_VERSION;
         let is_refused = reply == REFUSAL;
-        assert_eq!(is_refused, is_early && is_new, "versions: {node} refuses slot {slot}");
+        assert_eq!(
+            is_refused,
+            is_early && is_new,
+            "versions: {node} wrongly accepted or rejected the command in slot {slot}"
+        );
         if !is_refused {
             return Some(output);
         }

@@ -130,7 +130,9 @@ impl World {
 
     /// Gives a node another disk. The old machine may run on as a stale node.
     pub(super) fn put(&mut self, node: NodeId, disk: Disk, seed: u64, runs_on: bool) {
-        self.log(node, "loses its store", || format!("now {:?}, runs on: {runs_on}", disk.store()));
+        self.log(node, "loses its store", || {
+            format!("new store {:?}, old node keeps running: {runs_on}", disk.store())
+        });
         let archive = SimArchive::new(seed, self.scenario.disk.flips);
         let machine =
             self.cluster.replace(Machine::new(disk, archive, self.scenario.is_witness(node)));
@@ -189,7 +191,9 @@ impl World {
         if is_due && let Some(partner) = self.cluster.ids().find(leads) {
             let until = self.now + self.scenario.election_ticks * ISOLATION_ELECTIONS;
             self.net.isolate(partner, until);
-            self.log(partner, "is left alone with", || format!("a ghost of {}", stale.machine.id));
+            self.log(partner, "is left alone with", || {
+                format!("a stale instance of {}", stale.machine.id)
+            });
             (stale.isolate_at, stale.isolated) = (None, Some(IsolatedLeader { partner, until }));
         }
     }
@@ -267,12 +271,12 @@ impl World {
         let is_reformatted =
             self.cluster[node].disk.is_reformatted() || self.cluster.may_fail_to_found(node);
         let is_lost = is_rolled_back || is_replaced || is_reformatted;
-        assert!(is_lost, "{node} stops, though nothing was lost");
+        assert!(is_lost, "{node} stopped although no data was lost");
         self.cluster[node].stop(&mut self.rng);
         self.log(node, "ends for good", String::new);
         if is_rolled_back || is_reformatted {
             self.report.found_out += 1;
-            self.cluster[node].gone = Some("it was rolled back, or formatted".to_owned());
+            self.cluster[node].gone = Some("its store was rolled back or reformatted".to_owned());
         }
     }
 }

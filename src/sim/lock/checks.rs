@@ -84,11 +84,11 @@ impl LockChecker {
         let notices =
             applied.notices.iter().filter(|it| state_machine::holder(it.session).is_some());
         for Notice { session, body } in notices {
-            match Told::decode(body).expect("the locks' own words") {
+            match Told::decode(body).expect("a valid lock service message") {
                 Told::Granted { tokens } => {
                     assert!(
                         self.waiting.remove(session).is_some(),
-                        "slot {slot}: {session} is granted what it does not wait for"
+                        "slot {slot}: {session} was granted a lock that it was not waiting for"
                     );
                     self.grant(*slot, *session, &tokens);
                 }
@@ -123,10 +123,10 @@ impl LockChecker {
         let is_over = self.over.contains(&session);
         assert!(
             !is_over,
-            "at most once: {session} is over, and request {number} applied in {slot}"
+            "at most once: request {number} was applied in slot {slot} after {session} had ended"
         );
         let first = self.replies.insert((session, number), (slot, reply.clone()));
-        assert_eq!(first, None, "at most once: request {number} of {session} was applied before");
+        assert_eq!(first, None, "at most once: request {number} of {session} was applied twice");
         self.open.insert(session);
         // The table of sessions was full, so the request grants no lease.
         if Shortage::of_stand_in(&request.body).is_some() {
@@ -137,8 +137,8 @@ impl LockChecker {
             let holder = |name: &[u8]| self.held.get(name).map(|(_, token)| *token);
             return self.topics.on_write(slot, write, reply, holder);
         }
-        let ask = state_machine::lock_request(&request.body).expect("a holder's own words");
-        let said = Said::decode(reply).expect("the locks' own words");
+        let ask = state_machine::lock_request(&request.body).expect("a valid lock request");
+        let said = Said::decode(reply).expect("a valid lock service message");
         self.check_reply(slot, session, ask, said);
     }
 
@@ -146,7 +146,11 @@ impl LockChecker {
         match (ask, said) {
             (Ask::Lock { names, mode, .. }, Said::Granted { tokens }) => {
                 let granted: BTreeSet<_> = tokens.iter().map(|(name, _)| name).collect();
-                assert_eq!(granted, names.iter().collect(), "slot {slot}: all of them or none");
+                assert_eq!(
+                    granted,
+                    names.iter().collect(),
+                    "slot {slot}: the granted locks are not the requested ones"
+                );
                 self.grant(slot, session, &tokens);
                 let waits = self.waiting.get(&session);
                 let is_trying = waits.is_some_and(|(line, _)| *line == Line::Trying);
@@ -177,31 +181,34 @@ impl LockChecker {
                 let is_meant = held.is_some_and(|(holder, held)| {
                     holder == session && token.is_none_or(|token| token == held)
                 });
-                assert!(is_meant, "tokens: slot {slot} frees what is not meant, {held:?}");
+                assert!(is_meant, "tokens: slot {slot} released the wrong hold: {held:?}");
             }
             (Ask::Unlock { name, token, .. }, Said::NotOwner { holder }) => {
                 let named = holder.map(|hold| (hold.session, hold.token));
-                assert_eq!(named, self.holder(&name), "slot {slot} tells of another holder");
+                assert_eq!(named, self.holder(&name), "slot {slot} reported the wrong holder");
                 let is_own = named.is_some_and(|(holder, held)| {
                     holder == session && token.is_none_or(|token| token == held)
                 });
-                assert!(!is_own, "slot {slot}: {session} may not free what it holds");
+                assert!(!is_own, "slot {slot}: {session} was not allowed to release its own lock");
             }
             (Ask::Cancel, Said::Cancelled) => {
                 let waited = self.waiting.remove(&session).is_some();
-                assert!(waited, "slot {slot} cancels what did not wait");
+                assert!(waited, "slot {slot} canceled a request that was not waiting");
             }
             (Ask::Cancel, Said::Idle) => {
                 let waited = self.waiting.contains_key(&session);
-                assert!(!waited, "no lost waiter: {session} waits, and {slot} finds it idle");
+                assert!(
+                    !waited,
+                    "no lost waiter: {session} is waiting, but slot {slot} reported it as idle"
+                );
             }
-            (ask, said) => panic!("slot {slot} answers {ask:?} with {said:?}"),
+            (ask, said) => panic!("slot {slot}: unexpected response to {ask:?}: {said:?}"),
         }
     }
 
     fn check_queued(&self, slot: Slot, session: ClientId) {
         let line = self.waiting.get(&session).map(|(line, _)| *line);
-        assert_eq!(line, Some(Line::Queued), "slot {slot}: {session} does not wait in line");
+        assert_eq!(line, Some(Line::Queued), "slot {slot}: {session} is not in the queue");
     }
 
     /// Checks that the holder or waiter named in a refusal really blocks the request.
@@ -212,32 +219,41 @@ impl LockChecker {
                 assert_eq!(
                     held,
                     Some((*holder, *token)),
-                    "slot {slot}: {session} waits for {by:?}"
+                    "slot {slot}: {session} is waiting for {by:?}, which is not the holder"
                 );
             }
             By::Reserved(waiter) => {
                 let waits = self.waiting.get(&waiter.session);
                 let is_there = waits.is_some_and(|(_, names)| names.contains(name));
-                assert!(is_there, "slot {slot}: {session} waits for {by:?}, who does not wait");
+                assert!(
+                    is_there,
+                    "slot {slot}: {session} is waiting for {by:?}, which is not a waiter"
+                );
             }
         }
     }
 
     fn grant(&mut self, slot: Slot, session: ClientId, tokens: &[(Bytes, Slot)]) {
         let is_open = self.open.contains(&session);
-        assert!(is_open, "no lost waiter: slot {slot} grants {session} something, which is over");
+        assert!(
+            is_open,
+            "no lost waiter: slot {slot} granted a lock to {session}, which has ended"
+        );
         for (name, token) in tokens {
             if let Some(held) = self.holder(name) {
                 assert_eq!(
                     held,
                     (session, *token),
-                    "mutual exclusion: {name:?} is held, and {slot} grants it to {session}"
+                    "mutual exclusion: slot {slot} granted {name:?} to {session} while it was held"
                 );
                 continue;
             }
-            assert_eq!(*token, slot, "tokens: each is the slot of its grant");
+            assert_eq!(*token, slot, "tokens: a token differs from the slot of its grant");
             let last = self.tokens.insert(name.clone(), *token);
-            assert!(last < Some(*token), "tokens: those of {name:?} grow: {last:?}, then {token}");
+            assert!(
+                last < Some(*token),
+                "tokens: the token for {name:?} did not increase: {last:?}, then {token}"
+            );
             self.held.insert(name.clone(), (session, *token));
             self.grants += 1;
             self.changes.push(Change::Granted(session, name.clone()));
@@ -255,7 +271,11 @@ impl LockChecker {
     }
 
     fn check_cycle(&self, slot: Slot, session: ClientId, names: &[Bytes], cycle: &[Edge]) {
-        let invariant = || format!("no false deadlock: slot {slot} tells {session} of {cycle:?}");
+        let invariant = || {
+            format!(
+                "no false deadlock: slot {slot} reported the invalid cycle {cycle:?} to {session}"
+            )
+        };
         let mut next = session;
         for edge in cycle {
             assert!(edge.session == next && edge.holder != edge.session, "{}", invariant());

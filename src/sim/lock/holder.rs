@@ -280,7 +280,7 @@ impl Holder {
             NodeInput::Event(Event::End(session)) => {
                 // The library ends a refused session by itself, and never counts on its lease.
                 let may_end = self.connection.is_ending() || self.connection.lease().is_none();
-                assert!(may_end, "lease: the client library ends {session}, which has a lease");
+                assert!(may_end, "lease: the client library ended {session} while it had a lease");
                 self.promise.is_waived = true;
                 !context.is_muted
             }
@@ -333,19 +333,19 @@ impl Holder {
         let (lease, promise) = (self.connection.lease(), self.promise.until());
         assert!(
             lease <= promise,
-            "lease: {session} counts on more than was promised: until {lease:?}, not {promise:?}"
+            "lease: {session} assumes a lease until {lease:?}, but it was granted until {promise:?}"
         );
     }
 
     fn on_reply(&mut self, number: RequestNumber, Reply { slot, body }: Reply) {
         let Some(body) = body else {
-            panic!("request {number} is forgotten, and its reply never came");
+            panic!("the reply to request {number} was discarded before the client received it");
         };
         if self.appender.request == Some(number) {
             return self.appender.on_reply(slot, &body);
         }
         let ask = self.calls.remove(&number).expect("one reply for each request");
-        self.belief.on_said(slot, ask, Said::decode(&body).expect("the locks' own words"));
+        self.belief.on_said(slot, ask, Said::decode(&body).expect("a valid lock service message"));
     }
 }
 

@@ -65,8 +65,8 @@ impl Locks {
                 let same = first.is_some_and(|(at, first)| at == slot && first == reply);
                 assert!(
                     same,
-                    "at most once: request {number} of {client} is answered {reply:?} in {slot}, \
-                     and was applied with {first:?}"
+                    "at most once: request {number} of {client} returned {reply:?} in slot {slot}, \
+                     but was first applied as {first:?}"
                 );
             }
             _ => (),
@@ -88,7 +88,7 @@ impl Locks {
                 let holder =
                     state_machine::holder(*session).and_then(|at| self.holders.get_mut(at));
                 let Some(holder) = holder else { return };
-                let invariant = "is applied after its client was told of the session's end";
+                let invariant = "was applied after its client learned that the session had ended";
                 assert!(
                     !holder.has_seen_end(*session),
                     "lease: request {number} of {session} {invariant}"
@@ -99,7 +99,7 @@ impl Locks {
             }
             Change::Ended(session) => {
                 for holder in self.holders.iter().filter(|it| it.session() == *session) {
-                    let invariant = "is ended while its time to live runs";
+                    let invariant = "was ended before its TTL expired";
                     assert!(!holder.is_promised(clock), "lease: {session} {invariant}");
                 }
             }
@@ -107,7 +107,8 @@ impl Locks {
                 for holder in self.holders.iter().filter(|it| it.session() != *session) {
                     assert!(
                         !holder.believes_to_hold(name, clock),
-                        "mutual exclusion: {} believes to hold {name:?}, and {session} has it",
+                        "mutual exclusion: {} believes that it holds {name:?}, but {session} holds \
+                         it",
                         holder.session()
                     );
                 }
@@ -137,7 +138,7 @@ impl Locks {
         let lock_checker = &self.checker;
         let mut lines: Vec<String> = (self.holders.iter())
             .filter(|holder| !holder.is_done())
-            .map(|holder| format!("no lost waiter: {holder:?}"))
+            .map(|holder| format!("no lost waiter: this client has not finished: {holder:?}"))
             .collect();
         if !self.are_settled() {
             lines.push(format!(
@@ -157,14 +158,14 @@ impl Locks {
             let question = state_machine::lock_query(&question);
             let answer = reference.machine().query(&question, reference.archive());
             let Some(Answer::Show { holder, waiting, .. }) = Answer::decode(&answer) else {
-                panic!("the locks' own words");
+                panic!("invalid response from the lock service");
             };
             let named = holder.map(|hold| (hold.session, hold.token));
             let held = self.checker.holder(name);
-            assert_eq!(named, held, "no lost waiter: who holds {name:?} at the end");
+            assert_eq!(named, held, "no lost waiter: {name:?} has the wrong holder at the end");
             let known = self.checker.waiting();
             let lost = waiting.iter().find(|waiter| !known.contains_key(&waiter.session));
-            assert_eq!(lost, None, "no lost waiter: who waits for {name:?} at the end");
+            assert_eq!(lost, None, "no lost waiter: {name:?} has an unknown waiter at the end");
         }
     }
 }

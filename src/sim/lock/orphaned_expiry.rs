@@ -67,7 +67,7 @@ impl World {
                 self.plan(election * CRASH_DELAY, SimEvent::Orphan(first, Stage::Crash));
             }
             Stage::Crash => {
-                self.crash_for(second, "is gone before it proposes anything", election * 8);
+                self.crash_for(second, "crashes before proposing anything", election * 8);
                 self.net.rejoin(first);
             }
         }

@@ -109,13 +109,13 @@ impl PollChecker {
     fn on_request(&mut self, slot: Slot, request: &Request, reply: &Bytes) {
         let (session, number) = (request.client, request.number);
         let first = self.replies.insert((session, number), (slot, reply.clone()));
-        assert_eq!(first, None, "at most once: request {number} of {session} was applied before");
+        assert_eq!(first, None, "at most once: request {number} of {session} was applied twice");
         // The table of sessions was full.
         if crate::rsm::Shortage::of_stand_in(&request.body).is_some() {
             return;
         }
-        let ask = state_machine::poll_request(&request.body).expect("a voter's own words");
-        let said = Said::decode(reply).expect("the polls' own words");
+        let ask = state_machine::poll_request(&request.body).expect("a valid poll request");
+        let said = Said::decode(reply).expect("a valid poll service message");
         let (invariant, due) = self.due(session, &ask);
         let is_due = match (&said, &due) {
             // The reply for a poll that closed long ago lacks the result, since commands do not
@@ -127,7 +127,7 @@ impl PollChecker {
         };
         assert!(
             is_due,
-            "{invariant}: slot {slot}, {session}: {ask:?} is answered {said:?}, not {due:?}"
+            "{invariant}: slot {slot}, {session}: {ask:?} returned {said:?}, expected {due:?}"
         );
     }
 
@@ -144,7 +144,7 @@ impl PollChecker {
             Ask::Close { poll } => ("closed once", self.close_by_hand(*poll)),
             Ask::Confirm { name, up_to } => ("joined", self.confirm(session, name, *up_to)),
             Ask::Preside { .. } | Ask::Attend { .. } | Ask::Dismiss { .. } => {
-                panic!("nobody is in office here")
+                panic!("unexpected primary or backup command in the simulation")
             }
         }
     }
@@ -233,7 +233,8 @@ impl PollChecker {
         let has_cause = self.earliest.is_some_and(|earliest| earliest <= at_ms);
         assert!(
             has_cause || !is_sound,
-            "no wake without a cause: at {at_ms} in slot {slot}, and the first deadline is {:?}",
+            "no wake without a cause: slot {slot} woke the service at {at_ms} ms, but the earliest \
+             deadline is {:?}",
             self.earliest
         );
         let is_due = |held: &PollRecord| {
@@ -278,7 +279,7 @@ impl PollChecker {
     fn check_notices(&mut self, slot: Slot, notices: &[Notice]) {
         let to_voters = notices.iter().filter(|it| state_machine::voter(it.session).is_some());
         let told = |notice: &Notice| {
-            (notice.session, Told::decode(&notice.body).expect("the polls' own words"))
+            (notice.session, Told::decode(&notice.body).expect("a valid poll service message"))
         };
         let mut told: Vec<(ClientId, Told)> = to_voters.map(told).collect();
         let poll_command = |told: &Told| {
@@ -291,7 +292,7 @@ impl PollChecker {
         self.told.sort_by_cached_key(in_order);
         assert!(
             told == self.told,
-            "asked, and closed once: slot {slot} tells {told:?}, and is to tell {:?}",
+            "asked, and closed once: slot {slot} sent the notices {told:?}, expected {:?}",
             self.told
         );
     }
@@ -349,35 +350,55 @@ impl PollChecker {
     /// Checks a row that the service has returned for a poll. `name` is the member who must have
     /// been asked. The row of an open poll may lack the member's latest answer.
     pub(crate) fn check_row(&self, name: Option<&Bytes>, row: &Row) {
-        let Some(held) = self.held(row.poll) else { panic!("ids: who has opened {row:?}?") };
+        let Some(held) = self.held(row.poll) else { panic!("ids: {row:?} was never opened") };
         let is_asked = name.is_none_or(|name| held.answers.contains_key(name));
         let asked = held.answers.len() as u64;
-        assert!(is_asked && row.asked == asked, "asked: {row:?} of {name:?} and {held:?}");
+        assert!(
+            is_asked && row.asked == asked,
+            "asked: {row:?} for {name:?} does not match {held:?}"
+        );
         if !held.former_closes_ms.contains(&row.closes_ms) {
-            assert_eq!(row.closes_ms, held.closes_ms, "the deadline of {}", row.poll);
+            assert_eq!(row.closes_ms, held.closes_ms, "poll {} has the wrong deadline", row.poll);
         }
         let own = name.and_then(|name| held.answers.get(name).copied().flatten());
-        assert!(row.own.is_none() || row.own == own, "first answer: {row:?} of {name:?}: {own:?}");
+        assert!(
+            row.own.is_none() || row.own == own,
+            "first answer: {row:?} for {name:?} should have the answer {own:?}"
+        );
         if let Some(tally) = row.tally {
             let due = held.closed.map(|_| held.tally(row.poll));
-            assert_eq!(Some(tally), due, "closed once: {tally:?} is told");
-            assert_eq!(tally.yes + tally.no + tally.abstained, asked, "closed once: {tally:?}");
-            assert!(name.is_none() || row.own == own, "first answer: {row:?} of {name:?}");
+            assert_eq!(Some(tally), due, "closed once: {tally:?} is not the expected tally");
+            assert_eq!(
+                tally.yes + tally.no + tally.abstained,
+                asked,
+                "closed once: {tally:?} does not add up"
+            );
+            assert!(
+                name.is_none() || row.own == own,
+                "first answer: {row:?} has the wrong answer for {name:?}"
+            );
         }
     }
 
     /// Checks the service's complete record of a poll, which must be `None` for an unknown poll.
     pub(crate) fn check_poll(&self, id: PollId, shown: Option<&Poll>) {
         let (Some(held), Some(shown)) = (self.held(id), shown) else {
-            assert_eq!(self.held(id).is_some(), shown.is_some(), "ids: poll {id}");
+            assert_eq!(
+                self.held(id).is_some(),
+                shown.is_some(),
+                "ids: the service and the model disagree on whether poll {id} exists"
+            );
             return;
         };
-        assert_eq!(shown.id, id, "ids");
-        assert_eq!(shown.answers, held.answers, "asked, and first answer: poll {id}");
+        assert_eq!(shown.id, id, "ids: the service returned the wrong poll");
+        assert_eq!(
+            shown.answers, held.answers,
+            "asked, and first answer: poll {id} has the wrong answers"
+        );
         assert_eq!(
             (shown.closes_ms, shown.closed),
             (held.closes_ms, held.closed),
-            "closed once: poll {id}"
+            "closed once: poll {id} has the wrong deadline or closing state"
         );
     }
 
@@ -385,7 +406,10 @@ impl PollChecker {
     pub(crate) fn check_cut(&self, id: PollId) {
         for name in self.held(id).iter().flat_map(|held| held.answers.keys()) {
             let has_result = self.confirmed.get(name) >= Some(&id);
-            assert!(has_result, "retention: poll {id} is cut, but owed to {name:?}");
+            assert!(
+                has_result,
+                "retention: poll {id} was truncated before {name:?} confirmed its result"
+            );
         }
     }
 

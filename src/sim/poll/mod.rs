@@ -63,8 +63,8 @@ impl Polls {
             let same = first.is_some_and(|(at, first)| at == slot && first == reply);
             assert!(
                 same,
-                "at most once: request {number} of {client} is answered {reply:?} in {slot}, and \
-                 was applied with {first:?}"
+                "at most once: request {number} of {client} returned {reply:?} in slot {slot}, but \
+                 was first applied as {first:?}"
             );
         }
     }
@@ -87,7 +87,7 @@ impl Polls {
 
     fn check_answer(&self, index: usize, body: &[u8]) {
         let name = &self.voters[index].name;
-        match Answer::decode(body).expect("the polls' own words") {
+        match Answer::decode(body).expect("a valid poll service message") {
             Answer::Page { rows, .. } => {
                 rows.iter().for_each(|row| self.checker.check_row(Some(name), row));
             }
@@ -98,7 +98,7 @@ impl Polls {
                 }
             }
             Answer::Show(_) | Answer::Joined(_) | Answer::Office(_) | Answer::Unreadable => {
-                panic!("nobody asks that here")
+                panic!("received a response to a query that no simulated voter sends")
             }
         }
     }
@@ -110,7 +110,7 @@ impl Polls {
         let mut due = self.checker.results(&voter.name).skip(written);
         for line in lines {
             let due = due.next();
-            assert_eq!(Some(*line), due, "results: what {:?} writes, and is to write", voter.name);
+            assert_eq!(Some(*line), due, "results: {:?} wrote the wrong result", voter.name);
             self.results += 1;
         }
     }
@@ -167,8 +167,9 @@ impl Polls {
             return Vec::new();
         }
         let late = self.living_voters().filter(|voter| !self.is_up_to_date(voter));
-        let mut lines: Vec<String> = late.map(|voter| format!("results: {voter:?}")).collect();
-        lines.push(format!("deadlines: there are {:?}", self.checker));
+        let mut lines: Vec<String> =
+            late.map(|voter| format!("results: this voter is not up to date: {voter:?}")).collect();
+        lines.push(format!("deadlines: the state of the polls is {:?}", self.checker));
         lines
     }
 
@@ -184,7 +185,7 @@ impl Polls {
         let (mut rows, mut more) = (Vec::<Row>::new(), Some(PollId(0)));
         while let Some(after) = more {
             let Some(Answer::Page { rows: page, next }) = ask(&Question::List { after }) else {
-                panic!("the polls' own words");
+                panic!("invalid response from the poll service");
             };
             rows.extend(page);
             more = next;
@@ -196,16 +197,23 @@ impl Polls {
         }
         for id in ids.iter().rev().step_by(1 + ids.len() / CHECKED_POLLS) {
             let Some(Answer::Show(shown)) = ask(&Question::Show { poll: *id }) else {
-                panic!("the polls' own words");
+                panic!("invalid response from the poll service");
             };
             self.checker.check_poll(*id, shown.as_ref());
         }
         let listed = rows.iter().map(|row| row.poll);
-        assert!(listed.eq(ids[1..ids.len() - 1].iter().copied()), "ids: {rows:?}");
+        assert!(
+            listed.eq(ids[1..ids.len() - 1].iter().copied()),
+            "ids: the list of polls is wrong: {rows:?}"
+        );
         rows.iter().for_each(|row| self.checker.check_row(None, row));
         let Some(Answer::Joined(joined)) = ask(&Question::Joined) else {
-            panic!("the polls' own words");
+            panic!("invalid response from the poll service");
         };
-        assert_eq!(&joined, self.checker.joined(), "joined, and what each has confirmed");
+        assert_eq!(
+            &joined,
+            self.checker.joined(),
+            "joined: the voters or their confirmed results differ from the model"
+        );
     }
 }

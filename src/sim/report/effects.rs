@@ -198,12 +198,12 @@ impl fmt::Display for Pairs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Pair { effects: [one, other], runs, excluded } in self.sorted() {
             write!(f, "{runs:>7}  {} + {}", one.name(), other.name())?;
-            excluded.map_or(Ok(()), |reason| write!(f, " (cannot meet: {reason})"))?;
+            excluded.map_or(Ok(()), |reason| write!(f, " (impossible: {reason})"))?;
             writeln!(f)?;
         }
         let possible = self.0.iter().filter(|pair| pair.excluded.is_none());
         let unmet = possible.clone().filter(|pair| pair.runs == 0).count();
-        write!(f, "{unmet} of the {} pairs that can meet have not met", possible.count())
+        write!(f, "{unmet} of {} possible pairs did not occur in any run", possible.count())
     }
 }
 
@@ -222,9 +222,10 @@ mod tests {
         pairs.join(&pairs.clone());
         let text = pairs.to_string();
         assert!(text.starts_with("      2  snapshot + eviction\n      0  "), "{text}");
-        assert_eq!(text.matches("cannot meet").count(), EXCLUDED.len());
+        assert_eq!(text.matches("(impossible: ").count(), EXCLUDED.len());
         let possible = pairs.0.len() - EXCLUDED.len();
-        let last = format!("{} of the {possible} pairs that can meet have not met", possible - 1);
+        let last =
+            format!("{} of {possible} possible pairs did not occur in any run", possible - 1);
         assert!(text.ends_with(&last), "{text}");
     }
 }

@@ -62,7 +62,7 @@ impl SessionChecker {
 
     pub(super) fn on_sent(&mut self, request: &Request) {
         if let Some(Job { id: Some(id), .. }) = Job::decode(&request.body) {
-            assert!(!self.withdrawn.contains(&id), "job {id} is sent after it was withdrawn");
+            assert!(!self.withdrawn.contains(&id), "job {id} was sent after it was withdrawn");
             self.sent.insert(id);
         }
     }
@@ -88,14 +88,14 @@ impl SessionChecker {
             && let SlotEffect::Request { outcome: Outcome::Applied(at, _), .. } = &applied.fate
             && at == slot
         {
-            assert!(self.applied.insert(id), "job {id} is applied twice");
+            assert!(self.applied.insert(id), "job {id} was applied twice");
             self.check_job(id);
         }
     }
 
     fn check_job(&self, id: u64) {
         if let Some(reason) = self.forbidden.get(&id) {
-            assert!(!self.applied.contains(&id), "job {id} is applied, although it was {reason}");
+            assert!(!self.applied.contains(&id), "job {id} was applied although it was {reason}");
         }
     }
 
@@ -105,16 +105,22 @@ impl SessionChecker {
                 if Shortage::of_stand_in(reply).is_some() =>
             {
                 let id = self.jobs[&(*client, *number)].id.expect("a user calls no no-op");
-                self.situations.insert("refusal");
-                self.forbidden.insert(id, "refused");
+                self.situations.insert("rejection");
+                self.forbidden.insert(id, "rejected");
                 self.check_job(id);
             }
             Output::Left { id, result: Ok(left) } => {
                 let Some(session) = self.lease_queries.remove(id) else { return };
                 self.situations.insert("remaining lease");
-                assert!(*left <= Some(TTL_TICKS), "a node reports a lease of {left:?} ms");
+                assert!(
+                    *left <= Some(TTL_TICKS),
+                    "a node reported a lease of {left:?} ms, which exceeds the TTL"
+                );
                 let is_held = user.connection.id() == session && user.connection.has_lease(clock);
-                assert!(left.is_some() || !is_held, "a node denies the lease of {session}");
+                assert!(
+                    left.is_some() || !is_held,
+                    "a node reported no lease for {session}, which has one"
+                );
             }
             _ => (),
         }
@@ -134,7 +140,7 @@ impl SessionChecker {
     }
 
     fn check_eviction(&mut self, users: &[User], client: ClientId, now: u64) {
-        assert!(!is_owner(client), "a leader evicts {client}, which owns something");
+        assert!(!is_owner(client), "a leader evicted {client}, which still owns a resource");
         if !self.has_been_orderly(now) {
             return;
         }
@@ -142,7 +148,10 @@ impl SessionChecker {
         if let Some(user) = users.iter().find(|user| user.connection.id() == client) {
             let was_cut_off = user.cut_until > 0 && now < user.cut_until + RETURN_TICKS;
             let node = user.connection.target();
-            assert!(was_cut_off, "a leader evicts {client}, which runs, at {node:?}");
+            assert!(
+                was_cut_off,
+                "a leader evicted {client}, which is running and connected to {node:?}"
+            );
         }
     }
 
@@ -152,7 +161,7 @@ impl SessionChecker {
         let leased = reference.sessions().leased().count();
         assert!(
             leased <= leased_max || !self.has_been_orderly(now),
-            "{leased} sessions are leased"
+            "{leased} sessions have leases, which exceeds the limit"
         );
     }
 }

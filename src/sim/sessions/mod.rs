@@ -200,16 +200,16 @@ impl Sessions {
         may_evict: impl FnOnce() -> bool,
     ) -> Option<String> {
         if !self.users.first()?.connection.has_lease(clock) {
-            return Some("sessions: user 0 gets no lease".to_owned());
+            return Some("sessions: user 0 has not obtained a lease".to_owned());
         }
         if let Some(index) = self.users.iter().position(|user| !user.awaited.is_empty()) {
             return Some(format!(
-                "sessions: user {index} waits for {:?}",
+                "sessions: user {index} is waiting for {:?}",
                 self.users[index].awaited
             ));
         }
         let surplus = self.surplus(reference);
         (!surplus.is_empty() && may_evict())
-            .then(|| format!("sessions: {surplus:?} are not evicted"))
+            .then(|| format!("sessions: {surplus:?} have not been evicted"))
     }
 }

@@ -37,7 +37,7 @@ fn situations(mut world: World) -> BTreeSet<&'static str> {
 fn sessions_meet_all_situations() {
     let mut missing = BTreeSet::from([
         ORDERLY_EVICTION,
-        "refusal",
+        "rejection",
         "remaining lease",
         "withdrawal in time",
         "late withdrawal",

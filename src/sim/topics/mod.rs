@@ -85,12 +85,18 @@ impl TopicChecker {
     ) {
         let (time_ms, appended) = decode(slot, reply).expect("a reply of topics");
         let is_late = time_ms > deadline_ms;
-        assert_eq!(appended.is_none(), is_late, "deadlines: slot {slot} at {time_ms} ms");
+        assert_eq!(
+            appended.is_none(),
+            is_late,
+            "deadlines: slot {slot} at {time_ms} ms was wrongly treated as late or on time"
+        );
         let Some(appended) = appended else {
             self.outcomes.insert("late");
             return;
         };
-        let Some(Once::Sequence { producer, seq }) = write.once else { panic!("no producer") };
+        let Some(Once::Sequence { producer, seq }) = write.once else {
+            panic!("the write has no producer")
+        };
         let produced = self.producers.entry(producer).or_default();
         let topic = self.model.topic(&write.topic);
         let count = produced.len() as u64;
@@ -100,12 +106,19 @@ impl TopicChecker {
             Ok((first, true)) => ("retry", seq == count && produced.last() == Some(&first)),
             Ok((_, false)) => {
                 let is_next = write.if_last.is_none_or(is_last);
-                assert!(is_next, "compare-and-set: slot {slot} overwrites another event");
-                assert_eq!(seq, count + 1, "exactly once: the event in slot {slot}");
+                assert!(is_next, "compare-and-set: slot {slot} overwrote an unexpected event");
+                assert_eq!(
+                    seq,
+                    count + 1,
+                    "exactly once: the event in slot {slot} is out of sequence"
+                );
                 if let Some((lock, token)) = write.fence {
                     let earlier = self.tokens.insert(lock, token);
                     let is_current = is_held && earlier <= Some(token);
-                    assert!(is_current, "fencing: slot {slot} has a write of a deposed holder");
+                    assert!(
+                        is_current,
+                        "fencing: slot {slot} has a write from a former lock holder"
+                    );
                 }
                 produced.push(slot);
                 topic.record(slot, &write.action);
@@ -127,7 +140,10 @@ impl TopicChecker {
             Err(refusal) => ("other", refusal == Refusal::SequenceReused && seq == count),
         };
         self.outcomes.insert(outcome);
-        assert!(is_true, "refusals: slot {slot} answers {appended:?} to {seq} after {count}");
+        assert!(
+            is_true,
+            "rejections: slot {slot} returned {appended:?} for sequence number {seq} after {count}"
+        );
     }
 }
 

@@ -109,18 +109,18 @@ impl View<'_> {
         let selected = self.model.select(topics);
         let is_new = cursor.known_loss > from;
         let has_missed = !is_new && selected.iter().any(|topic| topic.is_missed_from(from, first));
-        let what = || format!("{topics:?} from {from}, with a history from {first}");
+        let what = || format!("{topics:?} from slot {from} (history starts at {first})");
         let Answer::Page(page) = self.ask(&Query::Read { topics: topics.clone(), cursor, limit })
         else {
-            assert!(has_missed, "no false gap: the read of {} is refused", what());
+            assert!(has_missed, "no false gap: the read of {} was rejected", what());
             outcomes.insert("gone");
             return None;
         };
-        assert!(!has_missed, "no silent gap: the read of {} is not refused", what());
+        assert!(!has_missed, "no silent gap: the read of {} was not rejected", what());
         let Page { changes, next, is_truncated, .. } = &page;
         let has_lost = selected.iter().any(|topic| !topic.lost(first).is_empty());
-        assert!(*is_truncated || !has_lost, "no silent gap: {} counts as whole", what());
-        assert!(has_lost || !is_truncated, "no false gap: {} counts as truncated", what());
+        assert!(*is_truncated || !has_lost, "no silent gap: {} was reported as complete", what());
+        assert!(has_lost || !is_truncated, "no false gap: {} was reported as truncated", what());
 
         let slots_of = |is_event: bool| -> Vec<Slot> {
             let is_of_kind = |change: &Change| matches!(change, Change::Event(_)) == is_event;
@@ -129,21 +129,21 @@ impl View<'_> {
         let events = slots_of(true);
         let mut expected = self.readable(&selected);
         expected.retain(|slot| (from..*next).contains(slot));
-        assert_eq!(events, expected, "reads: the events of {}", what());
+        assert_eq!(events, expected, "reads: wrong events for {}", what());
         // A deletion before a new reader's first event does not concern it.
         let begin =
             if is_new { events.first().map_or(*next, |slot| first.max(*slot)) } else { from };
         let deletions = slots_of(false);
         for slot in selected.iter().filter_map(|topic| topic.deletions.last()) {
             let is_told = deletions.contains(slot) || !(begin..*next).contains(slot);
-            assert!(is_told, "no silent gap: {} lacks the deletion in {slot}", what());
+            assert!(is_told, "no silent gap: {} is missing the deletion in slot {slot}", what());
         }
         for slot in &deletions {
             let is_true = *slot >= from && selected.iter().any(|it| it.deletions.contains(slot));
-            assert!(is_true, "no false gap: {} has a deletion in {slot}", what());
+            assert!(is_true, "no false gap: {} has an unexpected deletion in slot {slot}", what());
         }
         let is_resumable = !selected.iter().any(|topic| topic.is_missed_from(*next, first));
-        assert!(is_resumable, "no false gap: {} ends before a loss", what());
+        assert!(is_resumable, "no false gap: {} ends at a position that cannot be resumed", what());
         let seen = [
             ("deletion", !deletions.is_empty()),
             ("spared", events.first().is_some_and(|slot| *slot < first)),
@@ -157,12 +157,12 @@ impl View<'_> {
     fn check_last_events(&self, topics: &Selection) -> Slot {
         let query = Query::Last { topics: topics.clone(), after: String::new() };
         let Answer::Last { events, has_more: false, end } = self.ask(&query) else {
-            panic!("reads: {topics:?} have no last events");
+            panic!("reads: the query for the last events of {topics:?} failed");
         };
         let found: Vec<Slot> = events.into_iter().map(|(slot, _)| slot).collect();
         let last = |topic: &Topic| topic.readable(self.archive.first()).last().copied();
         let expected: Vec<Slot> = self.model.select(topics).into_iter().filter_map(last).collect();
-        assert_eq!(found, expected, "reads: the last events of {topics:?}");
+        assert_eq!(found, expected, "reads: wrong last events for {topics:?}");
         end
     }
 
@@ -170,11 +170,15 @@ impl View<'_> {
     fn check_newest(&self, topics: &Selection, limit: u32) -> Slot {
         let query = Query::Before { topics: topics.clone(), before: None, limit };
         let Answer::Slots { slots, before, end } = self.ask(&query) else {
-            panic!("reads: {topics:?} have no newest events");
+            panic!("reads: the query for the newest events of {topics:?} failed");
         };
         let count = if before.is_some() { slots.len() } else { limit as usize };
         let expected = self.readable(&self.model.select(topics)).into_iter().rev().take(count);
-        assert_eq!(slots, expected.collect::<Vec<_>>(), "reads: the newest events of {topics:?}");
+        assert_eq!(
+            slots,
+            expected.collect::<Vec<_>>(),
+            "reads: wrong newest events for {topics:?}"
+        );
         slots.last().copied().unwrap_or(end)
     }
 
@@ -189,6 +193,7 @@ impl View<'_> {
 
     fn ask(&self, query: &Query) -> Answer {
         let answer = self.archive.unless_cut(|| self.machine.query(&query.encode(), self.archive));
-        codec::decode(&answer.expect("reads: no query asks for cut entries")).expect("an answer")
+        codec::decode(&answer.expect("reads: no query should need truncated entries"))
+            .expect("an answer")
     }
 }

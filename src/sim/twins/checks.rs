@@ -61,7 +61,10 @@ impl Twins {
         if place.side == stranger.side {
             let members = self.members(place.side);
             let is_member = |it: Place| members.contains(&it) && !self.sites[&it].is_emptied();
-            assert!(!(is_member(place) && is_member(stranger)), "{place} refuses {stranger}");
+            assert!(
+                !(is_member(place) && is_member(stranger)),
+                "{place} rejected {stranger}, a member of its own cluster"
+            );
             return;
         }
         let stale_address = match meeting {
@@ -78,18 +81,21 @@ impl Twins {
 
     /// Checks a node that stops for another reason than strangers or its removal.
     pub(super) fn check_stop(&self, place: Place, why: &str) {
-        assert!(self.sites[&place].is_emptied(), "{place} stops: {why}");
+        assert!(self.sites[&place].is_emptied(), "{place} stopped unexpectedly: {why}");
     }
 
     pub(super) fn check_stop_by_strangers(&self, place: Place) {
         let site = &self.sites[&place];
-        assert!(!site.holds_anything(), "a stranger stops {place}, whose store is not empty");
+        assert!(
+            !site.holds_anything(),
+            "a node from another cluster stopped {place}, whose store is not empty"
+        );
         let encounters = &site.server.as_ref().expect("it runs").encounters;
         // A node dates a meeting by its last tick.
         let timeout_ms = STRANGER_TIMEOUT_MS - TURN_INTERVAL_MS;
         let has_lasted = encounters.first_at.is_some_and(|at| self.now >= at + timeout_ms);
         let is_justified = site.is_emptied() || has_lasted || encounters.stale_addresses.len() > 1;
-        assert!(is_justified, "one stale address stops {place} within the timeout");
+        assert!(is_justified, "a single stale address stopped {place} before the timeout");
     }
 
     /// Compares the state of a node with those that the cluster has had before.
@@ -110,7 +116,7 @@ impl Twins {
         emptied.retain(|it| self.sites[it].is_emptied());
         let used_init = site.machine.as_ref().is_some_and(|it| it.disk.began_with_init());
         let is_excluded = emptied.len() > 1 && !used_init && !server.encounters.has_met_survivor;
-        assert!(is_excluded, "{place} votes from an emptied store");
+        assert!(is_excluded, "{place} is voting with an emptied store");
         emptied.into_iter().for_each(|place| self.restore_volume(place));
     }
 
@@ -160,7 +166,10 @@ impl Twins {
         let book = &self.sites[&place].server.as_ref().expect("it runs").book;
         book.found().iter().for_each(|(_, address)| check_address(place, address.as_bytes()));
         for (node, store) in book.introduction().stores.0 {
-            assert!(place.side.owns(store.0), "{place} accepts the twin's store of {node}");
+            assert!(
+                place.side.owns(store.0),
+                "{place} accepted the twin cluster's store for {node}"
+            );
         }
     }
 
@@ -171,13 +180,16 @@ impl Twins {
 
     pub(super) fn check_id_file(&mut self, place: Place, file: &StoredId) {
         for (node, store) in &file.inherited.0 {
-            assert!(place.side.owns(store.0), "{place} inherits the twin's store of {node}");
+            assert!(
+                place.side.owns(store.0),
+                "{place} inherited the twin cluster's store for {node}"
+            );
         }
         let is_own = file.id.any().is_none_or(|id| place.side.owns(id.0));
-        assert!(is_own, "{place} stores an id of the twin");
+        assert!(is_own, "{place} stored the twin cluster's ID");
         if let Some(id) = file.id.settled() {
             let first = *self.clusters[place.side as usize].id.get_or_insert(id);
-            assert!(id == first, "{place} settles the id {id}, but its cluster has {first}");
+            assert!(id == first, "{place} settled on cluster ID {id}, but its cluster has {first}");
         }
     }
 
@@ -185,12 +197,12 @@ impl Twins {
         if store == Incarnation::NONE {
             return;
         }
-        assert!(place.side.owns(store.0), "{place} records the twin's store of {node}");
+        assert!(place.side.owns(store.0), "{place} recorded the twin cluster's store for {node}");
         let owner = self.sites.get(&Place { side: place.side, node });
         let emptied = owner.filter(|it| it.is_emptied()).and_then(|it| it.machine.as_ref());
         let is_emptied = emptied.is_some_and(|it| it.disk.store().1 == store);
         let is_allowed = !is_emptied || self.sites[&place].is_emptied();
-        assert!(is_allowed, "{place} records the emptied store of {node}");
+        assert!(is_allowed, "{place} recorded the emptied store of {node}");
     }
 
     /// Describes a member that has not recovered from the faults yet, if there is one.
@@ -208,14 +220,14 @@ impl Twins {
     fn obstacle(&self, place: Place) -> Option<&'static str> {
         let site = &self.sites[&place];
         let (Some(machine), Some(replica)) = (&site.machine, site.replica()) else {
-            return Some("does not run");
+            return Some("is not running");
         };
         if !replica.may_vote() {
-            Some("does not vote")
+            Some("is not voting")
         } else if replica.decided() <= self.clusters[place.side as usize].decided_in_storm {
             Some("has learned no new decision")
         } else if machine.id_file.id.settled().is_none() {
-            Some("has not settled the id")
+            Some("has not settled on a cluster ID")
         } else {
             None
         }
@@ -224,9 +236,12 @@ impl Twins {
 
 fn check_command(place: Place, command: &Command) {
     let is_own = command.request().is_none_or(|request| place.side.owns(request.client.0));
-    assert!(is_own, "{place} records a command of the twin");
+    assert!(is_own, "{place} recorded a command from the twin cluster");
 }
 
 fn check_address(place: Place, address: &[u8]) {
-    assert!(!is_address_in(place.side.twin(), address), "{place} records an address of the twin");
+    assert!(
+        !is_address_in(place.side.twin(), address),
+        "{place} recorded an address from the twin cluster"
+    );
 }

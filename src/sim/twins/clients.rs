@@ -96,7 +96,7 @@ impl Twins {
             if place.side != side {
                 // A node of an earlier release may show too little to be refused.
                 let is_excluded = !has_met_majority || answer.evidence.is_incomplete;
-                assert!(is_excluded, "a write of the client of {side:?} lands on {place}");
+                assert!(is_excluded, "a write from the client of {side:?} reached {place}");
                 self.log(place, "gets a write of the twin's client", "");
             }
             return self.write_at(place);

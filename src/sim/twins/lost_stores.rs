@@ -33,7 +33,7 @@ impl Twins {
         if !calls.are_among(&self.callers(place)) {
             return;
         }
-        assert!(!self.sites[&place].holds_anything(), "{place} overwrites a store that is in use");
+        assert!(!self.sites[&place].holds_anything(), "{place} overwrote a store that is in use");
         if self.replace(place) {
             self.log(place, "has replaced its store by itself", "");
         }
@@ -49,7 +49,7 @@ impl Twins {
         let callers = callers.iter().filter_map(|it| self.status_of(*it));
         let callers = callers.map(|status| (status.node, status.incarnation)).collect();
         let is_excluded = self.has_mostly_stale_addresses(place);
-        assert!(is_excluded || !calls.are_among(&callers), "a stray process replaces {place}");
+        assert!(is_excluded || !calls.are_among(&callers), "a stray process replaced {place}");
     }
 
     /// Returns the calls that the process must wait for, once the members are ready. Follows
@@ -73,7 +73,7 @@ impl Twins {
         let voters = reached.iter().zip(&answers).filter(|(_, answer)| answer.status.votes);
         let side = voters.map(|(voter, _)| voter.side).min_by_key(|side| *side != place.side)?;
         let is_excluded = side == place.side || self.has_mostly_stale_addresses(place);
-        assert!(is_excluded, "{place} takes the twin for its cluster");
+        assert!(is_excluded, "{place} mistook the twin cluster for its own");
         let present = self.members(side);
         let statuses: Vec<NodeStatus> =
             present.iter().filter_map(|it| self.status_of(*it)).collect();

@@ -171,7 +171,11 @@ impl Twins {
         self.end_faults();
         while let Some(obstacle) = self.obstacle_to_recovery() {
             let is_in_time = self.now < STORM_MS + RECOVERY_TIMEOUT_MS;
-            assert!(is_in_time, "no recovery: {obstacle}\n{}", self.status_report());
+            assert!(
+                is_in_time,
+                "the clusters did not recover: {obstacle}\n{}",
+                self.status_report()
+            );
             self.run_until(self.now + TURN_INTERVAL_MS);
         }
     }

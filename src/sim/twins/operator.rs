@@ -352,7 +352,7 @@ impl Twins {
         let known = known.chain(founding).chain(facts.first_store(place.node));
         let newest = known.max().unwrap_or(Incarnation::NONE);
         let incarnation = Incarnation(place.side.mark(newest.0 / 2 + self.rng.u64(1..1 << 20)));
-        self.log(place, "is replaced", format_args!("with the facts of {source}"));
+        self.log(place, "is replaced", format_args!("using the cluster state from {source}"));
         let machine = self.store_without_vote(place, incarnation, present, &answers, is_released);
         self.site(place).install(Some(machine));
         // If more founders moved, they could not find each other with the old cluster file.

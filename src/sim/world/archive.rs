@@ -86,7 +86,7 @@ impl SimArchive {
     pub(crate) fn open(&self, log: impl FnOnce() -> AcceptorState) -> Result<(), ArchiveError> {
         let mut state = self.state();
         state.store = state.files.open_beside_log(state.segment_bytes, log)?;
-        assert!(!state.files.has_unfinished(), "temporary files: a start leaves one");
+        assert!(!state.files.has_unfinished(), "a temporary file was left behind after startup");
         state.snapshots = None;
         Ok(())
     }
@@ -201,12 +201,12 @@ impl SimArchive {
             let path = paths.into_iter().rev().nth(usize::from(is_older))?;
             files.flip_bit(&path, rng)?;
             damaged.push(path);
-            return Some("a bit of a snapshot flips");
+            return Some("a bit flipped in a snapshot");
         }
         let path = rng.choice([files.paths(".seg"), files.paths(".log")].concat())?;
         files.flip_bit(&path, rng)?;
         damaged.push(path);
-        Some("a bit of the archive flips")
+        Some("a bit flipped in the archive")
     }
 
     /// Damages a random segment, and returns a description.
@@ -283,7 +283,8 @@ impl SimArchive {
                 decode_head_prefix(&snapshot).is_some_and(|it| it.0.archive.entries == 0);
             assert!(
                 slot <= needed || is_empty,
-                "retention: entries below {slot} go; snapshot {at} needs them from {needed}"
+                "retention: entries below slot {slot} were deleted, but snapshot {at} needs them \
+                 from slot {needed}"
             );
         }
         Ok(())

@@ -383,7 +383,7 @@ impl Connection {
                     self.stream = Some((target, from));
                     continue;
                 }
-                other => panic!("the session of {client} sends {other:?}"),
+                other => panic!("the session of {client} sent the unexpected message {other:?}"),
             };
             sent.push((node, input));
         }
@@ -415,13 +415,15 @@ impl Connection {
         let now = self.epoch.at(self.router_ms(context.now));
         let had_lease = self.has_lease(context.clock);
         let (advice, deliveries) = self.session.on_message(message, context.clock * self.tick_ms);
-        let invariant = "is over, and was not to end yet";
+        let invariant = "ended before its lease expired";
         assert!(!(had_lease && self.is_over()), "lease: session {} {invariant}", self.id);
         match advice {
             Action::Answered => self.router.on_progress(Awaited::Answers, now),
             Action::Advanced => self.router.on_progress(Awaited::Entries, now),
             Action::Refused(_) | Action::Resend => self.is_refused = true,
-            Action::Leave(why) => panic!("the session of {} leaves its node: {why}", self.id),
+            Action::Leave(why) => {
+                panic!("the session of {} disconnected from its node: {why}", self.id)
+            }
             Action::Continue | Action::Leader(_) => (),
         }
         deliveries
@@ -435,7 +437,10 @@ impl Connection {
         Some(match output {
             Output::Queued(_, number) => FromNode::Queued(number),
             Output::Reply { number, slot, outcome, .. } => {
-                assert!(number <= self.highest, "an answer to a request never sent: {number}");
+                assert!(
+                    number <= self.highest,
+                    "received a response to request {number}, which was never sent"
+                );
                 FromNode::Reply { number, slot, outcome }
             }
             Output::Rejected(_, number, why) => FromNode::Rejected { number, why },

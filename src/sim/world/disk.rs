@@ -73,7 +73,7 @@ pub(crate) enum DiskError {
     #[error("a commit failed")]
     Commit,
     /// The log lacks acknowledged data, or holds damaged data.
-    #[error("refused: {0}")]
+    #[error("cannot load the log: {0}")]
     Refused(String),
 }
 
@@ -256,9 +256,12 @@ impl Disk {
     pub(crate) fn check_may_count(&self) {
         let inner = self.0.borrow();
         let store = (inner.node, inner.incarnation);
-        assert!(!inner.is_rolled_back, "{store:?} was rolled back, and is counted");
-        assert!(!inner.is_reformatted, "{store:?} was never admitted, and is counted");
-        assert!(!inner.is_founding, "{store:?} is still marked as founding, and is counted");
+        assert!(!inner.is_rolled_back, "{store:?} was counted although it was rolled back");
+        assert!(!inner.is_reformatted, "{store:?} was counted although it was never admitted");
+        assert!(
+            !inner.is_founding,
+            "{store:?} was counted although it is still marked as founding"
+        );
     }
 
     /// Returns an independent copy of this disk.
@@ -311,7 +314,8 @@ impl Disk {
             let (promised, mark, end) = (state.promised(), state.mark(), state.end());
             format!("promised {promised:?}, decided {mark}, end {end}")
         };
-        (image != found).then(|| format!("{}; it was {}", describe(found), describe(image)))
+        (image != found)
+            .then(|| format!("recovered [{}], expected [{}]", describe(found), describe(image)))
     }
 
     /// Whether a recovered state lacks only data that the node can learn again from others. If so,
@@ -360,7 +364,11 @@ impl Disk {
         for number in inner.values.keys().rev().take(CHECKED_COMMITS_MAX) {
             let Some(found) = inner.repaired_without(*number) else { continue };
             let is_safe = found.is_repair_of(&inner.image);
-            assert!(is_safe, "the repair of {} is wrong without value {number}", inner.node);
+            assert!(
+                is_safe,
+                "the log of {} is repaired incorrectly if value {number} is lost",
+                inner.node
+            );
         }
     }
 
@@ -383,7 +391,7 @@ impl DiskState {
     }
 
     fn write(&mut self, records: &[Record]) -> Result<(), DiskError> {
-        assert!(!self.failed, "an error of the disk is final");
+        assert!(!self.failed, "a node wrote to its disk after a disk error");
         self.wait();
         if self.happens(self.scenario.lies) {
             return Ok(());
@@ -436,7 +444,10 @@ impl DiskState {
     fn apply(&mut self, records: &[Record]) {
         for record in records {
             let mark = self.image.mark();
-            assert!(!record.has_vote_below(mark), "a vote below the mark {mark}: {record:?}");
+            assert!(
+                !record.has_vote_below(mark),
+                "a vote was written below the decided mark {mark}: {record:?}"
+            );
             self.image = std::mem::take(&mut self.image).then([record.clone()]);
         }
         self.written.extend_from_slice(records);
@@ -472,7 +483,7 @@ impl DiskState {
             self.values.iter().map(|(number, value)| (*number, &value[..])).collect();
         log_codec::read(&values, self.fingerprint, self.high_water).map_err(|fault| match fault {
             Fault::Damaged(what) => DiskError::Refused(what),
-            Fault::Newer(version) => DiskError::Refused(format!("version {version}")),
+            Fault::Newer(version) => DiskError::Refused(format!("unsupported version {version}")),
         })
     }
 

@@ -101,7 +101,10 @@ impl Cluster {
             let are_sound = self.is_sound_member(node) && self.is_sound_member(peer);
             // Without a common id, two members may know only different stores of a third.
             let was_replaced = self.iter().any(|it| it.disk.store().1 > Incarnation(1));
-            assert!(!are_sound || was_replaced, "cluster id: {node} takes {peer} for a stranger");
+            assert!(
+                !are_sound || was_replaced,
+                "cluster ID: {node} mistook {peer} for a member of another cluster"
+            );
             return None;
         }
         Some(NodeInput::Accepted(Box::new(Handshake::new(peer, &theirs, &mine, members))))
@@ -133,7 +136,7 @@ impl Cluster {
             |it: NodeId| self[it].id_file.id.settled().filter(|_| self.is_sound_member(it));
         let Some(id) = settled(node) else { return };
         let other = self.ids().find(|other| settled(*other).is_some_and(|theirs| theirs != id));
-        assert_eq!(other, None, "cluster id: {node} settles another id than that member");
+        assert_eq!(other, None, "cluster ID: {node} and another member settled on different IDs");
     }
 
     /// Whether all members have settled the id, or one of them keeps the others from that.

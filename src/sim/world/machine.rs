@@ -134,7 +134,10 @@ impl Machine {
         let (space, snapshot_bytes) = self.archive.measure();
         self.free_space.record(space, snapshot_bytes, now - self.ticked);
         let is_short = self.free_space.is_short();
-        assert!(self.full_until.is_some() || !is_short, "space: it is back, and counts as short");
+        assert!(
+            self.full_until.is_some() || !is_short,
+            "free space is still reported as low after it was restored"
+        );
         (is_short != was_short).then_some(NodeInput::Space { is_short })
     }
 

@@ -202,7 +202,7 @@ impl Net {
                 let split = |from: u16, to: u16| (side >> from & 1) != (side >> to & 1);
                 let inward = |from: u16| !one_way || side >> from & 1 == 0;
                 self.cut_where(until, |from, to| split(from, to) && inward(from));
-                "the cluster is split"
+                "the cluster is partitioned"
             }
             2 => {
                 // One node is a bridge: the only node connected to both groups.
@@ -220,7 +220,7 @@ impl Net {
                         if one_way { (from, to) } else { (from.min(to), from.max(to)) };
                     cut[usize::from(low * members + high)]
                 });
-                "links are cut at random"
+                "random links are down"
             }
         }
     }

@@ -77,7 +77,8 @@ impl Chunks {
         }
         assert!(
             *sent * 2 <= *size * 3 || self.exempt.contains(&(*from, *to)),
-            "a transfer repeats chunks: {from} has sent {sent} bytes to {to} for {size}"
+            "a transfer repeated too many chunks: {from} sent {sent} bytes to {to} for {size} \
+             bytes of data"
         );
     }
 }

@@ -124,7 +124,7 @@ impl World {
             }
             self.write_until_restore(node);
             let is_enough = self.catches_up_from_log(node);
-            assert!(is_enough, "{node} needs a second transfer, although no log has a limit");
+            assert!(is_enough, "{node} needed a second transfer although no log has a size limit");
         }
         self.slow_restores.write_ticks = 0;
         self.slow_restores.restore_ticks = 0;
@@ -158,7 +158,7 @@ impl World {
         // Chunks of a few bytes would make the transfer slower than the writes.
         self.scenario.chunk_bytes = 4096;
         let end = Slot(self.checks.decided());
-        self.crash_for(node, "stays away", u64::MAX / 2);
+        self.crash_for(node, "stays down for a long time", u64::MAX / 2);
         self.write_until("the leader trims its log", |world| {
             let mut replicas =
                 world.cluster.ids().filter_map(|it| Some(world.cluster.running(it)?.replica()));
@@ -207,7 +207,7 @@ impl World {
     fn write_until(&mut self, what: &str, holds: impl Fn(&World) -> bool) {
         let end = self.now + self.scenario.election_ticks * RETURN_ELECTIONS;
         while !holds(self) {
-            assert!(self.now < end, "never: {what}\n{}", self.status_report());
+            assert!(self.now < end, "timed out waiting until {what}\n{}", self.status_report());
             if self.parties.clients[0].is_done() {
                 self.parties.clients[0].issue(self.now, &mut self.parties.history);
             }

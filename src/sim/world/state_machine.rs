@@ -415,14 +415,14 @@ impl StateMachine for SimStateMachine {
 
     fn try_restore(&mut self, mut snapshot: &[u8]) -> Result<(), String> {
         if let Some(count) = &mut self.new_commands {
-            let (rest, last) = snapshot.split_last_chunk().ok_or("it is cut short")?;
+            let (rest, last) = snapshot.split_last_chunk().ok_or("the snapshot is truncated")?;
             (snapshot, *count) = (rest, u64::from_le_bytes(*last));
         }
         let state: (ChatSummary, Bytes) =
             codec::decode_prefix(snapshot).map_err(|error| error.to_string())?;
         // The checks read the snapshots of all runs with the default machine.
         if ![0, state.0.padding_bytes()].contains(&(snapshot.len() - codec::length(&state))) {
-            return Err("it has bytes left over".to_owned());
+            return Err("the snapshot has trailing bytes".to_owned());
         }
         let (seen, all) = state;
         self.seen = seen;

@@ -62,7 +62,8 @@ impl World {
                 std::mem::replace(&mut self.parties.clients[index].subscriber.next, page.next);
             assert!(
                 page.first == expected,
-                "subscription: client {index} gets a page from {}, not from {expected}",
+                "subscription: client {index} received a page starting at slot {}, expected \
+                 {expected}",
                 page.first
             );
             self.check_page(index, &page);
@@ -72,7 +73,7 @@ impl World {
             let is_cut = next < first && first <= self.divergence.reference().archive().first();
             assert!(
                 is_cut || self.divergence.ever(),
-                "subscription: client {index} skips {next}..{first}"
+                "subscription: client {index} skipped slots {next}..{first}"
             );
         }
     }
@@ -87,7 +88,7 @@ impl World {
         let correct = correct.take_while(|(slot, _)| *slot < page.next);
         assert!(
             correct.map(|(slot, body)| Entry { slot, body }).eq(page.entries.iter().cloned()),
-            "subscription: client {index} gets wrong entries in {}..{}",
+            "subscription: client {index} received wrong entries in slots {}..{}",
             page.first,
             page.next
         );

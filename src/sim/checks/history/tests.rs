@@ -267,9 +267,9 @@ fn a_stale_read_of_a_value_that_came_back_is_seen_by_the_witness_alone() {
     let why = history.check_witness(Register::default()).expect_err("it missed two writes");
     assert_eq!(
         why.to_string(),
-        "Some(1) of client 1 (invoked at tick 4, answered at tick 5, slot 2) was answered before \
-         None of client 2 (invoked at tick 10, answered at tick 11, having seen 1) was invoked, \
-         but that stands earlier"
+        "Some(1) from client 1 (invoked at tick 4, answered at tick 5, slot 2) completed before \
+         None from client 2 (invoked at tick 10, answered at tick 11, after seeing all slots below \
+         1) was invoked, but comes later in the log"
     );
 }
 
@@ -278,12 +278,14 @@ fn a_refusal_names_both_operations() {
     let stale = script().wrote(1, "a", 0).read(2, "r").answered("r", 1, seen(&[]));
     let why = stale.history.check_witness(AppendLog::default()).expect_err("it says 1 and shows 0");
     let Contradiction::Replay { operation, after, .. } = &why else { panic!("{why}") };
-    assert!(operation.starts_with("Read of client 2 (invoked at tick 30"), "{operation}");
-    assert!(after.contains("b\"a\" } of client 1 (invoked at tick 10"), "{after}");
+    assert!(operation.starts_with("Read from client 2 (invoked at tick 30"), "{operation}");
+    assert!(after.contains("b\"a\" } from client 1 (invoked at tick 10"), "{after}");
     let Verdict::Refused { why } = stale.history.check_linear(AppendLog::default()) else {
         panic!("it is stale")
     };
-    assert!(why.starts_with("1 of 2 operations fit; next can be none of: Read of client 2"));
+    assert!(why.starts_with(
+        "linearized 1 of 2 operations; none of these can come next: Read from client 2"
+    ));
 }
 
 /// Independent registers, by name.

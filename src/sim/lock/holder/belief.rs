@@ -109,10 +109,12 @@ impl Belief {
     }
 
     pub(super) fn on_notice(&mut self, slot: Slot, body: &[u8]) {
-        match Told::decode(body).expect("the locks' own words") {
+        match Told::decode(body).expect("a valid lock service message") {
             Told::Granted { tokens } => self.learn(&tokens, Some(slot)),
             Told::Free { .. } => (),
-            Told::Broken { .. } => panic!("nobody breaks locks here"),
+            Told::Broken { .. } => {
+                panic!("a lock was broken, but no simulated client breaks locks")
+            }
         }
     }
 
@@ -120,7 +122,7 @@ impl Belief {
     /// sent no request since the read. Returns whether the session neither holds nor awaits a lock.
     pub(super) fn on_mine(&mut self, body: &[u8], is_last: bool) -> bool {
         let Some(Answer::Mine { held, waits, .. }) = Answer::decode(body) else {
-            panic!("the locks' own words");
+            panic!("invalid response from the lock service");
         };
         let is_nothing = held.is_empty() && waits.is_none();
         self.learn(&held, None);

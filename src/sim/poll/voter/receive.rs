@@ -38,7 +38,7 @@ impl Voter {
     }
 
     fn on_answer(&mut self, query: PendingQuery, body: &[u8], now: u64, rng: &mut Rng) {
-        match (query, Answer::decode(body).expect("the polls' own words")) {
+        match (query, Answer::decode(body).expect("a valid poll service message")) {
             (PendingQuery::Results, Answer::Page { rows, next }) => {
                 self.memory.next =
                     Some(if next.is_some() { PendingQuery::Results } else { PendingQuery::Open });
@@ -52,7 +52,7 @@ impl Voter {
                 let for_ever = rows.iter().filter(|row| row.closes_ms.is_none());
                 self.memory.to_close = for_ever.map(|row| row.poll).collect();
             }
-            (_, answer) => panic!("{query:?} is answered with {answer:?}"),
+            (_, answer) => panic!("unexpected response to {query:?}: {answer:?}"),
         }
     }
 
@@ -90,9 +90,9 @@ impl Voter {
 
     fn on_reply(&mut self, number: RequestNumber, body: Option<&[u8]>, now: u64) {
         let Some(body) = body else {
-            panic!("request {number} is forgotten, and its reply never came");
+            panic!("the reply to request {number} was discarded before the client received it");
         };
-        let said = Said::decode(body).expect("the polls' own words");
+        let said = Said::decode(body).expect("a valid poll service message");
         if let Some((_, ask)) = self.memory.call.take_if(|(call, _)| *call == number) {
             self.on_said(ask, &said, now);
         }
@@ -114,7 +114,7 @@ impl Voter {
                 self.crash(now);
             }
             (ask @ (Ask::Join { .. } | Ask::Confirm { .. }), said) => {
-                panic!("{:?} asked {ask:?}, and is told {said:?}", self.name)
+                panic!("{:?} sent {ask:?} and got the unexpected response {said:?}", self.name)
             }
             (
                 Ask::Leave
@@ -133,7 +133,7 @@ impl Voter {
     /// request from one of its earlier sessions may take over its name. A real client would then be
     /// restarted by its supervisor.
     fn on_notice(&mut self, body: &[u8], now: u64, rng: &mut Rng) {
-        match Told::decode(body).expect("the polls' own words") {
+        match Told::decode(body).expect("a valid poll service message") {
             Told::Asked { poll, .. } => {
                 self.on_open(poll, None, rng);
                 self.memory.next = Some(PendingQuery::Results);

@@ -196,8 +196,11 @@ impl Machine {
     fn finish_job<T>(&mut self, result: Result<T, ArchiveError>) -> Option<T> {
         if let Err(error) = &result {
             // After the first failure, the store refuses all writes.
-            assert!(self.has_failed_job || is_disk_full(error), "no crash is planned: {error}");
-            assert!(!self.archive.has_unfinished(), "temporary files: a failed job leaves one");
+            assert!(
+                self.has_failed_job || is_disk_full(error),
+                "a background job failed without an injected fault: {error}"
+            );
+            assert!(!self.archive.has_unfinished(), "a failed job left a temporary file behind");
             self.has_failed_job = true;
         }
         result.ok()
@@ -246,7 +249,10 @@ impl Machine {
 /// Records a new job, of a kind of which a node has at most one at a time.
 fn begin<T>(pending: &mut Option<T>, job: Option<T>) {
     if job.is_some() {
-        assert!(pending.is_none(), "a node begins a job before the last of its kind has ended");
+        assert!(
+            pending.is_none(),
+            "a node started a job before the previous job of that kind had finished"
+        );
         *pending = job;
     }
 }
