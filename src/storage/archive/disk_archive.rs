@@ -182,7 +182,7 @@ impl DiskArchive {
         let [archive, snapshots] = folders(store);
         for folder in [&archive, &snapshots] {
             if !is_folder(&*files, folder)? {
-                return Err(ArchiveError::damaged(folder, "the folder is gone"));
+                return Err(ArchiveError::damaged(folder, "the directory is missing"));
             }
         }
         // A snapshot that is longer than a segment is not held in memory.
@@ -265,7 +265,7 @@ impl DiskArchive {
         // The kernel reports a failed write-back once, so a later sync could succeed without the
         // data, and a snapshot would then name entries that the disk lacks.
         if self.shared.failure.get().is_some() {
-            let before = io::Error::other("it failed before, and that is final");
+            let before = io::Error::other("writes are disabled after an earlier I/O error");
             return Err(ArchiveError::io(&self.shared.path, before));
         }
         act().inspect_err(|error| match error {
@@ -301,7 +301,7 @@ fn seek_newest(segments: &mut Segments, snapshots: &mut Snapshots) -> Result<(),
                 tracing::warn!(
                     target: LOG_TARGET,
                     slot = snapshot.slot.0,
-                    "this node ignores a damaged snapshot: {damaged}"
+                    "ignoring a snapshot that does not match the archive: {damaged}"
                 );
                 first.get_or_insert(damaged);
             }
@@ -395,8 +395,8 @@ impl ArchiveStore for DiskArchive {
         self.write(|| self.snapshots().drop_all())?;
         tracing::warn!(
             target: LOG_TARGET,
-            "the cluster has cut history that this node still holds: it drops that history and its \
-             snapshots, before it fetches newer ones. Its log stays"
+            "the cluster has truncated history that this node still holds; dropping that history \
+             and the local snapshots before fetching newer ones. The write-ahead log is kept"
         );
         Ok(true)
     }

@@ -77,14 +77,16 @@ impl FileKind {
         sealed: &'a [u8],
         checksum_of: impl FnOnce(&[u8]) -> u32,
     ) -> Result<&'a [u8], String> {
-        let rest = sealed.strip_prefix(&self.magic).ok_or("its first bytes are not ours")?;
-        let (version, rest) = rest.split_first().ok_or("it is cut short")?;
+        let rest = sealed.strip_prefix(&self.magic).ok_or("unrecognized magic bytes")?;
+        let (version, rest) = rest.split_first().ok_or("unexpected end of file")?;
         if *version != VERSION {
-            return Err(format!("of version {version}, but this program knows {VERSION}"));
+            return Err(format!(
+                "unsupported format version {version} (this binary supports version {VERSION})"
+            ));
         }
-        let (checksum, content) = rest.split_first_chunk::<4>().ok_or("it is cut short")?;
+        let (checksum, content) = rest.split_first_chunk::<4>().ok_or("unexpected end of file")?;
         if u32::from_le_bytes(*checksum) != checksum_of(content) {
-            return Err("its checksum does not match".to_owned());
+            return Err("checksum mismatch".to_owned());
         }
         Ok(content)
     }

@@ -105,7 +105,7 @@ pub(super) fn check_length(written: u64, length: u64) -> io::Result<()> {
     if written == length {
         return Ok(());
     }
-    let line = format!("a snapshot of {length} bytes has ended after {written}");
+    let line = format!("expected a snapshot of {length} bytes, but got {written}");
     Err(io::Error::new(io::ErrorKind::InvalidData, line))
 }
 
@@ -178,7 +178,7 @@ impl ReadAt for StateFile {
         let bytes = bytes.map_err(|error| ArchiveError::io(&self.path, error))?;
         let expected = &self.blocks[(start / block) as usize..];
         if bytes.chunks(BLOCK_BYTES).zip(expected).any(|(it, sum)| crc32fast::hash(it) != *sum) {
-            let what = format!("the snapshot has changed between the bytes {start} and {end}");
+            let what = format!("checksum mismatch in bytes {start}..{end} of the snapshot");
             return Err(ArchiveError::damaged(&self.path, what));
         }
         let skipped = (offset - start) as usize;

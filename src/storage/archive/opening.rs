@@ -80,7 +80,7 @@ impl DiskArchive {
         }
         tracing::warn!(
             target: LOG_TARGET,
-            "{}: this node removes the damaged snapshots, and replays its log from slot 0",
+            "{}: removing the corrupted snapshots and replaying the log from slot 0",
             folder.path.display()
         );
         Snapshots::new(folder).remove_all()?;

@@ -141,7 +141,7 @@ impl ArchiveStore for ReadOnlyArchive {
         let held = layers.in_memory.iter().take(retained);
         let found = held.fold(base, |extent, (slot, body)| extent.then(*slot, body));
         if found != to {
-            let what = format!("it goes to {found}, but {to} is asked for");
+            let what = format!("expected {to}, but found {found}");
             return Err(ArchiveError::damaged(&layers.path, what));
         }
         layers.in_memory.truncate(retained);
@@ -191,7 +191,7 @@ impl ArchiveStore for ReadOnlyArchive {
 
 impl SnapshotStore for ReadOnlyArchive {
     fn store(&mut self, _slot: Slot, _archive: Extent, _state: &[u8]) -> Result<(), ArchiveError> {
-        let error = io::Error::new(io::ErrorKind::Unsupported, "it is only read");
+        let error = io::Error::new(io::ErrorKind::Unsupported, "it was opened read-only");
         Err(ArchiveError::io(&self.layers().path, error))
     }
 

@@ -93,7 +93,7 @@ impl Segment {
         let bytes = match files.read_start(&path, limit) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(ArchiveError::damaged(&path, "it is gone"));
+                return Err(ArchiveError::damaged(&path, "the file is missing"));
             }
             Err(error) => return Err(ArchiveError::io(&path, error)),
         };
@@ -145,7 +145,7 @@ impl Segment {
     }
 
     fn extent_mismatch(&self, found: Extent, to: Extent) -> ArchiveError {
-        let what = format!("it goes to {found}, but the snapshot names {to}");
+        let what = format!("the snapshot expects {to}, but the archive has {found}");
         ArchiveError::damaged(&self.path, what)
     }
 
@@ -160,14 +160,14 @@ impl Segment {
 
 /// Decodes and verifies the entry at the beginning of `bytes`.
 fn entry(bytes: &[u8], fingerprint: u32) -> Result<(Slot, &[u8]), &'static str> {
-    const SHORT: &str = "it is cut short";
+    const SHORT: &str = "unexpected end of file";
     let (header, rest) = bytes.split_at_checked(ENTRY_HEADER_BYTES).ok_or(SHORT)?;
     let (checksummed, fields) = header.split_at(4);
     let (length, slot) = fields.split_at(4);
     let length = u32::from_le_bytes(length.try_into().map_err(|_| SHORT)?);
     let body = rest.get(..length as usize).ok_or(SHORT)?;
     if checksummed != checksum(fingerprint, fields, body).to_le_bytes() {
-        return Err("its checksum does not match");
+        return Err("checksum mismatch");
     }
     Ok((Slot(u64::from_le_bytes(slot.try_into().map_err(|_| SHORT)?)), body))
 }
@@ -216,7 +216,7 @@ pub(super) fn scan(bytes: Bytes, fingerprint: u32, slots: Range<Slot>) -> Scan {
             offset += entry_bytes(body);
         } else {
             // The length of a damaged entry cannot be trusted, so the next may begin at any byte.
-            fault.get_or_insert_with(|| format!("the entry at byte {offset} is damaged"));
+            fault.get_or_insert_with(|| format!("the entry at byte {offset} is corrupted"));
             has_skipped = true;
             offset += 1;
         }
@@ -236,18 +236,22 @@ fn missing(from: Slot, to: Slot) -> String {
 fn named_base(bytes: &[u8], fingerprint: u32, start: Slot) -> Result<Extent, String> {
     base(bytes, fingerprint)
         .and_then(|base| if base.end == start { Ok(base) } else { Err(misnamed(base)) })
-        .map_err(|what| format!("the header: {what}"))
+        .map_err(|what| format!("invalid header: {what}"))
 }
 
 fn base(bytes: &[u8], fingerprint: u32) -> Result<Extent, String> {
-    let header = bytes.get(..HEADER_BYTES).ok_or("it is cut short")?;
+    let header = bytes.get(..HEADER_BYTES).ok_or("unexpected end of file")?;
     let content = SEGMENT.unseal(header)?;
     let (owner, base): (u32, Extent) = codec::decode(content).map_err(|error| error.to_string())?;
-    if owner == fingerprint { Ok(base) } else { Err("it is another node's".to_owned()) }
+    if owner == fingerprint {
+        Ok(base)
+    } else {
+        Err("the file belongs to a different node".to_owned())
+    }
 }
 
 fn misnamed(base: Extent) -> String {
-    format!("it begins at slot {}, which its name does not say", base.end.0)
+    format!("the first slot ({}) does not match the file name", base.end.0)
 }
 
 impl Entries<'_> {
@@ -268,11 +272,7 @@ impl<'a> Iterator for Entries<'a> {
         }
         let entry =
             entry(&segment.bytes[offset..], segment.fingerprint).and_then(|(slot, body)| {
-                if self.end <= slot {
-                    Ok((slot, body))
-                } else {
-                    Err("its slot is not above the last")
-                }
+                if self.end <= slot { Ok((slot, body)) } else { Err("slot number out of order") }
             });
         Some(match entry {
             Ok((slot, body)) => {
@@ -283,7 +283,7 @@ impl<'a> Iterator for Entries<'a> {
             Err(what) => {
                 // The length of a damaged entry cannot be trusted. Only `scan` finds later entries.
                 self.offset = segment.bytes.len();
-                let what = format!("the entry at byte {offset}: {what}");
+                let what = format!("invalid entry at byte {offset}: {what}");
                 Err(ArchiveError::damaged(&segment.path, what))
             }
         })

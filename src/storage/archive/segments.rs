@@ -261,7 +261,7 @@ impl Segments {
 
     pub(super) fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
         if to.entries > self.extent.entries {
-            let what = format!("it goes to {}, but {to} is asked for", self.extent);
+            let what = format!("expected {to}, but found {}", self.extent);
             return Err(ArchiveError::damaged(&self.folder, what));
         }
         self.seek_to(to)
@@ -276,7 +276,7 @@ impl Segments {
             None if to == Extent::default() => 0,
             None => {
                 // A snapshot is stored only after its entries are synced, so no crash explains it.
-                let what = format!("there is nothing, but the snapshot names {to}");
+                let what = format!("the snapshot expects {to}, but found no segment file");
                 return Err(ArchiveError::damaged(&self.folder, what));
             }
         };

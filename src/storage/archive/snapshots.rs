@@ -80,7 +80,7 @@ const SNAPSHOTS_MAX: usize = 2;
 pub(super) const DROPPED: &str = "dropped";
 
 /// The reason why an intact snapshot of another store is not used.
-const FOREIGN: &str = "it is another node's";
+const FOREIGN: &str = "the file belongs to a different node";
 
 impl Folder {
     pub(super) fn new(
@@ -126,14 +126,21 @@ impl Folder {
     fn check(&self, slot: Slot, header: &[u8], state: SnapshotBytes) -> Result<Snapshot, String> {
         let header: Header = codec::decode_prefix(header).map_err(|error| error.to_string())?;
         if header.length != state.length() {
-            return Err(format!("its state has {} bytes, not {}", state.length(), header.length));
+            return Err(format!(
+                "the state is {} bytes long, but the header specifies {}",
+                state.length(),
+                header.length
+            ));
         }
         // A copied or renamed file has a valid checksum, but is not this node's state at this slot.
         if header.fingerprint != self.fingerprint {
             return Err(FOREIGN.to_owned());
         }
         if header.slot != slot {
-            return Err(format!("it is of slot {}, which its name does not say", header.slot.0));
+            return Err(format!(
+                "the slot in the header ({}) does not match the file name",
+                header.slot.0
+            ));
         }
         Ok(Snapshot { slot, archive: header.archive, state })
     }
@@ -174,7 +181,7 @@ impl Snapshots {
 
     /// Treats a snapshot as damaged from now on, whatever an earlier or a later read shows.
     pub(super) fn condemn(&mut self, slot: Slot) {
-        self.large.insert(slot, Err("a read has failed".to_owned()));
+        self.large.insert(slot, Err("an earlier read failed".to_owned()));
     }
 
     /// Deletes the snapshots that a cut has invalidated, before new entries are appended. If the
@@ -313,7 +320,7 @@ impl Snapshots {
                 // A snapshot is never torn, so this is damage. The other snapshot may still serve.
                 Err(what) => tracing::warn!(
                     target: LOG_TARGET,
-                    "{}: this node ignores the damaged snapshot: {what}",
+                    "{}: ignoring a corrupted snapshot: {what}",
                     path.display()
                 ),
             }

@@ -123,7 +123,7 @@ impl Folder {
             let (fingerprint, slot, commands): (u32, Slot, Vec<Command>) =
                 codec::decode(content).map_err(|error| error.to_string())?;
             if fingerprint != self.fingerprint || slot != first {
-                return Err("it is of another node or slot".to_owned());
+                return Err("the file belongs to a different node or slot".to_owned());
             }
             Ok(commands)
         });
@@ -135,7 +135,7 @@ impl Folder {
 /// whose slots the log still holds, so only the caller knows whether it needs these commands.
 fn ignore_damaged(path: &Path, what: &str) -> Vec<Command> {
     let path = path.display();
-    tracing::warn!(target: LOG_TARGET, "{path}: this node ignores a damaged file: {what}");
+    tracing::warn!(target: LOG_TARGET, "{path}: ignoring a corrupted file: {what}");
     Vec::new()
 }
 

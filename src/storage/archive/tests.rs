@@ -235,8 +235,8 @@ fn an_error_of_the_disk_is_final() {
     let failed = archive.append(&entries(0..3)).expect_err("there is no folder");
     assert!(matches!(failed, ArchiveError::Io { .. }), "{failed}");
     fs::create_dir(case.archive()).expect("made");
-    let after = archive.append(&entries(3..4)).expect_err("it failed before");
-    assert!(after.to_string().contains("it failed before"), "{after}");
+    let after = archive.append(&entries(3..4)).expect_err("writes are disabled");
+    assert!(after.to_string().contains("writes are disabled"), "{after}");
     let extent = archive.extent();
     assert!(archive.clone().keep(Slot(9), extent, b"").is_err(), "nothing is kept, either");
     assert_eq!(case.open_archive().kept().expect("read"), []);

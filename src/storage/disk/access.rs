@@ -31,16 +31,16 @@ fn read_only(path: &Path, table: &str) -> Option<String> {
     // After an error of the disk, the kernel makes the file system itself read-only.
     if mount.is_file_system_read_only {
         return Some(format!(
-            "The file system at {} is read-only. Mount it read-write, unless the log of the \
-             system shows that the kernel has remounted it after an error of the disk",
+            "The file system at {} is read-only. Remount it read-write, unless the system log \
+             shows that the kernel made it read-only after a disk error",
             mount.point
         ));
     }
     let folder = if path.is_dir() { path } else { path.parent()? };
     Some(format!(
-        "This process sees {} read-only, but the disk is not. If a sandbox of systemd is the \
-         cause, add ReadWritePaths={} to the unit with `systemctl edit`. Otherwise mount it \
-         read-write",
+        "{} is mounted read-only for this process, although the file system is writable. If \
+         systemd sandboxing is the cause, add ReadWritePaths={} to the unit with `systemctl edit`. \
+         Otherwise, remount it read-write",
         mount.point,
         folder.display()
     ))
@@ -57,12 +57,12 @@ fn denied(path: &Path) -> Option<String> {
     // systemd mounts an empty folder without any permission over what it hides.
     if file.mode() & 0o777 == 0 && HOMES.iter().any(|home| blocking == Path::new(home)) {
         return Some(format!(
-            "The sandbox of systemd hides {shown} (ProtectHome=). Use a folder outside of it"
+            "The systemd sandbox hides {shown} (ProtectHome=). Use a directory outside it"
         ));
     }
     Some(format!(
-        "{shown} belongs to user {}, and this process runs as user {user}. Run it as the owner, or \
-         give it access; for a store, with `chown -R {user} STORE`",
+        "{shown} is owned by user {}, but this process runs as user {user}. Run the process as the \
+         owner, or grant it access (for a store, run `chown -R {user} STORE`)",
         file.uid()
     ))
 }
@@ -88,7 +88,7 @@ mod tests {
                      4 1 8:4 / /writable rw - ext4 /dev/sda4 rw\n";
         let explained = |path: &str| read_only(Path::new(path), table).unwrap_or_default();
         assert!(explained("/disk/0/lock").contains("ReadWritePaths=/disk/0 "));
-        assert!(explained("/failed/lock").contains("after an error of the disk"));
+        assert!(explained("/failed/lock").contains("after a disk error"));
         assert_eq!([explained("/remounted/lock"), explained("/writable/lock")], ["", ""]);
     }
 }

@@ -41,9 +41,9 @@ pub(crate) fn check_for_store(folder: &Path, ballast_bytes: u64) -> io::Result<(
         return Ok(());
     }
     let more = if total > bytes { "Free some space" } else { "Use a larger disk" };
-    let less = if free > STORE_BYTES { ", or give a smaller --ballast, such as 0" } else { "" };
+    let less = if free > STORE_BYTES { ", or pass a smaller --ballast, such as 0" } else { "" };
     Err(io::Error::other(format!(
-        "the store needs {} MiB with a ballast of {} MiB, and the disk has {} MiB free. \
+        "the store needs {} MiB, including {} MiB of ballast, but the disk has only {} MiB free. \
          {more}{less}",
         bytes.div_ceil(1 << 20),
         ballast_bytes.div_ceil(1 << 20),

@@ -150,7 +150,7 @@ impl Queue {
 fn report(dropped: usize) -> String {
     let lines = if dropped == 1 { "line was" } else { "lines were" };
     let line =
-        format!("indelible: {dropped} log {lines} dropped: standard error could not take more\n");
+        format!("indelible: {dropped} log {lines} dropped because stderr could not keep up\n");
     with_priority(Priority::Warning, &line).into_owned()
 }
 
@@ -219,7 +219,7 @@ mod tests {
         queue.flush(Duration::from_millis(50));
         assert!(start.elapsed() < TIMEOUT, "nobody reads, and the process can end");
         let mut text = String::new();
-        while !text.ends_with("could not take more\n") {
+        while !text.ends_with("could not keep up\n") {
             text.push_str(&read(&reader));
         }
         assert!(text.starts_with("first\n"));

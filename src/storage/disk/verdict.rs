@@ -7,7 +7,7 @@ use rustix::io::Errno;
 
 use super::{access, ballast};
 
-const REMOVE_BALLAST: &str = ", or remove the file `ballast` in the store";
+const REMOVE_BALLAST: &str = " or remove the file `ballast` from the store";
 
 /// The kind of an operating system error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,11 +44,10 @@ pub fn line(path: &Path, error: &Error) -> String {
     let path = path.display();
     match Verdict::of(error) {
         Verdict::Full => {
-            format!("{path}: the disk is full ({error}). Free some space{ballast}, and start again")
+            format!("{path}: the disk is full ({error}). Free some space{ballast}, then restart")
         }
         Verdict::Failed => format!(
-            "{path}: the disk failed ({error}). Check the disk and the log of the system, and \
-             start again"
+            "{path}: the disk failed ({error}). Check the disk and the system log, then restart"
         ),
         Verdict::Other => format!("{path}: {error}"),
     }

@@ -15,7 +15,7 @@ use crate::wire::introduction::Stores;
 
 pub(super) const FILE_NAME: &str = "cluster-id";
 
-const FILE: SealedFile = SealedFile { magic: b"INDELCID", format: 1, name: "cluster id" };
+const FILE: SealedFile = SealedFile { magic: b"INDELCID", format: 1, name: "cluster ID" };
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -87,7 +87,9 @@ fn copy_log(store: &Path) -> Result<TempDir, Error> {
     let temporary = std::env::temp_dir();
     // The temporary folder may be on the same read-only disk as the store.
     let no_folder = |error| {
-        let why = format!("{error}. Reading a store needs a writable folder: name one in TMPDIR");
+        let why = format!(
+            "{error}. Reading a store requires a temporary directory; set TMPDIR to a writable one"
+        );
         Error::Io { path: temporary.clone(), error: io::Error::other(why) }
     };
     // Only the owner can access a folder that `tempfile` creates.
@@ -135,7 +137,8 @@ fn no_room(original: &Path) -> Error {
     let temporary = std::env::temp_dir();
     let bytes = fs::metadata(original).map_or(0, |metadata| metadata.len());
     let why = format!(
-        "no room in {} for a private copy ({} MB): set TMPDIR to a folder that has more",
+        "not enough free space in {} for a temporary copy ({} MB); set TMPDIR to a directory with \
+         more space",
         temporary.display(),
         bytes.div_ceil(1_000_000)
     );

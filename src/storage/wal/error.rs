@@ -10,30 +10,30 @@ use crate::storage::disk::verdict::{self, Verdict};
 pub enum Error {
     /// There is no store in this folder.
     #[error(
-        "{}: there is no store here. Check the path, and whether its volume is mounted. \
-         `indelible format -f FILE --id ID --store DIR` creates the store of a member of a new \
-         cluster, `indelible replace ID -f FILE --store DIR` replaces a lost one",
+        "{}: no store found. Check that the path is correct and its volume is mounted. To create a \
+         store for a new cluster, run `indelible format -f FILE --id ID --store DIR`. To replace a \
+         lost store, run `indelible replace ID -f FILE --store DIR`",
         .0.display()
     )]
     Missing(PathBuf),
     /// The creation of the store is not finished.
     #[error(
-        "{}: this store is not finished. If `indelible format -f FILE --id ID --store DIR` or a \
-         restore was interrupted, run it again: nothing is lost",
+        "{}: the store is incomplete. If `indelible format -f FILE --id ID --store DIR` or a \
+         restore was interrupted, run it again; no data has been lost",
         .0.display()
     )]
     Unfinished(PathBuf),
     /// The creation of a store that replaces a lost one is not finished.
     #[error(
-        "{}: this store is not finished. If `indelible replace ID -f FILE --store DIR` or \
-         `indelible join ID -f FILE --store DIR` was interrupted, run it again: nothing is lost. \
-         Do not use `format`: this member may have voted",
+        "{}: the store is incomplete. If `indelible replace ID -f FILE --store DIR` or \
+         `indelible join ID -f FILE --store DIR` was interrupted, run it again; no data has been \
+         lost. Do not use `format`, because this member may already have voted",
         .0.display()
     )]
     UnfinishedReplacement(PathBuf),
     /// There is already a store in this folder.
     #[error(
-        "{}: a store exists already and is never overwritten: choose another folder",
+        "{}: a store already exists here and will not be overwritten; choose a different directory",
         .0.display()
     )]
     Exists(PathBuf),
@@ -57,9 +57,9 @@ pub enum Error {
     },
     /// The store belongs to a cluster with other members.
     #[error(
-        "{}: the cluster file or the flags list the members {listed}, but this store {evidence}. \
-         Start the node with the list that it had: a changed list makes two clusters. Members \
-         change by the commands `join` and `remove`",
+        "{}: the cluster file or flags list members {listed}, but this store {evidence}. Start the \
+         node with its original member list, because a different list would split the cluster in \
+         two. To change the membership, use `join` and `remove`",
         path.display()
     )]
     OtherMembers {
@@ -72,8 +72,8 @@ pub enum Error {
     },
     /// The store was written in a newer format.
     #[error(
-        "{}: the store has format {found}, but this program knows only formats up to {known}: use \
-         a newer release",
+        "{}: the store has format version {found}, but this binary supports only versions up to \
+         {known}; use a newer release",
         path.display()
     )]
     Newer {
@@ -86,8 +86,9 @@ pub enum Error {
     },
     /// Acknowledged data is missing or damaged.
     #[error(
-        "{}: the store is damaged: {what}. The node must not vote from it. Move the folder away, \
-         keep it, and bring the node back with `indelible replace ID -f FILE --store DIR`",
+        "{}: the store is corrupted: {what}. The node cannot safely vote with this store. Move the \
+         directory aside (do not delete it), then recover the node with \
+         `indelible replace ID -f FILE --store DIR`",
         path.display()
     )]
     Damaged {

@@ -428,7 +428,7 @@ pub(super) fn read_identity(path: &Path) -> Result<(Identity, IdentityFormat), E
     match Identity::read(&path.join("identity")) {
         // A log without an identity may hold votes, so the store must not be created again.
         Err(Error::Missing(_)) if path.join("log").exists() => {
-            Err(Error::damaged(path, "`identity` is gone"))
+            Err(Error::damaged(path, "the file `identity` is missing"))
         }
         read => read,
     }

@@ -38,11 +38,15 @@ impl HighWater {
         let written = match found {
             // A finished store has a mark, and a power cut tears at most one slot. So both cases
             // are damage, and a default mark would hide any loss in the log.
-            Found::Nothing => return Err(Error::damaged(path, "nothing is written in it")),
+            Found::Nothing => {
+                return Err(Error::damaged(path, "the file holds no high-water mark"));
+            }
             Found::Value(value) => {
                 codec::decode(&value).map_err(|error| Error::damaged(path, error.to_string()))?
             }
-            Found::Damaged => return Err(Error::damaged(path, "neither slot is whole")),
+            Found::Damaged => {
+                return Err(Error::damaged(path, "neither copy of the high-water mark is intact"));
+            }
         };
         Ok(HighWater { slots, written, at: Instant::now() })
     }

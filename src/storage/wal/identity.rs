@@ -76,11 +76,11 @@ impl Identity {
         let (given, other) = split_identity(cluster);
         if name == given && own != other {
             expected += &format!(
-                ". A store keeps its service: to start it, set service = \"{own}\" in the cluster \
-                 file"
+                ". A store's service cannot be changed; to start this node, set \
+                 service = \"{own}\" in the cluster file"
             );
             if own == Service::Chat.name() && other == ALL {
-                expected += ". To move the room to all services, see docs/chat.md";
+                expected += ". To migrate the chat room to the service `all`, see docs/chat.md";
             }
         }
         Err(Error::Foreign { path: path.to_owned(), found: self.describe(), expected })
@@ -96,7 +96,7 @@ impl Identity {
             path: path.to_owned(),
             found: format!("{}, incarnation {}", self.describe(), self.incarnation.0),
             expected: format!(
-                "node {}, incarnation {}, which the server's options name",
+                "node {}, incarnation {}, as specified in the server options",
                 config.node.0, config.incarnation.0
             ),
         })

@@ -347,7 +347,8 @@ impl Drop for Journal {
         if !self.has_room() {
             tracing::info!(
                 target: LOG_TARGET,
-                "{path}: the disk is too full for a store that release 0.1.0 can open"
+                "{path}: not enough free space to move recent commits from this file to sled; \
+                 release 0.1.0 will not be able to open this store"
             );
         } else if let Err(error) = self.drain_tail(Vec::new()) {
             tracing::warn!(target: LOG_TARGET, "{error}");
@@ -545,7 +546,7 @@ mod tests {
         let tail = OpenOptions::new().write(true).open(case.folder.path().join("store/tail"));
         tail.expect("opens").write_all_at(&[0], 100).expect("written");
         let error = case.journal.drain_tail(Vec::new()).expect_err("damaged");
-        assert!(error.to_string().contains("it has changed since it was written"), "{error}");
+        assert!(error.to_string().contains("has changed since it was written"), "{error}");
     }
 
     /// Fails if a part of an incomplete record is used, or if that record hides earlier records.

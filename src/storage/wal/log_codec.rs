@@ -190,7 +190,10 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     // The mark is written after the commit that it covers, so no crash leaves the log below it. An
     // end that looks torn is then the loss of acknowledged commits.
     if next < written.next {
-        let what = format!("it ends at value {next}, but {} were acknowledged", written.next);
+        let what = format!(
+            "the log ends at value {next}, but was acknowledged up to value {}",
+            written.next
+        );
         return Err(Fault::Damaged(what));
     }
     // The values after the last complete commit are from a crash before its sync had ended.
@@ -200,7 +203,7 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     // A trim deletes values only after its record is on disk. No crash explains any other missing
     // values at the start.
     if whole_from > first {
-        return Err(Fault::Damaged(format!("values {first}..{whole_from} are missing")));
+        return Err(Fault::Damaged(format!("log values {first}..{whole_from} are missing")));
     }
     // A crash after a trim's commit leaves values that the trim has dropped. They are not replayed,
     // and damage in them does not matter.
@@ -226,7 +229,9 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     let promised = replay(&records).promised();
     // A candidate may rely on that promise. Without it, this node could vote in a lower ballot.
     if promised < written.promised {
-        return Err(Fault::Damaged("it has lost a promise that left this node".to_owned()));
+        return Err(Fault::Damaged(
+            "the log is missing a promise that this node has already sent".to_owned(),
+        ));
     }
     let encoder = LogEncoder { fingerprint, first, mark: Mark { next, promised }, before, commits };
     let lost = gaps.into_iter().map(|gap| gap.values).collect();
@@ -298,7 +303,7 @@ fn read_group<V: AsRef<[u8]>>(
         let expected = next + u64::from(index);
         // A crash leaves a prefix of the values, so a gap before a later value is damage.
         if *number != expected {
-            let what = format!("value {expected} is missing, {number} follows");
+            let what = format!("log value {expected} is missing (the next value is {number})");
             return Err(Fault::Damaged(what));
         }
         match group::verify(value.as_ref(), expected, fingerprint) {
@@ -307,7 +312,10 @@ fn read_group<V: AsRef<[u8]>>(
                 encoded.extend_from_slice(part.body);
             }
             Ok(part) => {
-                let what = format!("value {expected} is part {} of its commit", part.index);
+                let what = format!(
+                    "log value {expected} is out of order (it is marked as part {} of its commit)",
+                    part.index
+                );
                 return Err(Fault::Damaged(what));
             }
             // A power cut can tear only the last value, which then was never acknowledged. If it
@@ -322,16 +330,16 @@ fn read_group<V: AsRef<[u8]>>(
             Ok(Some((Group { number: next, before, records }, u64::from(count))))
         }
         // All checksums match, so this is not a torn write, even at the end of the log.
-        Err(error) => Err(Fault::Damaged(format!("value {next}: {error}"))),
+        Err(error) => Err(Fault::Damaged(format!("cannot decode log value {next}: {error}"))),
     }
 }
 
 fn to_fault(number: u64, invalid: &ValueError) -> Fault {
     let what = match invalid {
         ValueError::Version(found) => return Fault::Newer(*found),
-        ValueError::Checksum => "fails its checksum".to_owned(),
-        ValueError::Foreign => "belongs to another store".to_owned(),
-        ValueError::Misplaced(own) => format!("is really value {own}"),
+        ValueError::Checksum => "has an invalid checksum".to_owned(),
+        ValueError::Foreign => "belongs to a different store".to_owned(),
+        ValueError::Misplaced(own) => format!("is misplaced (it was written as value {own})"),
     };
-    Fault::Damaged(format!("value {number} {what}"))
+    Fault::Damaged(format!("log value {number} {what}"))
 }

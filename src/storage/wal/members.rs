@@ -34,7 +34,9 @@ pub(super) fn admit(store: &Path, config: &Config, state: &AcceptorState) -> Res
     let listed = Members::of(config);
     match read(store)? {
         Some(saved) if saved == listed => Ok(()),
-        Some(saved) => Err(refusal(store, &listed, format!("belongs to a cluster of {saved}"))),
+        Some(saved) => {
+            Err(refusal(store, &listed, format!("belongs to a cluster with members {saved}")))
+        }
         None => {
             // A store without the file may have been used, so the log must agree with the list.
             if let Some(evidence) = contradiction(config, state) {
@@ -55,12 +57,12 @@ fn contradiction(config: &Config, state: &AcceptorState) -> Option<String> {
     let met: Vec<NodeId> =
         stores.iter().filter(|(_, it)| *it != Incarnation::NONE).map(|(node, _)| *node).collect();
     if let Some(missing) = met.iter().find(|node| node.0 >= config.members) {
-        return Some(format!("has heard from a member {}", missing.0));
+        return Some(format!("has been in contact with member {}", missing.0));
     }
     // Slots that one node has decided alone are on no majority of a larger cluster.
     let is_alone = met.is_empty() && state.mark() > Slot(0);
     (is_alone && config.members > 1)
-        .then(|| format!("decided {} slots alone, as the only member", state.mark()))
+        .then(|| format!("decided the log up to slot {} as the only member", state.mark()))
 }
 
 #[cfg(test)]
@@ -88,7 +90,7 @@ mod tests {
         assert_eq!(refused(folder.path(), &config(3, &[]), &state), None);
         for other in [config(5, &[]), config(1, &[]), config(3, &[2])] {
             let why = refused(folder.path(), &other, &state).expect("another list");
-            assert!(why.contains("belongs to a cluster of 0, 1, 2"), "{why}");
+            assert!(why.contains("belongs to a cluster with members 0, 1, 2"), "{why}");
         }
         assert_eq!(refused(folder.path(), &config(3, &[]), &state), None, "nothing has changed");
     }
@@ -116,8 +118,8 @@ mod tests {
             (3, state(vec![]), None),
             (3, state(vec![met(1), decided.clone()]), None),
             (1, state(vec![decided.clone()]), None),
-            (3, state(vec![decided]), Some("decided 1 slots alone")),
-            (3, state(vec![met(4)]), Some("has heard from a member 4")),
+            (3, state(vec![decided]), Some("decided the log up to slot 1")),
+            (3, state(vec![met(4)]), Some("in contact with member 4")),
         ];
         for (members, state, expected) in cases {
             let folder = tempfile::tempdir().expect("a folder");

@@ -110,11 +110,17 @@ pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) ->
             Some(at) => groups[at].after(),
             None if gap.values.start == 0 => Summary::default(),
             // The commits before the gap are trimmed, so there is no summary to compare with.
-            None => return Err(gap.fatal("nothing before it tells what it was")),
+            None => {
+                return Err(
+                    gap.fatal("no earlier commit remains to show what the lost data contained")
+                );
+            }
         };
         // No peer can supply such a record again.
         if before.irreplaceable != after.irreplaceable {
-            return Err(gap.fatal("it held what only this node knew"));
+            return Err(
+                gap.fatal("the lost data included a record that no other member can supply")
+            );
         }
         // The ballot of a lost vote must survive, or a candidate would prefer the values of a lower
         // ballot. If the gap held no promise and no vote, the chain before it is still whole.
@@ -148,7 +154,9 @@ pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) ->
     // Peers can supply decided slots. A vote above the decided mark may be part of a majority that
     // nobody knows of yet, and without it another value could be decided.
     if end > mark {
-        return Err(first.fatal(&format!("it may have voted on slots {mark}..{end}")));
+        return Err(
+            first.fatal(&format!("the lost data may include votes for slots {mark}..{end}"))
+        );
     }
     Ok(())
 }

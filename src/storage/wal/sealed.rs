@@ -37,9 +37,9 @@ impl SealedFile {
             Err(error) => return Err(Error::io(path, error)),
         };
         let damaged = |what: String| Error::damaged(path, what);
-        let too_short = || damaged("too short".to_owned());
+        let too_short = || damaged("unexpected end of file".to_owned());
         let rest = content.strip_prefix(self.magic);
-        let rest = rest.ok_or_else(|| damaged(format!("not the {} file of a store", self.name)))?;
+        let rest = rest.ok_or_else(|| damaged(format!("not a valid {} file", self.name)))?;
         let (format, rest) = rest.split_first().ok_or_else(too_short)?;
         // The format is checked before the checksum, so that a newer file never counts as damaged.
         if *format != self.format {
@@ -48,7 +48,7 @@ impl SealedFile {
         let (checksum, body) = rest.split_at_checked(4).ok_or_else(too_short)?;
         // The file gets its name only after its sync, so this is damage, and never a torn write.
         if checksum != crc32fast::hash(body).to_le_bytes() {
-            return Err(damaged(format!("the checksum of the {} does not match", self.name)));
+            return Err(damaged(format!("checksum mismatch in the {} file", self.name)));
         }
         codec::decode(body).map(Some).map_err(|error| damaged(error.to_string()))
     }

@@ -50,8 +50,8 @@ pub(super) fn admit(
             path: store.to_owned(),
             found: format!("the service {recorded:?}"),
             expected: format!(
-                "{service:?}: start it with the program that runs {recorded:?}. If that service \
-                 only has a new name, remove the file `{FILE_NAME}` from the store"
+                "{service:?}. Start the node with the binary that runs {recorded:?}. If the \
+                 service was only renamed, remove the file `{FILE_NAME}` from the store"
             ),
         }),
         // In a used store, the state machine that starts now may be the wrong one.

@@ -30,7 +30,7 @@ impl Store {
     pub(crate) fn check_set_aside(path: &Path, options: Options) -> Result<(), String> {
         let earlier = path.join(SET_ASIDE);
         if earlier.symlink_metadata().is_ok() {
-            return Err(format!("{} holds an earlier store", earlier.display()));
+            return Err(format!("{} already contains an earlier store", earlier.display()));
         }
         // The replacement will grow to the size of this store.
         let files = all_files().filter(|name| *name != ballast::FILE_NAME);
@@ -38,7 +38,7 @@ impl Store {
         let needed = (held + STORE_BYTES).saturating_add(options.ballast_bytes);
         match Space::of(path) {
             Some(Space { free, .. }) if free < needed => Err(format!(
-                "a second store needs {} MiB, and the disk has {} MiB free",
+                "a second store needs {} MiB, but the disk has only {} MiB free",
                 needed.div_ceil(1 << 20),
                 free >> 20
             )),
@@ -57,7 +57,9 @@ impl Store {
             for name in all_files().filter(|name| path.join(name).symlink_metadata().is_ok()) {
                 // A start without `--replace-lost` may have made a new store after an interruption.
                 if unfinished.join(name).symlink_metadata().is_ok() {
-                    return Err(io::Error::other(format!("{UNFINISHED} holds another store")));
+                    return Err(io::Error::other(format!(
+                        "{UNFINISHED} already contains a different store"
+                    )));
                 }
                 fs::rename(path.join(name), unfinished.join(name))?;
             }
@@ -116,7 +118,7 @@ mod tests {
             assert_eq!(left, ["executed.log", "lock", SET_ASIDE]);
             assert_eq!(Store::open(&kept).expect("it is whole").identity(), &identity);
             let refused = Store::check_set_aside(path, NO_BALLAST).expect_err("one is there");
-            assert!(refused.ends_with("holds an earlier store"), "{refused}");
+            assert!(refused.ends_with("contains an earlier store"), "{refused}");
         }
     }
 
@@ -129,7 +131,7 @@ mod tests {
         fs::write(moved.join("identity"), "old").expect("written");
         fs::write(path.join("identity"), "new").expect("written");
         let refused = Store::set_aside(path).expect_err("two stores").to_string();
-        assert!(refused.contains("holds another store"), "{refused}");
+        assert!(refused.contains("contains a different store"), "{refused}");
         assert_eq!(fs::read(moved.join("identity")).expect("it stays"), b"old");
     }
 

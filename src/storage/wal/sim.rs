@@ -82,7 +82,7 @@ pub(crate) fn run(seed: u64, trace: Option<&mut Vec<String>>) -> Result<Counts, 
     if let Some(trace) = trace {
         trace.extend(state.trace.take().into_iter().flatten());
     }
-    ended.unwrap_or_else(|_| Err("the log panics".to_owned()))?;
+    ended.unwrap_or_else(|_| Err("the write-ahead log panicked".to_owned()))?;
     Ok(Counts { runs: 1, ..state.counts })
 }
 
@@ -146,9 +146,14 @@ impl World {
         let is_clean = !state.has_failed && !state.is_down;
         match ended {
             Err(End::Violated(why)) => return Err(why),
-            Err(End::Failed(error)) if is_clean => return Err(format!("without a fault: {error}")),
+            Err(End::Failed(error)) if is_clean => {
+                return Err(format!("the log failed although no fault was injected: {error}"));
+            }
             Ok(()) if is_clean && !faults.is_full && state.sled != self.model.values => {
-                return Err("after a clean stop, sled holds other values than the log".to_owned());
+                return Err(
+                    "after a clean shutdown, the values in sled differ from those in the log"
+                        .to_owned(),
+                );
             }
             Ok(()) | Err(End::Failed(_)) => (),
         }
@@ -165,9 +170,9 @@ impl World {
         let found = journal::read(Box::new(self.machine.clone()), values, FINGERPRINT)?;
         let decoded = log_codec::read(&found.values, FINGERPRINT, self.model.mark);
         let DecodedLog { encoder, torn, left, lost, .. } = decoded
-            .map_err(|fault| End::Violated(format!("acknowledged data is lost: {fault:?}")))?;
+            .map_err(|fault| End::Violated(format!("acknowledged data was lost: {fault:?}")))?;
         if !lost.is_empty() {
-            return Err(End::Violated(format!("acknowledged values are lost: {lost:?}")));
+            return Err(End::Violated(format!("acknowledged values were lost: {lost:?}")));
         }
         self.model.compare(&found.values, encoder.mark()).map_err(End::Violated)?;
         Ok((found.open(Box::new(self.machine.clone()), torn, left)?, encoder))
@@ -184,7 +189,7 @@ impl World {
             let count = commit.values.len();
             self.model.open = Some((commit.clone(), encoder.mark()));
             journal.append(commit)?;
-            self.check_failure("a commit is acknowledged")?;
+            self.check_failure("a commit was acknowledged")?;
             self.model.acknowledge();
             let mut state = self.machine.state();
             state.trace_event(format_args!("acknowledges values {first}+{count}"));
@@ -193,7 +198,7 @@ impl World {
             if self.rng.u8(..4) == 0 {
                 self.machine.schedule();
                 journal.check()?;
-                self.check_failure("an idle log passes its check")?;
+                self.check_failure("an idle log passed its check")?;
             }
         }
         Ok(())
@@ -201,7 +206,7 @@ impl World {
 
     fn check_failure(&self, what: &str) -> Result<(), End> {
         if self.machine.state().is_failure_reported {
-            return Err(End::Violated(format!("{what} after a failed write or sync")));
+            return Err(End::Violated(format!("{what} after a failed write or fsync")));
         }
         Ok(())
     }
@@ -252,11 +257,14 @@ impl Model {
         self.open.take_if(|(_, after)| after.next != mark.next);
         self.acknowledge();
         if mark.next != self.mark.next {
-            return Err(format!("the log ends at value {}, not {}", mark.next, self.mark.next));
+            return Err(format!(
+                "the log ends at value {}, expected {}",
+                mark.next, self.mark.next
+            ));
         }
         let found: BTreeMap<_, _> = found.iter().map(|(number, value)| (number, value)).collect();
         match self.values.iter().find(|(number, value)| found.get(number) != Some(value)) {
-            Some((number, _)) => Err(format!("acknowledged value {number} is lost or changed")),
+            Some((number, _)) => Err(format!("acknowledged value {number} was lost or changed")),
             None => Ok(()),
         }
     }

@@ -87,7 +87,7 @@ fn explain(folder: &Path, text: &str) -> String {
     match system_error(text) {
         Some(error) => verdict::line(folder, &error),
         None => format!(
-            "{}: sled: {text}; this node stops, for it can no longer keep what it says",
+            "{}: sled: {text}; shutting down because writes can no longer be made durable",
             folder.display()
         ),
     }
@@ -125,7 +125,7 @@ impl SledLog {
         *OPEN.lock().unwrap_or_else(PoisonError::into_inner) = Some(folder.to_owned());
         // The first write walks a tree that may be damaged, so it may panic.
         catch_panic(|| log.check_hook()).unwrap_or_else(|message| {
-            Err(open_error(folder, "sled panicked at the first write", &message))
+            Err(open_error(folder, "sled panicked on the first write", &message))
         })?;
         // A power cut must not take the names of the files that sled has just created.
         sync::folder(folder).map_err(io)?;
@@ -169,7 +169,7 @@ impl SledLog {
             pairs.collect()
         };
         catch_panic(read).unwrap_or_else(|message| {
-            Err(open_error(&self.folder, "sled panicked at its values", &message))
+            Err(open_error(&self.folder, "sled panicked while reading the log", &message))
         })
     }
 
@@ -201,7 +201,8 @@ impl SledLog {
         if self.registration.syncs() > before {
             return Ok(());
         }
-        let reason = "a flush did not reach fdatasync: this build cannot keep what it says";
+        let reason =
+            "a sled flush did not call fdatasync, so this build cannot make writes durable";
         Err(Error::io(&self.folder, io::Error::other(reason)))
     }
 
@@ -242,13 +243,16 @@ fn open_error(folder: &Path, what: &str, message: &str) -> Error {
 
 /// Returns the system error behind a sled failure; `None` if the log itself may be damaged.
 fn external_cause(message: &str) -> Option<io::Error> {
-    let sound = "this says nothing about the store, which may be sound";
+    let sound = "the store itself may be intact";
     if message.contains("failed to allocate") {
-        let why = format!("too little memory to read the log: {sound}; start again with more");
+        let why = format!("not enough memory to read the log ({sound}); restart with more memory");
         return Some(io::Error::new(io::ErrorKind::OutOfMemory, why));
     }
     if message.contains("IO thread unexpectedly panicked") {
-        let why = format!("sled fails since it read another log: {sound}; look at it alone");
+        let why = format!(
+            "sled failed because of a different log that this process read earlier ({sound}); \
+             check this store separately"
+        );
         return Some(io::Error::other(why));
     }
     system_error(message)
@@ -265,7 +269,7 @@ fn open_with_retry(folder: &Path) -> Result<sled::Db, Error> {
     loop {
         let opened = catch_panic(|| config.open());
         match opened.map_err(|message| {
-            open_error(folder, "sled panicked while it opened the log", &message)
+            open_error(folder, "sled panicked while opening the log", &message)
         })? {
             Ok(db) => return Ok(db),
             Err(error) if is_lock(&error) && Instant::now() < until => {
@@ -292,7 +296,7 @@ fn remove_generating(folder: &Path) -> Result<(), Error> {
         if name.starts_with("snap.") && name.ends_with(".generating") {
             tracing::warn!(
                 target: LOG_TARGET,
-                file = %entry.path().display(), "removes an unfinished snapshot"
+                file = %entry.path().display(), "removing an incomplete sled snapshot"
             );
             fs::remove_file(entry.path()).map_err(io)?;
         }
@@ -317,9 +321,10 @@ fn refuse_blobs(folder: &Path) -> Result<(), Error> {
         entries => entries.map_err(|error| Error::io(&blobs, error))?,
     };
     match entries.next() {
-        Some(_) => {
-            Err(Error::damaged(&blobs, "values lie outside the log, where nothing syncs them"))
-        }
+        Some(_) => Err(Error::damaged(
+            &blobs,
+            "found values stored outside the log file, where they are never fsynced",
+        )),
         None => Ok(()),
     }
 }
@@ -383,7 +388,7 @@ impl Drop for SledLog {
 
 impl std::fmt::Debug for SledLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SledLog").field("folder", &self.folder).finish_non_exhaustive()
+        f.debug_struct("SledLog").field("directory", &self.folder).finish_non_exhaustive()
     }
 }
 
@@ -403,16 +408,16 @@ mod tests {
     fn system_errors_are_not_reported_as_damage() {
         let folder = Path::new("/s/log");
         let causes = [
-            ("failed to allocate Arc", "too little memory"),
+            ("failed to allocate Arc", "not enough memory"),
             ("Io(Os { code: 24, kind: Uncategorized, message: \"Too many\" })", "Too many open"),
             ("Os { code: 13, kind: PermissionDenied }", "ermission denied"),
-            ("IO thread unexpectedly panicked. please report", "look at it alone"),
+            ("IO thread unexpectedly panicked. please report", "check this store separately"),
         ];
         for (message, cause) in causes {
             let error = open_error(folder, "sled panicked", message);
             let line = error.to_string();
             assert!(matches!(error, Error::Io { .. }) && line.contains(cause), "{line}");
-            assert!(!line.contains("damaged") && !line.contains("replace"), "{line}");
+            assert!(!line.contains("corrupted") && !line.contains("replace"), "{line}");
         }
         let error = open_error(folder, "sled panicked", "failed to deserialize data");
         assert!(matches!(error, Error::Damaged { .. }), "{error}");
@@ -439,7 +444,7 @@ mod tests {
         assert!(message.starts_with("/s/log: the disk is full (No space left"), "{message}");
         assert!(message.contains("Free some space"), "{message}");
         let message = explain(folder, "something else");
-        assert!(message.starts_with("/s/log: sled: something else; this node stops"), "{message}");
+        assert!(message.starts_with("/s/log: sled: something else; shutting down"), "{message}");
     }
 
     #[test]

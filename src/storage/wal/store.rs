@@ -153,7 +153,7 @@ impl Store {
         // first, because sled would silently create an empty log.
         for file in &files {
             if !file.try_exists().map_err(|error| Error::io(file, error))? {
-                return Err(Error::damaged(path, "`high-water` or `log/db` is gone"));
+                return Err(Error::damaged(path, "the file `high-water` or `log/db` is missing"));
             }
         }
         // After a failed sync, the page cache may show a mark that the disk does not have.
@@ -382,16 +382,16 @@ impl Wal for Store {
         if self.failed {
             return Err(Error::io(
                 &self.path,
-                io::Error::other("it failed before, and that is final"),
+                io::Error::other("writes are disabled after an earlier I/O error"),
             ));
         }
         // An empty write collects the errors of the other threads.
         self.write(|_| Ok(()))?;
         // Writes and syncs of a deleted file succeed, but a restart would not find the data.
         let Some(file) = self.presence.missing() else { return Ok(()) };
-        let why = "it was deleted, moved or replaced while the node ran, which stops before it \
-                   acknowledges anything more. Put the store back as it was, or bring the node \
-                   back with `indelible replace ID -f FILE --store DIR`";
+        let why = "the file was deleted, moved or replaced while the node was running; shutting \
+                   down before any more writes are acknowledged. Put the store back as it was, or \
+                   recover the node with `indelible replace ID -f FILE --store DIR`";
         Err(Error::Io { path: file.to_owned(), error: io::Error::other(why) })
     }
 
@@ -470,8 +470,8 @@ fn log_losses(store: &Path, lost: &[Range<u64>], cut: u64) {
         tracing::warn!(
             target: LOG_TARGET,
             store = %store.display(),
-            "values {}..{} of the log are damaged. Their slots are decided, and this node needs \
-             them from another member",
+            "values {}..{} of the write-ahead log are corrupted. Their slots are already decided, \
+             and this node must fetch them from another member",
             values.start,
             values.end
         );
@@ -481,7 +481,7 @@ fn log_losses(store: &Path, lost: &[Range<u64>], cut: u64) {
             target: LOG_TARGET,
             store = %store.display(),
             values = cut,
-            "this node removes the torn end of its log, which it has never acknowledged"
+            "discarding a torn write at the end of the write-ahead log; it was never acknowledged"
         );
     }
 }

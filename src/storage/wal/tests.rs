@@ -175,7 +175,7 @@ fn above_the_blob_limit_sled_writes_beside_its_log_and_that_is_refused() {
 fn a_missing_beginning_is_refused() {
     let case = TestStore::with(&slots(0..6));
     case.log().change(gone(0..2)).expect("removed");
-    assert_eq!(case.damage(), "values 0..2 are missing");
+    assert_eq!(case.damage(), "log values 0..2 are missing");
 }
 
 /// Fails without the high-water file: a lost tail would not be detected.
@@ -183,10 +183,14 @@ fn a_missing_beginning_is_refused() {
 fn a_lost_tail_is_refused() {
     let case = TestStore::with(&slots(0..6));
     case.log().change(gone(5..6)).expect("removed");
-    assert_eq!(case.damage(), "it ends at value 5, but 6 were acknowledged");
+    assert_eq!(case.damage(), "the log ends at value 5, but was acknowledged up to value 6");
     let case = TestStore::with(&slots(0..2));
     case.log().change(gone(0..2)).expect("removed");
-    assert_eq!(case.damage(), "it ends at value 0, but 2 were acknowledged", "nothing is left");
+    assert_eq!(
+        case.damage(),
+        "the log ends at value 0, but was acknowledged up to value 2",
+        "nothing is left"
+    );
 }
 
 /// Checks a log that was rolled back without its high-water file.
@@ -197,7 +201,7 @@ fn an_older_log_is_refused() {
     case.commit(&slots(3..5));
     fs::remove_dir_all(case.file("log")).expect("removed");
     copy_folder(&older.file("log"), &case.file("log"));
-    assert_eq!(case.damage(), "it ends at value 3, but 5 were acknowledged");
+    assert_eq!(case.damage(), "the log ends at value 3, but was acknowledged up to value 5");
 }
 
 #[test]
@@ -205,7 +209,7 @@ fn a_lost_promise_is_refused_however_long_the_log_is() {
     let high = TestStore::with(&[vec![Record::Promised(ballot(9, 1))]]);
     let low = TestStore::with(&slots(0..5));
     fs::copy(high.file("high-water"), low.file("high-water")).expect("copied");
-    assert_eq!(low.damage(), "it has lost a promise that left this node");
+    assert_eq!(low.damage(), "the log is missing a promise that this node has already sent");
 }
 
 /// Fails if a commit with a promise returns before the high-water file covers the promise.
@@ -230,18 +234,18 @@ fn a_high_water_file_that_is_gone_blank_or_spoilt_is_refused() {
     for at in [0, 4096] {
         flip(&spoilt.file("high-water"), at, 3);
     }
-    assert_eq!(spoilt.damage(), "neither slot is whole");
+    assert_eq!(spoilt.damage(), "neither copy of the high-water mark is intact");
     fs::write(&water, []).expect("emptied");
-    assert_eq!(case.damage(), "nothing is written in it");
+    assert_eq!(case.damage(), "the file holds no high-water mark");
     fs::remove_file(&water).expect("removed");
-    assert_eq!(case.damage(), "`high-water` or `log/db` is gone");
+    assert_eq!(case.damage(), "the file `high-water` or `log/db` is missing");
 }
 
 #[test]
 fn a_log_that_is_gone_is_damage_not_a_fresh_one() {
     let case = TestStore::with(&slots(0..2));
     fs::remove_dir_all(case.file("log")).expect("removed");
-    assert_eq!(case.damage(), "`high-water` or `log/db` is gone");
+    assert_eq!(case.damage(), "the file `high-water` or `log/db` is missing");
     assert!(!case.file("log").exists(), "nothing was made in its place");
 }
 
@@ -252,7 +256,7 @@ fn another_nodes_log_is_refused() {
     theirs.commit(&slots(0..3));
     fs::remove_dir_all(ours.file("log")).expect("removed");
     copy_folder(&theirs.file("log"), &ours.file("log"));
-    assert_eq!(ours.damage(), "value 0 belongs to another store");
+    assert_eq!(ours.damage(), "log value 0 belongs to a different store");
 }
 
 #[test]
@@ -297,7 +301,7 @@ fn what_exists_is_never_formatted_and_what_does_not_is_never_opened() {
     fs::remove_file(case.file("identity")).expect("removed");
     let again = Store::format(&case.path, &identity(NODE), Options { ballast_bytes: 0 });
     assert!(matches!(again, Err(Error::Exists(_))), "a log without its identity: {again:?}");
-    assert_eq!(case.damage(), "`identity` is gone");
+    assert_eq!(case.damage(), "the file `identity` is missing");
     assert!(matches!(Store::open(&case.path.join("nowhere")), Err(Error::Missing(_))));
     let file = Contents::read(&case.path.join("high-water"));
     assert!(matches!(file, Err(Error::Missing(_))), "a file is no store: {file:?}");

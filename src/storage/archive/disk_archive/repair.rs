@@ -183,7 +183,7 @@ impl Repair for DiskArchive {
         if is_written {
             tracing::warn!(
                 target: LOG_TARGET,
-                "{}. This node has repaired the slots {}..{} of its history: check the disk",
+                "{}. This node has repaired slots {}..{} of its history; check the disk",
                 damage.what, damage.from.end, damage.to.end
             );
         }
@@ -205,7 +205,7 @@ impl Repair for DiskArchive {
         let folder = &self.shared.snapshot_folder;
         tracing::warn!(
             target: LOG_TARGET,
-            "{}: this node replaces the damaged or missing snapshot: check the disk",
+            "{}: replacing a corrupted or missing snapshot; check the disk",
             SNAPSHOT.path(&folder.path, slot).display()
         );
         self.snapshots().condemn(slot);

@@ -122,7 +122,7 @@ impl Segments {
         let mut bytes = 0;
         if slots.start < self.start_of(0) {
             found.holes.push(slots.start..self.start_of(0));
-            fault = Some(format!("{}: its first segment is gone", self.folder.display()));
+            fault = Some(format!("{}: the first segment file is missing", self.folder.display()));
         }
         let first = self.count_up_to(slots.start).saturating_sub(1);
         'segments: for index in (first..self.starts.len()).take_while(|it| self.starts[*it] < end) {
@@ -179,7 +179,7 @@ impl Segments {
             left.holes.push(from.end..to.end);
         }
         let path = SEGMENT.path(&self.folder, from.end);
-        let what = fault.unwrap_or_else(|| format!("{}: its hash is wrong", path.display()));
+        let what = fault.unwrap_or_else(|| format!("{}: hash mismatch", path.display()));
         Some(Damage { from, to, left, what })
     }
 

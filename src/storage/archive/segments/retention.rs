@@ -21,7 +21,7 @@ impl Segments {
             {
                 Ok(0)
             }
-            None => Err(ArchiveError::damaged(&self.folder, "its first segment is gone")),
+            None => Err(ArchiveError::damaged(&self.folder, "the first segment file is missing")),
         }
     }
 

@@ -60,7 +60,7 @@ fn a_flipped_bit_in_an_earlier_segment_is_noticed_when_it_is_read() {
         fs::write(&first, &fs::read(&first).expect("read")[..60]).expect("cut");
         damage(archive.page(Slot(0), usize::MAX))
     };
-    let place = format!("the entry at byte {}: it is cut short", segment::HEADER_BYTES);
+    let place = format!("invalid entry at byte {}: unexpected end of file", segment::HEADER_BYTES);
     assert!(message.contains(&place), "the place is said: {message}");
 }
 
@@ -147,13 +147,13 @@ fn a_missing_segment_is_noticed() {
         let path = case.segments().remove(gone);
         fs::remove_file(&path).expect("removed");
         let message = damage(archive.page(Slot(0), usize::MAX));
-        assert!(message.contains("it is gone") && names(&message, &path), "{message}");
+        assert!(message.contains("the file is missing") && names(&message, &path), "{message}");
         let message = match gone {
             0 => damage(case.open_archive().check_base(Extent::default())),
             _ if gone + 1 == count => case.refusal(),
             _ => damage(case.open_archive().page(Slot(0), usize::MAX)),
         };
-        let place = if gone == 0 { "first segment is gone" } else { "" };
+        let place = if gone == 0 { "first segment file is missing" } else { "" };
         assert!(message.contains(place), "{gone}: {message}");
     }
 }
@@ -176,10 +176,10 @@ fn the_files_of_another_node_are_refused() {
     let mut mixed = fs::read(&last).expect("read")[..segment::HEADER_BYTES].to_vec();
     mixed.extend_from_slice(&fs::read(other).expect("read")[segment::HEADER_BYTES..]);
     fs::write(last, mixed).expect("written");
-    assert!(ours.refusal().contains("its checksum does not match"));
+    assert!(ours.refusal().contains("checksum mismatch"));
 
     swap(&ours.segments(), &theirs.segments());
-    assert!(ours.refusal().contains("another node's"));
+    assert!(ours.refusal().contains("belongs to a different node"));
     swap(&ours.snapshots(), &theirs.snapshots());
     assert_eq!(ours.open_archive().kept().expect("read"), []);
     assert_eq!(ours.open_archive().extent(), Extent::default());
@@ -192,7 +192,7 @@ fn a_renamed_file_is_refused() {
     let segments = case.segments();
     fs::copy(&segments[0], &segments[1]).expect("copied");
     let message = damage(case.open_archive().page(Slot(0), usize::MAX));
-    assert!(message.contains("its name does not say"), "{message}");
+    assert!(message.contains("does not match the file name"), "{message}");
     let snapshot = case.snapshots().remove(0);
     fs::rename(&snapshot, snapshot.with_file_name(format!("{:020}.snap", 7))).expect("renamed");
     assert_eq!(case.open_archive().kept().expect("read"), []);
@@ -209,7 +209,7 @@ fn entries_out_of_order_are_refused() {
     }
     fs::write(path, bytes).expect("written");
     let message = damage(case.open_archive().page(Slot(0), usize::MAX));
-    assert!(message.contains("its slot is not above the last"), "{message}");
+    assert!(message.contains("slot number out of order"), "{message}");
 }
 
 /// Fails if an error of the disk passes for entries of another history, or the other way round.
@@ -230,7 +230,7 @@ fn a_missing_folder_is_damage() {
     for name in ["archive", "snapshots"] {
         let case = TestArchive::with_snapshot(3);
         fs::remove_dir_all(case.folder.path().join(name)).expect("removed");
-        assert!(case.refusal().contains("the folder is gone"), "{name}");
+        assert!(case.refusal().contains("the directory is missing"), "{name}");
     }
 }
 

@@ -56,7 +56,7 @@ fn the_loss_of_decided_slots_is_tolerated() {
 #[test]
 fn what_may_be_a_vote_is_refused() {
     let refused = |places: &[u64]| damaged(&decided(0..20), places).damage();
-    assert_eq!(refused(&[19]), "it ends at value 19, but 20 were acknowledged");
+    assert_eq!(refused(&[19]), "the log ends at value 19, but was acknowledged up to value 20");
     let mut commits = decided(0..20);
     commits.push(vec![Record::Decided(Slot(20))]);
     assert!(damaged(&commits, &[19]).open().is_ok(), "once it is decided it may go");
@@ -70,7 +70,10 @@ fn what_may_be_a_vote_is_refused() {
         })],
     );
     let far = damaged(&commits, &[7]).damage();
-    assert_eq!(far, "value 7 fails its checksum; it may have voted on slots 20..37");
+    assert_eq!(
+        far,
+        "log value 7 has an invalid checksum; the lost data may include votes for slots 20..37"
+    );
 }
 
 /// Fails if the log may lose a peer's incarnation, a recovery response, a trim, or its own status.
@@ -86,7 +89,11 @@ fn the_loss_of_an_irreplaceable_record_is_refused() {
         let mut commits = decided(0..20);
         commits[5].push(record);
         let what = damaged(&commits, &[5]).damage();
-        assert_eq!(what, "value 5 fails its checksum; it held what only this node knew");
+        assert_eq!(
+            what,
+            "log value 5 has an invalid checksum; the lost data included a record that no other \
+             member can supply"
+        );
     }
     let mut commits = decided(0..20);
     commits[5].push(Record::Heard { node: NodeId(1), incarnation, pledges: 3 });
@@ -198,7 +205,9 @@ fn a_repaired_log_goes_on() {
 fn a_gap_in_the_numbers_is_refused_with_its_place() {
     let case = TestStore::with(&slots(0..6));
     case.log().change(gone(3..4)).expect("removed");
-    assert!(case.damage().starts_with("value 3 is missing, 4 follows; it may have voted"));
+    assert!(case.damage().starts_with(
+        "log value 3 is missing (the next value is 4); the lost data may include votes"
+    ));
 }
 
 /// Fails if values do not contain their own numbers: swapped values would be accepted.
@@ -210,7 +219,9 @@ fn swapped_values_are_refused() {
     log.append(2, &[values[4].1.to_vec()]).expect("written");
     log.append(4, &[values[2].1.to_vec()]).expect("written");
     drop(log);
-    assert!(case.damage().starts_with("value 2 is really value 4; it may have voted"));
+    assert!(case.damage().starts_with(
+        "log value 2 is misplaced (it was written as value 4); the lost data may include votes"
+    ));
 }
 
 #[test]
@@ -221,5 +232,8 @@ fn a_value_that_fails_its_checksum_is_refused_with_its_place() {
     value[40] ^= 1;
     log.append(3, &[value]).expect("written");
     drop(log);
-    assert!(case.damage().starts_with("value 3 fails its checksum; it may have voted"));
+    assert!(
+        case.damage()
+            .starts_with("log value 3 has an invalid checksum; the lost data may include votes")
+    );
 }
