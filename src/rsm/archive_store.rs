@@ -76,7 +76,7 @@ pub enum ArchiveError {
         source: io::Error,
     },
     /// Stored data is missing or was changed.
-    #[error("{}: the archive is damaged: {what}", path.display())]
+    #[error("{}: the archive is corrupted: {what}", path.display())]
     Damaged {
         /// The file or folder.
         path: PathBuf,
@@ -221,7 +221,10 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
     ///
     /// If the disk fails; such an error is final. The default always fails.
     fn skip_to(&mut self, base: Extent) -> Result<(), ArchiveError> {
-        let why = format!("this store cannot begin at slot {}, after a cut", base.end);
+        let why = format!(
+            "this archive store does not support truncated history that starts at slot {}",
+            base.end
+        );
         Err(ArchiveError::io(Path::new("archive"), io::Error::new(io::ErrorKind::Unsupported, why)))
     }
 
@@ -398,16 +401,17 @@ impl ArchiveError {
     /// Makes the error for an intact snapshot that the service cannot decode.
     pub(crate) fn unreadable(slot: Slot, why: &str) -> ArchiveError {
         let line = format!(
-            "the service cannot read the snapshot of slot {slot} ({why}). Its checksum is right, \
-             so another version or another service wrote it. Keep the store, and use the program \
-             that wrote the snapshot, or a later one"
+            "the service cannot read the snapshot at slot {slot} ({why}). The checksum is valid, \
+             so the snapshot was written by a different version or service. Keep the store, and \
+             run the binary that wrote the snapshot, or a newer one"
         );
         ArchiveError::of_snapshot(io::Error::new(io::ErrorKind::InvalidData, line))
     }
 
     /// Makes the error for an activation in the log that this program cannot follow.
     pub(crate) fn outdated(slot: Slot, why: &str) -> ArchiveError {
-        let line = format!("in slot {slot}, {why}: upgrade it. The store is intact");
+        let line =
+            format!("cannot apply slot {slot}: {why}. Upgrade the binary; the store is intact");
         ArchiveError::io(Path::new("log"), io::Error::new(io::ErrorKind::InvalidData, line))
     }
 
@@ -424,8 +428,7 @@ fn explain(error: &io::Error, has_remedy: bool) -> String {
         return error.to_string();
     }
     format!(
-        "the archive cannot be used any more ({error}). Free some space or check the disk, and \
-         start again"
+        "the archive is no longer usable ({error}). Free some space or check the disk, then restart"
     )
 }
 

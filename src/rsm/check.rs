@@ -166,7 +166,7 @@ const CHECKSUM: &str = "the length and checksum of the snapshot";
 const STATE_HASH: &str = "the state hash";
 const EXTENT: &str = "the archive's extent";
 const VIEW_SIZE: &str = "the size of the frozen view";
-const ANSWER: &str = "the answer to the same bytes as a query";
+const ANSWER: &str = "the response to the command's bytes sent as a query";
 
 /// Generates the log, and applies it to the first replica.
 fn record<M: StateMachine>(
@@ -366,7 +366,8 @@ fn replay_with_restores<M: StateMachine>(
         for snapshot in lagging.iter().chain([&snapshot]) {
             let mut stream = Trickle(&snapshot.machine);
             if let Err(why) = input.catch(|| replica.restore_state(snapshot, &mut stream))? {
-                let what = format!("`try_restore` refuses the machine's own snapshot ({why})");
+                let what =
+                    format!("`try_restore` rejected the state machine's own snapshot ({why})");
                 return Err(input.error(Flaw::Snapshot, &what));
             }
         }
@@ -436,7 +437,7 @@ fn check_hash_changes(log: &[Step]) -> Result<(), CheckError> {
         // Nodes compare only the hash, and would miss a divergence in what it leaves out. A machine
         // without a hash always shows "None".
         if is_changed && stays(STATE_HASH) && after.value(STATE_HASH) != "None" {
-            let what = "the snapshot has changed, but the state hash has not";
+            let what = "the snapshot changed, but the state hash did not";
             return Err(after.input.error(Flaw::StateHash, what));
         }
     }
@@ -527,7 +528,9 @@ impl Step {
         let expected = self.value(name);
         let at = expected.iter().zip(found).take_while(|(one, other)| one == other).count();
         let (expected, found) = (excerpt(expected, at), excerpt(found, at));
-        let what = format!("{name} differs from byte {at} on: {expected}, but {found} on {whom}");
+        let what = format!(
+            "{name} differs at byte {at}: expected {expected}, but found {found} on {whom}"
+        );
         Some((name, what))
     }
 }

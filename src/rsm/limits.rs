@@ -43,26 +43,26 @@ impl TableUsage {
 pub enum Shortage {
     /// The members with free disk space are no majority.
     #[error(
-        "the disks of the cluster are almost full, so it stores nothing new: an admin must free \
-         disk space, or cut the room's history with `indelible retention`"
+        "the cluster's disks are almost full, so it is not storing new data; an admin must free \
+         disk space or truncate the history with `indelible retention`"
     )]
     Disk = 1,
     /// The indexes of the history have reached their limit.
     #[error(
-        "the index of the history is full, so the cluster stores nothing new: an admin must cut \
+        "the history index is full, so the cluster is not storing new data; an admin must truncate \
          the history with `indelible retention`"
     )]
     HistoryIndex = 2,
     /// The held and awaited locks have reached their limit.
     #[error(
-        "the cluster's table of locks is full: release locks, or find unused ones with \
+        "the cluster's lock table is full; release locks, or find unused ones with \
          `indelible lock ls` and break them"
     )]
     Locks = 3,
     /// The sessions have reached their limit.
     #[error(
-        "the cluster's table of sessions is full: end unused sessions and holds, or wait until \
-         they expire"
+        "the cluster's session table is full; close unused sessions and holds, or wait for them to \
+         expire"
     )]
     Sessions = 4,
 }

@@ -59,7 +59,9 @@ pub(crate) fn advance(machine: &mut impl StateMachine, from: u32, to: u32) -> Re
     check_known(machine, to)?;
     // A machine cannot undo an activation, so it would misread the older layout of a snapshot.
     if to < from {
-        return Err(format!("it has version {to} of the service, but version {from} is active"));
+        return Err(format!(
+            "the snapshot is from version {to} of the service, but version {from} is active"
+        ));
     }
     // No version is skipped, because each activation converts the state of the one before.
     for last in from..to {
@@ -79,7 +81,7 @@ pub(super) fn check_known(machine: &impl StateMachine, version: u32) -> Result<(
     let newest = newest(machine);
     if newest < version {
         return Err(format!(
-            "the cluster has activated version {version} of the service, but this program knows \
+            "the cluster has activated version {version} of the service, but this binary supports \
              only versions up to {newest}"
         ));
     }

@@ -144,7 +144,7 @@ pub(crate) fn of_store(
 
 /// The name of a service that the table lacks.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the store belongs to the service {0:?}, but this program runs only {all}", all = names())]
+#[error("the store belongs to the service {0:?}, but this binary runs only {all}", all = names())]
 pub(crate) struct UnknownService(String);
 
 impl ServiceSpec {

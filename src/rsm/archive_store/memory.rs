@@ -70,7 +70,10 @@ impl ArchiveStore for MemoryArchive {
         let held = extent(base, &self.entries[start..length]);
         // Equal slots are not enough: the entries may belong to another history.
         if held != to {
-            return Err(ArchiveError::damaged(Path::new("memory"), format!("{held}, not {to}")));
+            return Err(ArchiveError::damaged(
+                Path::new("memory"),
+                format!("expected {to}, but found {held}"),
+            ));
         }
         let cut = self.entries.split_off(length);
         // These entries precede those of an earlier cut.

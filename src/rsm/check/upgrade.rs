@@ -46,7 +46,7 @@ fn compare_old<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckErr
         let mut shown = step.input.catch(|| step.input.apply(&mut replica))?;
         // Neither is replicated: a new program may answer new queries, and may gain a frozen view.
         shown.retain(|(name, _)| ![ANSWER, VIEW_SIZE].contains(name));
-        if let Some((_, what)) = step.difference(&shown, "the old program") {
+        if let Some((_, what)) = step.difference(&shown, "the old implementation") {
             let what = format!("under version {}, {what}", replica.version());
             return Err(step.input.error(Flaw::Version, &what));
         }
@@ -74,9 +74,13 @@ fn check_refused_commands<M: StateMachine>(machine: M, log: &[Step]) -> Result<(
         let mut shown = empty.catch(|| empty.apply(&mut replica))?;
         // Only the state must agree. The client gets a refusal in place of either reply.
         shown.retain(|(name, _)| [SNAPSHOT, CHECKSUM, EXTENT].contains(name));
-        if let Some((_, what)) = step.difference(&shown, "a replica with an empty command instead")
+        if let Some((_, what)) =
+            step.difference(&shown, "a replica that applied an empty command instead")
         {
-            let what = format!("a command has an effect before its version {version}: {what}");
+            let what = format!(
+                "a command that requires version {version} took effect before that version was \
+                 activated: {what}"
+            );
             return Err(step.input.error(Flaw::Version, &what));
         }
     }
@@ -99,7 +103,7 @@ mod tests {
         let cases = [
             ("", "early field", Flaw::Version, "slot 0: under version 1, the snapshot differs"),
             ("", "early command", Flaw::Version, "slot 1: under version 1, the reply differs"),
-            ("lenient", "lenient", Flaw::Version, "slot 2: a command has an effect before"),
+            ("lenient", "lenient", Flaw::Version, "slot 2: a command that requires version"),
             ("", "forgets version", Flaw::Snapshot, "on a replica restored after slot"),
         ];
         for (old, new, flaw, text) in cases {

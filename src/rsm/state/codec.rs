@@ -143,7 +143,7 @@ impl<'de> Visitor<'de> for TableVisitor {
 }
 
 fn next<'de, A: SeqAccess<'de>, T: Deserialize<'de>>(parts: &mut A) -> Result<T, A::Error> {
-    parts.next_element()?.ok_or_else(|| de::Error::custom("the session table is cut short"))
+    parts.next_element()?.ok_or_else(|| de::Error::custom("the session table is truncated"))
 }
 
 impl From<&Retention> for Extras {

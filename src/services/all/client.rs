@@ -29,7 +29,7 @@ pub(crate) enum Error {
     #[error(transparent)]
     Client(#[from] client::Error),
     /// The reply has the wrong type, or is no longer cached. The command's outcome is unknown.
-    #[error("the cluster's answer cannot be read: run the same release on clients and nodes")]
+    #[error("cannot decode the cluster's response; run the same release on clients and nodes")]
     Unreadable,
 }
 

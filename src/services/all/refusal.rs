@@ -15,99 +15,115 @@ const KEY_TTL_MINUTES: u64 = KEY_TTL_MS / 60_000;
 /// The rule that a refused command breaks. Replies are stored, so new variants go at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("the node cannot read this command: run the same release on clients and nodes")]
+    #[error("the node cannot decode this command; run the same release on clients and nodes")]
     Unreadable,
-    #[error("the name has no visible character: choose another name")]
+    #[error("the name has no visible characters; choose a different name")]
     EmptyName,
-    #[error("the name is longer than {NAME_BYTES_MAX} bytes: choose a shorter name")]
+    #[error("the name is longer than {NAME_BYTES_MAX} bytes; choose a shorter name")]
     LongName,
-    #[error(
-        "the name belongs to somebody else, or looks like a name that does: choose another name"
-    )]
+    #[error("the name is already taken or too similar to an existing one; choose a different name")]
     NameTaken,
-    #[error("the name belongs to an API token: choose another name")]
+    #[error("the name belongs to an API token; choose a different name")]
     NameOfToken,
-    #[error("a moderator has blocked this name or this browser: only a moderator can lift that")]
+    #[error("a moderator has blocked this name or browser; only a moderator can lift the block")]
     NameBlocked,
     #[error(
-        "the name is not claimed, or a moderator has freed it: join the room with it again, if \
-         the room takes new names"
+        "the name has not been claimed, or a moderator has freed it; join the chat room with this \
+         name again, if the room accepts new names"
     )]
     NotClaimed,
-    #[error("the room has its limit of {NAMES_MAX} names: ask a moderator to free unused ones")]
+    #[error(
+        "the chat room has reached its limit of {NAMES_MAX} names; ask a moderator to free unused \
+         names"
+    )]
     TooManyNames,
     #[error("only a moderator may do this")]
     NotModerator,
-    #[error("no line has this number")]
+    #[error("there is no message with this number")]
     NoSuchLine,
-    #[error("only its author or a moderator may hide a line")]
+    #[error("only the author or a moderator may hide a message")]
     NotAuthor,
     #[error(
-        "a name may hide {HIDDEN_PER_CLAIM_MAX} of its lines: ask a moderator to hide this one"
+        "you have reached the limit of {HIDDEN_PER_CLAIM_MAX} hidden messages per name; ask a \
+         moderator to hide this message"
     )]
     HiddenQuota,
-    #[error("the room has its limit of lines that authors may hide: ask a moderator to hide it")]
+    #[error(
+        "the chat room has reached its limit of messages hidden by their authors; ask a moderator \
+         to hide this message"
+    )]
     TooManyHidden,
     #[error(
-        "the room has its limit of hidden lines, also for moderators: hide all lines of an author, \
-         or cut old lines with `indelible retention`"
+        "the chat room has reached its limit of hidden messages, even for moderators; hide all of \
+         an author's messages instead, or remove old messages with `indelible retention`"
     )]
     HiddenReserveUsed,
-    #[error("this idempotency key was used with other content: use a new key for each request")]
+    #[error(
+        "this idempotency key was already used with different content; use a new key for each \
+         request"
+    )]
     KeyReused,
     #[error(
-        "this name has used {KEYS_PER_NAME_MAX} idempotency keys within {KEY_TTL_MINUTES} minutes: \
-         retry later, or send no key"
+        "this name has reached its limit of {KEYS_PER_NAME_MAX} idempotency keys in \
+         {KEY_TTL_MINUTES} minutes; retry later, or omit the key"
     )]
     KeyQuota,
     #[error(
-        "the cluster has got {KEYS_MAX} idempotency keys within {KEY_TTL_MINUTES} minutes: retry \
-         later, or send no key"
+        "the cluster has reached its limit of {KEYS_MAX} idempotency keys in {KEY_TTL_MINUTES} \
+         minutes; retry later, or omit the key"
     )]
     TooManyKeys,
     #[error("the question is empty")]
     EmptyQuestion,
-    #[error("the question is longer than {QUESTION_BYTES_MAX} bytes: shorten it")]
+    #[error("the question is longer than {QUESTION_BYTES_MAX} bytes; shorten it")]
     LongQuestion,
-    #[error("a poll needs 2 to {CHOICES_MAX} choices, or none for yes and no")]
+    #[error("a poll must have 2 to {CHOICES_MAX} choices; omit the choices for a yes/no poll")]
     ChoiceCount,
-    #[error("each choice needs 1 to {CHOICE_BYTES_MAX} bytes, and must differ from the others")]
+    #[error("each choice must be unique and 1 to {CHOICE_BYTES_MAX} bytes long")]
     BadChoice,
-    #[error("a poll lasts between a millisecond and 30 days, or has no time limit")]
+    #[error(
+        "the poll duration must be between 1 millisecond and 30 days; omit it for no time limit"
+    )]
     BadDuration,
-    #[error("this name has {OPEN_POLLS_PER_NAME_MAX} open polls: close one first")]
+    #[error("this name already has {OPEN_POLLS_PER_NAME_MAX} open polls; close one first")]
     PollQuota,
-    #[error("the room has its limit of {OPEN_POLLS_MAX} open polls: one must close first")]
+    #[error(
+        "the chat room has reached its limit of {OPEN_POLLS_MAX} open polls; a poll must close \
+         first"
+    )]
     TooManyPolls,
-    #[error("no poll has this number")]
+    #[error("there is no poll with this number")]
     NoSuchPoll,
     #[error("the poll is closed")]
     PollClosed,
     #[error("the poll has no such choice")]
     NoSuchChoice,
-    #[error("this name has voted in this poll already")]
+    #[error("this name has already voted in this poll")]
     NameHasVoted,
-    #[error("the open polls have their limit of {VOTES_MAX} votes: one must close first")]
+    #[error(
+        "the open polls have reached their combined limit of {VOTES_MAX} votes; a poll must close \
+         first"
+    )]
     TooManyVotes,
-    #[error("only its asker or a moderator may close a poll")]
+    #[error("only the poll's creator or a moderator may close it")]
     NotAsker,
-    #[error("a moderator has closed the room to new names: ask a moderator to open it")]
+    #[error("a moderator has closed the chat room to new names; ask a moderator to reopen it")]
     ClosedToNewNames,
     #[error(
-        "this browser has {NAMES_PER_BROWSER_MAX} names already: use one of them, or ask a \
+        "this browser already has {NAMES_PER_BROWSER_MAX} names; use one of them, or ask a \
          moderator to free one"
     )]
     BrowserQuota,
-    #[error("nobody has this name: check it in the list of names")]
+    #[error("this name is not in use; check the list of names")]
     NoSuchName,
-    #[error("the author of this line no longer has its name, so there is nobody to block")]
+    #[error("the author of this message no longer holds that name, so there is no one to block")]
     AuthorLeft,
     #[error(
-        "the room has its limit of {HIDDEN_AUTHORS_MAX} hidden authors: cut old history with \
-         `indelible retention`"
+        "the chat room has reached its limit of {HIDDEN_AUTHORS_MAX} hidden authors; truncate old \
+         history with `indelible retention`"
     )]
     TooManyHiddenAuthors,
-    #[error("the notice is longer than {NOTICE_BYTES_MAX} bytes: shorten it")]
+    #[error("the notice is longer than {NOTICE_BYTES_MAX} bytes; shorten it")]
     LongNotice,
 }
 

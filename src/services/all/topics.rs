@@ -108,33 +108,43 @@ pub(crate) enum Refusal {
     /// The write breaks a rule of the room about names or keys.
     #[error(transparent)]
     Room(#[from] super::Refusal),
-    #[error("the name of a topic has 1 to {NAME_BYTES_MAX} ASCII letters, digits, and ._:/-")]
+    #[error(
+        "a topic name must be 1 to {NAME_BYTES_MAX} characters long and contain only ASCII \
+         letters, digits and ._:/-"
+    )]
     BadName,
     #[error(
-        "the cluster has its limit of {TOPICS_MAX} topics, and this name has no share left: \
-         remove unused ones with DELETE /v1/topics/NAME"
+        "the cluster has reached its limit of {TOPICS_MAX} topics, and this caller has no quota \
+         left; delete unused topics with DELETE /v1/topics/NAME"
     )]
     TooManyTopics,
-    #[error("the topic has another last event than `if_last` says: read it, and decide again")]
+    #[error(
+        "the topic's last event does not match `if_last`; read the latest event before you retry"
+    )]
     NotLast { last: Option<Slot> },
-    #[error("the lock is not held with this token: stop the work under it")]
+    #[error("the lock is not held with this token; stop the work that the lock protects")]
     NotHeld { last: Option<Slot> },
     /// `last` is 0 for a producer that is new or forgotten.
     #[error(
-        "this producer's last `seq` is {last}, and only the next one is accepted. A new producer \
-         begins with 1, and so does one that was idle for an hour"
+        "this producer's last `seq` is {last}, and only the next number is accepted. A producer \
+         that is new or has been idle for an hour starts at 1"
     )]
     OutOfSequence { last: u64 },
-    #[error("this producer has used this `seq` for another event: count up for each event")]
+    #[error(
+        "this producer has already used this `seq` for a different event; increment `seq` for each \
+         event"
+    )]
     SequenceReused,
     #[error(
-        "the cluster has its limit of {PRODUCERS_MAX} producers, and this name has no share left: \
-         retry later, and reuse the ids of producers. Each is forgotten after an idle hour"
+        "the cluster has reached its limit of {PRODUCERS_MAX} producers, and this caller has no \
+         quota left; retry later, and reuse producer IDs. A producer expires after an hour of \
+         inactivity"
     )]
     TooManyProducers,
     #[error(
-        "the cluster has its limit of {KEPT_BYTES_MAX} bytes of kept events, and this name has no \
-         share left: delete topics with kept events, or leave out `keep`"
+        "the cluster has reached its limit of {KEPT_BYTES_MAX} bytes for events written with \
+         `keep`, and this caller has no quota left; delete topics that have such events, or omit \
+         `keep`"
     )]
     TooMuchKept,
 }

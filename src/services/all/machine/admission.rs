@@ -31,14 +31,14 @@ pub(super) fn guard(caller: &Caller<'_>, command: &[u8]) -> Result<(), String> {
 /// Clients must use their own name. Only admins may assert facts that the room cannot verify.
 fn guard_room(caller: &Caller<'_>, mut command: Command) -> Result<(), String> {
     if matches!(command, Command::Hide { .. }) {
-        caller.must_be_admin_to("hide lines")?;
+        caller.must_be_admin_to("hide messages")?;
     }
     let (by, _) = parties(&mut command);
     if by.is_moderator {
         caller.must_be_admin_to("act as a moderator")?;
     }
     if matches!(by.proof, Proof::Login | Proof::Token) {
-        caller.must_be_admin_to("act for a login or an API token")?;
+        caller.must_be_admin_to("act on behalf of a login or an API token")?;
     }
     caller.may_speak_as(&by.name.shown)
 }

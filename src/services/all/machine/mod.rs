@@ -295,7 +295,10 @@ impl StateMachine for All {
     fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         let version = self.version;
         let Some(state) = snapshot.strip_prefix(&[version as u8]) else {
-            return Err(format!("it is not version {} of the state of `all`", version as u8));
+            return Err(format!(
+                "the data is not a version {} snapshot of the service `all`",
+                version as u8
+            ));
         };
         // The old state is freed first, or a state transfer would need memory for both. Nothing
         // uses the empty state after an error: the node stops, and restarts from its store.

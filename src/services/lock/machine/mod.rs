@@ -61,7 +61,7 @@ impl StateMachine for Locks {
     /// Allows only operators to break locks.
     fn guard(&self) -> Guard {
         |caller, command| match Ask::decode(command) {
-            Some(Ask::Break { .. }) => caller.must_be_admin_to("take a lock away"),
+            Some(Ask::Break { .. }) => caller.must_be_admin_to("break a lock"),
             _ => Ok(()),
         }
     }
@@ -110,7 +110,9 @@ impl StateMachine for Locks {
     }
 
     fn check_cut(&self) -> Result<(), String> {
-        Err("the archive of the lock service holds only its record of broken locks".to_owned())
+        Err("the lock service does not support retention, because its archive holds only the \
+             record of broken locks"
+            .to_owned())
     }
 
     fn snapshot(&self) -> Vec<u8> {

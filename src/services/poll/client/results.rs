@@ -33,7 +33,7 @@ pub struct Results {
 #[derive(Debug, thiserror::Error)]
 pub enum ResultError {
     /// Another process uses the file.
-    #[error("{}: another client{} uses this file", path.display(), by(*.holder))]
+    #[error("{}: the file is in use by another client{}", path.display(), by(*.holder))]
     Held {
         /// The path of the file.
         path: PathBuf,
@@ -42,8 +42,9 @@ pub enum ResultError {
     },
     /// The file holds data that no client wrote.
     #[error(
-        "{}: line {line} is not the next result: this is no results file, or somebody has changed \
-         it. It stays as it is: give another file with --results", path.display()
+        "{}: line {line} is not the expected next result, so this is not a results file or it has \
+         been edited. The file was left unchanged; pass a different file with --results",
+        path.display()
     )]
     Foreign {
         /// The path of the file.
@@ -61,8 +62,9 @@ pub enum ResultError {
     },
     /// The cluster has another result for a poll of the file, or does not know the poll.
     #[error(
-        "{}: the result of poll {poll} is not that of this cluster, so the file belongs to another \
-         cluster. It stays as it is: give another file with --results", path.display()
+        "{}: the result of poll {poll} does not match this cluster's, so the file belongs to a \
+         different cluster. The file was left unchanged; pass a different file with --results",
+        path.display()
     )]
     OtherCluster {
         /// The path of the file.
@@ -71,15 +73,18 @@ pub enum ResultError {
         poll: PollId,
     },
     /// An editor saved the file in UTF-16.
-    #[error("{}: the file is in UTF-16. It stays as it is: save it in UTF-8", path.display())]
+    #[error(
+        "{}: the file is encoded as UTF-16 and was left unchanged; convert it to UTF-8",
+        path.display()
+    )]
     Utf16 {
         /// The path of the file.
         path: PathBuf,
     },
     /// The lock file exists already and is used for something else.
     #[error(
-        "{}: a client would use this file as its lock, but it has another content. It stays as it \
-         is: give another file with --results", path.display()
+        "{}: cannot use this file as the lock file, because it contains other data. The file was \
+         left unchanged; pass a different file with --results", path.display()
     )]
     ForeignLock {
         /// The path of the lock file.
@@ -367,7 +372,7 @@ mod tests {
         }
         std::fs::write(&path, b"\xff\xfe1\0 \0").expect("written");
         let error = Results::open(&path).expect_err("UTF-16");
-        assert!(error.to_string().contains("save it in UTF-8"), "{error}");
+        assert!(error.to_string().contains("convert it to UTF-8"), "{error}");
     }
 
     /// Fails if a file that does not hold results is shortened, written to, or locked.

@@ -136,7 +136,9 @@ impl StateMachine for Polls {
     }
 
     fn check_cut(&self) -> Result<(), String> {
-        Err("the archive of the poll service holds the results that it owes its clients".to_owned())
+        Err("the poll service does not support retention, because its archive holds results that \
+             must still be delivered to clients"
+            .to_owned())
     }
 
     fn snapshot(&self) -> Vec<u8> {

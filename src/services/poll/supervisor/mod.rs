@@ -87,7 +87,7 @@ pub async fn run(cluster: &Cluster, options: Options) {
         beat.tick().await;
         if let Err(error) = supervisor.tick().await {
             // The supervisor tries again at the next heartbeat.
-            tracing::debug!(target: LOG_TARGET, "the supervisor of polls: {error}");
+            tracing::debug!(target: LOG_TARGET, "poll supervisor error: {error}");
         }
     }
 }
@@ -305,15 +305,16 @@ impl Supervisor {
                 let since = clock(silence);
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "suspended: no quorum since {since}. This member reaches no primary, and too \
-                     few members to become one. It answers no client until it reaches a majority"
+                    "suspended: no quorum since {since}. This member cannot reach a primary, or \
+                     enough members to become the primary. It will not serve clients until it can \
+                     reach a majority"
                 );
                 self.logged.suspended = true;
             }
             (None, true) if status.leaderless.is_none() => {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "no longer suspended: this member reaches a quorum again"
+                    "no longer suspended: this member can reach a quorum again"
                 );
                 self.logged.suspended = false;
             }
@@ -335,8 +336,8 @@ impl Supervisor {
             let (id, kind) = (node.0, kind(node));
             tracing::warn!(
                 target: LOG_TARGET,
-                "the {kind}, node {id}, has missed {MISSED} heartbeats. The service goes on \
-                 without it, and stops if another member fails"
+                "{kind} node {id} has missed {MISSED} heartbeats. The service continues without \
+                 it, but will stop if another member fails"
             );
         }
         let silent = self.suspected(status, Duration::MAX);
@@ -344,7 +345,7 @@ impl Supervisor {
         for node in back {
             tracing::warn!(
                 target: LOG_TARGET,
-                "the {}, node {}, answers again", kind(&node), node.0
+                "{} node {} is responding again", kind(&node), node.0
             );
         }
         self.logged.suspected.extend(failed);

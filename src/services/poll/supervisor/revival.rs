@@ -74,7 +74,7 @@ impl Revival {
             if let Ok(Some(status)) = child.try_wait() {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "node {}, which this member has restarted, has ended: {status}",
+                    "node {}, which this member restarted, has exited: {status}",
                     node.0
                 );
             }
@@ -98,30 +98,30 @@ impl Revival {
                 continue;
             }
             let running = self.children.get(node).map(|child| {
-                format!("process {}, which this member has started, still runs", child.id())
+                format!("process {}, which this member started, is still running", child.id())
             });
             let obstacle = match running {
                 Some(running) => Some(running),
-                None if launch.store.join(STOPPED).exists() => {
-                    Some("somebody has stopped it. To bring it back, start it yourself".to_owned())
-                }
+                None if launch.store.join(STOPPED).exists() => Some(
+                    "it was stopped deliberately. To bring it back, start it manually".to_owned(),
+                ),
                 None => obstacle(cluster, me, *node, failed, &launch.store).await,
             };
             let done = match obstacle {
-                Some(obstacle) => format!("is not restarted: {obstacle}"),
+                Some(obstacle) => format!("was not restarted: {obstacle}"),
                 None => match launch.start() {
                     Ok(child) => {
                         let id = child.id();
                         self.children.insert(*node, child);
                         // If this process dies as well, the delay begins again.
                         self.missed.insert(*node, Instant::now());
-                        format!("is restarted as process {id}, and logs to {}", launch.log())
+                        format!("was restarted as process {id} and is logging to {}", launch.log())
                     }
-                    Err(error) => format!("cannot be restarted: {error}"),
+                    Err(error) => format!("could not be restarted: {error}"),
                 },
             };
             if self.logged.insert(*node, done.clone()).as_ref() != Some(&done) {
-                tracing::warn!(target: LOG_TARGET, "the backup, node {}, {done}", node.0);
+                tracing::warn!(target: LOG_TARGET, "backup node {} {done}", node.0);
             }
         }
     }
@@ -177,22 +177,22 @@ async fn obstacle(
         let Some((_, silence)) = silence else { continue };
         if Duration::from_millis(*silence) < failure_timeout(cluster) {
             return Some(format!(
-                "node {} reaches it, so only the link from here is cut",
+                "node {} can still reach it, so only the link from this member is down",
                 other.id.0
             ));
         }
         is_missed = true;
     }
     if !is_missed {
-        return Some("no other member has reported that it misses this member".to_owned());
+        return Some("no other member has confirmed that it is unreachable".to_owned());
     }
     match Store::is_free(store, &cluster.identity(), node) {
         Ok(true) => None,
         Ok(false) => {
             let store = store.display();
             Some(format!(
-                "its store {store} is in use, so its process still exists: the link is cut, or the \
-                 process is stopped"
+                "its store {store} is in use, so its process still exists; either the network link \
+                 is down or the process is suspended"
             ))
         }
         Err(error) => Some(error.to_string()),
