@@ -131,7 +131,7 @@ async fn resolve_with(name: &str, system: impl Fn(&str) -> Answer + Send + 'stat
         (Some(Some(Ok(found))), _) => Ok(found.clone()),
         (_, Some(last)) => Ok(last),
         (Some(Some(Err((kind, why)))), None) => Err(io::Error::new(*kind, why.clone())),
-        (_, None) => Err(io::Error::other("the lookup of this name broke off")),
+        (_, None) => Err(io::Error::other("the host name lookup was aborted")),
     }
 }
 
@@ -156,7 +156,7 @@ fn start_lookup(
         let start = Instant::now();
         let found = match system(&of_thread) {
             Ok(found) if found.is_empty() => {
-                Err((io::ErrorKind::NotFound, "no machine has this name".to_owned()))
+                Err((io::ErrorKind::NotFound, "the host name has no addresses".to_owned()))
             }
             Ok(found) => Ok(found),
             Err(error) => Err((error.kind(), error.to_string())),

@@ -426,11 +426,14 @@ pub enum FromNode {
 pub(crate) fn lost(Range { start, end }: &Range<Slot>) -> String {
     if start == end {
         return format!(
-            "the member has lost history from slot {start} on, but another has more of it: let \
-             that one lead, with `indelible handover`, and read again"
+            "this member has lost the history from slot {start} onward, but another member has \
+             more of it: make that member the leader with `indelible handover`, and read again"
         );
     }
-    format!("the history in the slots {start}..{end} is damaged, and the member can get no copy")
+    format!(
+        "the history in slots {start}..{end} is corrupted, and the member cannot obtain an intact \
+         copy"
+    )
 }
 
 /// Whether a report of lost slots ends a read that has reached this slot.

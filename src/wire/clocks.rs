@@ -44,11 +44,11 @@ impl ClockStatus {
         let reference = self.offsets_ms.iter().find(|(_, offset_ms)| *offset_ms == 0);
         Some(match reference.filter(|_| !self.is_agreed) {
             Some((other, _)) => format!(
-                "{clock} that of node {0}, and no majority of clocks agrees: check both. Log time \
-                 follows node {0}",
+                "{clock} the clock of node {0}, and no majority of the clocks agree: check both \
+                 clocks. Log time follows node {0}",
                 other.0
             ),
-            None => format!("{clock} the majority, and is ignored: set it right"),
+            None => format!("{clock} the majority and is being ignored: correct the clock"),
         })
     }
 
@@ -56,8 +56,8 @@ impl ClockStatus {
     pub(crate) fn log_warning(&self) -> Option<String> {
         (self.log_ahead_ms > WRONG_MS).then(|| {
             format!(
-                "log time is {} ahead of the members' clocks, so polls and keys do not expire. If \
-                 the clocks are right, run `indelible clock -f FILE --set-back`",
+                "log time is {} ahead of the members' clocks, so polls and keys are not expiring. \
+                 If the clocks are correct, run `indelible clock -f FILE --set-back`",
                 span(self.log_ahead_ms)
             )
         })

@@ -92,7 +92,9 @@ impl FromStr for ClusterId {
     fn from_str(text: &str) -> Result<ClusterId, String> {
         match uuid::Uuid::try_parse(text.trim()) {
             Ok(id) => Ok(ClusterId(id.as_u128())),
-            Err(_) => Err("expected 32 hexadecimal digits, as `status` prints them".to_owned()),
+            Err(_) => {
+                Err("expected 32 hexadecimal digits, as printed by `indelible status`".to_owned())
+            }
         }
     }
 }
@@ -174,8 +176,8 @@ impl Affiliation {
     /// Names the cluster for a message, such as `the cluster with id 4f..`.
     pub(crate) fn describe(&self) -> String {
         match self.id.settled() {
-            Some(id) => format!("the cluster with id {id}"),
-            None => "a cluster without an id".to_owned(),
+            Some(id) => format!("the cluster with ID {id}"),
+            None => "a cluster without an ID".to_owned(),
         }
     }
 }

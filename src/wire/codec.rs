@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// An error about bytes that do not encode the expected type.
 #[derive(Debug, thiserror::Error)]
-#[error("malformed: {0}")]
+#[error("malformed data: {0}")]
 pub struct Malformed(String);
 
 const KNOWN: &str = "our types have encodings of known length";

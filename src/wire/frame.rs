@@ -36,10 +36,10 @@ pub enum BadFrame {
     #[error("a frame of {0} bytes is too short")]
     Short(usize),
     /// The frame has this other version.
-    #[error("frame version {0}, but this is version {VERSION}")]
+    #[error("unsupported frame version {0} (expected {VERSION})")]
     Version(u8),
     /// The frame was damaged on the way.
-    #[error("the checksum of a frame does not match")]
+    #[error("frame checksum mismatch")]
     Checksum,
     /// The body does not encode the expected type.
     #[error(transparent)]

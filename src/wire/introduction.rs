@@ -174,10 +174,11 @@ impl Introduction {
     pub fn conflict(&self, mine: &Introduction) -> Option<String> {
         if self.restored != mine.restored {
             return Some(format!(
-                "it {}, and this node {}: they would decide the same slots twice. Keep all \
-                 stores. If a majority of the members works, recover the other member with \
-                 `indelible replace ID -f FILE --store DIR`. Only if the cluster has never run, \
-                 create that member's store as the others: from the same backup and first slot",
+                "it {}, but this node {}, so they would decide the same slots twice. Keep all \
+                 stores. If a majority of the members is working, recover the remaining member \
+                 with `indelible replace ID -f FILE --store DIR`. Only if the cluster has never \
+                 run, recreate that member's store from the same backup and first slot as the \
+                 others",
                 beginning(self.restored),
                 beginning(mine.restored)
             ));
@@ -185,9 +186,9 @@ impl Introduction {
         let (theirs, ours) = (self.members.as_ref()?, mine.members.as_ref()?);
         (theirs != ours).then(|| {
             format!(
-                "it counts the members {theirs}, and this node counts {ours}: all must begin with \
-                 the same list. Give both nodes the same cluster file, the one that the cluster \
-                 began with, and restart the node that had another"
+                "its initial members are {theirs}, but this node's are {ours}; all nodes must \
+                 start with the same list. Use the cluster's original cluster file on both nodes, \
+                 and restart the node that had a different file"
             )
         })
     }
@@ -208,9 +209,9 @@ impl Introduction {
 fn beginning(restored: Option<Digest>) -> String {
     match restored {
         Some(Digest { slot, hash }) => {
-            format!("was restored from a backup, at slot {slot} with state {hash:016x}")
+            format!("was restored from a backup (slot {slot}, state hash {hash:016x})")
         }
-        None => "began with an empty log".to_owned(),
+        None => "started with an empty log".to_owned(),
     }
 }
 
@@ -370,7 +371,7 @@ mod tests {
             assert!(other.conflict(&ours).is_some() && ours.conflict(other).is_some(), "{other:?}");
         }
         let reason = formatted.conflict(&ours).expect("another beginning");
-        assert!(reason.starts_with("it began with an empty log, and this node was restored"));
+        assert!(reason.starts_with("it started with an empty log, but this node was restored"));
         let read = frame::open::<Introduction>(&frame::seal(&ours));
         assert_eq!(read.expect("read"), ours);
     }
@@ -382,12 +383,9 @@ mod tests {
         let own = |members| Introduction::own(Some(members));
         let (three, five) = (own(members(3, 9)), own(members(5, 9)));
         let reason = five.conflict(&three).expect("other members");
-        assert!(
-            reason.contains("members 0, 1, 2, 3, 4, and this node counts 0, 1, 2:"),
-            "{reason}"
-        );
+        assert!(reason.contains("are 0, 1, 2, 3, 4, but this node's are 0, 1, 2;"), "{reason}");
         let reason = own(members(3, 2)).conflict(&three).expect("another witness");
-        assert!(reason.contains("0, 1, 2 (witness), and this node counts 0, 1, 2:"), "{reason}");
+        assert!(reason.contains("0, 1, 2 (witness), but this node's are 0, 1, 2;"), "{reason}");
         assert_eq!(three.conflict(&three), None);
         assert_eq!(Introduction::own(None).conflict(&three), None);
         assert_eq!(Introduction::missing().conflict(&three), None);

@@ -2,7 +2,7 @@
 //!
 //! A refusal is sent as a sentence, because releases 0.1.0 and 0.2.0 send and expect one. The
 //! receiver parses the sentence to choose retries, exit statuses and advice. These texts are
-//! therefore part of the protocol, and never change.
+//! therefore part of the protocol, and never change. [`readable`] rewords them for display.
 //!
 //! A sentence must match a whole template. Names, addresses and paths appear only in the template's
 //! fields, so user input cannot change which reason is recognized.
@@ -10,7 +10,11 @@
 //! Three released types format their own texts: `rsm::Caller`, `paxos::members::Impossible` and
 //! `node::Unchanged`. Tests check that these parse as the right reason.
 
+mod wording;
+
 use std::fmt::Display;
+
+pub(crate) use wording::readable;
 
 /// The categories of refusals. If members refuse for different reasons, the first category wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,46 +104,34 @@ reasons! {
 }
 
 /// The prefix of a reason if the client refuses the node.
-pub(crate) const BY_CLIENT: &str = "this client refuses the node: ";
+pub(crate) const BY_CLIENT: &str = "this client rejected the node: ";
 
 /// The prefix of a reason if a peer refuses a node's hello.
-pub(crate) const BY_PEER: &str = "refused: ";
+pub(crate) const BY_PEER: &str = "connection rejected: ";
 
 /// The prefix of a reason if a node cannot open a connection to a peer.
 pub(crate) const NOT_CONNECTED: &str = "not connected: ";
 
 impl Reason {
     /// Returns the reason that a sentence states, or `None` for an unknown sentence. The sentence
-    /// may begin with one of this module's prefixes, or with the address from [`with_address`].
+    /// may begin with one of this module's prefixes, or with the address from [`with_address`]. It
+    /// may also have the wording of [`readable`].
     pub(crate) fn parse(sentence: &str) -> Option<Reason> {
         let sentence = without_prefix(sentence);
-        REASONS.iter().map(|(reason, ..)| *reason).find(|reason| reason.fields(sentence).is_some())
+        let find = |text: &str| {
+            REASONS.iter().map(|(reason, ..)| *reason).find(|reason| reason.fields(text).is_some())
+        };
+        find(sentence).or_else(|| find(&wording::original(sentence)?))
     }
 
     /// Returns the sentence for this reason, with a value for each field.
     pub(crate) fn format(self, fields: &[&dyn Display]) -> String {
-        let mut literals = self.parts().step_by(2);
-        debug_assert_eq!(literals.clone().count(), fields.len() + 1, "the fields of {self:?}");
-        let first = literals.next().unwrap_or_default().to_owned();
-        fields.iter().zip(literals).fold(first, |all, (field, next)| format!("{all}{field}{next}"))
+        fill(self.text(), fields)
     }
 
     /// Returns the values of the fields, if the whole sentence is the text of this reason.
     pub(crate) fn fields(self, sentence: &str) -> Option<Vec<&str>> {
-        let mut parts = self.parts().peekable();
-        let (mut rest, mut fields) = (sentence.strip_prefix(parts.next()?)?, Vec::new());
-        while let (Some(name), Some(literal)) = (parts.next(), parts.next()) {
-            let (field, after) = match parts.peek() {
-                Some(_) => rest.split_once(literal)?,
-                None => (rest.strip_suffix(literal)?, ""),
-            };
-            if field.contains(' ') && !name.ends_with("..") {
-                return None;
-            }
-            fields.push(field);
-            rest = after;
-        }
-        rest.is_empty().then_some(fields)
+        fields_of(self.text(), sentence)
     }
 
     pub(crate) fn kind(self) -> Kind {
@@ -154,22 +146,52 @@ impl Reason {
         }
     }
 
-    /// Splits the text into literals and names of fields, which alternate.
-    fn parts(self) -> impl Iterator<Item = &'static str> + Clone {
-        REASONS[self as usize].2.split(['{', '}'])
+    const fn text(self) -> &'static str {
+        REASONS[self as usize].2
     }
 }
 
-/// Prefixes a refusal with the node's address, as clients report it.
+/// Splits a template into literals and names of fields, which alternate.
+fn parts(template: &str) -> impl Iterator<Item = &str> + Clone {
+    template.split(['{', '}'])
+}
+
+/// Returns the template's sentence, with a value for each field.
+fn fill(template: &str, fields: &[impl Display]) -> String {
+    let mut literals = parts(template).step_by(2);
+    debug_assert_eq!(literals.clone().count(), fields.len() + 1, "the fields of {template:?}");
+    let first = literals.next().unwrap_or_default().to_owned();
+    fields.iter().zip(literals).fold(first, |all, (field, next)| format!("{all}{field}{next}"))
+}
+
+/// Returns the values of the fields, if the whole sentence matches the template.
+fn fields_of<'s>(template: &str, sentence: &'s str) -> Option<Vec<&'s str>> {
+    let mut parts = parts(template).peekable();
+    let (mut rest, mut fields) = (sentence.strip_prefix(parts.next()?)?, Vec::new());
+    while let (Some(name), Some(literal)) = (parts.next(), parts.next()) {
+        let (field, after) = match parts.peek() {
+            Some(_) => rest.split_once(literal)?,
+            None => (rest.strip_suffix(literal)?, ""),
+        };
+        if field.contains(' ') && !name.ends_with("..") {
+            return None;
+        }
+        fields.push(field);
+        rest = after;
+    }
+    rest.is_empty().then_some(fields)
+}
+
+/// Returns a rejection as clients report it: with the node's address, and in readable wording.
 pub(crate) fn with_address(address: &str, sentence: &str) -> String {
-    let refuses = if sentence.starts_with(BY_CLIENT) { "" } else { " refuses" };
-    format!("{address}{refuses}: {sentence}")
+    let rejected = if sentence.starts_with(BY_CLIENT) { "" } else { " rejected the request" };
+    format!("{address}{rejected}: {}", readable(sentence))
 }
 
 fn without_prefix(sentence: &str) -> &str {
     let after_address = sentence.split_once(' ').and_then(|(address, rest)| {
         let by_client = rest.strip_prefix(BY_CLIENT).filter(|_| address.ends_with(':'));
-        by_client.or_else(|| rest.strip_prefix("refuses: "))
+        by_client.or_else(|| rest.strip_prefix("rejected the request: "))
     });
     let after = |prefix| sentence.strip_prefix(prefix);
     let after_prefix = [BY_CLIENT, BY_PEER, NOT_CONNECTED].into_iter().find_map(after);

@@ -55,19 +55,21 @@ impl RetentionHold {
         const RESUME: &str = "`indelible retention -f FILE --resume`";
         let RetentionHold::Step { step_ms, grace_left_ms, cuts_before } = self else {
             return format!(
-                "the retention policy is suspended since the restore, and cuts nothing. {RESUME} \
-                 resumes it"
+                "the retention policy has been suspended since the restore, so no history is being \
+                 removed. Run {RESUME} to resume it"
             );
         };
         let (step, left) = (span(step_ms), span(grace_left_ms));
         let waits = match cuts_before {
-            Some(slot) => format!("the cut of the history before slot {slot} waits {left}"),
-            None => format!("retention waits {left} before it counts a step of log time"),
+            Some(slot) => {
+                format!("truncation of the history before slot {slot} is delayed for {left}")
+            }
+            None => format!("retention is ignoring a jump in log time for another {left}"),
         };
         format!(
-            "{waits}: log time has advanced by {step} that the members' monotonic clocks did not \
-             see. If the clocks were wrong, set them right and run `indelible clock -f FILE \
-             --set-back`. If that time has passed, {RESUME} ends the wait"
+            "{waits}: log time advanced by {step} more than the members' monotonic clocks. If the \
+             system clocks were wrong, correct them and run `indelible clock -f FILE --set-back`. \
+             If that much time really passed, run {RESUME} to end the delay"
         )
     }
 }
@@ -86,5 +88,5 @@ impl History {
 
 /// Says that a reader has asked for entries below the first slot.
 pub(crate) fn gone(first: Slot) -> String {
-    format!("the history before slot {first} is gone: retention has cut it")
+    format!("the history before slot {first} has been removed by retention")
 }

@@ -105,7 +105,7 @@ pub(crate) async fn serve(
     let mut warnings = RateLimit::new(1, Duration::from_secs(60));
     let mut warn = |why: &str| {
         if warnings.try_take().is_ok() {
-            tracing::warn!("an HTTP connection was refused: {why}");
+            tracing::warn!("rejected an HTTP connection: {why}");
         }
     };
     while let Some(accepted) = ending.run_until_cancelled(listener.accept()).await {
@@ -120,9 +120,10 @@ pub(crate) async fn serve(
             }
         };
         let Some(permit) = permits.acquire().await else {
-            let mut why = format!("all {} connections of this port are in use", permits.count);
+            let mut why =
+                format!("this port has reached its limit of {} connections", permits.count);
             if permits.count < limits.connections {
-                why += ". `ulimit -n` raises the server's limit";
+                why += ". Raise the server's limit with `ulimit -n`";
             }
             warn(&why);
             if refusals.len() < REFUSALS_MAX {

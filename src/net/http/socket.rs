@@ -112,7 +112,7 @@ fn explain(response: &[u8]) -> Option<Vec<u8>> {
     if !response.starts_with(b"HTTP/1.1 414 ") && !response.starts_with(b"HTTP/1.1 431 ") {
         return None;
     }
-    let why = format!("the URL and the headers may have {BUFFER_BYTES} bytes together");
+    let why = format!("the URL and headers together exceed the limit of {BUFFER_BYTES} bytes");
     let body = serde_json::json!({ "error": "too_long", "message": why }).to_string();
     let headers = format!("content-type: application/json\r\ncontent-length: {}", body.len());
     let (before, after) = std::str::from_utf8(response).ok()?.split_once("content-length: 0")?;

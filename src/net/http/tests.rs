@@ -60,7 +60,7 @@ async fn only_connections_without_a_request_give_way() {
         busy.push(stream);
     }
     let refusal = response(&mut send(address, REQUEST).await).await;
-    assert!(refusal.starts_with("HTTP/1.1 503") && refusal.contains("all 2 conn"), "{refusal}");
+    assert!(refusal.starts_with("HTTP/1.1 503") && refusal.contains("of 2 conn"), "{refusal}");
 }
 
 /// Opens connections that each make one request, and checks that the server keeps them alive.

@@ -20,6 +20,7 @@ use super::certificate::{Certificate, date};
 use super::chain::{Authorities, Expiry, Usage};
 use super::credentials::{AUTHORITIES, Credentials, provider, read_pair};
 use super::{Error, diagnosis, pem, wrong};
+use crate::wire::reason::readable;
 
 /// The time by which a new certificate is backdated, to tolerate slow clocks.
 const CLOCK_SKEW_MAX: Duration = Duration::from_hours(24);
@@ -79,8 +80,8 @@ impl Authority {
             parsed.is_ca() && usage.is_none_or(|usage| usage.value.key_cert_sign())
         });
         if !may_sign {
-            let why = "this is not the certificate of an authority: it needs CA:TRUE in \
-                       basicConstraints, and keyCertSign if it has a keyUsage";
+            let why = "not a CA certificate: it must have CA:TRUE in basicConstraints, and \
+                keyCertSign if it has a keyUsage extension";
             return Err(wrong(certificate, why));
         }
         pem::warn_if_public(key);
@@ -154,10 +155,10 @@ impl Authority {
 
     /// Verifies a certificate that this authority has issued, with the authority as the root.
     pub(crate) fn verify(&self, pair: &Pair, owner: Owner) -> Result<(), Error> {
-        let refused = |why| Error::Wrong(format!("the authority cannot issue certificates: {why}"));
+        let refused = |why| Error::Wrong(format!("the CA cannot issue certificates: {why}"));
         let (ends, now) = (self.chain.ends(), SystemTime::now());
         if ends <= now {
-            return Err(refused(format!("it ended on {}, so replace it", date(ends))));
+            return Err(refused(format!("it expired on {} and must be replaced", date(ends))));
         }
         let chain = pem::parse_certificates(pair.certificate.as_bytes()).map_err(refused)?;
         let authorities = Authorities::of(self.chain.clone()).map_err(refused)?;
@@ -207,7 +208,7 @@ impl Authority {
     /// Returns the error for a subject that rcgen cannot copy into a certificate.
     fn unsupported_subject(&self) -> Error {
         Error::Wrong(format!(
-            "the authority {:?} repeats or combines attributes in its name, which is not \
+            "the name of the CA {:?} has repeated or multi-valued attributes, which are not \
              supported: issue the certificates with openssl",
             self.chain.subject()
         ))
@@ -252,7 +253,7 @@ pub(crate) fn check_folder(folder: &Path, owner: Owner) -> Result<(Certificate, 
     let Credentials { own, authorities, expiry, .. } = Credentials::load(folder)?;
     let verify = |usage: &Usage| authorities.verify(&own, *usage, SystemTime::now());
     let verified = owner.usages().iter().try_for_each(verify);
-    verified.map_err(|error| wrong(folder, &diagnosis::fault(&error)))?;
+    verified.map_err(|error| wrong(folder, &readable(&diagnosis::fault(&error))))?;
     Ok((own, expiry))
 }
 
@@ -300,5 +301,5 @@ fn block(label: &str, der: &[u8]) -> String {
 }
 
 fn failed(error: rcgen::Error) -> Error {
-    Error::Wrong(format!("cannot make a certificate: {error}"))
+    Error::Wrong(format!("cannot create a certificate: {error}"))
 }

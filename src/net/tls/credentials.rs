@@ -75,10 +75,13 @@ pub(super) fn read_pair(
     let loaded = loaded.map_err(|_| wrong(key_file, &diagnosis::key_fault(&chain)))?;
     if !loaded.public_key().is_some_and(|public_key| chain.put_first(&public_key)) {
         let (key, file) = (key_file.display(), file.display());
-        return Err(Error::Wrong(format!("{key} is not the key of {file}")));
+        return Err(Error::Wrong(format!("the key {key} does not match the certificate {file}")));
     }
     if chain.0.iter().map(|der| der.len()).sum::<usize>() > CHAIN_KIB_MAX << 10 {
-        let why = format!("the chain is larger than {CHAIN_KIB_MAX} KiB: keep only its issuers");
+        let why = format!(
+            "the certificate chain is larger than {CHAIN_KIB_MAX} KiB: keep only the certificate \
+             and its issuers"
+        );
         return Err(wrong(file, &why));
     }
     Ok((chain, key))
@@ -136,7 +139,7 @@ impl Credentials {
     fn check(&self, now: SystemTime) -> Result<(), String> {
         let Credentials { own, authorities, expiry, .. } = self;
         if expiry.at <= now {
-            return Err(format!("the certificate ended on {}", expiry.describe()));
+            return Err(format!("the certificate expired on {}", expiry.describe()));
         }
         let verified = authorities.verify(own, Usage::Client, now);
         verified.map_err(|error| diagnosis::fault_in(own, &authorities.certificates, &error))?;
@@ -183,7 +186,7 @@ impl ServerCertVerifier for MemberVerifier {
         _certificate: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::Error::General("only TLS 1.3 is spoken".to_owned()))
+        Err(rustls::Error::General("only TLS 1.3 is supported".to_owned()))
     }
 
     fn verify_tls13_signature(
@@ -208,11 +211,11 @@ fn pair_in(folder: &Path) -> Option<&'static str> {
 /// Returns the error for a folder without a certificate. It suggests nearby folders with one.
 fn without_pair(folder: &Path) -> Error {
     let (what, place) = match fs::read_dir(folder) {
-        Ok(_) => ("has no certificate itself".to_owned(), folder),
+        Ok(_) => ("does not contain a certificate".to_owned(), folder),
         Err(error) => {
             let what = match error.kind() {
                 ErrorKind::NotFound => "does not exist".to_owned(),
-                ErrorKind::NotADirectory => "is a file, not a folder".to_owned(),
+                ErrorKind::NotADirectory => "is a file, not a directory".to_owned(),
                 _ => format!("cannot be read ({error})"),
             };
             let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty());
@@ -225,8 +228,8 @@ fn without_pair(folder: &Path) -> Error {
     good.sort();
     let way = match good.len() {
         0 => "node.crt, client.crt or tls.crt is missing (see docs/security.md)".to_owned(),
-        1..=SHOWN_MAX => format!("give {}", good.join(" or ")),
-        _ => format!("give {} or another one beside these", good[..SHOWN_MAX].join(" or ")),
+        1..=SHOWN_MAX => format!("use {}", good.join(" or ")),
+        _ => format!("use {} or another directory next to them", good[..SHOWN_MAX].join(" or ")),
     };
     Error::Missing(format!("{} {what}: {way}", folder.display()))
 }

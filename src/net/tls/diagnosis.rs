@@ -11,12 +11,12 @@ use x509_parser::public_key::PublicKey;
 use x509_parser::x509::X509Version;
 
 use super::certificate::Certificate;
-use crate::wire::reason::Reason;
+use crate::wire::reason::{Reason, readable};
 
 const KEYS: &str = "use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
 const SIGNATURES: &str =
-    "have it signed by ECDSA with SHA-256 or SHA-384, by Ed25519, or by RSA with SHA-256 or above";
+    "have it signed with ECDSA (SHA-256 or SHA-384), Ed25519, or RSA (SHA-256 or stronger)";
 
 /// Describes what is wrong with the certificate of either end.
 pub(super) fn fault(error: &Error) -> String {
@@ -47,11 +47,11 @@ pub(super) fn fault(error: &Error) -> String {
             invalid(&format!("its signature algorithm ({name}) is not supported: {SIGNATURES}"))
         }
         CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            invalid(&format!("the key algorithm of its authority is not supported: {KEYS}"))
+            invalid(&format!("the key algorithm of its CA is not supported: {KEYS}"))
         }
         CertificateError::BadEncoding => invalid("it is not valid X.509"),
         CertificateError::Other(rule) => {
-            invalid(&format!("it breaks a rule of X.509 ({rule}): see `openssl verify`"))
+            invalid(&format!("it violates an X.509 rule ({rule}): check it with `openssl verify`"))
         }
         fault => invalid(&fault.to_string()),
     }
@@ -71,41 +71,43 @@ pub(super) fn fault_in(chain: &Certificate, authorities: &Certificate, error: &E
     let in_issuer = |parsed| {
         let issuer = issuer_of(parsed)?;
         let subject = issuer.subject().to_string();
-        Some(format!("its authority {subject:?}: {}", unsupported_key(issuer, 8192)?))
+        Some(format!("in the CA certificate {subject:?}: {}", unsupported_key(issuer, 8192)?))
     };
     if let Some(why) = own.iter().find_map(in_issuer) {
         return why;
     }
     match (error, own.iter().find(|parsed| issuer_of(parsed).is_none())) {
         (Error::InvalidCertificate(CertificateError::UnknownIssuer), Some(last)) => format!(
-            "{}: append its issuer {:?} to this file, or to ca.crt if that is a root",
-            fault(error),
+            "{}: append the certificate of its issuer {:?} to this file, or to ca.crt if the \
+             issuer is a root CA",
+            readable(&fault(error)),
             last.issuer().to_string()
         ),
-        _ => fault(error),
+        _ => readable(&fault(error)),
     }
 }
 
 /// Describes why the private key of this certificate cannot be loaded.
 pub(super) fn key_fault(certificate: &Certificate) -> String {
     let unsupported = certificate.parsed().and_then(|parsed| unsupported_key(&parsed, 4096));
-    unsupported.unwrap_or(format!("the key is damaged, or its algorithm is not supported: {KEYS}"))
+    unsupported
+        .unwrap_or(format!("the key is corrupted, or its algorithm is not supported: {KEYS}"))
 }
 
 /// Describes a flaw for which rustls rejects this leaf certificate, regardless of its issuer.
 fn unsupported_form(parsed: &X509Certificate<'_>) -> Option<String> {
     if parsed.version() != X509Version::V3 {
         return Some(
-            "the certificate has X.509 version 1, which holds no host name: have it issued with \
-             the extension subjectAltName"
+            "the certificate uses X.509 version 1, which cannot contain a host name: have it \
+             reissued with the subjectAltName extension"
                 .to_owned(),
         );
     }
     if parsed.is_ca() {
         return Some(
-            "this is the certificate of an authority (CA:TRUE): a node or client needs one that an \
-             authority has signed"
-                .to_owned(),
+            "this is a CA certificate (CA:TRUE): a node or client needs a certificate signed by a \
+             CA"
+            .to_owned(),
         );
     }
     let unknown = parsed.extensions().iter().find(|extension| {

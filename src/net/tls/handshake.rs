@@ -99,7 +99,7 @@ pub(crate) async fn accept_plain(mut socket: TcpStream) -> Result<Option<Stream>
     // The caller may have gone already.
     let _ = socket.write_all(&plain_refusal(Reason::NoTls)).await;
     let _ = timeout(DRAIN_TIMEOUT, drain(socket)).await;
-    Err("it speaks TLS, and this node has no certificate".to_owned())
+    Err("the remote side uses TLS, but this node has no certificate".to_owned())
 }
 
 /// Refuses a new connection at once, with or without TLS. The other end may retry.
@@ -218,8 +218,8 @@ fn failed(error: io::Error, folder: &Path) -> Failed {
         Some(error) => Failed::Distrusted(fault(error)),
         None if is_closed(&error) => Failed::Io(io::Error::new(
             error.kind(),
-            "it has closed the connection in the TLS handshake (it is busy, has stopped, or runs \
-             an earlier release without a certificate)",
+            "the node closed the connection during the TLS handshake (it is busy, has stopped, or \
+             runs an older release without a certificate)",
         )),
         None => Failed::Io(error),
     }

@@ -37,7 +37,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::cluster::{Access, Cluster};
 use crate::paxos::NodeId;
-use crate::wire::reason::Reason;
+use crate::wire::reason::{Reason, readable};
 use credentials::Credentials;
 use reload::{Reload, Source};
 
@@ -67,7 +67,7 @@ const HANDSHAKES_MAX: usize = 64;
 pub const NOTICE: Duration = Duration::from_hours(30 * 24);
 
 /// The remedy for that expiry. On any other machine, `certs make` would create a new authority.
-pub(crate) const RENEW: &str = "renew it where its authority's key is (see docs/security.md)";
+pub(crate) const RENEW: &str = "renew it on the machine that has the CA key (see docs/security.md)";
 
 /// Whether connections without TLS are allowed, for a process that has a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,13 +124,15 @@ impl State {
         checked.map_err(|reason| {
             let NodeId(id) = node;
             let remedy = match Reason::parse(&reason) {
-                Some(Reason::Denied) => format!("give a new tls_name and certificate to node {id}"),
+                Some(Reason::Denied) => {
+                    format!("assign a new tls_name and certificate to node {id}")
+                }
                 _ => format!(
-                    "give the folder of node {id}, which `indelible certs node {id} -f FILE` \
-                     creates"
+                    "use the certificate directory of node {id}, which you can create with \
+                     `indelible certs node {id} -f FILE`"
                 ),
             };
-            wrong(folder, &format!("{reason}: {remedy}"))
+            wrong(folder, &format!("{}: {remedy}", readable(&reason)))
         })
     }
 }

@@ -55,7 +55,10 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
 pub(super) fn warn_if_public(path: &Path) {
     if fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o004 != 0) {
         let path = path.display();
-        tracing::warn!(target: LOG_TARGET, "other users can read the key {path}: chmod 600 it");
+        tracing::warn!(
+            target: LOG_TARGET,
+            "the key {path} is readable by other users: restrict it with `chmod 600`"
+        );
     }
 }
 
@@ -66,7 +69,7 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
     let metadata = file.metadata()?;
     if !metadata.is_file() {
-        let kind = if metadata.is_dir() { "a folder" } else { "a pipe or a device" };
+        let kind = if metadata.is_dir() { "a directory" } else { "a pipe or a device" };
         return Err(io::Error::other(format!("this is {kind}, not a regular file")));
     }
     text::read_all(file, FILE_MIB_MAX)
@@ -78,7 +81,8 @@ fn content(path: &Path) -> Result<Vec<u8>, Error> {
         match error.kind() {
             ErrorKind::NotFound => Error::Missing(line),
             ErrorKind::PermissionDenied => Error::Wrong(format!(
-                "{line}. Give this user a copy of the folder that it owns: see docs/security.md"
+                "{line}. Use a copy of the directory that is owned by this user: see \
+                 docs/security.md"
             )),
             _ => Error::Wrong(line),
         }
@@ -93,10 +97,10 @@ pub(super) fn parse_certificates(content: &[u8]) -> Result<Certificate, String> 
         let der = block.decode::<CertificateDer<'_>>();
         let der = der.filter(|der| certificate::parse(der).is_some());
         let number = all.len() + 1;
-        all.push(der.ok_or_else(|| format!("certificate {number} is damaged or cut short"))?);
+        all.push(der.ok_or_else(|| format!("certificate {number} is corrupted or truncated"))?);
     }
     if all.is_empty() {
-        return Err(format!("this is no certificate: {}", describe(content, &blocks, "x509")));
+        return Err(format!("not a certificate: {}", describe(content, &blocks, "x509")));
     }
     Ok(Certificate(all))
 }
@@ -107,7 +111,7 @@ fn parse_key(content: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     let text = ascii(content);
     let blocks = blocks(&text);
     let Some(block) = blocks.iter().find(|block| LABELS.contains(&block.label)) else {
-        return Err(format!("this is no private key: {}", describe(content, &blocks, "pkey")));
+        return Err(format!("not a private key: {}", describe(content, &blocks, "pkey")));
     };
     // The older formats mark encryption in a header.
     if block.label.starts_with("ENCRYPTED") || block.body.is_some_and(|it| it.contains("DEK-Info"))
@@ -116,7 +120,7 @@ fn parse_key(content: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
                     with `openssl pkey -in FILE -out NEW`"
             .to_owned());
     }
-    block.decode().ok_or_else(|| "the key is damaged or cut short".to_owned())
+    block.decode().ok_or_else(|| "the key is corrupted or truncated".to_owned())
 }
 
 /// Returns the ASCII characters of a text in UTF-8, UTF-16 or a code page.
@@ -151,16 +155,16 @@ fn describe(content: &[u8], blocks: &[Block<'_>], command: &str) -> String {
             "it is a PKCS #7 bundle: unpack it with `openssl pkcs7 -print_certs`".to_owned()
         }
         (Some("TRUSTED CERTIFICATE" | "X509 CERTIFICATE"), _) if command == "x509" => {
-            format!("it has a format of OpenSSL's own: {}", convert(""))
+            format!("it is in an OpenSSL-specific format: {}", convert(""))
         }
         (Some(label), _) => {
             format!("its PEM block has the label {:?}", &label[..label.len().min(40)])
         }
         (None, []) => "the file is empty".to_owned(),
         (None, [SEQUENCE, ..]) if !content.is_ascii() => format!(
-            "it is binary, not PEM: {}, or a .pfx file with `openssl pkcs12`",
+            "it is binary, not PEM: {} (for a .pfx file, use `openssl pkcs12`)",
             convert(" -inform der")
         ),
-        (None, _) => format!("no line begins with {}, as in a PEM file", BEGIN.trim_end()),
+        (None, _) => format!("it is not a PEM file (no line starts with {})", BEGIN.trim_end()),
     }
 }

@@ -66,7 +66,7 @@ impl Source {
         let (new, unlisted) = (self.access()?, NodeId(u16::MAX));
         match &self.cluster {
             Ok(file) if new.name_of(unlisted) != old.name_of(unlisted) => {
-                Err(wrong(file, "this is the file of another cluster"))
+                Err(wrong(file, "this file describes a different cluster"))
             }
             _ => Ok(new),
         }
@@ -127,7 +127,7 @@ impl Tls {
         match &error {
             None => tracing::info!(
                 target: LOG_TARGET,
-                "read the certificate and the rights again: valid until {}",
+                "reloaded the certificate and permissions; the certificate is valid until {}",
                 self.state().credentials.expiry.describe()
             ),
             Some(line) if is_requested || last.error.as_ref() != Some(line) => {
@@ -143,7 +143,7 @@ impl Tls {
     fn replace_state(&self, member: Option<NodeId>) -> Option<String> {
         let (source, old, mut errors) = (&self.0.source, self.state(), Vec::new());
         let access = source.access_after(&old.access).unwrap_or_else(|error| {
-            errors.push(format!("{error}: the old rights stay in use"));
+            errors.push(format!("{error}; keeping the previous permissions"));
             old.access.clone()
         });
         let read = || {
@@ -154,7 +154,9 @@ impl Tls {
         };
         let new = read().unwrap_or_else(|error| {
             let until = old.credentials.expiry.describe();
-            errors.push(format!("{error}: the old certificate stays in use, until {until}"));
+            errors.push(format!(
+                "{error}; keeping the previous certificate, which is valid until {until}"
+            ));
             State { credentials: Arc::clone(&old.credentials), access: access.clone() }
         });
         let is_same = new.credentials.is_same(&old.credentials);
@@ -191,9 +193,9 @@ impl Tls {
     pub(super) fn warning(&self, now: SystemTime) -> Option<String> {
         let (state, folder) = (self.state(), self.0.source.folder.display());
         let expiry = &state.credentials.expiry;
-        let ends = if expiry.at <= now { "ended" } else { "ends" };
+        let ends = if expiry.at <= now { "expired" } else { "expires" };
         let remedy = match expiry.issuer {
-            Some(_) => "renew or replace that authority (see docs/security.md)",
+            Some(_) => "renew or replace that CA (see docs/security.md)",
             None => RENEW,
         };
         (expiry.at <= now + NOTICE).then(|| {

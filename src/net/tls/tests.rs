@@ -108,18 +108,18 @@ fn a_wrong_folder_is_refused_with_the_reason() {
     let past = ours.sign("a", Owner::Client, SystemTime::now() - DAY / 2).expect("a pair");
     let trusted = &ours.pair().certificate;
     write(folder.path(), trusted, &one, &two);
-    assert!(read().contains("node.key is not the key of"), "{}", read());
+    assert!(read().contains("node.key does not match the certificate"), "{}", read());
     write(folder.path(), &other.pair().certificate, &one, &one);
-    assert!(read().contains("no authority in ca.crt has signed"), "{}", read());
+    assert!(read().contains("is not signed by any CA in ca.crt"), "{}", read());
     write(folder.path(), trusted, &past, &past);
-    assert!(read().contains("node.crt: the certificate ended on"), "{}", read());
+    assert!(read().contains("node.crt: the certificate expired on"), "{}", read());
     write(folder.path(), "nothing", &one, &one);
-    assert!(read().contains("ca.crt: this is no certificate"), "{}", read());
+    assert!(read().contains("ca.crt: not a certificate"), "{}", read());
     let of_another = ours.sign("node-1.room", Owner::Member, ends).expect("a pair");
     write(folder.path(), trusted, &of_another, &of_another);
     let tls = Tls::read(Mode::Require, folder.path(), &cluster(), None).expect("a certificate");
     let why = tls.check_own(NodeId(0)).expect_err("another node").to_string();
-    assert!(why.contains("not for node-0.room: give the folder of node 0"), "{why}");
+    assert!(why.contains("not for node-0.room: use the certificate directory of node 0"), "{why}");
 }
 
 /// Fails if the error for a wrong folder does not suggest the correct folder nearby.
@@ -132,13 +132,13 @@ fn a_wrong_folder_leads_to_the_right_one() {
     let pair = ours.sign("ann", Owner::Client, SystemTime::now() + DAY).expect("a pair");
     write(&right, &ours.pair().certificate, &pair, &pair);
     let cases = [
-        (parent.path().to_owned(), "has no certificate itself"),
+        (parent.path().to_owned(), "does not contain a certificate"),
         (parent.path().join("client-an"), "does not exist"),
-        (right.join("node.crt"), "is a file, not a folder"),
+        (right.join("node.crt"), "is a file, not a directory"),
     ];
     for (wrong, what) in cases {
         let why = Tls::read(Mode::Require, &wrong, &cluster(), None).expect_err("refused");
-        let expected = format!("{} {what}: give {}", wrong.display(), right.display());
+        let expected = format!("{} {what}: use {}", wrong.display(), right.display());
         assert_eq!(why.to_string(), expected);
     }
 }
@@ -185,14 +185,17 @@ fn a_reload_checks_like_a_start_and_applies_the_valid_parts() {
     };
     assert!(reload("node-1.room", Owner::Member, "").contains("not for node-0.room"));
     let why = reload("node-0.room", Owner::Client, "denied = [\"bob\"]");
-    assert!(why.contains("only that of a client") && why.contains("old certificate"), "{why}");
+    assert!(
+        why.contains("not a node certificate") && why.contains("previous certificate"),
+        "{why}"
+    );
     assert!(tls.ends() == before && tls.access().denied.contains("bob"));
-    assert!(reload("node-0.room", Owner::Member, "denied = [").contains("the old rights stay"));
+    assert!(reload("node-0.room", Owner::Member, "denied = [").contains("previous permissions"));
     assert!(date(tls.ends()) == date(later) && tls.access().denied.contains("bob"));
     assert_eq!(reload("node-0.room", Owner::Member, ""), "");
     fs::write(&file, members.replace("\"room\"", "\"hall\"")).expect("writes");
     tls.renew();
-    assert!(tls.reload_error().is_some_and(|why| why.contains("the file of another cluster")));
+    assert!(tls.reload_error().is_some_and(|why| why.contains("describes a different cluster")));
     assert_eq!(tls.access().name_of(NodeId(0)), "node-0.room");
 }
 
@@ -261,12 +264,12 @@ fn the_earliest_expiry_in_the_chain_counts() {
         let tls = read(root, middle).expect("a certificate");
         assert!(tls.ends() > after(days - 1) && tls.ends() <= after(days), "{whose}");
         let warning = tls.warning(SystemTime::now()).expect("a warning");
-        assert!(warning.contains(&format!("with its authority \"CN={whose}\"")), "{warning}");
+        assert!(warning.contains(&format!("of its CA \"CN={whose}\"")), "{warning}");
     }
     assert!(read(200, 200).expect("a certificate").ends() > after(99));
     for (root, middle, whose) in [(200, -2, "CN=Middle"), (-2, 200, "CN=Root")] {
         let why = read(root, middle).expect_err("ended").to_string();
-        assert!(why.contains("the certificate ended on") && why.contains(whose), "{why}");
+        assert!(why.contains("the certificate expired on") && why.contains(whose), "{why}");
     }
 }
 
@@ -304,7 +307,7 @@ fn pem_is_read_as_people_save_and_join_it() {
     assert_eq!(count(&[own.as_bytes(), &utf16(other)].concat()), Ok(2));
     assert_eq!(count(format!("{own}# {other}").as_bytes()), Ok(1));
     let cut = count(format!("{own}{}", &other[..100]).as_bytes());
-    assert_eq!(cut, Err("certificate 2 is damaged or cut short".to_owned()));
+    assert_eq!(cut, Err("certificate 2 is corrupted or truncated".to_owned()));
 }
 
 /// Fails if the reader waits for a pipe, or reads a device or a long file to its end.
@@ -317,7 +320,7 @@ fn only_regular_files_within_the_limit_are_read() {
     let cases = [
         (pipe.as_path(), "a pipe or a device"),
         (Path::new("/dev/zero"), "a pipe or a device"),
-        (folder.path(), "a folder"),
+        (folder.path(), "a directory"),
         (&long, "the limit of 1 MiB"),
     ];
     for (path, expected) in cases {
@@ -336,5 +339,5 @@ fn a_chain_that_no_handshake_carries_is_refused() {
     let bundle: String = (0..3).map(|_| issuer(&"x".repeat(12 << 10), 9, None).pem()).collect();
     fs::write(folder.path().join("node.crt"), pair.certificate + &bundle).expect("writes");
     let why = Tls::read(Mode::Require, folder.path(), &cluster(), None).expect_err("refused");
-    assert!(why.to_string().contains("the chain is larger than 60 KiB"), "{why}");
+    assert!(why.to_string().contains("chain is larger than 60 KiB"), "{why}");
 }

@@ -90,13 +90,14 @@ fn each_reason_has_its_released_text() {
         let values: Vec<&dyn Display> = fields.iter().map(|field| field as _).collect();
         assert_eq!(reason.format(&values), sentence);
         assert_eq!(reason.fields(sentence).as_deref(), Some(fields));
-        let by_client = format!("this client refuses the node: {sentence}");
-        assert_eq!(with_address("[::1]:7", &by_client), format!("[::1]:7: {by_client}"));
-        assert_eq!(with_address("a:1", sentence), format!("a:1 refuses: {sentence}"));
-        let prefixes = ["", "a:1 refuses: ", "refused: ", "not connected: "];
+        let (by_client, shown) = (format!("{BY_CLIENT}{sentence}"), readable(sentence));
+        assert_eq!(with_address("[::1]:7", &by_client), format!("[::1]:7: {BY_CLIENT}{shown}"));
+        assert_eq!(with_address("a:1", sentence), format!("a:1 rejected the request: {shown}"));
+        let prefixes = ["", "a:1 rejected the request: ", BY_PEER, NOT_CONNECTED];
         let reported = prefixes.map(|prefix| format!("{prefix}{sentence}"));
         for reported in reported.into_iter().chain([format!("a:1: {by_client}"), by_client]) {
             assert_eq!(Reason::parse(&reported), Some(reason), "{reported}");
+            assert_eq!(Reason::parse(&readable(&reported)), Some(reason), "{reported}");
         }
     }
 }
@@ -126,7 +127,7 @@ fn text_of_users_does_not_choose_the_reason() {
         let cases = [
             (format!("this is cluster \"room\", not {text:?}"), Some(Reason::OtherCluster)),
             (
-                format!("this is cluster \"a refuses: {text}\", not \"b\""),
+                format!("this is cluster \"a rejected the request: {text}\", not \"b\""),
                 Some(Reason::OtherCluster),
             ),
             (
