@@ -79,7 +79,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         is_preview: bool,
     ) -> Result<RetentionReport, NoChange> {
         let node = self.replica.config().node.0;
-        let not_now = |_| NoChange { why: format!("node {node} does not lead now"), passes: true };
+        let not_now =
+            |_| NoChange { why: format!("node {node} is not currently the leader"), passes: true };
         // This comes first, because a leader that was elected during a stall never becomes ready.
         if self.replica.is_leading() {
             self.check_history_for(order.as_ref())?;
@@ -98,7 +99,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         };
         let Ok(plan) = self.executor.archive().attempt(|| planner.plan(order)) else {
             let passes = !self.unrepaired().any(|part| part.is_lost);
-            let why = format!("that needs damaged history of node {node}: see `indelible status`");
+            let why = format!(
+                "the command depends on history that is corrupted on node {node}: see `indelible \
+                 status`"
+            );
             return Err(NoChange { why, passes });
         };
         let Plan { command, report } = plan?;
@@ -114,9 +118,10 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     fn check_history_for(&self, order: Option<&Retain>) -> Result<(), NoChange> {
         let has_loss = self.unrepaired().any(|part| part.is_lost);
         let why = if has_loss && self.condition() == Condition::Stalled {
-            "applies no command, because a cut needs lost history"
+            "has stopped applying commands because a truncation depends on lost history"
         } else if has_loss && order.is_some_and(starts_cuts) {
-            "has lost history, at which the cuts of a policy would stop all writes"
+            "has lost part of its history, so a retention policy would block all writes when it \
+             truncates that part"
         } else {
             return Ok(());
         };
@@ -132,7 +137,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     /// Says why this node cannot propose the command now.
     pub(crate) fn set_time_back(&mut self) -> Result<(), String> {
         let node = self.replica.config().node.0;
-        let not_now = |_| format!("node {node} does not lead: try again");
+        let not_now = |_| format!("node {node} is not the leader: try again");
         let mut proposer = self.replica.proposer().map_err(not_now)?;
         let config = proposer.replica().config();
         proposer.propose(self.clocks.set_back(config, &self.executor, &self.peers)?);

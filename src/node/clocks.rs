@@ -160,14 +160,16 @@ impl Clocks {
         if !awaited.is_empty() {
             let nodes = if awaited.len() > 1 { "nodes" } else { "node" };
             return Err(format!(
-                "every member must know this command: upgrade, start or remove {nodes} {}",
+                "every member must support this command: upgrade, start or remove {nodes} {}",
                 list(&awaited)
             ));
         }
         // Among clocks that all differ, the majority time is only one more wrong time.
         let status = self.status(config, &peers.reports, executor.time_ms());
         if !status.is_some_and(|status| status.is_agreed) {
-            return Err("the clocks of no majority agree: set them right first".to_owned());
+            return Err(
+                "no majority of the members' clocks agree: correct the clocks first".to_owned()
+            );
         }
         Ok(Command::SetTime(self.time_ms()))
     }

@@ -14,13 +14,13 @@ use crate::wire::protocol::HANDOVER;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoSuccessor {
     /// This node does not lead.
-    #[error("node {} does not lead", .0.0)]
+    #[error("node {} is not the leader", .0.0)]
     NotLeading(NodeId),
     /// The chosen member cannot lead.
-    #[error("node {} cannot lead: it {}", .0.0, .1)]
+    #[error("node {} cannot become the leader: it {}", .0.0, .1)]
     Unfit(NodeId, Obstacle),
     /// No other member can lead.
-    #[error("no other member can lead{}", reasons(.0))]
+    #[error("no other member can become the leader{}", reasons(.0))]
     Nobody(Vec<(NodeId, Obstacle)>),
 }
 
@@ -99,7 +99,7 @@ fn obstacle(node: NodeId, replica: &Replica, versions: &PeerVersions) -> Option<
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Obstacle::Leads => f.write_str("leads already"),
+            Obstacle::Leads => f.write_str("is already the leader"),
             Obstacle::Witness => f.write_str("is a witness"),
             Obstacle::Silent => f.write_str("does not answer"),
             Obstacle::EarlierRelease => f.write_str("runs an earlier release"),
@@ -212,12 +212,12 @@ mod tests {
         echo(&mut node, 4, OLDEST, 5000);
         echo(&mut node, 0, NEWEST, 904);
         let none = node.successor(None).expect_err("nobody can").to_string();
-        let expected = "no other member can lead: node 3 is a witness, node 4 runs an earlier \
-                        release, node 5 does not answer, node 0 lags by 4,096 slots, node 1 does \
-                        not answer";
+        let expected = "no other member can become the leader: node 3 is a witness, node 4 runs an \
+            earlier release, node 5 does not answer, node 0 lags by 4,096 slots, node 1 does not \
+            answer";
         assert_eq!(none, expected);
         let unfit = node.successor(Some(NodeId(0))).expect_err("it lags").to_string();
-        assert_eq!(unfit, "node 0 cannot lead: it lags by 4,096 slots");
+        assert_eq!(unfit, "node 0 cannot become the leader: it lags by 4,096 slots");
         echo(&mut node, 1, NEWEST, 905);
         assert_eq!(node.successor(None), Ok(NodeId(1)));
         echo(&mut node, 5, NEWEST, 5000);

@@ -38,16 +38,16 @@ pub enum Error<E> {
     Shelf(#[from] Arc<ArchiveError>),
     /// The log starts at this slot, and no intact snapshot covers the earlier slots.
     #[error(
-        "the log begins at slot {0}, and no intact snapshot covers the slots below: this node has \
-         lost a part of its history. Move the folder away, keep it, and bring the node back with \
-         `indelible replace ID -f FILE --store DIR`"
+        "the log starts at slot {0}, but no intact snapshot covers the earlier slots, so this node \
+         has lost part of its history. Move the store directory away (do not delete it), and \
+         recover the node with `indelible replace ID -f FILE --store DIR`"
     )]
     NoSnapshot(Slot),
     /// The log has lost these decided slots, and there is no other member to fetch them from.
     #[error(
-        "the slots {}..{} of the log are damaged, and there is no other member that has them. Keep \
-         this folder, and begin a new cluster with a backup: `indelible restore BACKUP -f FILE \
-         --id ID --store DIR`. `indelible inspect --held STORE` prints the messages that are left",
+        "slots {}..{} of the log are corrupted, and no other member has them. Keep this store \
+         directory, and create a new cluster from a backup: `indelible restore BACKUP -f FILE --id \
+         ID --store DIR`. `indelible inspect --held STORE` prints the remaining messages",
         .0.start, .0.end
     )]
     LostSlots(Range<Slot>),
@@ -66,18 +66,18 @@ pub enum Error<E> {
     },
     /// A newer store of the same node has replaced this one.
     #[error(
-        "a newer store of node {} has replaced this one, and votes in its place. Start the node on \
-         that store. If it is gone, move this folder away, and run `indelible replace {} -f FILE \
-         --store DIR`. Keep this folder until `indelible audit STORE..` has proved the other \
-         stores",
+        "this store has been replaced by a newer store of node {}, which now votes in its place. \
+         Start the node on the newer store. If that store is lost, move this directory away and \
+         run `indelible replace {} -f FILE --store DIR`. Keep this directory until `indelible \
+         audit STORE..` has verified the other stores",
         .0.0, .0.0
     )]
     Replaced(NodeId),
     /// This store is empty, but another member has recorded an earlier store of this node.
     #[error(
-        "node {} knows an earlier store of node {}, but this one is empty: a vote from it could \
-         undo what was acknowledged. If the earlier store still exists, start the node on that \
-         one. {}",
+        "node {} knows of a previous store of node {}, but this store is empty: voting with it \
+         could undo acknowledged writes. If the previous store still exists, start the node on \
+         that store. {}",
         by.0, node.0, remedy(*node, *members)
     )]
     Unadmitted {
@@ -90,7 +90,7 @@ pub enum Error<E> {
     },
     /// This node was removed from the cluster, and the new configuration has a leader.
     #[error(
-        "node {} was removed in slot {since}: what is left of this store may be removed",
+        "node {} was removed from the cluster at slot {since}; its store can be deleted",
         node.0
     )]
     Removed {
@@ -116,21 +116,21 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
     // A peer that has found a fork reports no count.
     let evidence = if recorded > held {
         format!(
-            "this store holds {held} promises and votes, but node {by} knows of {recorded}, so \
-             this node must not vote"
+            "this store's count of promises and votes is {held}, but node {by} has recorded \
+             {recorded}, so this node must not vote"
         )
     } else if held > 0 {
         format!(
-            "this store has decided different commands than node {by}, which has a later \
-             membership. Writes that only this store's side acknowledged are not in the other \
-             log (`indelible inspect --entries STORE` prints them). The store is a fork"
+            "this store has decided different commands than node {by}, which has a newer \
+             membership. Writes that only this store's side acknowledged are not in the other log \
+             (`indelible inspect --entries STORE` prints them). The store has forked"
         )
     } else {
         return format!(
-            "this store and that of node {by} are on two sides of a fork, and the members cannot \
-             tell which side is true. One side runs on old copies or clones. Keep all folders: \
-             `indelible audit STORE..` compares them. Stop the nodes that run on copies, and then \
-             restart the members on their true stores"
+            "this store and the store of node {by} have forked, and the members cannot tell which \
+             side is correct. One side is running on old copies or clones. Keep all store \
+             directories, and compare them with `indelible audit STORE..`. Stop the nodes that are \
+             running on copies, and then restart the members on their original stores"
         );
     };
     // A clone that has run elsewhere may have seen more votes or changes than the real members.
@@ -154,16 +154,16 @@ fn remedy(node: NodeId, members: u16) -> String {
     }
     if members == 1 {
         return format!(
-            "If it is lost: this node lists no other member, but its cluster has grown. Update the \
-             cluster file with `indelible members --write FILE`, and run `indelible replace {} -f \
-             FILE --store DIR` with a new folder",
+            "If it is lost, note that the cluster has grown, but this node's cluster file lists no \
+             other member. Update the file with `indelible members --write FILE`, and run \
+             `indelible replace {} -f FILE --store DIR` with a new directory",
             node.0
         );
     }
     format!(
-        "If it is lost: a member of a cluster of two cannot be replaced. Keep the other member's \
-         store: `indelible backup --from-store DIR --to BACKUP` saves it for a new cluster. \
-         {LOST_MAJORITY}"
+        "If it is lost, the member cannot be replaced, because the cluster has only two members. \
+         Keep the other member's store, and back it up for a new cluster with `indelible backup \
+         --from-store DIR --to BACKUP`. {LOST_MAJORITY}"
     )
 }
 
@@ -434,7 +434,7 @@ mod tests {
             Node::open(config, wal, RecoveredFiles::default(), Stateless)
         };
         let refused = opened(1).map(drop).expect_err("nobody has them").to_string();
-        assert!(refused.starts_with("the slots 1..3 of the log are damaged"), "{refused}");
+        assert!(refused.starts_with("slots 1..3 of the log are corrupted"), "{refused}");
         assert!(opened(3).is_ok());
     }
 }

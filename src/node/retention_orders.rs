@@ -90,7 +90,7 @@ impl<M: StateMachine> Planner<'_, M> {
         let nodes = if older.is_empty() { unheard } else { older };
         let plural = if nodes.len() > 1 { "s" } else { "" };
         Err(format!(
-            "retention needs release 0.4.0 or later on every member: {step} node{plural} {}",
+            "retention requires release 0.4.0 or later on every member: {step} node{plural} {}",
             list(&nodes)
         ))
     }
@@ -110,14 +110,16 @@ impl<M: StateMachine> Planner<'_, M> {
             // Such a slot is mistyped or from another cluster, and would cut everything.
             Retain::Before(slot) if slot > self.executor.applied() => {
                 let end = self.executor.applied();
-                return Err(refusal(format!("the log ends at slot {end}, before slot {slot}")));
+                return Err(refusal(format!(
+                    "slot {slot} is beyond the end of the log (slot {end})"
+                )));
             }
             // A cut by slot and a request for a snapshot do not depend on time.
             Retain::Before(_) | Retain::Snapshot => return Ok(Command::Retain(order)),
             // Only a time check or a restore can make a cut wait, and a member of 0.4.0
             // would not know the order.
             Retain::Resume if !self.executor.retention().is_aging() => {
-                return Err(refusal("no cut waits".to_owned()));
+                return Err(refusal("there is no pending truncation to resume".to_owned()));
             }
             // The cuts that wait are by age, so they need the check of the clocks.
             Retain::Resume => order,
@@ -136,15 +138,16 @@ impl<M: StateMachine> Planner<'_, M> {
         // Without the majority time, nothing shows whether log time is ahead.
         if self.time_ms == 0 {
             return Err(NoChange {
-                why: "too few members report their clocks".into(),
+                why: "too few members have reported their clocks".into(),
                 passes: true,
             });
         }
         let ahead_ms = self.executor.time_ms().saturating_sub(self.time_ms);
         if ahead_ms > WRONG_MS {
             return Err(refusal(format!(
-                "log time is {} ahead of the members' clocks, so the history would seem that much \
-                 older. If the clocks are right, run `indelible clock -f FILE --set-back` first",
+                "log time is {} ahead of the members' clocks, so the history would appear that \
+                 much older than it is. If the clocks are correct, run `indelible clock -f FILE \
+                 --set-back` first",
                 span(ahead_ms)
             )));
         }

@@ -122,7 +122,11 @@ impl Encoder {
             if fault.is_none() {
                 fault = out.write_all(piece).err();
             }
-            if fault.is_some() { Err(io::Error::other("the stream has failed")) } else { Ok(()) }
+            if fault.is_some() {
+                Err(io::Error::other("an earlier write to the snapshot stream failed"))
+            } else {
+                Ok(())
+            }
         });
         let outcome = frozen::write(&**state, &mut counter);
         // The stream's own error names the cause, whatever the view has made of it.

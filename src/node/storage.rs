@@ -53,8 +53,8 @@ impl Storage<Store, DiskArchive> {
                     path: path.to_owned(),
                     found: format!("node {}", node.0),
                     expected: format!(
-                        "a member of cluster {name}, which has {members}, from 0 on. A new member \
-                         gets its store from `server::join`"
+                        "a member of cluster {name}, whose member count is {members} (node IDs \
+                         start at 0). Use `server::join` to create the store of a new member"
                     ),
                 }));
             }

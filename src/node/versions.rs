@@ -111,8 +111,8 @@ impl Versions {
             }
         }
         format!(
-            "this command needs version {version} of the service, which was not active: \
-             {remedy}send it again"
+            "this command requires service version {version}, which was not active: {remedy}send \
+             the command again"
         )
     }
 

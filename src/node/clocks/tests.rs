@@ -122,8 +122,10 @@ fn the_earlier_of_two_clocks_decides() {
     cluster.offsets_ms[0] = YEAR_MS;
     cluster.run(50);
     assert_eq!(cluster.send(0, &[]), 0);
-    assert!(cluster.warnings()[0].contains("that of node 1, and no majority of clocks agrees"));
-    assert!(cluster.node(0).set_time_back().is_err_and(|why| why.contains("no majority agree")));
+    assert!(cluster.warnings()[0].contains("of node 1, and no majority of the clocks agree"));
+    assert!(
+        cluster.node(0).set_time_back().is_err_and(|why| why.contains("correct the clocks first"))
+    );
 }
 
 /// Fails if a released member stops log time, if its timestamp passes the leader unchecked, if a

@@ -81,7 +81,7 @@ impl SnapshotJob {
                 write(&mut Pieces(|piece: &[u8]| {
                     // A large state takes many seconds to write, which a shutdown must not await.
                     if is_cancelled() {
-                        return Err(io::Error::other("the node stops"));
+                        return Err(io::Error::other("the node is shutting down"));
                     }
                     out.write_all(piece)
                 }))
@@ -90,7 +90,7 @@ impl SnapshotJob {
         // The log is trimmed by the snapshots that a restart would find, so they are read back.
         let stored = store.stored()?;
         let (_, bytes) = stored.iter().find(|(slot, _)| *slot == self.slot()).ok_or_else(|| {
-            damaged(format!("the new snapshot of slot {} cannot be read back", self.slot()))
+            damaged(format!("cannot read back the new snapshot at slot {}", self.slot()))
         })?;
         self.offer(hash, bytes.clone());
         Ok(Event::Kept(self.slot(), SnapshotToken::of_older(&stored)))
@@ -145,7 +145,7 @@ fn copy(bytes: &SnapshotBytes, expected: u64, out: &mut dyn Write) -> io::Result
         out.write_all(&piece)?;
     }
     if hash.value() != expected {
-        return Err(io::Error::other("a received snapshot has changed on the disk"));
+        return Err(io::Error::other("a received snapshot was corrupted on disk (hash mismatch)"));
     }
     Ok(())
 }

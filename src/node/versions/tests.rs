@@ -43,13 +43,16 @@ impl TestCluster<Counter> {
 #[test]
 fn a_version_waits_for_the_last_member() {
     let mut cluster = TestCluster::knowing([2, 2, 1]);
-    let refusal = "this command needs version 2 of the service, which was not active: ";
-    assert_eq!(cluster.send(1, "tag"), format!("{refusal}upgrade node 2, and send it again"));
+    let refusal = "this command requires service version 2, which was not active: ";
+    assert_eq!(
+        cluster.send(1, "tag"),
+        format!("{refusal}upgrade node 2, and send the command again")
+    );
     assert_eq!((cluster.send(2, "add").as_str(), cluster.versions()), ("ok", vec![1; 3]));
     cluster.start_knowing(2, 3);
     cluster.run(SETTLE_MS);
     assert_eq!(cluster.versions(), [2; 3]);
-    assert_eq!(cluster.send(1, "tag"), format!("{refusal}send it again"));
+    assert_eq!(cluster.send(1, "tag"), format!("{refusal}send the command again"));
     assert_eq!(cluster.send(3, "tag"), "ok");
     assert!(cluster.nodes.values().all(|node| node.executor().machine().snapshot() == [1, 1]));
 }
@@ -62,7 +65,9 @@ fn a_member_that_is_down_prevents_the_activation() {
     cluster.run(SETTLE_MS);
     cluster.start_knowing(1, 2);
     cluster.run(SETTLE_MS);
-    assert!(cluster.send(1, "tag").ends_with(": start or remove node 2, and send it again"));
+    assert!(
+        cluster.send(1, "tag").ends_with(": start or remove node 2, and send the command again")
+    );
     assert_eq!(cluster.versions(), [1; 2]);
 }
 

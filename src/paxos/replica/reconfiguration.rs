@@ -102,7 +102,7 @@ impl Replica {
         let former = self.end_leadership(fx);
         self.config.change(since, &members);
         let lowest = Ballot::lowest(self.config.configuration());
-        assert!(self.acceptor.promised() >= Some(lowest), "earlier configurations are refused");
+        assert!(self.acceptor.promised() >= Some(lowest), "earlier configurations are rejected");
         // Removed nodes are needed until the new members have elected a leader.
         self.has_leader = false;
         // Answers collected from the old members must not count towards a quorum of the new ones.
