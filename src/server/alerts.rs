@@ -135,40 +135,52 @@ impl AlertWatch {
         let mut alerts = Vec::new();
         let mut add = |name, message| alerts.push(Alert::new(name, message));
         if self.slow_periods >= 2 {
-            let remedy = "check the disk, and its other users";
-            add("SlowDisk", format!("the disk of node {node} syncs slowly: {remedy}"));
+            let remedy = "check the disk and any other processes that use it";
+            add("SlowDisk", format!("fsync is slow on node {node}: {remedy}"));
         }
         if self.writing_after.is_some_and(|(_, since)| now > since + SNAPSHOT_TIME_MAX) {
-            add("SnapshotStuck", format!("node {node} cannot finish a snapshot: check its disk"));
+            add(
+                "SnapshotStuck",
+                format!("node {node} cannot finish writing a snapshot: check its disk"),
+            );
         }
         if self.deciding_at.is_some_and(|(_, since)| now > since + STANDSTILL_MAX) {
-            let remedy = "restart it, and check that large packets pass";
-            add("WritesStuck", format!("node {node} leads, and decides no request: {remedy}"));
+            let remedy = "restart the node, and check that the network delivers large packets";
+            add(
+                "WritesStuck",
+                format!("node {node} is the leader, but no requests are being decided: {remedy}"),
+            );
         }
         for (peer, _) in self.unlinked.iter().filter(|(_, at)| now > **at + RECONNECT_TIME_MAX) {
-            let remedy = "if that one runs, check firewalls, addresses and certificates";
+            let remedy = "if both are running, check firewalls, addresses and certificates";
             add("LinkDown", format!("node {node} cannot connect to node {}: {remedy}", peer.0));
         }
         let change = self.leader_changes.get(LEADER_CHANGES_MAX);
         if change.is_some_and(|at| now < *at + LEADER_CHANGES_PERIOD) {
-            let remedy = "check for packet loss and overload, or set a longer `election`";
-            add("LeaderUnstable", format!("the members hold one election after another: {remedy}"));
+            let remedy = "check for packet loss and overload, or raise the `election` timeout";
+            add("LeaderUnstable", format!("the leader is changing frequently: {remedy}"));
         }
         if self.differed_at.is_some_and(|at| now < at + EVENT_MEMORY) {
-            let remedy = "its log names the member, and docs/troubleshooting.md the remedy";
-            add("StateDiffers", format!("node {node} has seen a diverged state: {remedy}"));
+            let remedy =
+                "see its log for the affected member, and docs/troubleshooting.md for what to do";
+            add(
+                "StateDiffers",
+                format!("node {node} detected that a member's state has diverged: {remedy}"),
+            );
         }
         if self.repaired_at.is_some_and(|at| now < at + EVENT_MEMORY) {
-            let remedy = "its log names them; check its disk";
-            add("FilesRepaired", format!("node {node} has repaired damaged files: {remedy}"));
+            let remedy = "see its log for the file names, and check its disk";
+            add("FilesRepaired", format!("node {node} repaired corrupted files: {remedy}"));
         }
         if self.replaced_at.is_some_and(|at| at.elapsed().is_ok_and(|age| age < EVENT_MEMORY)) {
-            let remedy = "check that its folder is on a lasting volume";
-            add("StoreReplaced", format!("node {node} has just replaced a lost store: {remedy}"));
+            let remedy = "check that its data directory is on a persistent volume";
+            add("StoreReplaced", format!("node {node} recently replaced a lost store: {remedy}"));
         }
         if self.folder.as_ref().is_some_and(|it| it.join(SET_ASIDE).symlink_metadata().is_ok()) {
-            let state = format!("node {node} keeps an earlier store in its folder {SET_ASIDE}");
-            let remedy = "move that away once the node votes, or --replace-lost cannot act again";
+            let state =
+                format!("node {node} still has a previous store in the subdirectory {SET_ASIDE}");
+            let remedy = "move it away once the node is voting; until then, --replace-lost cannot \
+                replace the store again";
             add("StoreSetAside", format!("{state}: {remedy}"));
         }
         alerts
@@ -177,7 +189,8 @@ impl AlertWatch {
 
 /// Returns the alerts that a node's present state shows.
 pub(super) fn of_node(node: &ServerNode) -> Vec<Alert> {
-    const MAKE_ROOM: &str = "free some space, or cut the history with `indelible retention`";
+    const MAKE_ROOM: &str =
+        "free up disk space, or truncate the history with `indelible retention`";
     let NodeId(id) = node.replica().config().node;
     let mut alerts = Vec::new();
     let mut add = |name, message| alerts.push(Alert::new(name, message));
@@ -185,16 +198,23 @@ pub(super) fn of_node(node: &ServerNode) -> Vec<Alert> {
         add("DiskAlmostFull", format!("the disk of node {id} is almost full: {MAKE_ROOM}"));
     }
     if node.refuses_history() {
-        add("HistoryRefused", format!("new lines are refused for lack of space: {MAKE_ROOM}"));
+        add(
+            "HistoryRefused",
+            format!("new messages are being rejected because disk space is low: {MAKE_ROOM}"),
+        );
     }
     if node.is_repairing() {
-        let remedy = "it fetches them by itself, but check its disk";
-        add("StoreDamaged", format!("node {id} has lost slots with a damaged file: {remedy}"));
+        let remedy = "it is recovering them automatically, but check its disk";
+        add("StoreDamaged", format!("node {id} lost slots because a file is corrupted: {remedy}"));
     }
     if node.executor().is_stalled() {
-        let cause = format!("the cut in slot {} needs damaged history", node.applied());
+        let cause =
+            format!("the truncation in slot {} depends on corrupted history", node.applied());
         let remedy = "see \"Damaged history\" in docs/troubleshooting.md";
-        add("ApplyStalled", format!("node {id} applies no command, because {cause}: {remedy}"));
+        add(
+            "ApplyStalled",
+            format!("node {id} stopped applying commands because {cause}: {remedy}"),
+        );
     }
     if node.is_transfer_failing() {
         add("TransferFails", format!("node {id} {TRANSFER_FAILS}"));
@@ -209,8 +229,8 @@ pub(super) fn of_node(node: &ServerNode) -> Vec<Alert> {
     let tables = if node.replica().is_leading() { node.tables() } else { Vec::new() };
     for table in tables.iter().filter(|table| table.ratio() > TABLE_FILL_MAX) {
         let (name, percent) = (table.name, table.ratio() * 100.0);
-        let remedy = "docs/limits.md says how to get room";
-        add("TableAlmostFull", format!("the table {name} is {percent:.0}% full: {remedy}"));
+        let remedy = "see docs/limits.md for how to free up capacity";
+        add("TableAlmostFull", format!("the {name} table is {percent:.0}% full: {remedy}"));
     }
     alerts
 }
@@ -221,14 +241,17 @@ pub(super) fn of_connections(shared: &Shared) -> Vec<Alert> {
     let mut alerts = Vec::new();
     let mut add = |name, message| alerts.push(Alert::new(name, message));
     if shared.refusals.last_at_limit().is_some_and(|at| at.elapsed() < REFUSAL_MEMORY) {
-        let remedy =
-            "find the client that leaks them, or raise `ulimit -n` or --clients-per-address";
+        let remedy = "find the client that is leaking connections, or raise `ulimit -n` or \
+            --clients-per-address";
         add("ClientsRefused", format!("node {node} has too many connections: {remedy}"));
     }
     if shared.book.tls().and_then(Tls::reload_error).is_some() {
-        let refusal = format!("node {node} refuses its changed certificate or rights");
-        let remedy = "correct the file that its log names";
-        add("CertificateReloadFailed", format!("{refusal}, and keeps the former ones: {remedy}"));
+        let refusal = format!("node {node} failed to reload its certificate or permissions");
+        let remedy = "fix the file named in its log";
+        add(
+            "CertificateReloadFailed",
+            format!("{refusal} and is still using the previous version: {remedy}"),
+        );
     }
     alerts
 }

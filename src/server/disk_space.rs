@@ -87,14 +87,17 @@ impl SpaceWatch {
         if now.is_short() {
             tracing::warn!(
                 target: LOG_TARGET,
-                "{store}: the disk is almost full: {free} {unit} are free, and the minimum is {} \
-                 {unit}. Free some space, or this node may exit. The shortage ends at {} {unit} \
+                "{store}: the disk is almost full: {free} {unit} free, below the minimum of {} \
+                 {unit}. Free up space, or this node may exit. This warning clears at {} {unit} \
                  free",
                 now.minimum / unit_size,
                 now.mark().div_ceil(unit_size)
             );
         } else {
-            tracing::warn!(target: LOG_TARGET, "{store}: the disk has {free} {unit} free again");
+            tracing::warn!(
+                target: LOG_TARGET,
+                "{store}: the disk is no longer almost full: {free} {unit} free"
+            );
         }
     }
 
@@ -107,8 +110,8 @@ impl SpaceWatch {
             if !std::mem::replace(&mut self.is_missing_logged, true) {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "{path} is missing, so the store has no reserve for a full disk. The file \
-                     returns when {} MiB are free",
+                    "ballast file {path} is missing, so the store has no reserve if the disk fills \
+                     up. The file will be recreated when {} MiB are free",
                     needed.div_ceil(1 << 20)
                 );
             }
@@ -116,11 +119,15 @@ impl SpaceWatch {
         }
         self.is_missing_logged = false;
         match ballast.restore() {
-            Ok(()) => tracing::warn!(target: LOG_TARGET, "{path} was missing, and is restored"),
+            Ok(()) => tracing::warn!(
+                target: LOG_TARGET,
+                "recreated the missing ballast file {path}"
+            ),
             Err(error) => {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "{path} is missing, and cannot be restored before the next start: {error}"
+                    "ballast file {path} is missing and cannot be recreated until the node \
+                     restarts: {error}"
                 );
                 self.ballast = None;
             }

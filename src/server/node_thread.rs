@@ -35,7 +35,7 @@ impl NodeThread {
     /// Waits for the thread, whose loop has ended. A panic becomes an error.
     pub(super) fn join(mut self) -> io::Result<()> {
         let Some(thread) = self.thread.take() else { return Ok(()) };
-        thread.join().map_err(|payload| panicked("the node's thread", &*payload))?
+        thread.join().map_err(|payload| panicked("the node thread", &*payload))?
     }
 }
 
@@ -48,8 +48,8 @@ impl Drop for NodeThread {
         while !thread.is_finished() {
             if Instant::now() >= until {
                 tracing::warn!(
-                    "this node was dropped, but its disk or its state machine is busy. The store \
-                     stays in use until the node has stopped"
+                    "the node was dropped while its disk or state machine was busy; the store \
+                     remains in use until the node has stopped"
                 );
                 return;
             }

@@ -268,7 +268,9 @@ impl<'c> Server<'c> {
     fn installed_tls(&self) -> std::io::Result<Option<Tls>> {
         let Some(tls) = tls::installed(&self.cluster.identity()) else { return Ok(None) };
         tls.check_own(self.options.node).map_err(|error| {
-            std::io::Error::other(format!("{error} to `tls::install`, or use `Server::tls`"))
+            std::io::Error::other(format!(
+                "{error}. Pass this node's own certificate to `tls::install`, or use `Server::tls`"
+            ))
         })?;
         Ok(Some(tls))
     }
@@ -286,7 +288,7 @@ impl<'c> Server<'c> {
                 {
                     if !std::mem::replace(&mut is_logged, true) {
                         let seconds = self.dns_timeout.as_secs();
-                        tracing::warn!("{error}. This node retries for {seconds} s");
+                        tracing::warn!("{error}; retrying for {seconds} s");
                     }
                 }
                 opened => return opened,
@@ -315,8 +317,8 @@ fn open_to_all(own: SocketAddr, tls: Option<&Tls>) -> Option<String> {
     let is_open = !own.ip().is_loopback() && !tls.is_some_and(Tls::is_required);
     is_open.then(|| {
         format!(
-            "{own} takes calls without TLS: whoever reaches it can vote and write (see \
-             docs/security.md)"
+            "{own} accepts connections without TLS: anyone who can reach it can vote and write \
+             (see docs/security.md)"
         )
     })
 }
@@ -331,6 +333,6 @@ mod tests {
         let warning = |own: &str| open_to_all(own.parse().expect("an address"), None);
         assert_eq!((warning("127.0.0.1:7000"), warning("[::1]:7000")), (None, None));
         let line = warning("0.0.0.0:7000").expect("a warning");
-        assert!(line.starts_with("0.0.0.0:7000 takes calls without TLS"), "{line}");
+        assert!(line.starts_with("0.0.0.0:7000 accepts connections without TLS"), "{line}");
     }
 }

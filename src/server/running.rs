@@ -266,7 +266,7 @@ async fn accept_until_end(
 
 /// Runs a step of the start that calls the state machine, and turns a panic into an error.
 fn starting<T>(step: impl FnOnce() -> T) -> io::Result<T> {
-    catch_unwind(AssertUnwindSafe(step)).map_err(|payload| panicked("the node's start", &*payload))
+    catch_unwind(AssertUnwindSafe(step)).map_err(|payload| panicked("node startup", &*payload))
 }
 
 /// Fills the address book from the disk: the members' addresses, and the newest store of each.
@@ -318,7 +318,7 @@ fn open_log_file(options: &Options, node: &ServerNode) -> Result<Option<LogFile>
         let next = log.next();
         tracing::warn!(
             target: LOG_TARGET,
-            "the log file {path} begins at slot {next}, which is not yet executed here"
+            "log file {path} starts at slot {next}, which this node has not applied yet"
         );
     }
     Ok(Some(log))

@@ -22,6 +22,7 @@ use crate::server::transport::port::Port;
 use crate::server::transport::{Frames, HELLO_TIMEOUT, prepare};
 use crate::wire::hello::Caller;
 use crate::wire::introduction::Introduction;
+use crate::wire::reason::readable;
 
 const LOG_TARGET: &str = "indelible::server::calls";
 
@@ -41,7 +42,7 @@ pub(crate) async fn accept_all(mut port: Port, shared: Shared) {
                 if !is_failing {
                     tracing::warn!(
                         target: LOG_TARGET,
-                        "this node cannot accept a connection: {error}"
+                        "cannot accept a connection: {error}"
                     );
                 }
                 is_failing = true;
@@ -97,7 +98,7 @@ async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, pe
             let runtime = shared.peers.reading_runtime.wait().await.clone();
             let serving = serve_peer((from, store), frames, introduction, principal, shared);
             match AbortOnDropHandle::new(runtime.spawn(serving)).await {
-                Ok(outcome) => outcome.map_err(|reason| format!("{from}: {reason}")),
+                Ok(outcome) => outcome.map_err(|reason| format!("{from}: {}", readable(&reason))),
                 // The event loop has ended.
                 Err(_) => Ok(()),
             }
@@ -106,7 +107,7 @@ async fn serve_connection(stream: TcpStream, address: IpAddr, shared: Shared, pe
             let _counted = book.clients.enter(is_encrypted);
             let protocol = introduction.protocol;
             let serving = client::serve(id, frames, protocol, leader, principal, shared);
-            serving.await.map_err(|reason| format!("a client: {reason}"))
+            serving.await.map_err(|reason| format!("client error: {}", readable(&reason)))
         }
         // A monitor has connected to check that the port is open.
         Err(Refused::Silent) => Ok(()),

@@ -86,7 +86,7 @@ impl Principal {
         if own.is_some() && own == self.peer.node() {
             return Ok(());
         }
-        self.must_be_admin_to("change the members")
+        self.must_be_admin_to("change the membership")
     }
 
     fn as_caller<T>(&self, check: impl FnOnce(&rsm::Caller<'_>) -> T) -> T {

@@ -45,7 +45,10 @@ impl Download {
         }
         let (parts, receiver) = mpsc::channel(PARTS_AHEAD);
         let report = |error: io::Error| {
-            tracing::error!(target: LOG_TARGET, "the snapshot for a backup has failed: {error}");
+            tracing::error!(
+                target: LOG_TARGET,
+                "failed to create a snapshot for a backup: {error}"
+            );
         };
         let encoding = move || match encode(snapshot, &parts) {
             Err(error) if !parts.is_closed() => report(error),
@@ -98,8 +101,8 @@ pub(super) fn check_readable(snapshot: &FrozenSnapshot, protocol: u16) -> Result
     if protocol >= RETENTION || !snapshot.head.sessions.is_extended() {
         return Ok(());
     }
-    Err("the cluster uses retention of its history, which programs before release 0.4.0 do not \
-         know: upgrade the program that makes the backup"
+    Err("the cluster uses history retention, which releases before 0.4.0 do not support: upgrade \
+        the binary that creates the backup"
         .to_owned())
 }
 

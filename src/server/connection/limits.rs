@@ -84,8 +84,8 @@ impl ConnectionLimits {
                 target: LOG_TARGET,
                 descriptors,
                 clients,
-                "this process may open {descriptors} files, so it serves {clients} clients at a \
-                 time. `ulimit -n` raises the limit"
+                "the open file limit is {descriptors}, which limits concurrent clients to \
+                 {clients}. Raise the limit with `ulimit -n`"
             );
         }
         ConnectionLimits::of(sizes, clients_per_address)
@@ -118,9 +118,9 @@ impl ConnectionLimits {
             let here = self.clients.taken().by_address.get(&address.to_canonical()).copied();
             let here = here.unwrap_or_default();
             let limit = if here >= self.clients.per_address && !is_this_machine(address) {
-                format!(": {here} from {address} alone (--clients-per-address)")
+                format!(": {here} from {address} alone (see --clients-per-address)")
             } else {
-                format!(": this node has {all} places")
+                format!(": the limit on this node is {all}")
             };
             Reason::Full.format(&[&limit])
         })
@@ -215,7 +215,7 @@ mod tests {
         let why = permits.for_client(FAR).expect_err("the same machine by another name");
         assert!(why.contains("3 from 10.0.0.1 alone"), "{why}");
         let why = ConnectionLimits::new(2, 0).for_client(FAR).expect_err("no permits");
-        assert!(why.contains("0 from 10.0.0.1 alone (--clients-per-address)"), "{why}");
+        assert!(why.contains("0 from 10.0.0.1 alone (see --clients-per-address)"), "{why}");
     }
 
     /// Fails if connections from other addresses can use up the permits reserved for members.

@@ -185,7 +185,8 @@ impl ReplyQueue {
         if std::mem::replace(&mut outbox.too_long, bytes) != bytes {
             tracing::error!(
                 target: LOG_TARGET,
-                "{what} is not sent to a client: it needs {bytes} bytes, and a frame holds {}",
+                "cannot send {what} to a client: {bytes} bytes exceeds the maximum frame size of \
+                 {}",
                 frame::ANSWER_BYTES_MAX
             );
         }
@@ -267,7 +268,7 @@ impl ReplyQueue {
                     let outbox = match (open.as_mut(), ready) {
                         (Some(outbox), Ok(Ok(()))) => outbox,
                         (Some(outbox), Err(_)) if outbox.is_window_full() => {
-                            return Err("it does not read its answers".to_owned());
+                            return Err("the client is not reading its responses".to_owned());
                         }
                         _ => return Ok(()),
                     };
@@ -315,14 +316,17 @@ fn substitutes(message: &FromNode, protocol: u16) -> (String, Vec<FromNode>) {
             let forgotten = FromNode::Reply { number, slot, outcome: Outcome::Forgotten };
             let exact = FromNode::ReplyTooLong { number, slot };
             let reply = if exact.is_known_to(protocol) { exact } else { forgotten };
-            (format!("the reply of slot {slot}"), vec![reply])
+            (format!("the response for slot {slot}"), vec![reply])
         }
         FromNode::Multiplexed { session, event: SessionEvent::Reply { slot, .. } } => {
             let event = SessionEvent::Reply { slot, body: None };
-            (format!("the reply of slot {slot}"), vec![FromNode::Multiplexed { session, event }])
+            (
+                format!("the response for slot {slot}"),
+                vec![FromNode::Multiplexed { session, event }],
+            )
         }
         FromNode::Answer { id, .. } => {
-            ("the answer to a query".to_owned(), vec![FromNode::AnswerTooLong { id }])
+            ("a query response".to_owned(), vec![FromNode::AnswerTooLong { id }])
         }
         // Only a page with a single entry can be oversized. An empty page first advances the client
         // to that entry's slot.
@@ -330,10 +334,10 @@ fn substitutes(message: &FromNode, protocol: u16) -> (String, Vec<FromNode>) {
             let slot = entries.first().map_or(first, |entry| entry.slot);
             let before = FromNode::Entries { first, next: slot, entries: Vec::new() };
             let end = FromNode::EntryTooLong { slot };
-            (format!("the archive entry of slot {slot}"), vec![before, end])
+            (format!("the archive entry for slot {slot}"), vec![before, end])
         }
-        FromNode::Notice { slot, .. } => (format!("a notice of slot {slot}"), Vec::new()),
-        _ => ("an answer".to_owned(), Vec::new()),
+        FromNode::Notice { slot, .. } => (format!("a notice for slot {slot}"), Vec::new()),
+        _ => ("a response".to_owned(), Vec::new()),
     }
 }
 

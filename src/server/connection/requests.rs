@@ -119,7 +119,7 @@ impl RequestHandler {
             }
             ToNode::Subscribe { from } => Action::Subscribe(from, PageFilter::Filtered),
             ToNode::SubscribeRaw { from } => {
-                match self.must_be_admin_to("read the archive with its hidden lines") {
+                match self.must_be_admin_to("read the archive including hidden messages") {
                     Ok(()) => Action::Subscribe(from, PageFilter::Raw),
                     Err(why) => Action::Answer(FromNode::Done { id: 0, result: Err(why) }),
                 }
@@ -129,7 +129,7 @@ impl RequestHandler {
                 Action::Answer(FromNode::Status { id, status })
             }
             ToNode::StateHashes { id } => {
-                let result = match self.must_be_admin_to("compare the states") {
+                let result = match self.must_be_admin_to("compare the members' states") {
                     Ok(()) => self.state_hashes().await?,
                     Err(why) => Err(why),
                 };
@@ -152,21 +152,21 @@ impl RequestHandler {
             }
             ToNode::Snapshot { id, from } => {
                 let can_read = self.shared.book.check_release(self.replies.protocol());
-                let result = match self.must_be_admin_to("make a backup").and(can_read) {
+                let result = match self.must_be_admin_to("create a backup").and(can_read) {
                     Ok(()) => self.snapshot_part(from).await?,
                     Err(why) => Err(Refusal::Denied(why)),
                 };
                 Action::Answer(FromNode::Snapshot { id, result })
             }
             ToNode::Entry { id, slot, from } => {
-                let result = match self.must_be_admin_to("make a backup") {
+                let result = match self.must_be_admin_to("create a backup") {
                     Ok(()) => Ok(self.entry_part(slot, from).await?),
                     Err(why) => Err(Refusal::Denied(why)),
                 };
                 Action::Answer(FromNode::Snapshot { id, result })
             }
             ToNode::Handover { id, to } => {
-                let result = match self.must_be_admin_to("hand over") {
+                let result = match self.must_be_admin_to("transfer leadership") {
                     Ok(()) => self.shared.hand_over(to).await?,
                     Err(why) => Err(why),
                 };
@@ -184,7 +184,7 @@ impl RequestHandler {
                 Action::Answer(FromNode::Members { id, result })
             }
             ToNode::Retention { id, order, is_preview } => {
-                let result = match self.must_be_admin_to("see or change the retention") {
+                let result = match self.must_be_admin_to("view or change the retention policy") {
                     Ok(()) => jobs.call(0, move |node| node.retain(order, is_preview)).await?,
                     Err(why) => Err(NoChange { why, passes: false }),
                 };
@@ -201,7 +201,7 @@ impl RequestHandler {
                 Action::Answer(FromNode::Alerts { id, alerts })
             }
             ToNode::Order { id, order } => {
-                let result = match self.must_be_admin_to("give orders") {
+                let result = match self.must_be_admin_to("inject faults") {
                     Ok(()) => self.inject_fault(order).await?,
                     Err(why) => Err(why),
                 };
@@ -286,7 +286,7 @@ impl RequestHandler {
     async fn state_hashes(&self) -> Option<Result<Vec<Digest>, String>> {
         let state = self.shared.jobs.call(0, |node| node.state_hashes()).await?;
         let Some((mut hashes, current)) = state else {
-            return Some(Err("it has no state to compare now".to_owned()));
+            return Some(Err("this node currently has no state to compare".to_owned()));
         };
         // The state may be large, and hashing it here would stall the runtime's other connections.
         let hashing = tokio::task::spawn_blocking(move || {

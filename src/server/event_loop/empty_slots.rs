@@ -13,7 +13,7 @@ impl EmptySlots {
     /// Reads the configured slots, and warns of those that were decided before the node started.
     pub(super) fn new(replica: &Replica) -> EmptySlots {
         let mut slots = EmptySlots(replica.config().skip_slots.clone());
-        slots.log_passed(replica, "it was decided before this node started");
+        slots.log_passed(replica, "the slot was decided before this node started");
         slots
     }
 
@@ -27,18 +27,18 @@ impl EmptySlots {
             for slot in self.0.extract_if(from..to, |_| true) {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "this node leaves slot {slot} empty: later slots wait for the next view"
+                    "left slot {slot} empty; later slots will wait for the next view"
                 );
             }
         }
-        self.log_passed(replica, "another node led when the log reached it");
+        self.log_passed(replica, "a different node was the leader when the log reached that slot");
     }
 
     fn log_passed(&mut self, replica: &Replica, why: &str) {
         for slot in self.0.extract_if(..replica.decided(), |_| true) {
             tracing::warn!(
                 target: LOG_TARGET,
-                "--leave-slot-empty has no effect on this node for slot {slot}: {why}"
+                "--leave-slot-empty had no effect on this node for slot {slot}: {why}"
             );
         }
     }

@@ -30,7 +30,7 @@ impl EventLoop {
         match order {
             Order::Heal => Ok(()),
             Order::Bomb(_) | Order::Skip(_) if !self.is_leader() => {
-                Err(format!("node {} does not lead", self.node.status().node.0))
+                Err(format!("node {} is not the leader", self.node.status().node.0))
             }
             Order::Skip(_) => Ok(()),
             Order::Lose { to, percent } => {

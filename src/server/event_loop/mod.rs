@@ -557,14 +557,14 @@ impl EventLoop {
                     self.book.record_address(node, &address);
                     tracing::info!(
                         target: LOG_TARGET,
-                        peer = node.0, "node {} has moved to {address}", node.0
+                        peer = node.0, "node {} moved to {address}", node.0
                     );
                     continue;
                 }
                 Output::Rejoined => {
                     tracing::warn!(
                         target: LOG_TARGET,
-                        "this member votes from now on: it has everything that it needs"
+                        "caught up; this node is now a voting member"
                     );
                     continue;
                 }
@@ -592,7 +592,7 @@ impl EventLoop {
     fn enter(&mut self, since: Slot, members: &Members) {
         let number = members.number;
         let config = self.node.replica().config();
-        tracing::info!(target: LOG_TARGET, number, "members from slot {since} on: {members}");
+        tracing::info!(target: LOG_TARGET, number, "members as of slot {since}: {members}");
         self.book.enter(members);
         self.publisher.enter(number);
         self.peers.enter(members.seats.iter().map(|member| member.id));

@@ -63,9 +63,12 @@ impl Refusals {
         if is_refusing {
             let short = node.members_short_of_space().map(|it| format!("node {}", it.0));
             let short = short.collect::<Vec<_>>().join(", ");
-            tracing::error!(target: LOG_TARGET, "{}. Short of space: {short}", Shortage::Disk);
+            tracing::error!(target: LOG_TARGET, "{}. Low on disk space: {short}", Shortage::Disk);
         } else if node.replica().is_leading() {
-            tracing::warn!(target: LOG_TARGET, "the disks have room again, so nothing is refused");
+            tracing::warn!(
+                target: LOG_TARGET,
+                "enough disk space is free again; no longer rejecting writes"
+            );
         }
     }
 }

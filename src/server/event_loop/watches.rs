@@ -52,7 +52,10 @@ impl Watches {
         if self.queue.len() < WATCHES_MAX && watch.query.len() <= QUERY_BYTES_MAX {
             self.queue.push_front((None, watch));
         } else {
-            let result = Err("this node has no room for the watch".to_owned());
+            let result = Err(
+                "cannot add the watch: this node has too many watches, or the query is too large"
+                    .to_owned(),
+            );
             watch.replies.send(&FromNode::Done { id: watch.id, result });
         }
     }

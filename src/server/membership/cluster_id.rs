@@ -43,7 +43,10 @@ impl IdFile {
     /// the other members recognize the store, and tell it the id again.
     pub(in crate::server) fn open(folder: PathBuf, store: Incarnation) -> (IdFile, StoredId) {
         let stored = StoredId::read(&folder, store).unwrap_or_else(|error| {
-            tracing::warn!(target: LOG_TARGET, "this node asks for the cluster id again: {error}");
+            tracing::warn!(
+                target: LOG_TARGET,
+                "cannot read the stored cluster ID; requesting it from the other members: {error}"
+            );
             StoredId::default()
         });
         let folder = Arc::new(Mutex::new(Some(folder)));
@@ -99,13 +102,13 @@ pub(in crate::server) async fn serve(
             Ok(()) => {
                 own.set_stored(next);
                 if let IdState::Settled(id) = id {
-                    tracing::info!(target: LOG_TARGET, "the id of this cluster is {id}");
+                    tracing::info!(target: LOG_TARGET, "the cluster ID is {id}");
                 }
                 NodeInput::IdStored
             }
             Err(error) => {
                 if !std::mem::replace(&mut has_warned, true) {
-                    tracing::warn!(target: LOG_TARGET, "the cluster id is not stored yet: {error}");
+                    tracing::warn!(target: LOG_TARGET, "cannot store the cluster ID yet: {error}");
                 }
                 NodeInput::IdNotStored
             }

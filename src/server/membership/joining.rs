@@ -28,7 +28,7 @@ use crate::paxos::{Change, Incarnation, MemberEntry, Members, NodeId, Slot};
 use crate::server::Shared;
 use crate::storage::wal::cluster_id::StoredId;
 use crate::storage::wal::{self, ClusterFacts, Identity, Store};
-use crate::wire::reason::Reason;
+use crate::wire::reason::{Reason, readable};
 
 const LOG_TARGET: &str = "indelible::server::joining";
 
@@ -45,10 +45,10 @@ const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(20), Duration::
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// No leader answered in time. The change may still take effect.
-    #[error("no leader answers: {0}")]
+    #[error("no response from a leader: {0}")]
     NoAnswer(String),
     /// The leader refuses the change.
-    #[error("{0}")]
+    #[error("{}", readable(.0))]
     Refused(String),
 }
 
@@ -123,7 +123,7 @@ pub async fn change_members(
             }
             Ok(answer) => {
                 let members = answer.members;
-                ChangeError::NoAnswer(format!("the members are {members}, and none of them leads"))
+                ChangeError::NoAnswer(format!("none of the members ({members}) is the leader"))
             }
             Err(error) => error,
         };
@@ -204,8 +204,8 @@ pub async fn join(
     let store = store.inspect_err(|_| {
         tracing::error!(
             target: LOG_TARGET,
-            "node {0} is a learner now, but has no store. Repeat the command, or undo it with \
-             `indelible remove {0} -f FILE`",
+            "node {0} was added as a learner, but its store could not be created. Run the command \
+             again, or undo it with `indelible remove {0} -f FILE`",
             id.0
         );
     })?;
@@ -219,8 +219,8 @@ pub(crate) fn check_address(address: &str) -> Result<(), String> {
     // The resolver takes `0` for 0.0.0.0.
     if host == "0" || host.parse::<IpAddr>().is_ok_and(|ip| ip.to_canonical().is_unspecified()) {
         return Err(format!(
-            "{address} is a wildcard address, at which other machines cannot reach this node: give \
-             it as --listen, and the address of this machine as --address"
+            "{address} is a wildcard address, which other machines cannot use to reach this node: \
+             pass it as --listen, and pass this machine's address as --address"
         ));
     }
     Ok(())
@@ -302,7 +302,10 @@ pub(in crate::server) async fn ask_for_vote(shared: Shared, cluster: Cluster) {
             Ok(_) => return,
             Err(error) => {
                 if logged.as_ref() != Some(&error) {
-                    tracing::info!(target: LOG_TARGET, "this learner has no vote yet: {error}");
+                    tracing::info!(
+                        target: LOG_TARGET,
+                        "this learner has not been promoted to a voting member yet: {error}"
+                    );
                 }
                 logged = Some(error);
             }

@@ -58,7 +58,8 @@ impl LeadershipTransfers {
         let me = replica.config().node.0;
         let leads = replica.is_leading();
         for (NodeId(target), done) in self.0.drain(..) {
-            let failed = || format!("node {target} has not taken over, so node {me} leads on");
+            let failed =
+                || format!("node {target} did not take over, so node {me} is still the leader");
             let _ = done.send(if leads { Err(failed()) } else { Ok(()) });
         }
     }
@@ -95,10 +96,13 @@ pub(crate) async fn then_hand_over(
     match timeout(election, shared.hand_over(None)).await {
         Ok(Some(Ok(()))) => {
             let _ = timeout(DRAIN_TIMEOUT, shared.wait_for_clients_to_leave()).await;
-            tracing::info!(target: LOG_TARGET, "this node has handed over, and stops");
+            tracing::info!(target: LOG_TARGET, "transferred leadership; shutting down");
         }
         Ok(Some(Err(why))) => {
-            tracing::info!(target: LOG_TARGET, "this node stops as the leader: {why}")
+            tracing::info!(
+                target: LOG_TARGET,
+                "shutting down without transferring leadership: {why}"
+            )
         }
         Ok(None) | Err(_) => (),
     }

@@ -29,7 +29,8 @@ impl Reconfigurations {
         let present = node.replica().config().configuration();
         let members = match node.members_after(change) {
             _ if present != seen => Err(transient_error(format!(
-                "configuration {present} is in force, and you saw {seen}: look again"
+                "the request was based on configuration {seen}, but the current configuration is \
+                 {present}: check the members and try again"
             ))),
             Ok(_) if self.0.is_some() => Err(Unchanged::Busy.into()),
             Ok(members) => with_addresses(members, change, book),
@@ -54,11 +55,13 @@ impl Reconfigurations {
         let Some((members, _)) = &self.0 else { return };
         let result = if config.configuration() >= members.number {
             let is_same = config.present() == *members;
-            is_same.then(|| (config.since(), members.clone())).ok_or("another change was decided")
+            is_same
+                .then(|| (config.since(), members.clone()))
+                .ok_or("a different membership change was decided instead")
         } else if replica.is_changing() {
             return;
         } else {
-            Err("the leader changed meanwhile: see `indelible members` for the outcome")
+            Err("the leader changed during the request: run `indelible members` to see the outcome")
         };
         if let Some((_, done)) = self.0.take() {
             let _ = done.send(result.map_err(|why| transient_error(why.to_owned())));
@@ -97,7 +100,10 @@ fn with_addresses(
             Change::Learn(new) if new.id == member.id => {
                 let address = String::from_utf8_lossy(&member.address);
                 if !is_address(&address) {
-                    let why = format!("node {}: {address:?} is not HOST:PORT", member.id.0);
+                    let why = format!(
+                        "invalid address for node {}: {address:?} is not HOST:PORT",
+                        member.id.0
+                    );
                     return Err(NoChange { why, passes: false });
                 }
             }

@@ -122,13 +122,15 @@ async fn ask_majority<E>(
         drop(probes);
         let reason = match objection {
             // These members run, so the operator must not be told to start them.
-            Some(objection) if voters.len() >= needed => format!("this member waits: {objection}"),
+            Some(objection) if voters.len() >= needed => {
+                format!("waiting to replace the store: {objection}")
+            }
             Some(_) | None => {
                 let is_awaited = |other: &&Member| voters.iter().all(|it| it.node != other.id);
                 let place = |other: &Member| format!("node {} at {}", other.id.0, other.address);
                 let awaited: Vec<String> = others.iter().filter(is_awaited).map(place).collect();
                 format!(
-                    "this member waits until {} more of the others run and vote: {}. {}",
+                    "waiting for {} more of these members to be running and able to vote: {}. {}",
                     needed - voters.len(),
                     awaited.join(", "),
                     refusal.as_deref().unwrap_or(LOST_MAJORITY)

@@ -93,10 +93,18 @@ impl MetricsPage<'_> {
     /// Writes the metrics that Prometheus expects of every process.
     pub(crate) fn own_process(&mut self) -> fmt::Result {
         let Process { cpu_seconds, memory_bytes, open_files, started } = Process::own();
-        self.counter("process_cpu_seconds_total", "Processor time of the process.", cpu_seconds)?;
-        self.gauge("process_resident_memory_bytes", "Memory of the process.", memory_bytes)?;
-        self.gauge("process_open_fds", "Open files of the process.", open_files as u64)?;
-        self.gauge("process_start_time_seconds", "Start of the process, since 1970.", started)
+        self.counter("process_cpu_seconds_total", "Total CPU time in seconds.", cpu_seconds)?;
+        self.gauge(
+            "process_resident_memory_bytes",
+            "Resident memory size in bytes.",
+            memory_bytes,
+        )?;
+        self.gauge("process_open_fds", "Number of open file descriptors.", open_files as u64)?;
+        self.gauge(
+            "process_start_time_seconds",
+            "Start time of the process, in seconds since the Unix epoch.",
+            started,
+        )
     }
 }
 

@@ -47,18 +47,25 @@ fn progress(stats: Option<&Stats>, timeout: Duration) -> Check {
     let silence = stats.map_or(Duration::ZERO, |stats| stats.at.elapsed());
     let is_ok = silence < timeout;
     let seconds = silence.as_secs();
-    let what = if is_ok { "runs".into() } else { format!("runs: stands still for {seconds} s") };
+    let what = if is_ok {
+        "event loop running".into()
+    } else {
+        format!("event loop running: stalled for {seconds} s")
+    };
     Check::new(is_ok, what)
 }
 
 /// Checks whether the node can serve clients.
 pub(super) fn readiness(stats: Option<&Stats>, is_stopping: bool) -> Vec<Check> {
-    let Some(stats) = stats else { return vec![Check::new(false, "has read its log")] };
+    let Some(stats) = stats else { return vec![Check::new(false, "write-ahead log loaded")] };
     let (status, missing) = (&stats.status, stats.missing_slots);
     let leader = match (status.leader, status.leaderless) {
-        (Some(leader), _) => format!("hears a leader (node {})", leader.0),
+        (Some(leader), _) => format!("in contact with a leader (node {})", leader.0),
         (None, millis) => {
-            format!("hears a leader: none for {} s", millis.unwrap_or_default() / 1000)
+            format!(
+                "in contact with a leader: no leader for {} s",
+                millis.unwrap_or_default() / 1000
+            )
         }
     };
     // A few slots may be many bytes, so their number does not show whether the node can vote.
@@ -67,33 +74,37 @@ pub(super) fn readiness(stats: Option<&Stats>, is_stopping: bool) -> Vec<Check> 
     let caught_up = if is_caught_up {
         "caught up".to_owned()
     } else {
-        format!("caught up: {missing} slots behind")
+        let plural = if missing == 1 { "" } else { "s" };
+        format!("caught up: {missing} slot{plural} behind")
     };
     let mut checks = vec![
         progress(Some(stats), READINESS_TIMEOUT),
-        Check::new(status.votes, "votes"),
+        Check::new(status.votes, "able to vote"),
         Check::new(status.leader.is_some(), leader),
         Check::new(is_caught_up, caught_up),
     ];
     if stats.damage.is_stalled {
-        checks.push(Check::new(false, "applies commands: a cut waits for damaged history"));
+        checks.push(Check::new(
+            false,
+            "applying commands: truncation is blocked by corrupted history",
+        ));
     }
     if is_stopping {
-        checks.push(Check::new(false, "goes on: somebody stops it"));
+        checks.push(Check::new(false, "serving: shutdown in progress"));
     }
     checks
 }
 
 /// Returns the failed check of a node that waits to replace its lost store.
 pub(super) fn lost_store(wait_reason: &str) -> Check {
-    Check::new(false, format!("has replaced its lost store: {wait_reason}"))
+    Check::new(false, format!("lost store replaced: {wait_reason}"))
 }
 
 /// Checks that the node's certificate chain has not expired.
 pub(super) fn certificate(expiry: SystemTime) -> Check {
     let is_ok = SystemTime::now() < expiry;
-    let when = if is_ok { ", until" } else { ": it expired on" };
-    Check::new(is_ok, format!("has a valid certificate{when} {}", date(expiry)))
+    let when = if is_ok { " until" } else { ": expired on" };
+    Check::new(is_ok, format!("certificate valid{when} {}", date(expiry)))
 }
 
 #[cfg(test)]
@@ -139,10 +150,13 @@ pub(super) mod tests {
         };
         let mut stats = stats();
         assert_eq!(failed(&stats, false), [""; 0]);
-        assert_eq!(failed(&stats, true), ["goes on: somebody stops it"]);
+        assert_eq!(failed(&stats, true), ["serving: shutdown in progress"]);
         let mut stalled = stats.clone();
         stalled.damage.is_stalled = true;
-        assert_eq!(failed(&stalled, false), ["applies commands: a cut waits for damaged history"]);
+        assert_eq!(
+            failed(&stalled, false),
+            ["applying commands: truncation is blocked by corrupted history"]
+        );
         stats.missing_slots = 7;
         assert_eq!(failed(&stats, false), [""; 0]);
         assert_eq!(
@@ -151,11 +165,18 @@ pub(super) mod tests {
         );
         (stats.status.votes, stats.missing_slots) = (false, 4096);
         (stats.status.leader, stats.status.leaderless) = (None, Some(3100));
-        let all = ["votes", "hears a leader: none for 3 s", "caught up: 4096 slots behind"];
+        let all = [
+            "able to vote",
+            "in contact with a leader: no leader for 3 s",
+            "caught up: 4096 slots behind",
+        ];
         assert_eq!(failed(&stats, false), all);
         assert!(liveness(Some(&stats)).is_ok && liveness(None).is_ok);
         stats.at = Instant::now().checked_sub(Duration::from_secs(31)).expect("a later time");
-        assert_eq!(liveness(Some(&stats)).to_string(), "NOT YET  runs: stands still for 31 s\n");
+        assert_eq!(
+            liveness(Some(&stats)).to_string(),
+            "NOT YET  event loop running: stalled for 31 s\n"
+        );
         assert!(!readiness(None, false)[0].is_ok, "it still reads its log");
     }
 }

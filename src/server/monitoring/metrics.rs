@@ -72,24 +72,29 @@ impl Scrape {
     }
 
     fn write(&self, page: &mut MetricsPage<'_>) -> fmt::Result {
-        page.group("indelible_info", "The program and its node.", MetricType::Gauge)?
-            .value(&self.labels, 1u64)?;
+        page.group(
+            "indelible_info",
+            "Information about the binary and the node, as labels.",
+            MetricType::Gauge,
+        )?
+        .value(&self.labels, 1u64)?;
         if let Some(ends) = self.certificate_ends {
             page.gauge(
                 "indelible_certificate_expiry_timestamp_seconds",
-                "Earliest expiry in the certificate chain of this node, since 1970.",
+                "Earliest expiry time in this node's certificate chain, in seconds since the Unix \
+                 epoch.",
                 ends.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
             )?;
             page.gauge(
                 "indelible_certificate_reload_failed",
-                "1 if the last reload of the certificate or the rights has failed.",
+                "1 if the last reload of the certificate or permissions failed.",
                 u64::from(self.has_reload_failed),
             )?;
         }
         if let Some(stats) = &self.stats {
             page.gauge(
                 "indelible_event_loop_lag_seconds",
-                "Time since both the event loop and the thread of the sockets have run.",
+                "Time since both the event loop and the network thread last ran.",
                 stats.at.elapsed().as_secs_f64(),
             )?;
             leading(page, stats)?;
@@ -101,13 +106,13 @@ impl Scrape {
             limits(page, stats)?;
         }
         if let Some(bytes) = self.free_bytes {
-            let help = "Free space on the disk of the store.";
+            let help = "Free space on the disk that holds the store, in bytes.";
             page.gauge("indelible_store_free_bytes", help, bytes)?;
         }
         if let Some(time) = self.replaced_at {
             page.gauge(
                 "indelible_store_replaced_timestamp_seconds",
-                "Time at which this store has replaced a lost one, since 1970.",
+                "Time at which this store replaced a lost store, in seconds since the Unix epoch.",
                 time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs(),
             )?;
         }
@@ -123,46 +128,78 @@ fn leading(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     let is_leader = u64::from(status.role == Role::Leader);
     let has_leader = u64::from(status.leader.is_some());
     let changes = stats.counts.leader_changes;
-    page.gauge("indelible_votes", "1 if the votes of this node count.", u64::from(status.votes))?;
-    page.gauge("indelible_is_leader", "1 if this node leads.", is_leader)?;
-    page.gauge("indelible_has_leader", "1 if this node knows a leader.", has_leader)?;
-    page.gauge("indelible_view", "Number of the newest leadership that this node knows.", view)?;
+    page.gauge(
+        "indelible_votes",
+        "1 if this node is currently able to vote.",
+        u64::from(status.votes),
+    )?;
+    page.gauge("indelible_is_leader", "1 if this node is the leader.", is_leader)?;
+    page.gauge("indelible_has_leader", "1 if this node knows of a current leader.", has_leader)?;
+    page.gauge("indelible_view", "Latest view (leadership term) known to this node.", view)?;
     page.gauge(
         "indelible_configuration",
-        "Number of the last change of members, after which views count anew.",
+        "Sequence number of the latest membership change. View numbers restart after each change.",
         u64::from(configuration),
     )?;
-    page.counter("indelible_leader_changes_total", "Changes from one leader to another.", changes)?;
-    page.gauge("indelible_members", "Members of the cluster.", u64::from(status.members))
+    page.counter(
+        "indelible_leader_changes_total",
+        "Total number of leader changes seen.",
+        changes,
+    )?;
+    page.gauge("indelible_members", "Number of members in the cluster.", u64::from(status.members))
 }
 
 fn log(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     let (status, commits) = (&stats.status, &stats.commits);
-    page.gauge("indelible_decided_slot", "All slots below are decided.", status.decided.0)?;
-    page.gauge("indelible_applied_slot", "All slots below are executed.", status.applied.0)?;
+    page.gauge(
+        "indelible_decided_slot",
+        "Slot number below which all slots are decided.",
+        status.decided.0,
+    )?;
+    page.gauge(
+        "indelible_applied_slot",
+        "Slot number below which all slots are applied.",
+        status.applied.0,
+    )?;
     page.gauge(
         "indelible_missing_slots",
-        "Slots that others have decided and this node has not executed.",
+        "Number of slots that other members have decided but this node has not applied.",
         stats.missing_slots,
     )?;
     let damage = stats.damage;
     page.gauge(
         "indelible_history_damaged",
-        "Parts of the history that await a copy.",
+        "Number of corrupted parts of the history that are waiting for an intact copy.",
         damage.waiting,
     )?;
-    page.gauge("indelible_history_lost", "Parts of the history without any copy.", damage.lost)?;
-    page.counter("indelible_repairs_total", "Repairs of damaged files.", damage.repairs)?;
-    page.gauge("indelible_trimmed_slot", "First slot that the log still has.", status.trimmed.0)?;
+    page.gauge(
+        "indelible_history_lost",
+        "Number of corrupted parts of the history for which no intact copy exists.",
+        damage.lost,
+    )?;
+    page.counter(
+        "indelible_repairs_total",
+        "Total number of repairs of corrupted files.",
+        damage.repairs,
+    )?;
+    page.gauge(
+        "indelible_trimmed_slot",
+        "First slot that is still in the write-ahead log.",
+        status.trimmed.0,
+    )?;
     page.histogram(
         "indelible_commit_duration_seconds",
-        "Time to write records to the log and to sync them.",
+        "Time taken to write and fsync a batch of records to the write-ahead log.",
         &commits.durations,
     )?;
-    page.counter("indelible_committed_records_total", "Records in the log.", commits.records)?;
+    page.counter(
+        "indelible_committed_records_total",
+        "Total number of records written to the write-ahead log.",
+        commits.records,
+    )?;
     page.counter(
         "indelible_committed_bytes_total",
-        "Size of the commands of clients in these records.",
+        "Total bytes of client commands written to the write-ahead log.",
         commits.bytes,
     )
 }
@@ -171,25 +208,41 @@ fn requests(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     let counts = &stats.counts;
     let results =
         [("applied", counts.applied), ("busy", counts.busy), ("rejected", counts.rejected)];
-    page.group("indelible_requests_total", "Answered requests.", MetricType::Counter)?
-        .values("result", results)?;
+    page.group(
+        "indelible_requests_total",
+        "Total number of completed requests, by result.",
+        MetricType::Counter,
+    )?
+    .values("result", results)?;
     page.histogram(
         "indelible_request_duration_seconds",
-        "Time from the arrival of a request to its reply.",
+        "Time from receiving a request to sending its response.",
         &counts.requests,
     )?;
-    page.counter("indelible_reads_total", "Linearizable reads.", counts.reads)?;
-    let help = "Requests that this leader has taken and not yet applied.";
+    page.counter("indelible_reads_total", "Total number of linearizable reads.", counts.reads)?;
+    let help = "Number of requests that this leader has accepted but not yet applied.";
     page.gauge("indelible_pending_requests", help, stats.status.outstanding)?;
     let (requests, bytes) = stats.waiting;
-    page.gauge("indelible_queue_requests", "Requests that wait for a free slot.", requests as u64)?;
-    page.gauge("indelible_queue_bytes", "Size of the requests that wait.", bytes as u64)?;
+    page.gauge(
+        "indelible_queue_requests",
+        "Number of requests waiting for a free slot.",
+        requests as u64,
+    )?;
+    page.gauge(
+        "indelible_queue_bytes",
+        "Size of the requests waiting for a free slot, in bytes.",
+        bytes as u64,
+    )?;
     if let Some(versions) = stats.service_versions {
         let (active, newest) = (u64::from(versions.active), u64::from(versions.newest));
         page.gauge("indelible_service_version", "Active version of the service.", active)?;
-        page.gauge("indelible_service_version_newest", "Newest version that is known.", newest)?;
+        page.gauge(
+            "indelible_service_version_newest",
+            "Newest service version that this binary supports.",
+            newest,
+        )?;
     }
-    page.gauge("indelible_sessions", "Sessions of clients.", stats.sessions as u64)
+    page.gauge("indelible_sessions", "Number of client sessions.", stats.sessions as u64)
 }
 
 fn peers(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
@@ -202,22 +255,22 @@ fn peers(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
         let bytes = stats.counts.received.get(peer).copied().unwrap_or_default();
         (peer.0.to_string(), bytes)
     });
-    let help = "Time since the last message from another member.";
+    let help = "Time since the last message from the peer.";
     page.group("indelible_peer_silence_seconds", help, MetricType::Gauge)?
         .values("peer", silences)?;
-    let help = "Size of the messages to another member.";
+    let help = "Total bytes sent to the peer.";
     page.group("indelible_peer_sent_bytes_total", help, MetricType::Counter)?
         .values("peer", sent(|traffic| traffic.sent_bytes))?;
-    let help = "Size of the messages from another member.";
+    let help = "Total bytes received from the peer.";
     page.group("indelible_peer_received_bytes_total", help, MetricType::Counter)?
         .values("peer", received)?;
-    let help = "Messages that found no connection to another member.";
+    let help = "Total number of messages dropped because there was no connection to the peer.";
     page.group("indelible_peer_lost_messages_total", help, MetricType::Counter)?
         .values("peer", sent(|traffic| traffic.lost_messages))?;
-    let help = "1 if this node has a connection to another member.";
+    let help = "1 if this node is connected to the peer.";
     page.group("indelible_peer_connected", help, MetricType::Gauge)?
         .values("peer", sent(|traffic| u64::from(traffic.is_connected)))?;
-    let help = "1 if the connection to another member is encrypted.";
+    let help = "1 if the connection to the peer is encrypted.";
     page.group("indelible_peer_encrypted", help, MetricType::Gauge)?
         .values("peer", sent(|traffic| u64::from(traffic.is_encrypted)))
 }
@@ -228,31 +281,36 @@ fn store(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     page.gauge("indelible_snapshot_slot", "Slot of the newest snapshot.", stats.snapshot.0)?;
     page.histogram(
         "indelible_snapshot_duration_seconds",
-        "Time until a snapshot is on the disk.",
+        "Time taken to write a snapshot to disk.",
         &counts.snapshots,
     )?;
     page.gauge(
         "indelible_snapshot_pending_seconds",
-        "Age of the oldest snapshot that is not on the disk yet.",
+        "Age of the oldest snapshot that has not been written to disk yet.",
         stats.snapshot_pending.map_or(0.0, |taken| taken.elapsed().as_secs_f64()),
     )?;
-    page.gauge("indelible_archive_bytes", "Size of the executed history.", stats.archive_bytes)?;
+    page.gauge(
+        "indelible_archive_bytes",
+        "Size of the archived history, in bytes.",
+        stats.archive_bytes,
+    )?;
     page.gauge(
         "indelible_transfer_remaining_entries",
-        "Entries that another member still has to send to this node.",
+        "Number of archive entries still to be received in the current state transfer.",
         remaining,
     )?;
     page.counter(
         "indelible_state_differs_total",
-        "Reports that another member has executed something else.",
+        "Total number of times that another member's state was found to have diverged.",
         counts.differences,
     )
 }
 
 fn limits(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
-    let help = "1 if this node leads, and refuses new lines because the disks are almost full.";
+    let help =
+        "1 if this node is the leader and is rejecting new messages because disks are almost full.";
     page.gauge("indelible_refuses_history", help, u64::from(stats.refuses_history))?;
-    let help = "Used share of a table of the replicated state; 1 at its limit.";
+    let help = "Fraction of a replicated state table's capacity that is in use (1 means full).";
     page.group("indelible_table_fill_ratio", help, MetricType::Gauge)?
         .values("table", stats.tables.iter().map(|table| (table.name, table.ratio())))
 }
@@ -262,12 +320,12 @@ fn clocks(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     let offset_ms = clocks.and_then(|it| it.offset_ms(stats.status.node)).unwrap_or(0);
     page.gauge(
         "indelible_clock_offset_seconds",
-        "How far the clock of this node is ahead of the clocks of a majority.",
+        "How far this node's clock is ahead of the majority of the members' clocks.",
         offset_ms as f64 / 1000.0,
     )?;
     page.gauge(
         "indelible_log_time_ahead_seconds",
-        "How far log time is ahead of the clocks of a majority.",
+        "How far log time is ahead of the majority of the members' clocks.",
         clocks.map_or(0, |it| it.log_ahead_ms) as f64 / 1000.0,
     )?;
     let (is_suspended, step_ms) = match stats.retention_hold {
@@ -277,10 +335,11 @@ fn clocks(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     };
     page.gauge(
         "indelible_retention_waiting_step_seconds",
-        "Size of the steps of log time that do not age the history yet.",
+        "Total size of the jumps in log time that retention does not yet count toward the age of \
+         the history.",
         step_ms as f64 / 1000.0,
     )?;
-    let help = "Whether the retention policy is suspended since a restore.";
+    let help = "1 if the retention policy is suspended after a restore.";
     page.gauge("indelible_retention_suspended", help, u64::from(is_suspended))
 }
 
@@ -288,11 +347,15 @@ fn callers(page: &mut MetricsPage<'_>, callers: &Callers, stats: Option<&Stats>)
     let sent = stats.map_or(&[][..], |stats| &stats.sent);
     let peers = sent.iter().filter(|(_, traffic)| traffic.is_connected).count();
     let kinds = [("client", callers.clients), ("peer", peers), ("unknown", callers.unidentified)];
-    page.group("indelible_connections", "Open connections.", MetricType::Gauge)?
+    page.group("indelible_connections", "Number of open connections, by kind.", MetricType::Gauge)?
         .values("kind", kinds.map(|(kind, count)| (kind, count as u64)))?;
     let refused = callers.refused.iter().map(|(reason, count)| (*reason, *count));
-    page.group("indelible_refused_connections_total", "Refused callers.", MetricType::Counter)?
-        .values("reason", refused)
+    page.group(
+        "indelible_refused_connections_total",
+        "Total number of rejected connections, by reason.",
+        MetricType::Counter,
+    )?
+    .values("reason", refused)
 }
 
 #[cfg(test)]

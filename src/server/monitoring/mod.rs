@@ -42,7 +42,7 @@ const LOG_TARGET: &str = "indelible::monitoring";
 const LIMITS: Limits =
     Limits { connections: 16, bytes_per_second: Some(16 << 10), has_streams: false };
 
-const HELP: &str = "There are /metrics, /livez, /readyz and /readyz?verbose.\n";
+const HELP: &str = "Not found. Available paths: /metrics, /livez, /readyz and /readyz?verbose.\n";
 
 /// The node that is monitored.
 #[derive(Clone, Debug)]

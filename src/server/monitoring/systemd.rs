@@ -36,7 +36,7 @@ pub(super) async fn report(meter: &Meter, stopping: &CancellationToken) -> Infal
     loop {
         let line = stats.borrow_and_update().as_deref().map(line);
         // The wait for a lost store depends on other members, so the start counts as complete.
-        let line = line.or_else(|| Some(format!("has no store: {}", meter.store().wait_reason?)));
+        let line = line.or_else(|| Some(format!("no store yet: {}", meter.store().wait_reason?)));
         if let Some(line) = line.filter(|line| reported.as_ref() != Some(line)) {
             let ready = if reported.is_none() { "READY=1\n" } else { "" };
             notify(&format!("{ready}STATUS={line}\n")).await;
@@ -53,7 +53,7 @@ pub(super) async fn report(meter: &Meter, stopping: &CancellationToken) -> Infal
 }
 
 pub(crate) async fn notify_stopping() {
-    notify("STOPPING=1\nSTATUS=stops\n").await;
+    notify("STOPPING=1\nSTATUS=shutting down\n").await;
 }
 
 /// Sends a message to systemd, if it waits for reports of this process.
@@ -61,7 +61,7 @@ pub(crate) async fn notify(message: &str) {
     if let Some(socket) = socket_name()
         && let Err(error) = send(&socket, message).await
     {
-        tracing::warn!(target: LOG_TARGET, "systemd gets no report of this process: {error}");
+        tracing::warn!(target: LOG_TARGET, "cannot notify systemd: {error}");
     }
 }
 
@@ -90,11 +90,11 @@ fn line(stats: &Stats) -> String {
     let status = &stats.status;
     let view = stats.view.map_or_else(|| "0".to_owned(), |view| view.to_string());
     let role = match (status.role, status.leader) {
-        (Role::Leader, _) => "leads".to_owned(),
-        (Role::Witness, Some(leader)) => format!("is a witness, node {} leads", leader.0),
-        (_, Some(leader)) => format!("follows node {}", leader.0),
-        (_, None) => "hears no leader".to_owned(),
+        (Role::Leader, _) => "leader".to_owned(),
+        (Role::Witness, Some(leader)) => format!("witness, following node {}", leader.0),
+        (_, Some(leader)) => format!("following node {}", leader.0),
+        (_, None) => "no leader".to_owned(),
     };
-    let votes = if status.votes { "" } else { ", does not vote yet" };
+    let votes = if status.votes { "" } else { ", not voting yet" };
     format!("{role} in view {view}{votes}")
 }

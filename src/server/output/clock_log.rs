@@ -26,7 +26,10 @@ impl ClockLog {
                     tracing::warn!(target: LOG_TARGET, peer, "{warning}");
                 }
             } else if offset_ms.unsigned_abs() < RIGHT_MS && self.wrong.remove(&node) {
-                tracing::info!(target: LOG_TARGET, peer, "the clock of node {peer} agrees again");
+                tracing::info!(
+                    target: LOG_TARGET,
+                    peer, "the clock of node {peer} is back in sync"
+                );
             }
         }
         if let Some(warning) = status.log_warning() {
@@ -34,7 +37,7 @@ impl ClockLog {
                 tracing::warn!(target: LOG_TARGET, "{warning}");
             }
         } else if status.log_ahead_ms < RIGHT_MS && std::mem::take(&mut self.is_log_ahead) {
-            tracing::info!(target: LOG_TARGET, "log time agrees with the clocks again");
+            tracing::info!(target: LOG_TARGET, "log time is back in sync with the members' clocks");
         }
     }
 }

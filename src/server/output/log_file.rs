@@ -54,12 +54,15 @@ pub enum Error {
         error: io::Error,
     },
     /// Another process writes this file.
-    #[error("{}: another node writes this file. Give each node its own --log-file", .0.display())]
+    #[error(
+        "{}: another node is writing to this file. Pass a different --log-file to each node",
+        .0.display()
+    )]
     Busy(PathBuf),
     /// The file contradicts the log that this node has executed.
     #[error(
-        "log file {}: line {line} is \"{found}\", but this cluster has executed \"{executed}\". \
-         Move the file away: the node then writes a new one",
+        "log file {}: line {line} is \"{found}\", but this cluster applied \"{executed}\". Move \
+         the file away, and the node will write a new one",
         path.display()
     )]
     Differs {
@@ -243,7 +246,7 @@ impl LogFile {
         }
         let file = open_to_append(&path)?;
         if length(&file).map_err(failed)? > 0 {
-            return Err(failed(io::Error::other("the file that took its place is not empty")));
+            return Err(failed(io::Error::other("the new file at this path is not empty")));
         }
         self.file = file;
         (self.torn, self.lost_start, self.begun) = (None, None, None);
@@ -319,19 +322,22 @@ impl LogFile {
         let failed = |error| Error::Io { path: self.path.clone(), error };
         let damaged = length(&self.file).map_err(failed)?.saturating_sub(from);
         let saved = match damaged_part::save_copy(&self.file, &self.path, from) {
-            Ok((copy, bytes)) => format!("{} keeps {bytes} of them", copy.display()),
+            Ok((copy, bytes)) => format!("saved {bytes} of the old bytes to {}", copy.display()),
             // The file might belong to somebody else, so never truncate it without a copy.
             Err(error) if self.lost_start == Some(LostStart::Fragment) => {
-                let why = format!("its damaged start cannot be kept ({error}): move the file away");
+                let why = format!(
+                    "the start of the file is corrupted, and a copy could not be saved ({error}): \
+                     move the file away"
+                );
                 return Err(failed(io::Error::other(why)));
             }
-            Err(error) => format!("no copy of them is kept: {error}"),
+            Err(error) => format!("could not save a copy of the old bytes: {error}"),
         };
         self.file.set_len(from).map_err(failed)?;
         tracing::warn!(
             target: LOG_TARGET,
-            "the log file {} has a hole, as after a power cut, or a flipped bit. This node writes \
-             the {damaged} bytes from position {from} on again from its store; {saved}",
+            "log file {} is corrupted, possibly by a power failure or a bit flip. Rewriting \
+             {damaged} bytes at offset {from} from the store; {saved}",
             self.path.display()
         );
         (self.held, self.torn, self.lost_start) = (None, None, None);
@@ -362,7 +368,7 @@ fn has_slot(line: &[u8]) -> bool {
 pub(crate) fn open_to_append(path: &Path) -> Result<File, Error> {
     let failed = |error| Error::Io { path: path.to_owned(), error };
     if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-        return Err(failed(io::Error::other("not a plain file")));
+        return Err(failed(io::Error::other("not a regular file")));
     }
     let file = File::options().read(true).append(true).create(true).open(path);
     let file = file.map_err(failed)?;

@@ -154,18 +154,18 @@ impl Writer {
             Ok(true) => {
                 tracing::info!(
                     target: LOG_TARGET,
-                    "the log file was moved away: this node begins a new one"
+                    "the log file was moved; started a new file"
                 )
             }
             Ok(false) => {
                 tracing::info!(
                     target: LOG_TARGET,
-                    "the log file was not moved: this node continues it"
+                    "the log file was not moved; continuing to append to it"
                 )
             }
             Err(error) => tracing::warn!(
                 target: LOG_TARGET,
-                "this node cannot open a new log file, and continues the old one: {error}"
+                "cannot open a new log file; continuing to append to the old file: {error}"
             ),
         }
     }
@@ -178,7 +178,7 @@ impl Writer {
                 if self.is_failing {
                     tracing::warn!(
                         target: LOG_TARGET,
-                        "this node writes its log file again. No line is missing"
+                        "resumed writing the log file; no lines were lost"
                     );
                 }
                 self.is_failing = false;
@@ -187,7 +187,7 @@ impl Writer {
                 if !self.is_failing {
                     tracing::warn!(
                         target: LOG_TARGET,
-                        "this node cannot write its log file, and runs without it for now: {error}"
+                        "cannot write the log file; continuing without it for now: {error}"
                     );
                 }
                 self.is_failing = true;

@@ -64,7 +64,7 @@ impl RecoveryLog {
             let members = config.present();
             tracing::warn!(
                 target: LOG_TARGET,
-                "this node votes from slot {since} on: members {members}"
+                "this node is now a voting member (promoted at slot {since}); members: {members}"
             );
         }
     }
@@ -82,8 +82,9 @@ impl RecoveryLog {
             (self.founding_due, self.logged) = (None, None);
             tracing::warn!(
                 target: LOG_TARGET,
-                "all members have answered: this node votes, as a founder of a NEW cluster. Give \
-                 its id to the nodes, so that empty volumes never found another (docs/running.md)"
+                "all members responded and formed a NEW cluster; this node can now vote. Configure \
+                 the cluster ID on every node, so that nodes with empty volumes never form a \
+                 second cluster (see docs/running.md)"
             );
         }
         self.is_learner = config.is_learner(config.node);
@@ -103,7 +104,10 @@ impl RecoveryLog {
     fn log_repair(&mut self, node: &ServerNode) {
         if !node.is_repairing() {
             if self.repair_logged.take().is_some() {
-                tracing::warn!(target: LOG_TARGET, "this node has the lost slots again");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "recovered the slots that were lost with a corrupted file"
+                );
             }
             return;
         }
@@ -111,8 +115,8 @@ impl RecoveryLog {
             self.repair_logged = Some(Instant::now());
             tracing::warn!(
                 target: LOG_TARGET,
-                "a damaged file has lost the slots {}..{}. This node votes, but does not lead \
-                 until it has them from another member: {}",
+                "slots {}..{} were lost with a corrupted file. This node can vote, but cannot \
+                 become the leader until it has recovered them from another member; {}",
                 node.applied().0,
                 node.replica().state().trimmed().0,
                 fetching(node)
@@ -124,7 +128,7 @@ impl RecoveryLog {
         let replica = node.replica();
         if !replica.ends_before_snapshot() {
             if self.short_log_logged.take().is_some() {
-                tracing::warn!(target: LOG_TARGET, "the log has caught up with the snapshot");
+                tracing::warn!(target: LOG_TARGET, "the log caught up with the snapshot");
             }
             return;
         }
@@ -151,10 +155,10 @@ impl RecoveryLog {
         let awaited: Vec<String> = awaited.iter().map(|peer| place(*peer, book)).collect();
         tracing::warn!(
             target: LOG_TARGET,
-            "this store is new, and votes only after all other members have answered: it waits for \
-             {}. Start them. If this member had a store before, stop it and start it on that \
-             store. If that is lost, or the cluster has run without this member, run `indelible \
-             replace {} -f FILE --store DIR`",
+            "this store is new and cannot vote until all other members have responded; waiting for \
+             {}. Start any that are not running. If this member already had a store, stop the node \
+             and restart it on that store. If that store is lost, or the cluster has run without \
+             this member, run `indelible replace {} -f FILE --store DIR`",
             awaited.join(", "),
             own.0
         );
@@ -168,26 +172,26 @@ impl RecoveryLog {
         // snapshot chunks can also delay heartbeats.
         let is_unreached = seconds >= 3 && (is_alone || status.transfer.is_none());
         let unreached = format!(
-            "no leader has reached this node at {own} for {seconds} s. If the cluster has one, \
-             check --address, --listen and the firewall"
+            "no leader has contacted this node at {own} for {seconds} s. If the cluster has a \
+             leader, check --address, --listen and the firewall"
         );
         if config.is_learner(config.node) {
             if is_unreached {
-                return format!("this node is a learner, but {unreached}");
+                return format!("waiting to catch up as a learner: {unreached}");
             }
             let (since, decided) = (config.since(), node.replica().decided());
             let comes = fetching(node);
             return format!(
-                "this node is a learner from slot {since} on, and {comes}. It has all slots below \
-                 {decided}"
+                "catching up as a learner (added at slot {since}): {comes}; this node has all \
+                 slots before {decided}"
             );
         }
         let needed = config.recovery_quorum();
-        let no_vote = "this store replaces a lost one and does not vote yet";
+        let no_vote = "this store replaces a lost store and cannot vote yet";
         let has = match self.responders.len() {
-            0 => "none has reported yet".to_owned(),
-            1 => format!("{} has reported", names(&self.responders)),
-            _ => format!("{} have reported", names(&self.responders)),
+            0 => "none has responded yet".to_owned(),
+            1 => format!("{} has responded", names(&self.responders)),
+            _ => format!("{} have responded", names(&self.responders)),
         };
         if self.responders.len() < needed {
             let rest: Vec<String> = config
@@ -203,13 +207,14 @@ impl RecoveryLog {
                 false => String::new(),
             };
             return format!(
-                "{no_vote}: it needs the reports of {needed} voting members; {has}, and it waits \
+                "{no_vote}: it needs responses from {needed} voting members, and {has}; waiting \
                  for {any}{rest}{cause}"
             );
         }
         let (decided, comes) = (node.replica().decided(), fetching(node));
         format!(
-            "{no_vote}: enough members have reported, and {comes}. It has all slots below {decided}"
+            "{no_vote}: enough members have responded; {comes}; this node has all slots before \
+             {decided}"
         )
     }
 }
@@ -218,12 +223,12 @@ impl RecoveryLog {
 fn fetching(node: &ServerNode) -> String {
     match node.status().transfer {
         Some(it) => format!(
-            "node {} sends a snapshot, with {} of {} entries of the archive so far",
+            "receiving a snapshot from node {} ({} of {} archive entries so far)",
             it.from.0,
             it.done,
             it.done + it.to_come
         ),
-        None => "it fetches the decided slots".to_owned(),
+        None => "fetching decided slots".to_owned(),
     }
 }
 

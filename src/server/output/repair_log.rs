@@ -28,13 +28,13 @@ pub(in crate::server) fn describe(part: &Unrepaired) -> String {
     let end = part.holes.last().map_or(part.slots.end, |hole| hole.end);
     if part.is_lost {
         format!(
-            "has lost history in the slots {first}..{end}, and cannot repair it: see \"Damaged \
+            "has lost the history in slots {first}..{end} and cannot repair it: see \"Damaged \
              history\" in docs/troubleshooting.md"
         )
     } else {
         format!(
-            "has damaged history in the slots {first}..{end}, and waits for a copy: start or \
-             upgrade the other members, and check that its disk has room"
+            "has corrupted history in slots {first}..{end} and is waiting for an intact copy: \
+             start or upgrade the other members, and check that the node's disk has free space"
         )
     }
 }

@@ -54,15 +54,14 @@ impl RetentionLog {
         self.logged_at = Some(now);
         let from = std::mem::replace(&mut self.first, first);
         let Causes { order, age, size } = std::mem::take(&mut self.causes);
-        let names = [(order, "an admin's --before"), (age, "--max-age"), (size, "--max-bytes")];
+        let names =
+            [(order, "an admin command with --before"), (age, "--max-age"), (size, "--max-bytes")];
         let names: Vec<&str> = names.iter().filter(|(is, _)| *is).map(|(_, name)| *name).collect();
         let cause = match names.is_empty() {
-            true => "as a snapshot from another member shows".to_owned(),
+            true => "according to a snapshot from another member".to_owned(),
             false => format!("because of {}", names.join(" and ")),
         };
-        Some(format!(
-            "retention has cut the history from slot {from} to below slot {first}, {cause}"
-        ))
+        Some(format!("retention removed the history in slots {from}..{first}, {cause}"))
     }
 
     /// Logs when cuts begin to wait, when the steps of log time have doubled, and the end.
@@ -80,7 +79,10 @@ impl RetentionLog {
         self.hold = hold;
         match hold {
             Some(hold) => tracing::warn!(target: LOG_TARGET, "{}", hold.warning()),
-            None => tracing::info!(target: LOG_TARGET, "no cut waits any more"),
+            None => tracing::info!(
+                target: LOG_TARGET,
+                "retention is no longer waiting to truncate the history"
+            ),
         }
     }
 }
@@ -97,14 +99,14 @@ mod tests {
         let mut line = |first, causes, seconds| {
             log.record_causes(causes);
             let line = log.cut_line(Slot(first), start + Duration::from_secs(seconds))?;
-            Some(line.replace("retention has cut the history from ", ""))
+            Some(line.replace("retention removed the history in ", ""))
         };
         assert_eq!(line(3, none, 0), None);
         let by_age = line(5, Causes { age: true, ..none }, 0);
-        assert_eq!(by_age.as_deref(), Some("slot 3 to below slot 5, because of --max-age"));
+        assert_eq!(by_age.as_deref(), Some("slots 3..5, because of --max-age"));
         assert_eq!(line(7, Causes { size: true, ..none }, 1), None);
         assert_eq!(line(9, Causes { order: true, ..none }, 9), None);
-        let both = "slot 5 to below slot 9, because of an admin's --before and --max-bytes";
+        let both = "slots 5..9, because of an admin command with --before and --max-bytes";
         assert_eq!(line(9, none, 10).as_deref(), Some(both));
     }
 }

@@ -76,9 +76,9 @@ impl Timer {
             tracing::warn!(
                 method,
                 millis,
-                "`StateMachine::{method}` blocked this node for {millis} ms, and the election \
-                 timeout is {election} ms. A node sends no heartbeats during a call. Split the \
-                 work into shorter calls, or raise the timeout"
+                "`StateMachine::{method}` blocked this node for {millis} ms (the election timeout \
+                 is {election} ms). A node sends no heartbeats during a call. Split the work into \
+                 shorter calls, or raise the timeout"
             );
         }
         result

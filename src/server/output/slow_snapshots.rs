@@ -65,8 +65,8 @@ impl SnapshotTimer for SlowSnapshots {
             tracing::warn!(
                 bytes,
                 millis,
-                "a snapshot of {bytes} bytes blocked this node for {millis} ms, and the election \
-                 timeout is {election} ms. Keep the state below 10 MB, implement \
+                "taking a snapshot of {bytes} bytes blocked this node for {millis} ms (the \
+                 election timeout is {election} ms). Keep the state below 10 MB, implement \
                  `StateMachine::freeze`, or raise the timeout"
             );
         }

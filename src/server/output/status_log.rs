@@ -15,8 +15,8 @@ use step_down::Evidence;
 const LOG_TARGET: &str = "indelible::server::status_log";
 
 /// The predicate of a sentence about a node whose transfers keep failing.
-pub(in crate::server) const TRANSFER_FAILS: &str = "cannot catch up, because one state transfer \
-    after another fails: see `TransferFails` in docs/troubleshooting.md";
+pub(in crate::server) const TRANSFER_FAILS: &str = "cannot catch up because state transfers keep \
+    failing: see `TransferFails` in docs/troubleshooting.md";
 
 /// The minimum time between two warnings of a dispute. A clone opens one again and again.
 const DISPUTE_INTERVAL: Duration = Duration::from_mins(1);
@@ -51,7 +51,8 @@ impl StatusLog {
         if std::mem::replace(&mut self.handovers, node.slow_disk_handovers()) < self.handovers {
             tracing::warn!(
                 target: LOG_TARGET,
-                "this node hands over: its disk is much slower than those of the other members"
+                "transferring leadership because this node's disk is much slower than the other \
+                 members' disks"
             );
         }
         self.log_tenure(replica);
@@ -68,7 +69,8 @@ impl StatusLog {
             tracing::info!(
                 target: LOG_TARGET,
                 version,
-                "version {version} of the service is active: older programs cannot be members"
+                "service version {version} is now active; older binaries can no longer run as \
+                 members"
             );
         }
     }
@@ -78,8 +80,8 @@ impl StatusLog {
             self.disputes.insert(peer, Instant::now());
             tracing::warn!(
                 target: LOG_TARGET,
-                "a process that runs as node {} contradicts this store: check whether a clone or \
-                 an old image of either node runs",
+                "a process running as node {} contradicts this node's store: check whether either \
+                 node is running from a clone or an old disk image",
                 peer.0
             );
         }
@@ -98,7 +100,7 @@ impl StatusLog {
             let view = name.number;
             tracing::info!(
                 target: LOG_TARGET,
-                view, primary, %ballot, "view {name}: its primary is node {primary}"
+                view, primary, %ballot, "entered view {name}; the primary is node {primary}"
             );
         }
     }
@@ -118,10 +120,13 @@ impl StatusLog {
             self.evidence.observe(replica);
             takeover::log(&takeover, replica.config());
         } else if replica.is_campaigning() {
-            tracing::info!(target: LOG_TARGET, "this node no longer leads: it begins a new view");
+            tracing::info!(
+                target: LOG_TARGET,
+                "this node stepped down as leader: it is starting a new view"
+            );
         } else if let Some(Tenure { ballot, .. }) = before {
             let reason = evidence.reason(ballot, replica);
-            tracing::warn!(target: LOG_TARGET, "this node no longer leads: {reason}");
+            tracing::warn!(target: LOG_TARGET, "this node stepped down as leader: {reason}");
         }
     }
 
@@ -132,9 +137,10 @@ impl StatusLog {
             tracing::warn!(
                 target: LOG_TARGET,
                 count,
-                "this node needs another snapshot: the sender has trimmed the slots after the last \
-                 one before this node could use it. If this repeats, raise --log-bytes on all \
-                 members, upgrade a sender of 0.4.0 or earlier, or write less"
+                "this node needs another snapshot: the sender trimmed the slots that follow the \
+                 previous snapshot before this node could fetch them. If this keeps happening, \
+                 raise --log-bytes on all members, upgrade the sender if it runs 0.4.0 or earlier, \
+                 or reduce the write rate"
             );
         }
     }
@@ -152,21 +158,22 @@ impl StatusLog {
                     target: LOG_TARGET,
                     from,
                     held,
-                    "the log of this witness holds {held} slots, because too few replicas have \
-                     snapshots of them. Is a replica down? The witness copies the snapshot and the \
-                     archive of node {from}"
+                    "this witness's log has grown to {held} slots because too few replicas have \
+                     included them in a snapshot; check whether a replica is down. Copying the \
+                     snapshot and archive from node {from}"
                 );
             }
             Some(NodeId(from)) => tracing::info!(
                 target: LOG_TARGET,
                 from,
-                "node {from} no longer has the missing slots in its log, and sends a snapshot"
+                "receiving a snapshot from node {from}, whose log no longer contains the slots \
+                 that this node is missing"
             ),
             None => {
                 let (below, applied) = (node.replica().state().trimmed(), node.applied());
                 tracing::info!(
                     target: LOG_TARGET,
-                    %below, %applied, "the transfer of a snapshot has ended"
+                    %below, %applied, "snapshot transfer ended"
                 );
             }
         }
@@ -182,9 +189,9 @@ pub(crate) fn log_difference(difference: &Difference) {
             peer = node,
             from = difference.from.0,
             to = difference.to.0,
-            "node {node} has another state than this node and a majority ({difference}). Its \
-             answers may be wrong. It should stop by itself. If its program differs from this \
-             one, the service may have changed without a new version"
+            "the state of node {node} differs from that of a majority, including this node \
+             ({difference}). Node {node} may return wrong results, and should shut down by itself. \
+             If it runs a different binary, the service may have changed without a new version"
         );
     }
 }

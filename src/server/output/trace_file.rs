@@ -111,7 +111,8 @@ fn open_own(path: &Path) -> Result<File, Error> {
     let file = log_file::open_to_append(path)?;
     let Extent { whole, length } = log_file::extent(&file).map_err(failed)?;
     if !is_trace(&file, whole).map_err(failed)? {
-        let why = "this file is no trace of a node, and stays as it is; name another for --trace";
+        let why = "this file is not a node trace and was left unchanged; pass a different path to \
+            --trace";
         return Err(failed(io::Error::new(ErrorKind::InvalidData, why)));
     }
     if whole < length {
@@ -169,7 +170,8 @@ impl Shared {
             *is_open = false;
             tracing::warn!(
                 target: LOG_TARGET,
-                "the trace file ends here, because its disk is too slow. The node runs on"
+                "stopped writing the trace file because its disk is too slow; the node keeps \
+                 running"
             );
         } else if lines.len() >= CHUNK_BYTES {
             self.flush_due.notify_one();
@@ -202,7 +204,8 @@ impl Shared {
         if let Err(error) = (&self.file).write_all(lines) {
             tracing::warn!(
                 target: LOG_TARGET,
-                "the trace file {} ends here: {error}. The node runs on", self.path.display()
+                "stopped writing the trace file {}: {error}; the node keeps \
+                 running", self.path.display()
             );
             return false;
         }

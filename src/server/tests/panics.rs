@@ -141,7 +141,7 @@ async fn a_panic_stops_the_node_and_names_the_call() {
 /// Fails if a panic during recovery unwinds into the program, or does not name its call.
 #[tokio::test]
 async fn a_panic_in_recovery_is_an_error_that_names_the_call() {
-    let prefix = "the node's start panicked: the state machine panicked in";
+    let prefix = "node startup panicked: the state machine panicked in";
     let request = request(CLIENT.0, 1, Bytes::new()).request().cloned().expect("a request");
     let commands = vec![Command::Noop, Command::Request(request)];
     let mut storage = empty();

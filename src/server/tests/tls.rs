@@ -222,8 +222,9 @@ async fn a_client_refuses_those_who_are_no_members() {
     let refused =
         Probe::dial(address, "vault", TEST_TIMEOUT).await.expect_err("refused").to_string();
     let file = old.join("ca.crt");
-    let expected = format!("{address}: this client refuses the node: {} does not", file.display());
-    assert!(refused.starts_with(&expected), "{refused}");
+    let prefix = format!("{address}: this client rejected the node: ");
+    let cause = format!("is not signed by any CA in {}", file.display());
+    assert!(refused.starts_with(&prefix) && refused.contains(&cause), "{refused}");
     servers.stop().await;
 }
 
@@ -237,12 +238,12 @@ async fn rights_follow_the_cluster_file() {
     tls::install(&servers.cluster, read(&folder, &servers.cluster));
     let mut probe = servers.probe(NodeId(0)).await;
     let refused = probe.order(Order::Skip(1)).await.expect("answers").expect_err("refuses");
-    assert_eq!(refused, "only admins may give orders; \"ann\" is none (admins: none)");
+    assert_eq!(refused, "only admins may inject faults; \"ann\" is none (admins: none)");
     let refused = probe.hand_over(None).await.expect("answers").expect_err("refuses");
-    assert!(refused.starts_with("only admins may hand over"), "{refused}");
+    assert!(refused.starts_with("only admins may transfer leadership"), "{refused}");
     let refused = probe.snapshot().await.expect("answers").expect_err("refuses");
     let Refusal::Denied(why) = refused else { panic!("{refused:?}") };
-    assert!(why.starts_with("only admins may make a backup"), "{why}");
+    assert!(why.starts_with("only admins may create a backup"), "{why}");
     let text = fs::read_to_string(ca.cluster_file()).expect("reads");
     let change = |table: &str| {
         fs::write(ca.cluster_file(), format!("{text}[tls]\n{table}")).expect("writes");
@@ -251,7 +252,7 @@ async fn rights_follow_the_cluster_file() {
     change("admins = [\"ann\"]\n");
     // The node may not lead yet.
     while let Err(why) = probe.order(Order::Skip(1)).await.expect("answers") {
-        assert!(why.contains("does not lead"), "{why}");
+        assert!(why.contains("is not the leader"), "{why}");
     }
     probe.snapshot().await.expect("answers").expect("an admin gets it");
     change("");

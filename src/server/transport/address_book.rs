@@ -424,8 +424,8 @@ impl AddressBook {
         if protocol >= TIME_CHECKS || !*self.needs_time_checks.borrow() {
             return Ok(());
         }
-        Err("the cluster uses time checks, which programs before release 0.5.0 do not know: \
-             upgrade the program that calls"
+        Err("the cluster uses time checks, which releases before 0.5.0 do not support: upgrade the \
+            connecting node"
             .to_owned())
     }
 
@@ -436,8 +436,8 @@ impl AddressBook {
             return Ok(());
         }
         Err(format!(
-            "the cluster has activated version {active} of the service, which programs before \
-             release 0.4.0 do not know: upgrade the program that calls"
+            "the cluster has activated service version {active}, which releases before 0.4.0 do \
+             not support: upgrade the connecting node or client"
         ))
     }
 

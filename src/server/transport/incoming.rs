@@ -91,16 +91,16 @@ impl Default for PeerConnection {
 #[derive(Debug, thiserror::Error)]
 pub enum Refused {
     /// The caller sent nothing, or went away.
-    #[error("it did not say who it is")]
+    #[error("the remote side did not identify itself")]
     Silent,
     /// The caller sent data that is not our protocol.
-    #[error("it does not speak this protocol: {0}")]
+    #[error("the remote side is not using the Indelible protocol: {0}")]
     Foreign(String),
     /// The caller was refused, for example as part of another cluster, and was sent the reason.
     #[error("{0}")]
     Unwelcome(String),
     /// The caller is a node whose store was replaced by a newer one.
-    #[error("a store of node {} that was replaced by a newer one calls", .0.0)]
+    #[error("node {} connected with a store that has been replaced by a newer one", .0.0)]
     Replaced(NodeId),
 }
 
@@ -181,7 +181,10 @@ pub async fn meet<P, S: AsyncRead + AsyncWrite + Unpin>(
     let incoming = match admitted {
         Admitted::Peer(from, store, address) => {
             if let Some(conflict) = book.conflict(me, from, &introduction) {
-                return Err(Refused::Unwelcome(format!("node {} calls, but {conflict}", from.0)));
+                return Err(Refused::Unwelcome(format!(
+                    "cannot accept node {}: {conflict}",
+                    from.0
+                )));
             }
             if !book.is_listed(from) && !introduction.explains(from, &mine) {
                 return Err(Refused::Unwelcome(is_no_member(from, me)));
@@ -223,7 +226,7 @@ fn check_cluster(
             let expected = theirs.evidence().id.settled();
             match expected.zip(mine.evidence().id.settled()) {
                 Some((expected, own)) if expected != own => Err(format!(
-                    "a client of the cluster with id {expected} calls, and this one has id {own}"
+                    "cluster ID mismatch: the client expects {expected}, but the node has {own}"
                 )),
                 Some(_) | None => Ok(()),
             }
@@ -234,7 +237,7 @@ fn check_cluster(
             }
             let meeting = Meeting::call(book.is_listed(*from), theirs);
             book.affiliation.on_stranger(*from, meeting);
-            Err(format!("node {} calls, but {}", from.0, describe_stranger(theirs, &mine)))
+            Err(format!("cannot accept node {}: {}", from.0, describe_stranger(theirs, &mine)))
         }
     }
 }
@@ -343,14 +346,16 @@ async fn read_messages(
             if !std::mem::replace(&mut has_skipped, true) {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    peer = from.0, "ignores messages of a newer release"
+                    peer = from.0, "ignoring an unknown message type from a newer release"
                 );
             }
             continue;
         };
         if envelope.from != from || envelope.to != me.node {
             let (one, two) = (envelope.from, envelope.to);
-            return Err(format!("a message from {one} to {two} on the connection from {from}"));
+            return Err(format!(
+                "received a message from {one} to {two} on the connection from {from}"
+            ));
         }
         if !sink.take(Event::Message(envelope), bytes.len()).await {
             return Ok(());
@@ -364,7 +369,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(20);
 const HELLO_BYTES_MAX: usize = 1024;
 
 fn is_no_member(node: NodeId, me: &Identity) -> String {
-    format!("node {} is not among the {} members", node.0, me.members)
+    format!("node {} is not one of the {} members", node.0, me.members)
 }
 
 fn validate(hello: &Hello, me: &Identity, book: &AddressBook) -> Result<(), String> {
@@ -381,7 +386,7 @@ fn validate(hello: &Hello, me: &Identity, book: &AddressBook) -> Result<(), Stri
             Err(format!("this is node {}, not node {}", me.node.0, to.0))
         }
         Caller::Peer { from, .. } if *from == me.node => {
-            Err(format!("node {} is here already: two processes claim that id", from.0))
+            Err(format!("two processes are using node ID {}", from.0))
         }
         // A newer release is checked later, when its introduction shows its membership.
         Caller::Peer { from, .. } if hello.protocol < INTRODUCED && !book.is_listed(*from) => {
@@ -433,8 +438,8 @@ mod tests {
         let cases = [
             (Hello::new("hall", peer(0, 1)), "cluster \"room\", not \"hall\""),
             (Hello::new("room", peer(0, 2)), "node 1, not node 2"),
-            (Hello::new("room", peer(1, 1)), "here already"),
-            (Hello::new("room", peer(3, 1)), "not among the 3 members"),
+            (Hello::new("room", peer(1, 1)), "two processes are using node ID 1"),
+            (Hello::new("room", peer(3, 1)), "not one of the 3 members"),
             (Hello::new("room", at(0, 1, "\u{1b}[2J")), "is not HOST:PORT"),
             (other, ", not 2"),
         ];

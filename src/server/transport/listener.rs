@@ -15,11 +15,11 @@ pub(super) const LOG_TARGET: &str = "indelible::transport::listener";
 pub enum Error {
     /// Another process listens on this address.
     #[error(
-        "address {0} is in use: another process listens there. Stop it, or choose another port"
+        "address {0} is in use by another process. Stop that process, or choose a different port"
     )]
     Taken(String),
     /// The host name cannot be resolved.
-    #[error("the name in {0} has no address here: {1} (--listen 0.0.0.0:PORT needs no name)")]
+    #[error("cannot resolve {0}: {1} (pass --listen 0.0.0.0:PORT to listen without a lookup)")]
     Unknown(String, io::Error),
     /// Any other error.
     #[error("cannot listen on {0}: {1}")]
@@ -59,14 +59,14 @@ pub async fn listen_to_others(address: &str, are_others: bool) -> Result<TcpList
     if !are_others {
         tracing::warn!(
             target: LOG_TARGET,
-            "{address} means {candidate} on this machine, which no other machine can reach. \
-             --listen 0.0.0.0:{port} opens the port to them"
+            "{address} resolves to {candidate} on this machine, which other machines cannot reach. \
+             Pass --listen 0.0.0.0:{port} to accept their connections"
         );
         return bind_first(address, resolved);
     }
     tracing::info!(
         target: LOG_TARGET,
-        "{address} means {candidate} on this machine: this node listens on all addresses"
+        "{address} resolves to {candidate} on this machine; listening on all addresses instead"
     );
     let all = [(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()];
     bind_first(address, all)

@@ -32,7 +32,7 @@ use crate::wire::frame;
 use crate::wire::hello::{Caller, Greeting, Hello, speaks_only};
 use crate::wire::introduction::Introduction;
 use crate::wire::protocol::{INTRODUCED, NEWEST, Since};
-use crate::wire::reason::{BY_PEER, NOT_CONNECTED};
+use crate::wire::reason::{BY_PEER, NOT_CONNECTED, readable};
 
 const LOG_TARGET: &str = "indelible::transport::outgoing";
 
@@ -209,7 +209,8 @@ impl Outbox {
             let (kind, len) = (envelope.message.kind(), framed.len());
             tracing::error!(
                 target: LOG_TARGET,
-                peer = envelope.to.0, "a {kind} of {len} bytes fits no frame"
+                peer = envelope.to.0, "cannot send a message of type {kind}: {len} bytes exceeds \
+                    the maximum frame size"
             );
             return false;
         }
@@ -267,14 +268,14 @@ impl Dialler {
                     }
                 }
                 Some(Ok(Answer::Replaced(by))) => {
-                    self.log_failure("refused: a newer store of this node is on record".to_owned());
+                    self.log_failure(format!("{BY_PEER}a newer store of this node exists"));
                     if by > self.me.incarnation {
                         self.book.record_other_store(self.peer.id);
                         self.book.record_replaced(by);
                     }
                 }
                 Some(Ok(Answer::Conflict(conflict))) => {
-                    self.log_failure(format!("node {} is refused: {conflict}", self.peer.id.0));
+                    self.log_failure(format!("cannot accept node {}: {conflict}", self.peer.id.0));
                     wait = CONFLICT_RETRY_DELAY;
                 }
                 Some(Ok(Answer::Stranger(why))) => {
@@ -311,7 +312,7 @@ impl Dialler {
         if self.logged.as_ref() != Some(&reason) {
             tracing::info!(
                 target: LOG_TARGET,
-                peer = self.peer.id.0, address = %self.peer.address, "{reason}"
+                peer = self.peer.id.0, address = %self.peer.address, "{}", readable(&reason)
             );
             self.logged = Some(reason);
         }
@@ -323,7 +324,7 @@ impl Dialler {
             tracing::warn!(
                 target: LOG_TARGET,
                 peer = self.peer.id.0, address = %self.peer.address,
-                "node {} is refused: {why}", self.peer.id.0
+                "cannot accept node {}: {why}", self.peer.id.0
             );
             self.stranger = Some(why);
         }
@@ -406,7 +407,7 @@ pub(crate) async fn dial(
         let (mut frames, greeting) = call(&peer, &hello, &book).await?;
         match greeting {
             Greeting::Welcome { node, .. } if node != peer.id => {
-                return Err(format!("node {} answered there", node.0));
+                return Err(format!("the address belongs to node {}", node.0));
             }
             Greeting::Welcome { found, .. } if protocol < INTRODUCED => {
                 let conflict = Introduction::missing().conflict(&book.introduction());
@@ -482,7 +483,7 @@ pub(crate) async fn ask_for_introduction(
         Greeting::Refused(reason) if speaks_only(&reason).is_some() => Ok(Introduction::missing()),
         Greeting::Refused(reason) => Err(format!("{BY_PEER}{reason}")),
         Greeting::Welcome { .. } | Greeting::Replaced(_) => {
-            Err("another node answered there".to_owned())
+            Err("the address belongs to a different node".to_owned())
         }
     }
 }
@@ -497,7 +498,7 @@ async fn call(
     let stream = match connect {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return Err(format!("{NOT_CONNECTED}{error}")),
-        Err(_) => return Err(format!("{NOT_CONNECTED}no answer")),
+        Err(_) => return Err(format!("{NOT_CONNECTED}timed out")),
     };
     prepare(stream.socket()).map_err(|error| error.to_string())?;
     authenticate(&stream, peer.id, book)?;
@@ -519,7 +520,9 @@ async fn send(frames: &mut Frames<Stream>, value: &impl Serialize) -> Result<(),
 
 async fn read<T: DeserializeOwned>(frames: &mut Frames<Stream>) -> Result<T, String> {
     let answer = timeout(HELLO_TIMEOUT, frames.next()).await;
-    let answer = answer.map_err(|_| "no greeting".to_owned())?.ok_or("hung up on our hello")?;
+    let answer = answer
+        .map_err(|_| "timed out waiting for the handshake response".to_owned())?
+        .ok_or("the peer closed the connection during the handshake")?;
     let answer = answer.map_err(|error| alert(&error).unwrap_or_else(|| error.to_string()))?;
     frame::open(&answer).map_err(|error| error.to_string())
 }

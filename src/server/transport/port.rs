@@ -70,7 +70,7 @@ impl Port {
             if self.sockets.iter().all(|(own, _)| own != address)
                 && let Ok(socket) = bind(*address)
             {
-                tracing::info!(target: LOG_TARGET, "this node listens on {address} for {name}");
+                tracing::info!(target: LOG_TARGET, "listening on {address} for {name}");
                 self.sockets.push((*address, socket));
             }
         }
@@ -80,8 +80,8 @@ impl Port {
         } else if !self.is_astray {
             tracing::warn!(
                 target: LOG_TARGET,
-                "this node listens on {}, but {name} now leads to no address on which it can \
-                 listen. Correct the name: the node follows it by itself",
+                "listening on {}, but {name} no longer resolves to an address that this node can \
+                 listen on. Fix the name's address; the node will pick up the change automatically",
                 self.sockets[0].0
             );
         }

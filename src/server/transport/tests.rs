@@ -312,7 +312,7 @@ async fn a_peer_of_another_cluster_is_refused_by_name() {
     let greeted = greet(stream, &identity("room", 1), &book, None, || Some(())).await;
     assert!(matches!(greeted, Err(Refused::Unwelcome(_))), "{greeted:?}");
     let reason = dialled.await.expect("ends").expect_err("refused");
-    assert_eq!(reason, "refused: this is cluster \"room\", not \"hall\"");
+    assert_eq!(reason, "connection rejected: this is cluster \"room\", not \"hall\"");
 }
 
 /// Fails if a peer's new address is ignored, or is used only after the old connection breaks.

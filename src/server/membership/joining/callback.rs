@@ -26,7 +26,7 @@ use crate::server::transport::incoming::{Identity, Incoming, meet};
 use crate::server::transport::outgoing::{Answer, dial};
 use crate::storage::wal::cluster_id::StoredId;
 use crate::wire::hello::Caller;
-use crate::wire::reason::Reason;
+use crate::wire::reason::{Reason, readable};
 
 const LOG_TARGET: &str = "indelible::server::joining::callback";
 
@@ -114,13 +114,13 @@ pub(crate) async fn check(
         {
             tracing::warn!(
                 target: LOG_TARGET,
-                "no connection from {nodes} has arrived at {address} yet"
+                "still waiting for {nodes} to connect to this node at {address}"
             );
         }
         Ok(())
     } else {
         let (cause, reason) = check.cause().await;
-        Err(Unreached { line: format!("nothing has changed: {cause}"), reason })
+        Err(Unreached { line: format!("the membership was not changed: {cause}"), reason })
     };
     // The server needs the port next.
     tasks.shutdown().await;
@@ -168,7 +168,7 @@ impl Check {
                     let _closed = stream.read(&mut [0]).await;
                 }
                 Ok(Answer::Replaced(_)) => {
-                    let why = "another process joins with this id".to_owned();
+                    let why = "another process is already joining with this node ID".to_owned();
                     self.record(member.id, Contact::Failed(why));
                 }
                 Ok(Answer::Conflict(why) | Answer::Stranger(why)) | Err(why) => {
@@ -216,7 +216,7 @@ impl Check {
         let Some(nodes) = awaited_of(&contacts) else {
             let failure = |member: &Member| match contacts.get(&member.id) {
                 Some(Contact::Failed(why)) => {
-                    Some(format!("node {} at {}: {why}", member.id.0, member.address))
+                    Some(format!("node {} at {}: {}", member.id.0, member.address, readable(why)))
                 }
                 _ => None,
             };
@@ -231,17 +231,17 @@ impl Check {
         let dialled = Probe::dial(address, &self.me.cluster, ANSWER_TIMEOUT).await;
         let reason = dialled.as_ref().err().and_then(|error| Reason::parse(&error.to_string()));
         let here = match dialled {
-            Ok(probe) => format!("node {} answers there", probe.node().0),
+            Ok(probe) => format!("that address reaches node {}", probe.node().0),
             Err(_) if reason == Some(Reason::NotJoined) => {
-                "the address works, so a firewall is between, or it is a loopback address or a \
-                 name that means another machine to them"
+                "the address is reachable, so either a firewall is blocking the other members, or \
+                 the address is a loopback address or resolves to a different machine for them"
                     .to_owned()
             }
             Err(error) => error.to_string(),
         };
         let cause = format!(
-            "{nodes} cannot reach this node at {address}: check --address and --listen. Seen from \
-             this machine, {here}"
+            "{nodes} cannot reach this node at {address}: check --address and --listen. When \
+             tested from this machine, {here}"
         );
         (cause, reason)
     }

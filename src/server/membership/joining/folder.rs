@@ -21,7 +21,7 @@ pub(super) fn check(path: &Path, options: Options) -> Result<(), Error> {
     // The ballast of an unfinished store is freed first.
     let held = fs::metadata(path.join(ballast::FILE_NAME)).map_or(0, |ballast| ballast.len());
     reserve(path, options.ballast_bytes.saturating_sub(held)).map_err(|error| {
-        let error = io::Error::other(format!("no store can be created here: {error}"));
+        let error = io::Error::other(format!("cannot create a store here: {error}"));
         Error::Io { path: path.to_owned(), error }
     })
 }
@@ -34,7 +34,7 @@ fn reserve(path: &Path, ballast_bytes: u64) -> io::Result<()> {
     };
     let folder = path.ancestors().find(|folder| !is_missing(folder)).unwrap_or(&path);
     if !fs::metadata(folder)?.is_dir() {
-        return Err(io::Error::other("it is a file, not a folder"));
+        return Err(io::Error::other("not a directory"));
     }
     space::check_for_store(folder, ballast_bytes)?;
     let file = NamedTempFile::new_in(folder).map_err(|error| io::Error::from(error.kind()))?;

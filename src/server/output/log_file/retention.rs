@@ -112,19 +112,20 @@ impl LogFile {
     fn move_damage(&self, at: u64) {
         let moved = length(&self.file).and_then(|length| {
             if !(1..=damaged_part::COPY_BYTES_MAX).contains(&length.saturating_sub(at)) {
-                return Err(io::Error::other("the rest of the file is too long for a copy"));
+                return Err(io::Error::other("the rest of the file is too large to copy"));
             }
             let (copy, _) = damaged_part::save_copy(&self.file, &self.path, at)?;
             self.file.set_len(at).map(|()| copy)
         });
         let place = match moved {
-            Ok(copy) => format!("The file's bytes from there on are now in {}", copy.display()),
-            Err(error) => format!("The damage stays in the old file: {error}"),
+            Ok(copy) => format!("Moved the rest of the file to {}", copy.display()),
+            Err(error) => format!("The corrupted part remains in the old file: {error}"),
         };
         tracing::warn!(
             target: LOG_TARGET,
-            "the log file {} has a hole or a torn line from position {at} on, as after a power \
-             cut. Retention has cut lines there, so this node cannot write them again. {place}",
+            "log file {} has a hole or a torn line at offset {at}, possibly from a power failure. \
+             The lines cannot be rewritten because retention has removed them from the history. \
+             {place}",
             self.path.display()
         );
     }
@@ -139,16 +140,16 @@ impl LogFile {
             fs::rename(&self.path, &old)?;
             tracing::warn!(
                 target: LOG_TARGET,
-                "the log file ends before slot {from}, and retention has cut the history before \
-                 slot {first}: this node renames the file to {}, and begins a new one",
+                "the log file ends before slot {from}, but retention has removed the history \
+                 before slot {first}: renamed the file to {} and started a new one",
                 old.display()
             );
             self.reopen().map_err(io::Error::other)?;
         } else if from > Slot(0) {
             tracing::warn!(
                 target: LOG_TARGET,
-                "the log file begins at slot {first}: retention has cut the lines from slot {from} \
-                 up to there"
+                "the log file starts at slot {first} because retention has removed slots \
+                 {from}..{first}"
             );
         }
         self.gap = None;

@@ -74,8 +74,8 @@ fn whatever_a_crash_left_ends_as_the_whole_log() {
 fn a_file_that_contradicts_the_log_is_refused_and_stays() {
     let long = [&b"0 a\n1 "[..], &vec![b'x'; 1 << 20], b"\n"].concat();
     let cases: [(&[u8], &str); 6] = [
-        (b"0 b\n", "line 1 is \"0 b\", but this cluster has executed \"0 a\""),
-        (b"0 a\n3 c\n", "line 2 is \"3 c\", but this cluster has executed \"1 b\u{ef}\""),
+        (b"0 b\n", "line 1 is \"0 b\", but this cluster applied \"0 a\""),
+        (b"0 a\n3 c\n", "line 2 is \"3 c\", but this cluster applied \"1 b\u{ef}\""),
         (b"0 a\n0 a\n", "line 2 is \"0 a\""),
         (b"0 a and more\n", "line 1 is \"0 a and more\""),
         (b"\n", "line 1 is \"\""),
@@ -123,7 +123,7 @@ fn a_file_that_was_rotated_is_continued() {
         assert_eq!(place.run().expect("continues"), whole.as_bytes(), "from {held:?}");
     }
     let other = Place::holding(b"3 x\n");
-    assert!(other.run().expect_err("contradicts").to_string().contains("executed \"3 c\""));
+    assert!(other.run().expect_err("contradicts").to_string().contains("applied \"3 c\""));
 }
 
 /// Fails if new lines go into the moved file, or if the file that took its place is overwritten.
@@ -174,7 +174,7 @@ fn two_nodes_do_not_share_a_file_and_a_folder_is_none() {
     drop(held);
     assert!(LogFile::open(&place.path(), line_of).is_ok());
     let folder = LogFile::open(place.folder.path(), line_of).expect_err("a folder");
-    assert!(folder.to_string().contains("not a plain file"), "{folder}");
+    assert!(folder.to_string().contains("not a regular file"), "{folder}");
 }
 
 /// A log of these slots, whose lines have `bytes` bytes of `text`.

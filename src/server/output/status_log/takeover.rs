@@ -17,7 +17,7 @@ pub(super) fn log(takeover: &Takeover, config: &Config) {
         first = takeover.first.0,
         adopted = takeover.end.since(takeover.first),
         filled = takeover.noops.len(),
-        "this node leads in view {name}: it won ballot {ballot} with {}",
+        "this node became the leader in view {name}: it won ballot {ballot} with {}",
         promises(takeover)
     );
     for line in findings(takeover) {
@@ -29,7 +29,7 @@ fn promises(takeover: &Takeover) -> String {
     let nodes: Vec<String> = takeover.promised_by.iter().map(|node| node.0.to_string()).collect();
     match &nodes[..] {
         [_] => "its own promise".to_owned(),
-        _ => format!("the promises of nodes {}", nodes.join(", ")),
+        _ => format!("promises from nodes {}", nodes.join(", ")),
     }
 }
 
@@ -38,20 +38,19 @@ fn findings(takeover: &Takeover) -> Vec<String> {
     let mut lines = Vec::new();
     if !kept.is_empty() {
         lines.push(format!(
-            "the new leader takes over {}: a promise reported a vote there, so it proposes the \
-             same command again",
+            "the new leader took over {}: proposing the previously accepted commands again",
             slots(&kept)
         ));
     }
     if !takeover.noops.is_empty() {
         lines.push(format!(
-            "the new leader fills {} with a no-op: no promise reported a command to keep there",
+            "the new leader filled {} with a no-op: the promises contained no command to preserve",
             slots(&takeover.noops)
         ));
     }
     if lines.is_empty() {
         lines.push(format!(
-            "the new leader has nothing to take over: its first free slot is {}",
+            "the new leader found no undecided slots to take over; the first free slot is {}",
             takeover.end
         ));
     }
@@ -67,7 +66,7 @@ fn slots(slots: &[Slot]) -> String {
     let mut ranges: Vec<String> = slots.chunk_by(|a, b| a.next() == *b).map(range).collect();
     if ranges.len() > RANGES_MAX {
         ranges.truncate(RANGES_MAX);
-        ranges.push(format!("and more, {} in all", slots.len()));
+        ranges.push(format!("and more ({} in total)", slots.len()));
     }
     format!("slot{} {}", if slots.len() == 1 { "" } else { "s" }, ranges.join(", "))
 }
@@ -89,12 +88,12 @@ mod tests {
             noops: noops.into_iter().map(Slot).collect(),
         };
         let mixed = takeover(6, vec![2]);
-        assert_eq!(promises(&mixed), "the promises of nodes 1, 2");
+        assert_eq!(promises(&mixed), "promises from nodes 1, 2");
         let lines = findings(&mixed);
-        assert!(lines[0].contains("takes over slots 1, 3 to 5: "), "{lines:?}");
-        assert!(lines[1].contains("fills slot 2 with a no-op"), "{lines:?}");
+        assert!(lines[0].contains("took over slots 1, 3 to 5: "), "{lines:?}");
+        assert!(lines[1].contains("filled slot 2 with a no-op"), "{lines:?}");
         assert!(findings(&takeover(1, Vec::new()))[0].ends_with("first free slot is 1"));
         let lines = findings(&takeover(4001, (1..4001).step_by(2).collect()));
-        assert!(lines[1].contains("17, 19, and more, 2000 in all with"), "{lines:?}");
+        assert!(lines[1].contains("17, 19, and more (2000 in total) with"), "{lines:?}");
     }
 }

@@ -91,9 +91,9 @@ async fn nodes_that_count_other_members_refuse_each_other() {
     };
     let (called, greeted) = within(async { tokio::join!(calling, greeting) }).await;
     let Ok(Answer::Conflict(called)) = called else { panic!("{called:?}") };
-    assert!(called.contains("members 0, 1, and this node counts 0, 1, 2:"), "{called}");
+    assert!(called.contains("are 0, 1, but this node's are 0, 1, 2;"), "{called}");
     let Err(Refused::Unwelcome(greeted)) = greeted else { panic!("{greeted:?}") };
-    assert!(greeted.contains("members 0, 1, 2, and this node counts 0, 1:"), "{greeted}");
+    assert!(greeted.contains("are 0, 1, 2, but this node's are 0, 1;"), "{greeted}");
 }
 
 /// Fails if frames that arrive with the hello are not read until more data comes, or if the limit
