@@ -77,7 +77,7 @@ async fn take_address(own: &mut TestCluster, twin: &mut TestCluster) -> Result<(
     Ok(())
 }
 
-/// Restarts both clusters with the right addresses. Each must have only its own lines.
+/// Restarts both clusters in order, with the right addresses. Each must have only its own lines.
 async fn check_unharmed(clusters: [(&mut TestCluster, &str); 2]) -> Result<(), Failed> {
     let mut restarted = Vec::new();
     for (cluster, name) in clusters {
@@ -109,7 +109,13 @@ async fn stale_address(program_of_twin: &Path) -> Result<(), Failed> {
     twin.send("twin\n")?;
     take_address(&mut own, &mut twin).await?;
     assert!(twin.is_alive(MOVED), "{}", twin.log(MOVED));
-    check_unharmed([(&mut own, "own"), (&mut twin, "twin")]).await
+    let mut restart_order = [(&mut own, "own"), (&mut twin, "twin")];
+    // The twin has recorded the stale address. An earlier release adopts the member addresses in
+    // any greeting, so two of its nodes can lose each other if that address answers as they start.
+    if program_of_twin != Path::new(PROGRAM) {
+        restart_order.reverse();
+    }
+    check_unharmed(restart_order).await
 }
 
 /// Fails if the running cluster takes the new store for a replacement, or if its calls stop that
