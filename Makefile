@@ -173,7 +173,7 @@ sabotage:
 
 ## Measures the throughput of the core, the log and three nodes, with criterion.
 bench:
-	$(BENCH) --bench throughput
+	$(CARGO) bench --locked
 	@echo "plots: $(or $(CARGO_TARGET_DIR),target)/criterion/report/index.html"
 
 ## Runs one long benchmark (NAME=peers). Without NAME, lists the benchmarks.
