@@ -114,9 +114,10 @@ cases: build
 	$(BINARY) grade $(DIR)
 
 ## Checks all Rust code with rustfmt, clippy and rustdoc.
+# --all-targets would skip the benchmarks that run only by name.
 lint:
 	$(CARGO) fmt --check
-	$(CARGO) clippy --locked --all-targets --all-features -- -D warnings
+	$(CARGO) clippy --locked --lib --bins --tests --examples --bench '*' --all-features -- -D warnings
 	$(CARGO) clippy --locked --lib --no-default-features -- -D warnings
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --no-deps --all-features
 
