@@ -64,7 +64,7 @@ pub(super) async fn manual() -> Result<(), Failed> {
     let later = "import sqlite3; db = sqlite3.connect('counter.db'); \
                  db.execute('UPDATE counter SET token = 999'); db.commit()";
     client.python("-c").arg(later).run()?.success()?;
-    fenced().await?.fails(1, "has seen a higher token").map(drop)
+    fenced().await?.fails(1, "has seen a token above").map(drop)
 }
 
 /// Fails if the webhook refuses the headers or a message of Slack's library.
@@ -80,7 +80,7 @@ for message in {"text": "gr\u00fcn\r\nblau"}, {"attachments": [{"fallback": "fir
 assert WebhookClient(sys.argv[1] + "x").send(text="no").status_code == 401
 "#;
     let cluster = running("all", 1).await?;
-    cluster.expect_warnings(&["refused a webhook"]);
+    cluster.expect_warnings(&["rejected a webhook"]);
     std::fs::write(cluster.path("tokens"), "alerts with/slash+plus=\n")?;
     let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
     let url = format!("http://{}/hooks/with/slash+plus=", gateway.http.address);

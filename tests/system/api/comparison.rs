@@ -208,7 +208,7 @@ struct Side {
 impl Side {
     async fn start(program: &str, flags: &str) -> Result<Side, Failed> {
         let cluster = running("all", 1).await?;
-        cluster.expect_warnings(&["refused a webhook"]);
+        cluster.expect_warnings(&["refused a webhook", "rejected a webhook"]);
         fs::write(cluster.path("tokens"), TOKENS)?;
         let gateway = ApiGateway::start_program(program, &cluster, flags, &[]).await?;
         Ok(Side { gateway, next: 0, _cluster: cluster })

@@ -93,7 +93,7 @@ with Client(sys.argv[1], secret="payroll", timeout=120) as client, client.lock("
         until("the client has been rejected twice", async || {
             let printed = fs::read_to_string(&output)?;
             assert!(python.is_alive() && !printed.contains("acquired"), "{printed}");
-            Ok(printed.matches("wait for locks").count() >= 2)
+            Ok(printed.matches("waiting for locks").count() >= 2)
         })
         .await?;
         shared.crawler.call("DELETE /v1/locks/report/holds/1").await?.expect(204)?;
@@ -109,7 +109,7 @@ impl SharedGateway {
     async fn start() -> Result<SharedGateway, Failed> {
         raise_file_limit();
         let cluster = running("all", 1).await?;
-        cluster.expect_warnings(&["the caller with the most is"]);
+        cluster.expect_warnings(&["the top caller is"]);
         fs::write(cluster.path("tokens"), "payroll payroll\ncrawler crawler\n")?;
         let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
         let [payroll, crawler] = ["payroll", "crawler"].map(|secret| gateway.http.bearer(secret));
@@ -136,7 +136,7 @@ impl SharedGateway {
             Ok(lines.find(|line| line.contains(limit)).map(str::to_owned))
         };
         let warning = until("the rejection is logged", find).await?;
-        assert!(warning.contains("the most is \"crawler\""), "{warning}");
+        assert!(warning.contains("top caller is \"crawler\""), "{warning}");
         Ok(())
     }
 
@@ -231,7 +231,7 @@ impl SharedGateway {
         })
         .await?;
         assert_eq!(self.payroll.call("GET /v1/locks/invoices").await?.ok()["waiting"], 1);
-        self.expect_crawler_in_log("wait for locks").await?;
+        self.expect_crawler_in_log("waiting for locks").await?;
         self.write_and_renew().await?;
 
         for (holder, next) in [(1, 2), (2, id)] {

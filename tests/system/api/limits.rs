@@ -68,7 +68,7 @@ pub(super) async fn full_disks() -> Result<(), Failed> {
     cluster.command("chat --name=ann --tail=0").run_with("lost\n")?.fails(DISK, "almost full")?;
     page_is_refused(ports.port(0)).await?;
     let leader = cluster.wait_for_leader().await?;
-    cluster.wait_for_log(leader, "Short of space: node").await?;
+    cluster.wait_for_log(leader, "Low on disk space: node").await?;
 
     cluster.command("retention --max-bytes=2MB").run_async().await?.success()?;
     let is_taken = async || Ok(http.send("POST /v1/lines", "again").await?.status == 200);
@@ -127,7 +127,7 @@ pub(super) async fn locks() -> Result<(), Failed> {
         call("PUT", hold, "?ttl_ms=600000").await?.ok();
     }
     assert!(call("PUT", 256, "").await?.fails("429 limit").contains("indelible lock ls"));
-    cluster.command("lock one --label api").run()?.fails(DISK, "table of locks is full")?;
+    cluster.command("lock one --label api").run()?.fails(DISK, "lock table is full")?;
     call("POST", 0, "").await?.ok();
     assert_eq!(call("DELETE", 0, "").await?.status, 204);
     call("PUT", 257, "").await?.ok();

@@ -61,7 +61,7 @@ async fn holds(cluster: &TestCluster) -> Result<ApiGateway, Failed> {
     let queued = |id| format!("PUT /v1/locks/a/holds/{id}?ttl_ms=600000&wait_ms=50");
     for (id, place) in [(3, 1), (4, 2), (5, 3), (3, 1)] {
         let message = one.call(&queued(id)).await?.fails("423 waiting");
-        assert!(message.contains(&format!("number {place} ")), "{message}");
+        assert!(message.contains(&format!("position {place} ")), "{message}");
     }
     other.call("POST /v1/locks/a/holds/3").await?.fails("423 waiting");
     assert_eq!(other.call("DELETE /v1/locks/a/holds/4").await?.status, 204);

@@ -162,7 +162,7 @@ async fn bad_calls() -> Result<(), Failed> {
     const JSON: &str = "Content-Type: application/json";
     const BAD: &str = "400 bad_request";
     let cluster = running("all", 1).await?;
-    cluster.expect_warnings(&["refused a webhook"]);
+    cluster.expect_warnings(&["rejected a webhook"]);
     let gateway = ApiGateway::start(&cluster, "").await?;
     let long_key = format!("Idempotency-Key: {}", "k".repeat(129));
     let long_id = format!("PUT /v1/locks/a/holds/{}", "i".repeat(129));
@@ -301,7 +301,11 @@ async fn lines_keys_and_polls() -> Result<(), Failed> {
 /// if an empty file keeps the last token valid or revokes it without a warning.
 async fn tokens() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
-    cluster.expect_warnings(&["refused a webhook", "All former tokens remain valid", "no tokens"]);
+    cluster.expect_warnings(&[
+        "rejected a webhook",
+        "the previous tokens remain valid",
+        "no tokens",
+    ]);
     let web =
         |flags: &str| cluster.offline(&format!("web {flags}")).arg(cluster.cluster_file()).run();
     web("--api=0.0.0.0:0")?.fails(USAGE, "--tokens")?;
@@ -334,7 +338,8 @@ async fn tokens() -> Result<(), Failed> {
 
     write("cron secret-1\nlate secret-3 writes\n")?;
     gateway.process.signal(Signal::HUP)?;
-    until("the error is logged", async || Ok(gateway.log().contains("line 2: a line is"))).await?;
+    until("the error is logged", async || Ok(gateway.log().contains("line 2: unknown permission")))
+        .await?;
     board.call("GET /v1/locks").await?.ok();
     write("cron secret-1\nlate secret-3\n")?;
     assert_eq!(lost.next().await?, None);

@@ -69,7 +69,7 @@ pub(super) async fn burst() -> Result<(), Failed> {
         assert!(answer.body == first.body, "{}: {:.200}", answer.status, answer.body);
     }
     let log = cluster.log(NodeId(0));
-    assert!(!log.contains("does not read"), "{log}");
+    assert!(!log.contains("is not reading"), "{log}");
     Ok(())
 }
 

@@ -43,12 +43,12 @@ pub(super) async fn another_log() -> Result<(), Failed> {
     cluster.create_again().await?;
     cluster.send("one\ntwo\nthree\n")?;
     let is_unready = async || {
-        Ok(first.http.try_send("GET /readyz", b"").await?.body.contains("another cluster"))
+        Ok(first.http.try_send("GET /readyz", b"").await?.body.contains("different cluster"))
     };
     until("the gateway names the cause", is_unready).await?;
-    until("the cause is logged", async || Ok(first.log().contains("has met first"))).await?;
+    until("the cause is logged", async || Ok(first.log().contains("first connected to"))).await?;
     let refusal = first.http.try_send("POST /v1/lines", b"stray").await?.fails("503 unavailable");
-    assert!(refusal.contains("has met first"), "{refusal}");
+    assert!(refusal.contains("first connected to"), "{refusal}");
 
     first.kill_and_restart().await?;
     assert_eq!(texts(&first.http.retrying().lines(10).await?), ["one", "two", "three"]);
@@ -66,7 +66,7 @@ pub(super) async fn another_log() -> Result<(), Failed> {
 /// Fails if a gateway ignores `--cluster-id`, or the id in its cluster file.
 pub(super) async fn expected_id() -> Result<(), Failed> {
     let cluster = running("chat", 1).await?;
-    cluster.expect_warnings(&["a client of the cluster with id"]);
+    cluster.expect_warnings(&["cluster ID mismatch: the client expects"]);
     let right = format!("--cluster-id={}", cluster.wait_for_id().await?);
     let right = ApiGateway::start(&cluster, &right).await?;
     let wrong = ApiGateway::start(&cluster, &format!("--cluster-id={:032}", 1)).await?;
@@ -77,7 +77,7 @@ pub(super) async fn expected_id() -> Result<(), Failed> {
     for gateway in [wrong, wrong_file] {
         let answer = gateway.http.try_send("POST /v1/lines", b"stray").await?;
         let refusal = answer.fails("503 unavailable");
-        assert!(refusal.contains("is expected"), "{refusal}");
+        assert!(refusal.contains("was expected"), "{refusal}");
     }
     right.http.append("one").await?;
     assert_eq!(texts(&right.http.lines(10).await?), ["one"]);

@@ -39,7 +39,7 @@ pub(super) fn tests() -> Vec<Trial> {
 async fn find_copies(release: &Release) -> Result<(), Failed> {
     for flags in ["", "--tokens=tokens"] {
         let cluster = running("all", 1).await?;
-        cluster.expect_warnings(&["refused a webhook"]);
+        cluster.expect_warnings(&["refused a webhook", "rejected a webhook"]);
         fs::write(cluster.path("tokens"), "cron secret\n")?;
         let old = ApiGateway::start_program(release.program, &cluster, flags, &[]).await?;
         let new = ApiGateway::start(&cluster, flags).await?;

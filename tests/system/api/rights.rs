@@ -10,7 +10,7 @@ use super::running;
 /// Fails if a route lacks its check or checks another right, or if a stream outlives its right.
 pub(super) async fn narrow_tokens() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
-    cluster.expect_warnings(&["refused a webhook"]);
+    cluster.expect_warnings(&["rejected a webhook"]);
     let routes = [
         ("read room", "GET /v1/lines"),
         ("write room", "POST /v1/lines"),
@@ -60,7 +60,7 @@ pub(super) async fn narrow_tokens() -> Result<(), Failed> {
 pub(super) async fn host_names() -> Result<(), Failed> {
     const HOST: &str = "Host: indelible.shop.svc:7081";
     let cluster = running("all", 1).await?;
-    cluster.expect_warnings(&["refused a webhook"]);
+    cluster.expect_warnings(&["rejected a webhook"]);
     let open = ApiGateway::start(&cluster, "").await?;
     open.http.with(HOST).call("GET /v1/lines").await?.fails("403 forbidden");
 

@@ -133,7 +133,7 @@ async fn limit() -> Result<(), Failed> {
     let mut many = cluster.offline("web --api=127.0.0.1:0 --api-streams=129");
     let mut few_files = crate::support::command("sh", "-c");
     few_files.args(["ulimit -n 512; exec \"$@\"", "sh"]).wrap(many.arg(cluster.cluster_file()));
-    few_files.run_async().await?.fails(USAGE, "which allows 128")?;
+    few_files.run_async().await?.fails(USAGE, "allows at most 128 streams")?;
 
     let gateway = ApiGateway::start(&cluster, &format!("--api-streams={STREAMS}")).await?;
     let http = &gateway.http;

@@ -11,7 +11,7 @@ use crate::support::until;
 pub(super) async fn refusals_are_logged() -> Result<(), Failed> {
     const ALERT: &str = r#"{"text":"disk full"}"#;
     let cluster = running("all", 1).await?;
-    cluster.expect_warnings(&["refused a webhook"]);
+    cluster.expect_warnings(&["rejected a webhook"]);
     std::fs::write(cluster.path("tokens"), "alerts hunter2-a\nboard hunter2-b read\n")?;
     let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
     let http = &gateway.http;
@@ -31,16 +31,17 @@ pub(super) async fn refusals_are_logged() -> Result<(), Failed> {
         http.send("POST /hooks/hunter2-a", body).await?.fails("400 bad_request");
     }
     http.send("POST /hooks/hunter2-b", ALERT).await?.fails("403 forbidden");
-    let last = "refused a webhook of \"board\" from 127.0.0.1 with status 403";
+    let last = "rejected a webhook request from 127.0.0.1 (token \"board\") with status 403";
     until("the last refusal is logged", async || Ok(gateway.log().contains(last))).await?;
 
     let log = gateway.log();
-    for part in ["status 401", "status 405", "other.example", "of \"alerts\"", "bad JSON"] {
+    for part in ["status 401", "status 405", "other.example", "(token \"alerts\")", "invalid JSON"]
+    {
         assert!(log.contains(part), "{part}: {log}");
     }
     for part in ["hunter2", "\u{1b}[2J", "\u{202e}", "\nforged"] {
         assert!(!log.contains(part), "{part}: {log}");
     }
-    assert!(log.matches("refused a webhook").count() < 50, "{log}");
+    assert!(log.matches("rejected a webhook").count() < 50, "{log}");
     Ok(())
 }

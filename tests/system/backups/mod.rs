@@ -137,7 +137,7 @@ async fn emptied() -> Result<(), Failed> {
         .success()?;
     cluster.start(lost)?;
     for sound in [NodeId(0), NodeId(1)] {
-        cluster.wait_for_log(sound, "at slot 99 with state").await?;
+        cluster.wait_for_log(sound, "(slot 99, state hash").await?;
         let log = cluster.log(sound);
         let mut refusals = log.lines().filter(|line| line.contains("the same slots twice"));
         assert!(refusals.all(|line| line.contains("`indelible replace ID ")), "{log}");

@@ -46,7 +46,7 @@ pub(super) async fn write_check_and_restore() -> Result<(), Failed> {
     let restore = "indelible restore - -f hall.toml --id 0 --ballast 0 --store new/store --first-slot 1000000";
     for reader in ["indelible backup --check -", restore] {
         let line = format!("head -c -1 room.backup | {reader}");
-        shell(&cluster, &line).run()?.fails(DISK, "it is cut short")?;
+        shell(&cluster, &line).run()?.fails(DISK, "the file is truncated")?;
     }
     assert!(!cluster.path("new").exists());
     shell(&cluster, &format!("gunzip < room.gz | {restore}")).run()?.prints(0, "begins at slot")?;

@@ -80,7 +80,10 @@ pub(super) async fn an_io_error_is_no_damage() -> Result<(), Failed> {
         for line in [BACKUP, "audit node-0", "inspect --entries node-0"] {
             let output = cluster.offline(line).run()?.fails(DISK, "")?;
             let last = output.err.lines().last().unwrap_or_default();
-            assert!(last.contains("Is a directory") && !last.contains("damaged"), "{line}: {last}");
+            assert!(
+                last.contains("Is a directory") && !last.contains("corrupted"),
+                "{line}: {last}"
+            );
         }
         fs::remove_dir(&file)?;
         fs::rename(cluster.path("aside"), &file)?;

@@ -38,7 +38,7 @@ pub(super) async fn founded_again() -> Result<(), Failed> {
     cluster.create_again().await?;
     let new = cluster.wait_for_id().await?;
     for _ in 0..2 {
-        let output = rotate(&cluster)?.fails(CONFIG, "stays the latest")?;
+        let output = rotate(&cluster)?.fails(CONFIG, "was not updated")?;
         assert!(output.out.contains("first entry: none"), "{output:?}");
     }
     cluster.offline("backup --check backups/latest").run()?.prints(0, "first entry: slot ")?;

@@ -15,7 +15,7 @@ use crate::support::exit::DISK;
 use crate::support::history::{self, ChatWriter, PACE};
 use crate::support::{Run, TIMEOUT, TestCluster, until};
 
-const MESSAGE: &str = "the service cannot read the snapshot of slot ";
+const MESSAGE: &str = "the service cannot read the snapshot at slot ";
 
 /// Fails if a node, `audit` or `inspect` goes on with an empty state, or if the refusal changes the
 /// store: the lock must still be held once the snapshot is readable again.

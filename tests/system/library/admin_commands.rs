@@ -121,7 +121,7 @@ async fn witness() -> Result<(), Failed> {
     let ports = Ports::reserve(1)?;
     cluster.restart(&[witness]).await?;
     let refused = join(&cluster, &ports, "").run_async().await?;
-    refused.fails(exit::UNAVAILABLE, "no member that can lead")?;
+    refused.fails(exit::UNAVAILABLE, "no replica (non-witness member) responded")?;
 
     let _nodes = [kv(&cluster, NodeId(0))?, kv(&cluster, NodeId(1))?];
     set(&cluster, 3).await?;
@@ -172,10 +172,7 @@ async fn nameless() -> Result<(), Failed> {
     let commands = async {
         let _stops_the_member = stop;
         get(&cluster).await?;
-        join(&cluster, &ports, "")
-            .run_async()
-            .await?
-            .fails(exit::CONFIG, "service without a name")?;
+        join(&cluster, &ports, "").run_async().await?.fails(exit::CONFIG, "an unnamed service")?;
         cluster.command("backup --to own.backup").run_async().await?.success()?;
         cluster.offline("backup --check own.backup").run()?.prints(0, "(chat)")
     };
@@ -235,7 +232,7 @@ async fn compare_states() -> Result<(), Failed> {
     }
     assert_ne!(hashes[0], hashes[1]);
     verify("").await?.prints(0, "identical: the states of 2 of 3 replicas")?;
-    verify("cluster.toml").await?.fails(exit::USAGE, "without files")?;
+    verify("cluster.toml").await?.fails(exit::USAGE, "omit the files")?;
 
     let third = run_hidden(&cluster, 2, Hidden(100))?;
     let differs = until("the third replica is compared", async || {
@@ -247,7 +244,7 @@ async fn compare_states() -> Result<(), Failed> {
         node.abort();
         let _ = node.await;
     }
-    verify("").await?.fails(exit::UNAVAILABLE, "1 of 3 members answered").map(drop)
+    verify("").await?.fails(exit::UNAVAILABLE, "1 of 3 members responded").map(drop)
 }
 
 /// Starts a node of the key-value store.

@@ -96,7 +96,7 @@ async fn updated_file() -> Result<(), Failed> {
     grown.write(&file)?;
     let result = run_node(&file, &store, NodeId(0), |_, _| (), pending()).await;
     let error = result.expect_err("a changed list").to_string();
-    assert!(error.contains("belongs to a cluster of 0"), "{error}");
+    assert!(error.contains("belongs to a cluster with members 0"), "{error}");
 
     fs::write(&file, format!("configuration = 1\n{}", grown.to_toml()))?;
     Ok(run_node(&file, &store, NodeId(0), |_, _| (), deposit()).await?)

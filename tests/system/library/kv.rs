@@ -216,14 +216,14 @@ async fn lose_two_stores() -> Result<(), Failed> {
         waiting.push(spawn(&cluster, node.0.into())?);
     }
     for node in emptied {
-        let line = format!("it waits for node 0 at {}.", cluster.address(NodeId(0)));
+        let line = format!("waiting for node 0 at {}.", cluster.address(NodeId(0)));
         cluster.wait_for_log(node, &line).await?;
         assert!(!votes(&cluster.status(node).await));
     }
     let mut nodes = vec![spawn(&cluster, 0)?];
     for (node, mut child) in emptied.into_iter().zip(waiting) {
         assert!(!child.ended().await?.success());
-        cluster.wait_for_log(node, "but this one is empty").await?;
+        cluster.wait_for_log(node, "but this store is empty").await?;
         cluster.wipe(node)?;
         fs::rename(volume(&cluster, node), cluster.store(node))?;
         nodes.push(spawn(&cluster, node.0.into())?);

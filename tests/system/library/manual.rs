@@ -207,11 +207,11 @@ async fn waiting_call() -> Result<(), Failed> {
     let client = Client::connect(&cluster);
     let command = Bytes::from(r#"{"key": "colour", "new": "blue"}"#);
     let error = call(&client, command, Duration::from_millis(50)).await.expect_err("no node runs");
-    assert!(error.to_string().starts_with("outcome unknown: No node answers"), "{error}");
+    assert!(error.to_string().starts_with("outcome unknown: No node is responding"), "{error}");
     let _first = start(0);
-    explains(&client, "these do not answer: 1, 2").await?;
+    explains(&client, "Nodes not responding: 1, 2").await?;
     let _second = start(1);
-    explains(&client, "only 0 of them vote").await?;
+    explains(&client, "only 0 of them can vote").await?;
     let stranger = Client::connect(&Cluster::from_addresses("other", &addresses)?);
     explains(&stranger, "this is cluster \"waits\"").await?;
     let _third = start(2);

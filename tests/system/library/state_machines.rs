@@ -164,18 +164,18 @@ async fn check_names_each_kind_of_flaw() -> Result<(), Failed> {
 
 fn check_flaws() -> ExitCode {
     let cases = [
-        ("clock", Flaw::Nondeterminism, "slot 0: the reply differs from byte "),
+        ("clock", Flaw::Nondeterminism, "slot 0: the reply differs at byte "),
         ("random entry", Flaw::Nondeterminism, "slot 0: the archive entry differs"),
         ("random notice", Flaw::Nondeterminism, "slot 0: the list of notices differs"),
         ("hash map", Flaw::Nondeterminism, "the snapshot differs"),
-        ("missing field", Flaw::Snapshot, "but \"0\" on a replica restored after slot "),
+        ("missing field", Flaw::Snapshot, "but found \"0\" on a replica restored after slot "),
         ("restore adds", Flaw::Snapshot, "on a replica restored after slot "),
-        ("unreadable", Flaw::Snapshot, "refuses the machine's own snapshot (malformed"),
+        ("unreadable", Flaw::Snapshot, "rejected the state machine's own snapshot (malformed"),
         ("only text", Flaw::Panic, "panicked in `apply`"),
         ("no empty query", Flaw::Panic, "is_empty(). The slot holds the command \"\""),
         ("no end", Flaw::Panic, "The slot holds the end of session"),
         ("no wake", Flaw::Panic, "The slot holds a wake-up"),
-        ("stale hash", Flaw::StateHash, "slot 2: the snapshot has changed, but the state hash"),
+        ("stale hash", Flaw::StateHash, "slot 2: the snapshot changed, but the state hash"),
         ("random hash", Flaw::StateHash, "slot 0: the state hash differs"),
     ];
     let found =

@@ -28,7 +28,7 @@ pub(crate) const ROLES: &[(&str, crate::Role)] = &[("votes-node", |words| match 
     }
 })];
 
-const OUTDATED: &str = "version 2 of the service, but this program knows only versions up to 1";
+const OUTDATED: &str = "version 2 of the service, but this binary supports only versions up to 1";
 
 /// Counts the commands `yes`, and from version 2 on also `no`.
 struct Votes {
@@ -147,12 +147,15 @@ async fn rolling_upgrade() -> Result<(), Failed> {
     // An old leader would reply as its version does.
     nodes[2] = None;
     let refusal = send(&client, "no", 1).await?;
-    assert!(refusal.contains("needs version 2") && refusal.contains("node 2"), "{refusal}");
+    assert!(
+        refusal.contains("requires service version 2") && refusal.contains("node 2"),
+        "{refusal}"
+    );
     assert_eq!((send(&client, "yes", 10).await?.as_str(), identity(&cluster, 0)?), ("30", 1));
 
     nodes[2] = start(&cluster, 2, 2)?;
     wait_for_status(&cluster, "service version 2 is active").await?;
-    cluster.wait_for_log(NodeId(0), "version 2 of the service is active").await?;
+    cluster.wait_for_log(NodeId(0), "service version 2 is now active").await?;
     nodes[2] = None;
     assert_eq!(send(&client, "no", 100).await?, "100");
 
@@ -164,7 +167,7 @@ async fn rolling_upgrade() -> Result<(), Failed> {
         program(&cluster, 2, 1)?.run_async().await?.fails(1, OUTDATED)?;
     }
     nodes[2] = start(&cluster, 2, 2)?;
-    cluster.wait_for_log(NodeId(2), "this member votes from now on").await?;
+    cluster.wait_for_log(NodeId(2), "caught up; this node is now a voting member").await?;
     nodes[0] = None;
     assert_eq!(send(&client, "no", 1).await?, "101");
     assert_eq!([identity(&cluster, 0)?, identity(&cluster, 2)?], [3, 3]);

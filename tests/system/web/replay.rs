@@ -68,7 +68,7 @@ fn plays() -> Result<(), Failed> {
         assert_eq!((&shown["name"], &shown["isAtEnd"]), (&json!(name), &json!(true)), "{name}");
         assert!(shown["widest"].as_u64() <= Some(320), "{name}: {} pixels", shown["widest"]);
         let grid = Grid::after(&Script::play(scene.script)?.1);
-        let roles: Vec<&str> = grid.nodes.iter().map(|node| node.role).collect();
+        let roles: Vec<&str> = grid.nodes.iter().map(|node| role_name(node.role)).collect();
         assert_eq!(shown["roles"], json!(roles), "{name}");
         for (id, node) in grid.nodes.iter().enumerate() {
             let cells = &shown["cells"][id];
@@ -127,7 +127,7 @@ fn broken_rules() -> Result<(), Failed> {
         assert_eq!(slot_0("grid")?, ["a1 0.0 ✓", "b1 0.1", "b1 0.1"], "{name}");
         assert_eq!(texts(&browser, "#grid .disputed")?, ["decided twice"], "{name}");
         assert!(
-            texts(&browser, "#verdict")?[0].contains("in slot 0: a1, by nodes 0 and"),
+            texts(&browser, "#verdict")?[0].contains("in slot 0: a1 (by nodes 0 and"),
             "{name}"
         );
         browser.click("#back")?;
@@ -162,10 +162,14 @@ fn time_bomb() -> Result<(), Failed> {
     let bombed = terms.iter().position(|term| term.contains("The time bomb kills node"));
     let bombed = bombed.ok_or_else(|| format!("no bomb: {terms:?}"))?;
     let leader = &terms[bombed]["node ".len()..][..1];
-    assert!(terms[bombed].contains("It dies before it sends its Accept"), "{terms:?}");
-    assert!(terms[bombed + 1].contains("over slot 2. It fills slot 1 with a no-op."), "{terms:?}");
+    assert!(terms[bombed].contains("The node dies before sending its Accept"), "{terms:?}");
+    assert!(
+        terms[bombed + 1]
+            .contains("adopts the reported votes for slot 2. It fills slot 1 with a no-op."),
+        "{terms:?}"
+    );
     let slots = texts(&browser, "#slots tr")?;
-    let skipped = format!("node {leader} left it empty, because of skipSlots.");
+    let skipped = format!("node {leader} left this slot empty because of skipSlots.");
     let reasons = [
         ("0 0: one In", "a majority, so it was decided."),
         ("1 no-op In", skipped.as_str()),
@@ -175,7 +179,7 @@ fn time_bomb() -> Result<(), Failed> {
     for (slot, (start, reason)) in slots.iter().zip(reasons) {
         assert!(slot.starts_with(start) && slot.contains(reason), "{slot}");
     }
-    assert!(slots[2].contains("voted for it: no majority."), "{slots:?}");
+    assert!(slots[2].contains("voted for it, which is not a majority."), "{slots:?}");
 
     browser.click(&format!("#terms tr:nth-child({}) button", bombed + 2))?;
     assert_eq!(texts(&browser, "#grid .down .id")?, [leader]);
@@ -211,7 +215,7 @@ fn nine_nodes() -> Result<(), Failed> {
         ))
     };
     is_in_sight("#outcome")?;
-    assert!(texts(&browser, "#outcome")?[0].contains("9 of 9, a majority"));
+    assert!(texts(&browser, "#outcome")?[0].contains("(9 of 9). That is a majority"));
     let blanks = "const it = outcome.firstChild; it.textContent = 'a  b'; return it.innerText";
     assert_eq!(browser.run(blanks)?, "a  b", "the outcome collapses blanks");
 
@@ -249,4 +253,15 @@ fn expected(node: &Node, shown: &Value) -> Value {
         format!("{value} {}", ballot.join(" "))
     };
     (0..count).map(cell).collect()
+}
+
+/// Returns the name that the page shows for a role.
+fn role_name(role: &str) -> &str {
+    match role {
+        "follows" => "follower",
+        "canvasses" => "pre-vote",
+        "campaigns" => "candidate",
+        "leads" => "leader",
+        other => other,
+    }
 }

@@ -54,7 +54,7 @@ async fn running(shape: impl FnOnce(Cluster) -> Cluster) -> Result<TestCluster, 
     let shape = |it| Cluster { election: ELECTION_DEFAULT, ..shape(it) };
     let mut cluster = TestCluster::new(options(1), shape)?;
     // `room::moderator` tries a wrong secret first.
-    cluster.expect_warnings(&["a wrong moderator secret"]);
+    cluster.expect_warnings(&["incorrect moderator secret"]);
     cluster.up().await?;
     Ok(cluster)
 }
@@ -97,7 +97,7 @@ async fn burst() -> Result<(), Failed> {
     cluster.resume(NodeId(0));
     try_join_all(tabs.iter_mut().map(|tab| tab.next("newer"))).await?;
     let log = cluster.log(NodeId(0));
-    assert!(!log.contains("does not read"), "{log}");
+    assert!(!log.contains("is not reading"), "{log}");
     Ok(())
 }
 
@@ -111,15 +111,19 @@ fn flags() -> Result<(), Failed> {
     }
     fs::write(data.path().join("two"), "hunter2-one\nhunter2-two\n")?;
     for (line, status, expected) in [
-        ("", exit::USAGE, "give -f FILE"),
-        ("all chat", exit::USAGE, "give no other file"),
+        ("", exit::USAGE, "pass -f FILE"),
+        ("all chat", exit::USAGE, "omit the other cluster files"),
         ("chat --moderator-secret hunter2-x", exit::USAGE, "service = \"all\""),
-        ("all --join-code hunter2-x --moderator-secret Hunter2-x", exit::USAGE, "is the join code"),
+        (
+            "all --join-code hunter2-x --moderator-secret Hunter2-x",
+            exit::USAGE,
+            "is the same as the join code",
+        ),
         ("all --join-code=", exit::USAGE, "expected one line"),
         ("all --join-code-file two", exit::CONFIG, "two: expected one line"),
         ("all --join-code-file none", exit::MISSING, "none"),
         ("all --user-header x-user", exit::USAGE, "--trusted-proxy"),
-        ("all --trusted-proxy proxy.example", exit::USAGE, "expected an address"),
+        ("all --trusted-proxy proxy.example", exit::USAGE, "expected an IP address"),
     ] {
         let output = indelible(&format!("web {line}")).current_dir(&data).run()?;
         assert!(!output.fails(status, expected)?.err.contains("unter2"), "{line}");
@@ -134,7 +138,7 @@ fn flags() -> Result<(), Failed> {
 /// slowed down or keep the right code out, or if a code is logged.
 async fn join_code() -> Result<(), Failed> {
     let cluster = running(Cluster::with_all_services).await?;
-    cluster.expect_warnings(&["a wrong join code"]);
+    cluster.expect_warnings(&["incorrect join code"]);
     // The file is in UTF-16 with a byte order mark, as Notepad saves it.
     let code = "\u{feff}Blue Tiger 42\r\n".encode_utf16().flat_map(u16::to_le_bytes);
     fs::write(cluster.path("code"), code.collect::<Vec<u8>>())?;
@@ -161,7 +165,7 @@ async fn join_code() -> Result<(), Failed> {
     web.tab(json!({ "pass": greeting["pass"] })).await?.next("room").await?;
     ann.say("ann", "hello").await?;
     assert_eq!(ann.lines_until("hello").await?.len(), 1);
-    web.wait_for_log("a wrong join code came from 127.0.0.1").await?;
+    web.wait_for_log("incorrect join code from 127.0.0.1").await?;
     assert!(!web.log().to_lowercase().contains("tiger"), "{}", web.log());
     Ok(())
 }
@@ -179,7 +183,7 @@ async fn open_room() -> Result<(), Failed> {
         let log = web.stderr.take().ok_or("a pipe")?;
         web.stop(Signal::INT).await?;
         let log = io::read_to_string(log)?;
-        assert_eq!(log.contains("everybody who reaches 0.0.0.0:7080"), warns, "{log}");
+        assert_eq!(log.contains("anyone who can reach 0.0.0.0:7080"), warns, "{log}");
     }
     Ok(())
 }
@@ -188,7 +192,7 @@ async fn open_room() -> Result<(), Failed> {
 /// refusal reaches neither page nor terminal, or if the proxy's name can be bypassed.
 async fn proxy() -> Result<(), Failed> {
     let cluster = running(Cluster::with_all_services).await?;
-    cluster.expect_warnings(&["refused a page"]);
+    cluster.expect_warnings(&["rejected a web request"]);
     let flags = "--host room.example --user-header x-user --trusted-proxy";
     let web = Web::of(&[&cluster], &format!("{flags} 127.0.0.0/8"))?;
     let foreign = "Origin: https://hall.example:8443\r\n";
@@ -207,7 +211,7 @@ async fn proxy() -> Result<(), Failed> {
         assert!(body.contains(expected), "{body}");
     }
     web.wait_for_log("--host hall.example:8443").await?;
-    web.wait_for_log("does not forward WebSockets").await?;
+    web.wait_for_log("is not forwarding WebSocket connections").await?;
 
     let headers = [("origin", "https://room.example:8443"), ("x-user", "ann")];
     let mut ann = web.tab_with(&headers, json!({ "name": "bob" })).await?;
@@ -231,21 +235,27 @@ async fn limits() -> Result<(), Failed> {
         tab.sink.feed(Message::text(json!({ "session": random_id() }).to_string())).await?;
     }
     tab.sink.flush().await?;
-    assert_says(&tab.next("sorry").await?, "100 messages in 5 s");
+    assert_says(&tab.next("sorry").await?, "100 requests per 5 s");
 
     let mut tab = web.tab(json!({ "secret": "a" })).await?;
     for number in 0..25 {
         tab.send(json!({ "name": format!("ann {}", number % 2) })).await?;
         tab.send(json!({ "do": ["", { "ask": { "question": "", "seconds": 1 } }] })).await?;
     }
-    assert_says(&tab.when("you", |you| you["sorry"].is_string()).await?["sorry"], "names a minute");
-    tab.when("done", |done| done[1].to_string().contains("questions a minute")).await?;
+    assert_says(
+        &tab.when("you", |you| you["sorry"].is_string()).await?["sorry"],
+        "Too many name changes",
+    );
+    tab.when("done", |done| done[1].to_string().contains("Too many new polls")).await?;
 
     let pings = vec![Message::Ping(Vec::new().into()); 400];
     for (frames, expected) in [
-        (pings, "50 pings"),
-        (vec![Message::text("{\"shout\":1}")], "cannot read"),
-        (vec![Message::text("{\"say\":[7,\"ann\",\"hi\"]}")], "Load the page again"),
+        (pings, "Too many pings: the limit is 50"),
+        (vec![Message::text("{\"shout\":1}")], "invalid request"),
+        (
+            vec![Message::text("{\"say\":[7,\"ann\",\"hi\"]}")],
+            "session is invalid. Reload the page",
+        ),
     ] {
         let mut tab = web.tab(json!({})).await?;
         for frame in frames {
@@ -276,8 +286,9 @@ async fn another_log() -> Result<(), Failed> {
 
     old.create_again().await?;
     old.send("the exam is on Friday\nnote the date\n")?;
-    let is_told =
-        |state: &Value| state["trouble"].as_str().is_some_and(|it| it.contains("met first"));
+    let is_told = |state: &Value| {
+        state["trouble"].as_str().is_some_and(|it| it.contains("first connected to"))
+    };
     ann.when("state", is_told).await?;
     let web = Web::of(&[&old], "")?;
     let returning = web.tab(json!({ "log": log, "next": 1 })).await?.rest().await?;
@@ -313,16 +324,16 @@ async fn poll_cluster() -> Result<(), Failed> {
     let seen = namesake.poll(|poll| poll["answered"] == true).await?;
     assert_eq!((&seen["answer"], &seen["choice"]), (&Value::Null, &Value::Null));
     for guess in [0, 1] {
-        assert_says(&namesake.act(json!({ "vote": [1, guess] })).await?, "has voted already");
+        assert_says(&namesake.act(json!({ "vote": [1, guess] })).await?, "has already voted");
     }
     sam.next("elsewhere").await?;
     drop(namesake);
     sam.next("here").await?;
     let mut kim = web.tab(json!({ "name": "kim" })).await?;
-    assert_says(&kim.next("sorry").await?, "who were here when it began");
+    assert_says(&kim.next("sorry").await?, "who were in the room when this poll opened");
 
     polls.stop(NodeId(0));
-    assert_says(&ann.call(json!({ "ask": ["Again?", 600] }), "sorry").await?, "waits");
+    assert_says(&ann.call(json!({ "ask": ["Again?", 600] }), "sorry").await?, "will be retried");
     ann.send(json!({ "ask": ["Again?", 600] })).await?;
     ann.send(json!({ "vote": [1, true] })).await?;
     // Messages are read in order, so the answer shows that the gateway has those above.

@@ -25,15 +25,18 @@ async fn one_person() -> Result<(), Failed> {
     let web = Web::of(&[&cluster], MODERATED)?;
     let (mut real, mut sam) = (member(&web, "Ms Rivera").await?, member(&web, "sam").await?);
     let copy = sam.call(json!({ "name": "Ms Riv\u{435}ra" }), "you").await?;
-    assert_says(&copy["sorry"], "looks like another one in the room, “Ms Rivera”");
+    assert_says(&copy["sorry"], "looks too similar to “Ms Rivera”");
     real.act(json!({ "ask": { "question": "Cancel the exam?", "seconds": 600 } })).await?;
     for name in ["sam", "sam 2", "sam 3", "sam 4", "sam 5"] {
         assert_eq!(sam.call(json!({ "name": name }), "you").await?["name"], name);
         assert_eq!(sam.act(json!({ "vote": [1, 0] })).await?, Value::Null);
     }
-    assert_says(&sam.call(json!({ "name": "sam 6" }), "you").await?["sorry"], "5 names already");
+    assert_says(
+        &sam.call(json!({ "name": "sam 6" }), "you").await?["sorry"],
+        "already has 5 names",
+    );
     let mut without_secret = web.tab(json!({ "name": "sam 7" })).await?;
-    assert_says(&without_secret.next("sorry").await?, "too old");
+    assert_says(&without_secret.next("sorry").await?, "out of date");
     without_secret.act(json!({ "vote": [1, 0] })).await?;
     real.act(json!({ "close": 1 })).await?;
     let result = &sam.when("polls", |polls| polls["past"][0].is_object()).await?["past"][0];
@@ -43,12 +46,12 @@ async fn one_person() -> Result<(), Failed> {
     assert_says(&sam.act(json!({ "close_room": true })).await?, "Only a moderator");
     let mut teacher = moderator(&web).await?;
     for action in ["free", "block"] {
-        assert_says(&teacher.act(json!({ action: "sum" })).await?, "Nobody has this name");
+        assert_says(&teacher.act(json!({ action: "sum" })).await?, "This name is not in use");
     }
     assert_eq!(teacher.act(json!({ "block": "sam" })).await?, Value::Null);
     let refused = sam.next("you").await?;
     assert_says(&refused["sorry"], "blocked");
-    assert!(!refused["sorry"].to_string().contains("another name"), "{refused}");
+    assert!(!refused["sorry"].to_string().contains("different name"), "{refused}");
     Ok(())
 }
 
@@ -89,11 +92,17 @@ async fn signed_out() -> Result<(), Failed> {
     let earlier = json!([{ "claim": claim, "polls": [1] }]);
     let hello = json!({ "secret": "bob", "name": "bob", "earlier_users": earlier });
     let mut bob = web.tab(hello.clone()).await?;
-    assert_says(&bob.act(json!({ "vote": [1, 0] })).await?, "has voted here as “sam”");
+    assert_says(
+        &bob.act(json!({ "vote": [1, 0] })).await?,
+        "has already voted in this poll as “sam”",
+    );
 
     assert_eq!(moderator(&web).await?.act(json!({ "block": "sam" })).await?, Value::Null);
     bob.when("you", |you| you["name"].is_null()).await?;
-    assert_says(&web.tab(hello).await?.say("bob", "rude").await?, "blocked because of “sam”");
+    assert_says(
+        &web.tab(hello).await?.say("bob", "rude").await?,
+        "blocked because it was used by “sam”",
+    );
     assert!(sam.say("sam", "rude").await?.is_string());
     Ok(())
 }

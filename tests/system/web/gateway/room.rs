@@ -55,13 +55,13 @@ async fn names() -> Result<(), Failed> {
     let mut eve = member(&two, "eve").await?;
     let refused = eve.call(json!({ "name": " ANN LEE" }), "you").await?;
     assert_eq!(refused["name"], "eve");
-    assert_says(&refused["sorry"], "belongs to somebody else");
-    assert_says(&eve.say("Ann Lee", "forged").await?, "belongs to somebody else");
+    assert_says(&refused["sorry"], "is already taken");
+    assert_says(&eve.say("Ann Lee", "forged").await?, "is already taken");
     assert_says(&eve.say("eve", "a\u{1b}b").await?, "control character");
     assert!(eve.say("eve", "the numbers go on").await?.is_u64());
     let mut released = two.tab(json!({ "name": "ann lee" })).await?;
-    assert_says(&released.next("sorry").await?, "belongs to somebody else");
-    assert_says(&released.say("ann lee", "forged").await?, "belongs to somebody else");
+    assert_says(&released.next("sorry").await?, "is already taken");
+    assert_says(&released.say("ann lee", "forged").await?, "is already taken");
     assert_eq!(ann.lines_until("the numbers go on").await?.len(), 2);
 
     let mut teacher = moderator(&one).await?;
@@ -94,7 +94,7 @@ async fn hiding() -> Result<(), Failed> {
     let lines = bob.lines_until("two\nlines\u{200f}").await?;
     assert!(lines.iter().all(|line| line[3].as_u64() > Some(1 << 40)), "times: {lines:?}");
 
-    assert_says(&bob.act(json!({ "hide": own })).await?, "Only its author");
+    assert_says(&bob.act(json!({ "hide": own })).await?, "Only the author");
     assert_eq!(ann.act(json!({ "hide": own })).await?, Value::Null);
     assert_eq!(bob.next("hidden").await?, json!([own]));
     assert_eq!(moderator(&web).await?.act(json!({ "hide": other })).await?, Value::Null);
@@ -132,11 +132,11 @@ async fn polls() -> Result<(), Failed> {
     let seen = kim.poll(|poll| poll["mine"] == true).await?;
     assert_eq!((&seen["choices"], &seen["closable"]), (&poll["choices"], &json!(false)));
     assert_eq!(kim.act(json!({ "vote": [1, 2] })).await?, Value::Null);
-    assert_says(&kim.act(json!({ "vote": [1, 0] })).await?, "has voted already");
+    assert_says(&kim.act(json!({ "vote": [1, 0] })).await?, "has already voted");
     let mut phone = one.tab(json!({ "secret": "kim", "name": "kim" })).await?;
     phone.poll(|poll| poll["choice"] == 2).await?;
     assert_eq!(ann.poll(|poll| poll["voted"] == 1).await?["choice"], Value::Null);
-    assert_says(&kim.act(json!({ "close": 1 })).await?, "Only its asker");
+    assert_says(&kim.act(json!({ "close": 1 })).await?, "Only the poll's creator");
     assert_eq!(ann.act(json!({ "close": 1 })).await?, Value::Null);
     let seen = kim.when("polls", |polls| polls["past"][0]["counts"] == json!([0, 0, 1])).await?;
     assert_eq!(seen["open"], json!([]));

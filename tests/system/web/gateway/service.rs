@@ -61,7 +61,7 @@ async fn outage() -> Result<(), Failed> {
     let mut web = cluster.command(&format!("web --api=127.0.0.1:{api} --join-code=open-sesame"));
     web.env("INDELIBLE_API_TOKENS", "cron 0123456789abcdef").env("NOTIFY_SOCKET", &socket);
     let mut web = Web::start(&cluster, &mut web)?;
-    reported("READY=1\nSTATUS=serves\n")?;
+    reported("READY=1\nSTATUS=serving\n")?;
     // An overloaded machine may have caused an outage already.
     let (logged, outages) = (web.log().len(), metric(api, "outages_total")?);
     web.child.signal(Signal::HUP)?;
@@ -70,19 +70,23 @@ async fn outage() -> Result<(), Failed> {
     }
 
     cluster.kill(NodeId(0));
-    reported("READY=1\nSTATUS=no majority")?;
+    reported("READY=1\nSTATUS=cannot reach a majority")?;
     for port in [web.port, api] {
         assert_eq!((http::get(port, "/livez")?.0, http::get(port, "/readyz")?.0), (200, 503));
         assert_eq!(metric(port, "ready")?, "0");
     }
     assert_ne!(metric(api, "outages_total")?, outages);
-    until("the outage is logged", async || Ok(web.log()[logged..].contains("cannot serve")))
-        .await?;
+    until("the outage is logged", async || {
+        Ok(web.log()[logged..].contains("is unavailable to this gateway"))
+    })
+    .await?;
     cluster.restart(&[NodeId(0)]).await?;
     let log = until("its end is logged", async || {
-        Ok(web.log()[logged..].split_once("answers again").map(|(before, _)| before.to_owned()))
+        Ok(web.log()[logged..]
+            .split_once("is responding again")
+            .map(|(before, _)| before.to_owned()))
     });
-    assert_eq!(log.await?.matches("cannot serve").count(), 1, "{}", web.log());
+    assert_eq!(log.await?.matches("is unavailable to this gateway").count(), 1, "{}", web.log());
     http::wait_for(api, "/readyz", 200).await?;
     web.child.signal(Signal::TERM)?;
     reported("STOPPING=1\n")?;
@@ -133,7 +137,7 @@ async fn join_code() -> Result<(), Failed> {
 
     write("\n")?;
     web.child.signal(Signal::HUP)?;
-    web.wait_for_log("The former join code remains valid").await?;
+    web.wait_for_log("The previous join code remains valid").await?;
     assert_eq!(metric(web.port, "reload_failed{file=\"join_code\"}")?, "1");
     assert_eq!(web.tab(json!({})).await?.next("locked").await?["why"], "code");
     write("BLUE TIGER 42\r\n")?;
@@ -142,12 +146,12 @@ async fn join_code() -> Result<(), Failed> {
 
     write("cafe\u{301} au lait\n")?;
     web.child.signal(Signal::HUP)?;
-    assert_says(&ann.next("locked").await?["text"], "new join code");
+    assert_says(&ann.next("locked").await?["text"], "join code for this room has changed");
     ann.rest().await?;
     let mut former = web.tab(json!({ "code": "blue tiger 42", "pass": pass })).await?;
     assert_eq!(former.next("locked").await?["why"], "wrong");
     web.tab(json!({ "code": "caf\u{e9} au lait" })).await?.next("room").await?;
-    web.wait_for_log("has a new join code").await?;
+    web.wait_for_log("loaded a new join code").await?;
     assert!(!web.log().contains("tiger") && !web.log().contains("lait"), "{}", web.log());
     Ok(())
 }
@@ -156,7 +160,7 @@ async fn join_code() -> Result<(), Failed> {
 /// if the former secret keeps its rights on an open page or at a new sign-in.
 async fn moderators() -> Result<(), Failed> {
     let cluster = running(Cluster::with_all_services).await?;
-    cluster.expect_warnings(&["has a new moderator secret"]);
+    cluster.expect_warnings(&["loaded a new moderator secret"]);
     fs::write(cluster.path("secret"), "the-old-words\n")?;
     let flags = "--trusted-proxy=127.0.0.1 --moderator-secret-file=secret";
     let mut web = Web::start(&cluster, &mut cluster.command(&format!("web {flags}")))?;
@@ -172,16 +176,16 @@ async fn moderators() -> Result<(), Failed> {
     kim.act(json!({ "block": "a\n\u{202e}b" })).await?;
     web.wait_for_log(r#"at 10.2.2.2: Block("a\n\u{202e}b")"#).await?;
     kim.act(json!({ "close": 99 })).await?;
-    web.wait_for_log("Close(99) has failed").await?;
+    web.wait_for_log("Close(99) failed").await?;
 
     fs::write(cluster.path("secret"), "the-new-words\n")?;
     web.child.signal(Signal::HUP)?;
     let you = kim.when("you", |you| you["sorry"].is_string()).await?;
     assert_eq!(you["moderator"], false);
-    assert_says(&you["sorry"], "new moderator secret");
+    assert_says(&you["sorry"], "moderator secret has changed");
     // Earlier reports must not count as the answers below.
     kim.unread.clear();
-    assert_says(&kim.act(json!({ "hide": second })).await?, "Only its author");
+    assert_says(&kim.act(json!({ "hide": second })).await?, "Only the author");
     for (secret, is_right) in [("the-old-words", false), ("the-new-words", true)] {
         assert_eq!(kim.call(json!({ "moderate": secret }), "you").await?["moderator"], is_right);
     }
@@ -194,13 +198,13 @@ async fn moderators() -> Result<(), Failed> {
 /// certificate ends the gateway or stays out of its metrics.
 async fn certificate() -> Result<(), Failed> {
     let mut cluster = TestCluster::plaintext(options(1), Cluster::with_all_services)?;
-    cluster.expect_warnings(&["the old certificate stays in use"]);
+    cluster.expect_warnings(&["keeping the previous certificate"]);
     let file = fs::read_to_string(cluster.cluster_file())?;
     replace_file(cluster.cluster_file(), format!("{file}\n[tls]\nadmins = [\"ops\"]\n"))?;
     cluster.command("certs make --out certs").run()?.success()?;
     cluster.offline("certs client ops ann --out certs").run()?.success()?;
     let refused = cluster.command("web --api=127.0.0.1:0 --certs=certs/client-ann").run()?;
-    refused.fails(exit::FORBIDDEN, "API callers, so it must be an admin: add \"ann\"")?;
+    refused.fails(exit::FORBIDDEN, "API clients; add \"ann\"")?;
 
     let certs = format!("--certs={}", cluster.path("certs/node-0").display());
     cluster.set_flags(&[&certs]);

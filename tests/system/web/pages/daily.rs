@@ -20,7 +20,7 @@ const CODE: &str = "C++&é=100%#1.";
 /// A teacher invites a student, who has a phone. Each step names the bugs that it finds.
 pub(super) async fn lesson() -> Result<(), Failed> {
     let cluster = running_all(1).await?;
-    cluster.expect_warnings(&["a wrong join code"]);
+    cluster.expect_warnings(&["incorrect join code"]);
     let ports = Ports::reserve(1)?;
     let flags = format!("--join-code={CODE} --host=phone.example");
     let _gateway = Gateway::with_flags(&cluster, ports.port(0), &flags)?;
@@ -55,7 +55,7 @@ fn invite(browser: &Browser, address: &str) -> Result<String, Failed> {
     browser.sees_no("#locks, #dots")?;
     browser.check_accessibility()?;
     browser.click("#show-nodes")?;
-    browser.sees("#state", "1 of 1 nodes runs.")?;
+    browser.sees("#state", "1 of 1 node is up.")?;
     browser.click("#empty .invite")?;
     browser.sees("#invitation-error", "only on this computer")?;
     browser.fill("#address", address)?;
@@ -84,7 +84,7 @@ fn phone(teacher: &Person, student: &Person) -> Result<(), Failed> {
     browser.sees(".vote [aria-pressed]", "number 8")?;
     teacher.front()?.close_poll()?;
     browser.click("#who-knows summary")?;
-    browser.sees("#secrecy", "Whoever runs the room can find out your vote")?;
+    browser.sees("#secrecy", "operator can find out how you voted")?;
     browser.check_accessibility()?;
     student.front()?.sees("#past li", "number 8 1")?;
     browser.click("#dismiss")?;
@@ -111,7 +111,7 @@ fn attention(teacher: &Person, student: &Person) -> Result<(), Failed> {
     student.front()?.say("请@ms lee看一下")?;
     teacher.front()?.wait_for("document.title.startsWith('(1) Mention · ')")?;
     browser.click("#notify")?;
-    browser.sees("#notices .success", "You get notifications")?;
+    browser.sees("#notices .success", "You will get notifications")?;
     browser.sees_no("#notices button")?;
     student.front()?.say("=not for you")?;
     browser.say("@Ms Lee again")?;
@@ -136,7 +136,7 @@ fn hostile_links(browser: &Browser, address: &str) -> Result<(), Failed> {
         browser.say(&format!("after {}", rest.len()))?;
         assert_eq!(browser.run(stored)?, before, "{rest}");
     }
-    browser.sees("#notices", "you stay")
+    browser.sees("#notices", "you are still signed in as")
 }
 
 /// Fails if the page does not save the parts of an export as one file.
@@ -146,7 +146,8 @@ fn export(browser: &Browser) -> Result<(), Failed> {
     browser.command("Browser.setDownloadBehavior", &saving)?;
     browser.click("#export")?;
     browser.click("#export-log")?;
-    browser.sees("#exported", "-log.csv has 7 rows.")?;
+    browser.sees("#exported", "Exported 7 rows to ")?;
+    browser.sees("#exported", "-log.csv.")?;
     browser.check_accessibility()?;
     let name = browser.run("return `${room.textContent}-log.csv`")?;
     let path = folder.path().join(name.as_str().ok_or("a name")?);

@@ -17,7 +17,7 @@ const NAME: &str = "Christopher Columbus Langdell";
 /// Two people use each feature of the page. Each step names the bugs that it finds.
 pub(super) async fn features() -> Result<(), Failed> {
     let cluster = running_all(1).await?;
-    cluster.expect_warnings(&["a wrong moderator secret"]);
+    cluster.expect_warnings(&["incorrect moderator secret"]);
     let ports = Ports::reserve(1)?;
     let flags = "--moderator-secret=chalk-and-talk --host=ann.example,chris.example,phone.example";
     let _gateway = Gateway::with_flags(&cluster, ports.port(0), flags)?;
@@ -33,7 +33,7 @@ pub(super) async fn features() -> Result<(), Failed> {
     browser.sees(".poll", "1 vote")?;
     let chris = Person::open(&browser, &address("chris"))?;
     browser.submit("#name", " A nn")?;
-    browser.sees("#name-error", "another")?;
+    browser.sees("#name-error", "a different name")?;
     browser.join(NAME)?;
     // A latecomer votes, and does not see the vote of another.
     browser.sees(".poll.open", "1 vote")?;
@@ -56,7 +56,7 @@ fn cut_line(cluster: &TestCluster, browser: &Browser, address: &str) -> Result<(
     cluster.command(&format!("retention --before={first}")).run()?.success()?;
     browser.sees("#begins", "")?;
     browser.go(&format!("{address}#20"))?;
-    browser.sees("#notices", "Line 20 was removed")?;
+    browser.sees("#notices", "Message 20 was removed")?;
     browser.slot_of("the first that stays").map(drop)
 }
 
@@ -117,7 +117,7 @@ fn is_in_sight(selector: &str) -> String {
 fn history(browser: &Browser, address: &str) -> Result<(), Failed> {
     browser.click("#search")?;
     browser.submit("#query", "\"LINE 1\"")?;
-    let all = "Found 111 lines in the whole room.";
+    let all = "Found 111 messages in the entire history.";
     let is_over = format!("searched.textContent === '{all}'");
     loop {
         browser.sees("#searched", "Found")?;
@@ -133,7 +133,7 @@ fn history(browser: &Browser, address: &str) -> Result<(), Failed> {
     browser.wait_for("newer.hidden || newer.click()")?;
     assert_eq!(browser.lines()?.as_array().map(Vec::len), Some(LINES + 304));
     browser.go(&format!("{address}#99999999"))?;
-    browser.sees("#notices", "There is no line 99999999.")?;
+    browser.sees("#notices", "Message 99999999 was not found.")?;
     browser.click("#notices button")?;
     browser.say("still here").map(drop)
 }

@@ -40,5 +40,5 @@ pub(super) async fn exact() -> Result<(), Failed> {
     }
     let absent = FIRST_SLOT + 1_000_000;
     browser.run(&format!("location.hash = '#{absent}'"))?;
-    browser.sees("body", &format!("There is no line {absent}."))
+    browser.sees("body", &format!("Message {absent} was not found."))
 }

@@ -169,11 +169,11 @@ fn refusals() -> Result<(), Failed> {
         std::fs::write(data.path().join(format!("{name}.toml")), file)?;
     }
     for (line, status, expected) in [
-        (&["a.toml", "b.toml"][..], 64, "a.toml and b.toml are both chat clusters: give one"),
-        (&["c.toml"], 64, "none of the files is of a chat cluster"),
+        (&["a.toml", "b.toml"][..], 64, "a.toml and b.toml are both chat clusters; pass only one"),
+        (&["c.toml"], 64, "the web UI requires a chat cluster"),
         (&["d.toml"], 66, "d.toml"),
         (&["a.toml", "--others=x;y"], 64, "expected HOST:PORT"),
-        (&["a.toml", &listen], 69, "is in use: choose another address with --listen"),
+        (&["a.toml", &listen], 69, "is already in use; choose a different address with --listen"),
     ] {
         indelible("web").current_dir(data.path()).args(line).run()?.fails(status, expected)?;
     }
@@ -205,7 +205,7 @@ async fn tabs() -> Result<(), Failed> {
     browser.press(&format!("hello{ENTER}"))?;
     browser.wait_for(&shows("hello"))?;
     browser.check(include_str!("session.js"))?;
-    browser.sees("#lacks", "no polls, no times, no protected names")?;
+    browser.sees("#lacks", "does not support polls, timestamps, protected names")?;
     browser.sees_no(".hide")?;
     let bob = browser.new_tab()?;
     browser.turn_to(&bob)?;
@@ -219,10 +219,12 @@ async fn tabs() -> Result<(), Failed> {
     browser.press(&format!("still here{ENTER}"))?;
     browser.wait_for(&shows("still here"))?;
     browser.wait_for(
-        "document.querySelector('.note')?.textContent.includes(' leads; answers came again after ')",
+        "document.querySelector('.note')?.textContent
+            .includes(' is now the leader; service resumed after ')",
     )?;
-    browser
-        .wait_for("document.getElementById('state').textContent.startsWith('2 of 3 nodes run.')")?;
+    browser.wait_for(
+        "document.getElementById('state').textContent.startsWith('2 of 3 nodes are up.')",
+    )?;
 
     // Without a majority, a line waits in the page, also in the next one of this tab.
     kill_leader(&mut cluster).await?;
@@ -295,7 +297,7 @@ async fn anybody() -> Result<(), Failed> {
     }
     browser.run(&format!("document.getElementById('text').value = {}", json!("y".repeat(4001))))?;
     browser.press(&ENTER.to_string())?;
-    browser.sees("#notices", "This line has 4,001 bytes; 4,000 are the most.")?;
+    browser.sees("#notices", "This message is too long: 4,001 bytes, but the limit is 4,000.")?;
     check_layout(&browser)?;
 
     // The keyboard alone: to the polls, a question, and an answer.
@@ -321,7 +323,7 @@ async fn anybody() -> Result<(), Failed> {
     let size = json!({ "width": 1280, "height": 820, "deviceScaleFactor": 1, "mobile": false });
     browser.command("Emulation.setDeviceMetricsOverride", &size)?;
     check_layout(&browser)?;
-    assert_eq!(browser.spoken("#log")?, spoken("log", "The room"));
+    assert_eq!(browser.spoken("#log")?, spoken("log", "Messages"));
     assert_eq!(browser.spoken("#text")?, spoken("textbox", "Message"));
     assert_eq!(browser.spoken("#me")?, spoken("button", "You are ann"));
 
@@ -340,11 +342,11 @@ fn released_polls(browser: &Browser, port: u16) -> Result<(), Failed> {
     browser.sees(".poll.open", "Who is here?")?;
     Person::open(browser, &format!("http://localhost:{port}/"))?;
     browser.join("kim")?;
-    browser.sees(".poll", "only those who were here")?;
+    browser.sees(".poll", "Only people who were in the room")?;
     browser.sees_no(".vote button")?;
     let second = Person::open(browser, &format!("http://127.0.0.1:{port}/"))?;
     browser.turn_to(&first)?;
-    browser.sees("#notices", "votes in another window")?;
+    browser.sees("#notices", "is now voting in another window")?;
     second.front()?.go("about:blank")?;
     browser.turn_to(&first)?;
     browser.wait_for("!notices.textContent.includes('another window')")?;

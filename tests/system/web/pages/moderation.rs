@@ -58,7 +58,7 @@ pub(super) async fn flood() -> Result<(), Failed> {
     browser.sees_whole("#manage, #ask")?;
     browser.click("#manage")?;
     browser.click("#close-room")?;
-    browser.sees("#manage-status", "Closing the room to new names is done.")?;
+    browser.sees("#manage-status", "Closing the room to new names was successful.")?;
     browser.sees("#name-count", "0 of 302 names")?;
     browser.click("#name-rows li:nth-last-child(3) button")?;
     browser.click("#hide-all")?;
@@ -69,7 +69,7 @@ pub(super) async fn flood() -> Result<(), Failed> {
 
     let ben = open("ben")?;
     browser.submit("#name", "ben")?;
-    browser.sees("#name-error", "closed the room")?;
+    browser.sees("#name-error", "closed the chat room")?;
     for person in [&teacher, &ann, &ben] {
         person.front()?.slot_of("Which room?")?;
         browser.forgets("rude")?;
@@ -81,7 +81,7 @@ pub(super) async fn flood() -> Result<(), Failed> {
     assert_eq!(printed.lines().count(), class.len());
     assert!(printed.contains(" [moderator] Ms Rivera: The exam is on Monday.\n"), "{printed}");
     teacher.front()?.click("#close-room")?;
-    browser.sees("#manage-status", "Opening the room to new names is done.")?;
+    browser.sees("#manage-status", "Opening the room to new names was successful.")?;
     ben.front()?.join("ben")?;
 
     settings(&teacher, &ben)?;

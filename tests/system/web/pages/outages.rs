@@ -20,7 +20,7 @@ const SEND_AHEAD_OF_THE_CLAIM: &str = r##"
     };
     const notices = document.querySelector("#notices");
     new MutationObserver((_, observer) => {
-        if (!notices.textContent.includes("started afresh")) return;
+        if (!notices.textContent.includes("this page was reset")) return;
         observer.disconnect();
         document.querySelector("#form .box button").click();
     }).observe(notices, { childList: true, subtree: true });
@@ -49,7 +49,7 @@ pub(super) async fn offline() -> Result<(), Failed> {
     drop(first);
     browser.sees("#since", "No connection since")?;
     browser.click(".vote :first-child")?;
-    browser.sees(".poll", "Your vote waits")?;
+    browser.sees(".poll", "Your vote is queued")?;
     browser.ask("Second?", "")?;
     browser.sees("#asked", "Second?")?;
     browser.hide(slot)?;
@@ -82,8 +82,9 @@ pub(super) async fn offline() -> Result<(), Failed> {
     cluster.command("chat --name=bob").run_with("the exam is on Friday\n".repeat(60))?.success()?;
     browser.run(SEND_AHEAD_OF_THE_CLAIM)?;
     let _gateway = Gateway::with_flags(&cluster, one, &flags(two))?;
-    browser.sees("#notices", "Your unconfirmed lines are back in the box.")?;
-    browser.sees("#notices", "Your vote was meant for the former room.")?;
+    browser.sees("#notices", "Your unconfirmed messages are back in the input box.")?;
+    browser
+        .sees("#notices", "Your vote was not retried because the room was restored or replaced.")?;
     browser.sees_no(".poll")?;
     browser.slot_of("which room?")?;
     let log = log(&cluster)?;

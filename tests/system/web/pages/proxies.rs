@@ -43,7 +43,7 @@ pub(super) async fn class() -> Result<(), Failed> {
 
     let ann = Person::open(&browser, &format!("http://ann.example:{proxy}/chat"))?;
     browser.submit("#code", "grey heron")?;
-    browser.sees("#code-error", "not the join code")?;
+    browser.sees("#code-error", "Incorrect join code")?;
     assert_eq!(browser.lines()?, json!([]));
     browser.submit("#code", "Blue-Heron")?;
     browser.join("ann")?;
@@ -97,7 +97,7 @@ pub(super) async fn class() -> Result<(), Failed> {
 /// and the manual's login gives the name. Fails if the page only says "No connection".
 pub(super) async fn mistakes() -> Result<(), Failed> {
     let cluster = running(Service::Chat, 1).await?;
-    cluster.expect_warnings(&["refused a page"]);
+    cluster.expect_warnings(&["rejected a web request"]);
     let ports = Ports::reserve(3)?;
     let [proxy, plain, login] = [0, 1, 2].map(|at| ports.port(at));
     let _plain = Gateway::with_flags(&cluster, plain, "--host=room.example")?;
@@ -127,7 +127,7 @@ pub(super) async fn mistakes() -> Result<(), Failed> {
     }
     for (address, selector, expected) in [
         ("other.example:PORT/default-host/", "#cause", "--host other.example"),
-        ("room.example:PORT/no-upgrade/", "#cause", "forward the headers Upgrade and Connection"),
+        ("room.example:PORT/no-upgrade/", "#cause", "forward the Upgrade and Connection headers"),
         ("room.example:PORT/no-slash", "#unloaded", "must end with a slash"),
         ("kim:open@room.example:PORT/chat/", "#me", "You are kim"),
     ] {

@@ -13,7 +13,7 @@ use crate::support::browser::Browser;
 /// if the new join code costs the person's name or draft.
 pub(super) async fn replaced() -> Result<(), Failed> {
     let (cluster, ports) = (running_all(1).await?, Ports::reserve(1)?);
-    cluster.expect_warnings(&["the former one has stopped working"]);
+    cluster.expect_warnings(&["the previous one is no longer valid"]);
     fs::write(cluster.path("code"), "blue heron")?;
     fs::write(cluster.path("secret"), "chalk-and-talk")?;
     let flags = "--join-code-file=code --moderator-secret-file=secret";
@@ -28,12 +28,12 @@ pub(super) async fn replaced() -> Result<(), Failed> {
     browser.sees("#me", "(moderator)")?;
 
     fs::write(cluster.path("secret"), "pen-and-paper")?;
-    browser.sees("#notices", "new moderator secret")?;
+    browser.sees("#notices", "moderator secret has changed")?;
     browser.forgets("chalk-and-talk")?;
 
     browser.fill("#text", "a draft")?;
     fs::write(cluster.path("code"), "grey heron")?;
-    browser.sees("#code-error", "new join code")?;
+    browser.sees("#code-error", "join code for this room has changed")?;
     browser.submit("#code", "grey heron")?;
     browser.sees_no("#entering")?;
     browser.click("#form .box button")?;

@@ -46,7 +46,7 @@ fn free(teacher: &Person, name: &str) -> Result<(), Failed> {
     for control in ["#all-names", "#free", "#free"] {
         browser.click(control)?;
     }
-    browser.sees("#manage-status", "is done")?;
+    browser.sees("#manage-status", "was successful")?;
     browser.click("#managing .cancel")
 }
 
@@ -58,9 +58,9 @@ fn privacy(browser: &Browser) -> Result<(), Failed> {
     browser.forgets(secret.as_str().ok_or("a secret")?)?;
     browser.forgets("a private draft")?;
     browser.submit("#name", "ann")?;
-    browser.sees("#name-error", "belongs to somebody else")?;
+    browser.sees("#name-error", "is already taken")?;
     browser.join("ben")?;
-    browser.sees(".poll", "has voted here as “ann”")?;
+    browser.sees(".poll", "has already voted in this poll as “ann”")?;
     browser.sees_no(".vote [aria-pressed]")
 }
 
@@ -70,14 +70,14 @@ fn one_vote(teacher: &Person, lab: &Person) -> Result<(), Failed> {
     let browser = lab.front()?;
     sign_out(browser)?;
     browser.join("cleo")?;
-    browser.sees(".poll", "has voted here as “ann”")?;
+    browser.sees(".poll", "has already voted in this poll as “ann”")?;
     browser.sees_no(".vote button")?;
     free(teacher, "ann")?;
     lab.front()?.click(".vote :last-child")?;
     browser.sees(".poll", "2 votes")?;
     sign_out(browser)?;
     browser.join("dan")?;
-    browser.sees(".poll", "has voted here as “cleo”")?;
+    browser.sees(".poll", "has already voted in this poll as “cleo”")?;
     teacher.front()?.close_poll()?;
     browser.ask("A break?", "")?;
     lab.front()?.sees(".poll.open", "A break?")?;
@@ -100,7 +100,7 @@ fn block(teacher: &Person, lab: &Person) -> Result<(), Failed> {
     lab.front()?.sees("#name-error", "blocked")?;
     sign_out(browser)?;
     browser.submit("#name", "eve")?;
-    browser.sees("#name-error", "blocked because of “sam”")?;
+    browser.sees("#name-error", "blocked because it was used by “sam”")?;
     free(teacher, "sam")?;
     lab.front()?.join("eve")?;
     browser.forgets("rude")?;
