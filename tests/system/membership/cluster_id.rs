@@ -32,7 +32,7 @@ const ALL: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 /// The member whose address passes from one cluster to the other.
 const MOVED: NodeId = NodeId(1);
 
-const SETTLED: &str = "the id of this cluster is ";
+const SETTLED: &str = "the cluster ID is ";
 
 /// Waits until each member has logged the id this often, and returns the one id of all logs.
 async fn settled_id(cluster: &TestCluster, times: [usize; 3]) -> Result<String, Failed> {
@@ -72,7 +72,7 @@ async fn take_address(own: &mut TestCluster, twin: &mut TestCluster) -> Result<(
     twin.set_flags_of(MOVED, &[&format!("--address={}", own.address(MOVED))]);
     twin.start(MOVED)?;
     for node in [NodeId(0), NodeId(2)] {
-        own.wait_for_log(node, "node 1 is refused: it belongs to").await?;
+        own.wait_for_log(node, "cannot accept node 1: it belongs to").await?;
     }
     Ok(())
 }
@@ -142,7 +142,7 @@ async fn upgrade() -> Result<(), Failed> {
     // The last upgrade of `all` activates a service version, which ends downgrades by itself.
     let mut cluster = TestCluster::new(options(3), only(Service::Chat))?;
     // Some callers of 0.4.0 do not bind their client id to their certificate.
-    cluster.expect_warnings(&["did not begin this session"]);
+    cluster.expect_warnings(&["did not begin this session", "does not own this session"]);
     ALL.into_iter().for_each(|node| cluster.set_program_of(node, release));
     cluster.up().await?;
     for node in ALL {

@@ -58,7 +58,7 @@ async fn remove_leader() -> Result<(), Failed> {
     cluster.flag = "--cluster-file=old.toml".to_owned();
     fs::write(&old, format!("# by hand\n{}", fs::read_to_string(cluster.cluster_file())?))?;
     let table = output(&cluster, "members").await?;
-    assert!(table.ends_with("the members have never changed"), "{table}");
+    assert!(table.ends_with("the membership has never changed"), "{table}");
     let NodeId(leader) = cluster.wait_for_leader().await?;
     let rest: Vec<u16> = (0..3).filter(|id| *id != leader).collect();
     let id = leader.to_string();
@@ -108,8 +108,8 @@ async fn join() -> Result<(), Failed> {
     let (new, ports) = (NodeId(3), Ports::reserve(1)?);
     let (address, taken) = (isolation::address(ports.port(0)), cluster.address(NodeId(1)));
     let cases = [
-        (4, &*address, USAGE, "the next id is 3, not 4. Ids are never used again"),
-        (1, &*address, USAGE, "node 1 is a member already. If its disk is lost, "),
+        (4, &*address, USAGE, "the next node ID is 3, not 4. Node IDs are never reused"),
+        (1, &*address, USAGE, "node 1 is already a member. If its disk is lost, "),
         (3, taken, UNAVAILABLE, "is in use"),
     ];
     for (id, address, status, expected) in cases {
@@ -117,7 +117,10 @@ async fn join() -> Result<(), Failed> {
         assert!(why.contains(expected), "{why}");
     }
     let why = refused_join(&cluster, 3, "", USAGE).await?;
-    assert!(why.ends_with("Give --address HOST:PORT"), "{why}");
+    assert!(
+        why.ends_with("pass --address HOST:PORT so that the other members can reach it"),
+        "{why}"
+    );
     assert!(
         !cluster.path("new").exists()
             && output(&cluster, "members").await?.ends_with("never changed")
@@ -140,28 +143,31 @@ async fn join() -> Result<(), Failed> {
     assert!(lines.ends_with("Machine 3 may be switched off"), "{lines}");
     drop(node);
     let why = refused_join(&cluster, 3, &flags, CONFIG).await?;
-    assert!(why.contains("node 3 was removed in slot "), "{why}");
+    assert!(why.contains("node 3 was removed from the cluster at slot "), "{why}");
     Ok(())
 }
 
 /// Fails if a refused command changes the members, has the wrong exit status, or gives no advice.
 async fn refusals() -> Result<(), Failed> {
     let mut cluster = TestCluster::running(3, &PACE).await?;
-    assert_eq!(refused(&cluster, "remove 7", USAGE).await?, "node 7 is no member: members 0, 1, 2");
+    assert_eq!(
+        refused(&cluster, "remove 7", USAGE).await?,
+        "node 7 is not a member (the members are 0, 1, 2)"
+    );
     let NodeId(leader) = cluster.wait_for_leader().await?;
     let [dead, other] = [1, 2].map(|step| (leader + step) % 3);
     cluster.kill(NodeId(dead));
     sleep(Duration::from_secs(1)).await;
     let why = refused(&cluster, &format!("remove {other}"), UNAVAILABLE).await?;
-    let expected = format!("node {dead} does not answer. Start it first, or check its network");
+    let expected = format!("node {dead} is not responding. Start it first, or check its network");
     assert!(why.contains(&expected), "{why}");
     cluster.kill(NodeId(other));
     sleep(Duration::from_secs(1)).await;
     let why = refused(&cluster, "members --write new.toml", UNAVAILABLE).await?;
-    assert!(why.starts_with("no quorum: 1 of 3 members answered. "), "{why}");
+    assert!(why.starts_with("no quorum: 1 of 3 members responded. "), "{why}");
     cluster.up().await?;
     let table = output(&cluster, "members").await?;
-    assert!(table.ends_with("the members have never changed"), "{table}");
+    assert!(table.ends_with("the membership has never changed"), "{table}");
     Ok(())
 }
 
@@ -185,7 +191,7 @@ async fn starting_member() -> Result<(), Failed> {
     cluster.kill(successor);
     let line = format!("handover --to {}", successor.0);
     until("the leader has noticed the kill", async || {
-        Ok(cluster.command(&line).run_async().await?.err.contains("does not answer"))
+        Ok(cluster.command(&line).run_async().await?.err.contains("is not responding"))
     })
     .await?;
     let mut handover = cluster.offline(&format!("{line} -f patient.toml"));

@@ -20,13 +20,13 @@ pub(crate) fn tests() -> Vec<Trial> {
 }
 
 const ALL: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
-const FOUNDED: &str = "as a founder of a NEW cluster";
-const EXISTS: &str = "says that the cluster exists";
+const FOUNDED: &str = "formed a NEW cluster";
+const EXISTS: &str = "indicates that the cluster already exists";
 const OTHER_ID: &str = "0123456789abcdef0123456789abcdef";
 
 /// Founds a cluster with `--init`, and returns its id.
 async fn found(size: u16) -> Result<(TestCluster, String), Failed> {
-    const LOGGED: &str = "the id of this cluster is ";
+    const LOGGED: &str = "the cluster ID is ";
     let mut cluster = TestCluster::formatted(size)?;
     for node in (0..size).map(NodeId) {
         cluster.wipe(node)?;
@@ -58,7 +58,7 @@ async fn empty_stores() -> Result<(), Failed> {
         cluster.start(node)?;
     }
     for node in ALL {
-        cluster.wait_for_log(node, "the store is not replaced yet").await?;
+        cluster.wait_for_log(node, "cannot replace the store yet").await?;
         cluster.wait_for_log(node, &format!("INDELIBLE_CLUSTER_ID) {EXISTS}")).await?;
         assert!(!cluster.store(node).join("identity").exists());
     }
@@ -89,16 +89,16 @@ async fn in_file() -> Result<(), Failed> {
     fs::copy(cluster.cluster_file(), cluster.path("plain.toml"))?;
     fs::write(cluster.path("typo.toml"), pinned.replace(&id, &id[1..]))?;
 
-    cluster.expect_warnings(&["a client of the cluster with id"]);
+    cluster.expect_warnings(&["cluster ID mismatch: the client expects"]);
     let conflict = format!("status -f pinned.toml --cluster-id={OTHER_ID}");
     for (line, cause) in [
         ("node --init --id=0 --store=empty -f pinned.toml", EXISTS),
-        ("format --id=0 --store=empty -f pinned.toml", "has a line `cluster_id`"),
+        ("format --id=0 --store=empty -f pinned.toml", "sets `cluster_id`"),
         ("status -f typo.toml", "cluster_id: expected 32 hexadecimal digits"),
-        (&conflict, "but the cluster file has the id"),
+        (&conflict, "but the ID in the cluster file is"),
         ("members -f other.toml", OTHER_ID),
         ("members -f plain.toml --write=other.toml", OTHER_ID),
-        ("members -f pinned.toml --write=other.toml", "choose another file"),
+        ("members -f pinned.toml --write=other.toml", "choose a different file"),
     ] {
         cluster.offline(line).run_async().await?.fails(CONFIG, cause)?;
     }
@@ -107,7 +107,7 @@ async fn in_file() -> Result<(), Failed> {
     cluster.kill_all(&ALL[..1]);
     for line in ["audit", "backup --to=room.backup --from-store"] {
         let run = |file| cluster.offline(line).arg(cluster.store(ALL[0])).args(["-f", file]).run();
-        run("other.toml")?.fails(CONFIG, &format!("belongs to the cluster with id {id}"))?;
+        run("other.toml")?.fails(CONFIG, &format!("belongs to the cluster with ID {id}"))?;
         run("pinned.toml")?.success()?;
     }
     Ok(())
@@ -124,7 +124,9 @@ async fn grown() -> Result<(), Failed> {
         let line = format!("join {id} --ballast=0 --address={address}");
         let mut join = cluster.on_store(NodeId(id), &line);
         joined.push(cluster.spawn(NodeId(id), &mut join)?);
-        cluster.wait_for_log(NodeId(id), "this node votes from slot").await?;
+        cluster
+            .wait_for_log(NodeId(id), "this node is now a voting member (promoted at slot")
+            .await?;
     }
     let others: Vec<Process> = joined.iter().filter_map(|it| Process::of(it.id())).collect();
     for other in &others {
@@ -141,7 +143,7 @@ async fn grown() -> Result<(), Failed> {
             cluster.start(ALL[0])?;
         }
         let (status, line) = cluster.wait_for_exit(ALL[0]).await?;
-        assert!(status == CONFIG && line.contains("its cluster has grown"), "{line}");
+        assert!(status == CONFIG && line.contains("the cluster has grown"), "{line}");
     }
     Ok(())
 }

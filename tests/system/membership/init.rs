@@ -36,7 +36,7 @@ const ALL: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 /// Starts these nodes, and checks that each reports its wait for node 2 alone, and does not vote.
 /// The report comes after several times the timeout of an ordinary empty store.
 async fn wait_for_node_2(cluster: &mut TestCluster, nodes: &[NodeId]) -> Result<(), Failed> {
-    let line = format!("it waits for node 2 at {}.", cluster.address(NodeId(2)));
+    let line = format!("waiting for node 2 at {}.", cluster.address(NodeId(2)));
     let count = |cluster: &TestCluster, node| cluster.log(node).matches(&line).count();
     let before: Vec<usize> = nodes.iter().map(|node| count(cluster, *node)).collect();
     cluster.restart(nodes).await?;
@@ -52,7 +52,7 @@ async fn wait_for_node_2(cluster: &mut TestCluster, nodes: &[NodeId]) -> Result<
 
 async fn is_refused(cluster: &mut TestCluster, node: NodeId) -> Result<(), Failed> {
     let (status, line) = cluster.wait_for_exit(node).await?;
-    let cause = format!("knows an earlier store of node {}, but this one is empty", node.0);
+    let cause = format!("knows of a previous store of node {}, but this store is empty", node.0);
     let remedy = format!("`indelible replace {} -f FILE --store DIR`", node.0);
     assert!(status == CONFIG && line.contains(&cause) && line.contains(&remedy), "{line}");
     Ok(())

@@ -26,9 +26,9 @@ pub(super) fn tests() -> Vec<Trial> {
 /// The node that joins a cluster of one.
 const NEW: NodeId = NodeId(1);
 
-const VOTES: &str = "this node votes from slot ";
+const VOTES: &str = "this node is now a voting member (promoted at slot ";
 
-const UNCHANGED: &str = "the members have never changed";
+const UNCHANGED: &str = "the membership has never changed";
 
 /// Checks that a command ends with this status and this error.
 async fn expect(
@@ -60,12 +60,12 @@ async fn bad_flags() -> Result<(), Failed> {
 
     let own = format!("--address=127.0.0.1:{port}");
     for (store, status, text) in [
-        ("plain", DISK, "plain: no store can be created here: it is a file"),
+        ("plain", DISK, "plain: cannot create a store here: not a directory"),
         ("plain/below", DISK, "Not a directory"),
-        ("dangling", DISK, "dangling: no store can be created here"),
-        ("/proc/self/new", DISK, "no store can be created here"),
-        ("used", EXISTS, "choose another folder"),
-        ("new --ballast=1000000000000000000", DISK, "give a smaller --ballast"),
+        ("dangling", DISK, "dangling: cannot create a store here"),
+        ("/proc/self/new", DISK, "cannot create a store here"),
+        ("used", EXISTS, "choose a different directory"),
+        ("new --ballast=1000000000000000000", DISK, "pass a smaller --ballast"),
     ] {
         expect(&cluster, &format!("join 3 {own} --store={store}"), status, text).await?;
     }
@@ -77,8 +77,8 @@ async fn bad_flags() -> Result<(), Failed> {
         (format!("{own} --listen=192.0.2.1:{port}"), UNAVAILABLE, "cannot listen on"),
         (format!("{own} --http=127.0.0.1:{port}"), UNAVAILABLE, "--http: address"),
         (format!("{own} --log-file=none/a.log"), MISSING, "none/a.log"),
-        (format!("{own} --log-file=plain"), CONFIG, "not the log of a node"),
-        (format!("{own} --trace=plain"), CONFIG, "no trace of a node"),
+        (format!("{own} --log-file=plain"), CONFIG, "is not a node's log file"),
+        (format!("{own} --trace=plain"), CONFIG, "not a node trace"),
         (format!("{own} --revive=7=node-0"), USAGE, "--revive"),
     ] {
         for command in ["join 3", "replace 2"] {
@@ -87,7 +87,7 @@ async fn bad_flags() -> Result<(), Failed> {
     }
     let member = cluster.address(NodeId(1));
     let line = format!("join 3 --store=new --address={member} --listen=127.0.0.1:{port}");
-    expect(&cluster, &line, USAGE, "is the address of node 1").await?;
+    expect(&cluster, &line, USAGE, "is already used by node 1").await?;
     assert_eq!(entries(folder)?.len(), before, "{:?}", entries(folder)?);
     cluster.command("members").run()?.prints(0, UNCHANGED).map(drop)
 }
@@ -104,16 +104,17 @@ async fn unreachable() -> Result<(), Failed> {
     let member = cluster.address(NodeId(0)).replace(&host.to_string(), &host.to_bits().to_string());
     let refused = async |listen: usize, address: String, cause: &str| {
         let line = format!("join 1 --store=new --listen={} --address={address}", at(listen));
-        let what = format!("nothing has changed: node 0 cannot reach this node at {address}");
+        let what =
+            format!("the membership was not changed: node 0 cannot reach this node at {address}");
         let why = expect(&cluster, &line, UNAVAILABLE, &what).await?.fails(UNAVAILABLE, cause)?.err;
         assert!(!why.contains("replace"), "the advice for a member that is down: {why}");
         Ok::<_, Failed>(())
     };
     // Both commands wait for the same timeout, so they run concurrently.
     tokio::try_join!(
-        refused(0, at(3), "does not answer"),
-        refused(1, at(4), "does not answer"),
-        refused(2, member, "node 0 answers there"),
+        refused(0, at(3), "is unavailable"),
+        refused(1, at(4), "is unavailable"),
+        refused(2, member, "that address reaches node 0"),
     )?;
     assert!(!cluster.path("new").exists());
     cluster.command("members").run()?.prints(0, UNCHANGED)?;
@@ -133,10 +134,10 @@ async fn proxy() -> Result<(), Failed> {
     let slow = Throttle::start(public, listen, 10_000, Duration::from_millis(300))?;
     let _node =
         join(&cluster, &format!("--listen=127.0.0.1:{listen} --address={}", slow.address()))?;
-    cluster.wait_for_log(NEW, "this node is a learner").await?;
+    cluster.wait_for_log(NEW, "as a learner").await?;
     drop(slow);
     cluster
-        .wait_for_log(NEW, &format!("no leader has reached this node at 127.0.0.1:{public}"))
+        .wait_for_log(NEW, &format!("no leader has contacted this node at 127.0.0.1:{public}"))
         .await?;
     let _fast = Throttle::start(public, listen, 100_000_000, Duration::ZERO)?;
     cluster.wait_for_log(NEW, VOTES).await
@@ -162,7 +163,7 @@ async fn certificates() -> Result<(), Failed> {
     until("the member answers", async || Ok(members()?.status == 0)).await?;
     for (flags, text) in [
         ("--tls=off", "requires TLS"),
-        ("--certs=certs/node-0", "give the folder of node 1"),
+        ("--certs=certs/node-0", "use the certificate directory of node 1"),
         ("--certs=foreign/node-1", "certificate"),
     ] {
         expect(

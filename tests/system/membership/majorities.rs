@@ -35,7 +35,7 @@ fn start(cluster: &TestCluster, line: &str, ports: &Ports) -> Result<Child, Fail
 /// Lets [`JOINER`] join, and waits until it votes.
 async fn join(cluster: &TestCluster, ports: &Ports) -> Result<Child, Failed> {
     let node = start(cluster, "join 3 --ballast=0", ports)?;
-    cluster.wait_for_log(JOINER, "this node votes from slot ").await?;
+    cluster.wait_for_log(JOINER, "this node is now a voting member (promoted at slot ").await?;
     Ok(node)
 }
 
@@ -182,7 +182,7 @@ async fn old_images() -> Result<(), Failed> {
     cluster.start(two)?;
     for node in [zero, one] {
         let (status, line) = cluster.wait_for_exit(node).await?;
-        assert!(cluster.log(node).contains("runs as node 2 contradicts this store"));
+        assert!(cluster.log(node).contains("running as node 2 contradicts this node's store"));
         let is_neutral = line.contains("`indelible audit ") && !line.contains("replace");
         assert!(status == DISK && is_neutral, "{status}: {line}");
     }

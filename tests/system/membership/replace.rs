@@ -81,7 +81,7 @@ async fn carries_the_quorum() -> Result<(), Failed> {
         while !cluster.status(victim).await.is_some_and(|status| status.votes) {
             storm.next(TIMEOUT).await.ok_or("nothing goes on beside a replacement")?;
         }
-        cluster.wait_for_log(victim, "this member votes from now on").await?;
+        cluster.wait_for_log(victim, "caught up; this node is now a voting member").await?;
         cluster.kill(other);
         final_checks::more(&storm, 50, TIMEOUT).await?;
         cluster.start(other)?;
@@ -149,12 +149,13 @@ async fn waits() -> Result<(), Failed> {
     let (mut cluster, storm) = under_load().await?;
     let down = NodeId(2);
     // With an id, the answer of node 0 alone does not confirm the cluster. It still runs.
-    cluster.wait_for_log(NodeId(0), "the id of this cluster is").await?;
+    cluster.wait_for_log(NodeId(0), "the cluster ID is").await?;
     cluster.kill(down);
     final_checks::more(&storm, 20, TIMEOUT).await?;
     cluster.wipe(VICTIM)?;
     cluster.replace(VICTIM)?;
-    cluster.wait_for_log(VICTIM, "until 1 more of the others run and vote: node 2 at").await?;
+    let reason = "for 1 more of these members to be running and able to vote: node 2 at";
+    cluster.wait_for_log(VICTIM, reason).await?;
     let before = storm.acknowledged();
     pause(scale::count(800, 2000)).await;
     assert!(!cluster.store(VICTIM).join("identity").exists(), "its number is not drawn yet");
@@ -184,7 +185,7 @@ async fn lost_machine() -> Result<(), Failed> {
         let mut node = cluster.command("node --id=1");
         let refused =
             cluster.as_node(VICTIM, &mut node).arg("--store").arg(&old).run_async().await?;
-        refused.fails(CONFIG, "a newer store of node 1 has replaced this one")?;
+        refused.fails(CONFIG, "has been replaced by a newer store of node 1")?;
         storm.next(TIMEOUT).await.ok_or("a quorum does not go on")?;
     }
     final_checks::prove(storm, &mut cluster, TIMEOUT).await.map(drop)
@@ -204,7 +205,7 @@ async fn still_runs() -> Result<(), Failed> {
         cluster.as_node(old, &mut replace).stderr(fs::File::create(&log)?).start_tied()?;
     let (status, line) = cluster.wait_for_exit(old).await?;
     assert_eq!(status, CONFIG, "{line}");
-    assert!(line.contains("has replaced this one"), "{line}");
+    assert!(line.contains("has been replaced by a newer store"), "{line}");
     final_checks::more(&storm, 50, TIMEOUT).await?;
     assert!(replacement.is_alive(), "{}", fs::read_to_string(log)?);
     storm.end(TIMEOUT).await.map_err(|open| format!("{open} messages had no answer"))?;
@@ -224,9 +225,9 @@ async fn asks() -> Result<(), Failed> {
     let output = cluster
         .as_node(VICTIM, &mut terminal)
         .run_with("n\n")?
-        .prints(1, "Node 1 runs and answers at")?;
+        .prints(1, "Node 1 is still running at")?;
     assert!(
-        output.out.contains("nothing has changed") && !cluster.path("new").exists(),
+        output.out.contains("node 1 was not replaced") && !cluster.path("new").exists(),
         "{output:?}"
     );
     Ok(())
@@ -355,14 +356,14 @@ async fn refused() -> Result<(), Failed> {
     cluster
         .on_store(NodeId(0), "replace 0 --ballast=0")
         .run()?
-        .fails(EXISTS, "exists already")
+        .fails(EXISTS, "already exists")
         .map(drop)
 }
 
 /// Fails if a replica never votes again, or if the proof does not hold.
 async fn demonstration() -> Result<(), Failed> {
     let expected = [
-        "Replica 2 has repaired the slots",
+        "Replica 2 has repaired slots",
         "the replaced one carries the quorum",
         "so this node must not vote",
         "The proof.",

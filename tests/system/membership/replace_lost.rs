@@ -32,9 +32,9 @@ const FLAGS: [&str; 3] = ["--init", "--replace-lost", "--ballast=0"];
 const ALL: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
 const VICTIM: NodeId = NodeId(1);
 
-const LOST: &str = "takes its store for lost";
+const LOST: &str = "Treating the store as lost";
 const REPLACED: &str = "replaced the lost store of node";
-const VOTES: &str = "this member votes from now on";
+const VOTES: &str = "caught up; this node is now a voting member";
 const METRIC: &str = "indelible_store_replaced_timestamp_seconds ";
 
 /// Returns a running cluster with the line `kept`, and the monitoring port of [`VICTIM`].
@@ -91,8 +91,10 @@ async fn returns() -> Result<(), Failed> {
 
     cluster.wipe(VICTIM)?;
     cluster.kill(NodeId(2));
-    let reason =
-        format!("1 more of the others run and vote: node 2 at {}", cluster.address(ALL[2]));
+    let reason = format!(
+        "1 more of these members to be running and voting: node 2 at {}",
+        cluster.address(ALL[2])
+    );
     cluster.start(VICTIM)?;
     waits_because(port, &reason).await?;
     cluster.wait_for_log(VICTIM, &reason).await?;
@@ -106,7 +108,7 @@ async fn returns() -> Result<(), Failed> {
 async fn wrong_id() -> Result<(), Failed> {
     let (mut cluster, _ports) = running().await?;
     for node in ALL {
-        cluster.wait_for_log(node, "the id of this cluster is").await?;
+        cluster.wait_for_log(node, "the cluster ID is").await?;
     }
     cluster.wipe(VICTIM)?;
     let wrong = "--cluster-id=0123456789abcdef0123456789abcdef";
@@ -158,7 +160,7 @@ async fn kills() -> Result<(), Failed> {
 
     cluster.wipe(VICTIM)?;
     let refused = cluster.node(VICTIM, "--init --ballast=0").run_async().await?;
-    refused.fails(CONFIG, "knows an earlier store")?;
+    refused.fails(CONFIG, "knows of a previous store")?;
     kill_after(&mut cluster, VICTIM, "unfinished-replacement").await?;
     kill_after(&mut cluster, VICTIM, "replacement").await?;
     cluster.restart(&[VICTIM]).await?;
@@ -167,7 +169,7 @@ async fn kills() -> Result<(), Failed> {
 
     // This is what a kill leaves right after the founding store was given up.
     cluster.wipe(VICTIM)?;
-    cluster.node(VICTIM, "--init --ballast=0").run_async().await?.fails(CONFIG, "earlier")?;
+    cluster.node(VICTIM, "--init --ballast=0").run_async().await?.fails(CONFIG, "previous")?;
     fs::write(cluster.store(VICTIM).join("unfinished-replacement"), "")?;
     cluster.start(VICTIM)?;
     victim_counts(cluster).await
@@ -183,12 +185,12 @@ async fn lost_majority() -> Result<(), Failed> {
     cluster.wipe(first)?;
     cluster.wipe(VICTIM)?;
     cluster.restart(&[first, VICTIM]).await?;
-    cluster.wait_for_log(VICTIM, "it waits for node 2 at").await?;
+    cluster.wait_for_log(VICTIM, "waiting for node 2 at").await?;
     cluster.start(survivor)?;
-    waits_because(port, "more of the others run and vote: node 0 at").await?;
+    waits_because(port, "more of these members to be running and voting: node 0 at").await?;
     cluster.wait_for_log(first, "docs/lost-majority.md").await?;
     cluster.kill(survivor);
-    cluster.wait_for_log(VICTIM, "nothing is replaced").await?;
+    cluster.wait_for_log(VICTIM, "not replacing the store").await?;
     assert!(ALL.iter().all(|node| !cluster.log(*node).contains(REPLACED)));
     assert!(!cluster.log(survivor).contains(LOST) && Store::exists(&cluster.store(survivor)));
 
@@ -211,7 +213,7 @@ async fn reconfigured() -> Result<(), Failed> {
     cluster.node(joined, &flags).run_async().await?.fails(USAGE, "`indelible join 3")?;
     let mut join = cluster.on_store(joined, &format!("join 3 --ballast=0 --address={address}"));
     let mut process = cluster.spawn(joined, &mut join)?;
-    cluster.wait_for_log(joined, "this node votes from slot").await?;
+    cluster.wait_for_log(joined, "this node is now a voting member (promoted at slot").await?;
 
     let first = fs::read_to_string(cluster.cluster_file())?;
     fs::write(cluster.path("first.toml"), first)?;
@@ -234,7 +236,7 @@ async fn reconfigured() -> Result<(), Failed> {
     cluster.wait_for_exit(removed).await?;
     cluster.wipe(VICTIM)?;
     cluster.start(VICTIM)?;
-    cluster.wait_for_log(VICTIM, "restart with a current cluster file").await?;
+    cluster.wait_for_log(VICTIM, "restart with an up-to-date cluster file").await?;
     cluster.shut_down(VICTIM).await?;
     cluster.when_available("members --write=written.toml").await?.success()?;
     let line = format!("node --id=1 --store=node-1 {flags} -f written.toml");
@@ -276,7 +278,7 @@ async fn other_stores() -> Result<(), Failed> {
     fs::write(cluster.path("later.toml"), format!("configuration = 1\n{file}"))?;
     let line = format!("node --id=1 --store=second -f later.toml {flags}");
     let second = cluster.spawn(VICTIM, &mut cluster.offline(&line))?;
-    cluster.wait_for_log(VICTIM, "another process answers as node 1").await?;
+    cluster.wait_for_log(VICTIM, "another process is already running as node 1").await?;
     assert!(!Store::exists(&cluster.path("second")));
     drop(second);
 
@@ -303,7 +305,7 @@ async fn set_aside() -> Result<(), Failed> {
     until("a second replacement", async || Ok(cluster.log(VICTIM).matches(VOTES).count() == 2))
         .await?;
     assert_eq!(fs::read(aside.join("identity"))?, identity);
-    assert!(!cluster.log(VICTIM).contains("move this folder away"), "it needs no operator");
+    assert!(!cluster.log(VICTIM).contains("move this directory away"), "it needs no operator");
     let alerts = || cluster.command("status --check --json --timeout=30s").run();
     alerts()?.prints(1, "StoreSetAside")?;
     fs::rename(&aside, cluster.path("kept"))?;
@@ -313,11 +315,11 @@ async fn set_aside() -> Result<(), Failed> {
     cluster.kill(VICTIM);
     fs::remove_file(store.join("high-water"))?;
     let line = keeps_store(&mut cluster, DISK).await?;
-    assert!(line.contains("set-aside holds an earlier store"), "{line}");
+    assert!(line.contains("set-aside already contains an earlier store"), "{line}");
     fs::remove_dir_all(&aside)?;
     cluster.kill(NodeId(2));
     cluster.start(VICTIM)?;
-    waits_because(ports.port(0), "1 more of the others run and vote").await?;
+    waits_because(ports.port(0), "1 more of these members to be running and voting").await?;
     assert!(store.join("log").exists() && !aside.exists());
     cluster.start(NodeId(2))?;
     wait_for(ports.port(0), "/readyz", 200).await?;
@@ -332,9 +334,9 @@ async fn stray() -> Result<(), Failed> {
     let listen = format!("--listen=127.0.0.1:{}", ports.port(0));
     let line = format!("node --id=1 --store=stray {} {listen} {}", FLAGS.join(" "), cluster.flag);
     let _stray = cluster.spawn(VICTIM, &mut cluster.offline(&line))?;
-    cluster.wait_for_log(VICTIM, "another process answers as node 1").await?;
+    cluster.wait_for_log(VICTIM, "another process is already running as node 1").await?;
     cluster.kill(VICTIM);
-    cluster.wait_for_log(VICTIM, "the others do not reach this process").await?;
+    cluster.wait_for_log(VICTIM, "the other members cannot reach this process").await?;
     cluster.start(VICTIM)?;
     cluster.wait_for_vote(VICTIM).await?;
     assert!(!cluster.log(VICTIM).contains(REPLACED));
@@ -356,9 +358,9 @@ async fn twin() -> Result<(), Failed> {
     let stale = own.flag.replace(own.address(NodeId(2)), twin.address(NodeId(2)));
     let line = format!("node --id=1 --store=node-1 {} {stale}", FLAGS.join(" "));
     let process = own.spawn(VICTIM, &mut own.offline(&line))?;
-    own.wait_for_log(VICTIM, "the addresses lead to several clusters").await?;
+    own.wait_for_log(VICTIM, "the addresses belong to several clusters").await?;
     own.kill_all(&[NodeId(0), NodeId(2)]);
-    own.wait_for_log(VICTIM, "1 more of the others run and vote: node 0 at").await?;
+    own.wait_for_log(VICTIM, "1 more of these members to be running and voting: node 0 at").await?;
     assert!(!own.log(VICTIM).contains(REPLACED));
     drop(process);
 

@@ -131,14 +131,14 @@ async fn away(members: &mut Members, storm: &Storm) -> Result<(), Failed> {
         members.remove(id, false).await?;
     }
     members.run(away)?;
-    members.cluster.wait_for_log(NodeId(away), "on: 2, 3, 4").await?;
+    members.cluster.wait_for_log(NodeId(away), ": 2, 3, 4").await?;
     members.kill(3);
     storm.next(TIMEOUT).await.ok_or("it does not take part")?;
     members.run(3)?;
     members.kill(4);
     fs::remove_dir_all(members.cluster.store(NodeId(4)))?;
     members.start_with(4, "replace 4 --ballast=0 -f cluster.toml")?;
-    members.cluster.wait_for_log(NodeId(4), "this member votes from now on").await?;
+    members.cluster.wait_for_log(NodeId(4), "caught up; this node is now a voting member").await?;
     members.kill(away);
     storm.next(TIMEOUT).await.ok_or("the replaced store does not vote")?;
     Ok(())
@@ -270,7 +270,10 @@ impl Members {
             self.disturb().await?;
         }
         until(&format!("node {id} gets its vote"), async || {
-            let votes = self.cluster.log(NodeId(id)).contains("this node votes from slot ");
+            let votes = self
+                .cluster
+                .log(NodeId(id))
+                .contains("this node is now a voting member (promoted at slot ");
             if !votes && self.nodes.get_mut(&id).is_some_and(|node| !node.is_alive()) {
                 // The cluster refused the change for the moment, so retry.
                 self.run(id)?;
@@ -297,7 +300,8 @@ impl Members {
         let ended = self.nodes.get_mut(&id).ok_or("no such node")?.ended().await?;
         let log = self.cluster.log(NodeId(id));
         let last = log.lines().last().unwrap_or_default();
-        let is_reported = last.contains(&format!("node {id} was removed in slot "));
+        let is_reported =
+            last.contains(&format!("node {id} was removed from the cluster at slot "));
         assert!(ended.code() == Some(CONFIG) && is_reported, "node {id}, {ended}: {log}");
         Ok(())
     }

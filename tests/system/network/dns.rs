@@ -87,7 +87,7 @@ async fn in_namespaces() -> Result<(), Failed> {
 async fn late_name(hosts: &Path) -> Result<(), Failed> {
     let places = vec![Place { address: format!("late.example:{PORT}"), enter: Vec::new() }];
     let mut cluster = TestCluster::at(options(1), places, |config| config)?;
-    let waits = |cluster: &TestCluster| cluster.log(NodeId(0)).matches("This node retries").count();
+    let waits = |cluster: &TestCluster| cluster.log(NodeId(0)).matches("; retrying for").count();
     cluster.start(NodeId(0))?;
     until("the node waits", async || Ok(waits(&cluster) == 1)).await?;
     cluster.shut_down(NodeId(0)).await?;

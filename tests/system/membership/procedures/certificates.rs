@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use super::deployment::Deployment;
 use crate::support::entries;
 
-const RELOADED: &str = "read the certificate and the rights again";
+const RELOADED: &str = "reloaded the certificate and permissions";
 
 /// Renews the certificates of all members early. The clients keep their files, so the next check
 /// fails if the authority has changed.

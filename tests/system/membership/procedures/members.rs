@@ -7,7 +7,7 @@ use libtest_mimic::Failed;
 use super::deployment::Deployment;
 
 /// A part of the line that a new or replaced member logs when it begins to vote.
-const VOTES: &str = " votes from ";
+const VOTES: &str = "this node is now a voting member";
 
 /// Restarts a member at a new address, and makes it the leader.
 pub(super) async fn relocate(deployment: &mut Deployment, id: u16) -> Result<(), Failed> {

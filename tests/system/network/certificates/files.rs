@@ -126,7 +126,7 @@ async fn authorities() -> Result<(), Failed> {
         shell(&folder.join("certs"), &format!("{verify} sslserver node-*/node.crt"))?;
         shell(&folder.join("certs"), &format!("{verify} sslclient */node.crt */client.crt"))?;
         if script == intermediate {
-            let line = "with its authority \"CN=Middle\" (199 days left)";
+            let line = "(the expiry date of its CA \"CN=Middle\") (199 days left)";
             run(folder, "certs show certs/node-0")?.prints(0, line)?;
         }
     }
@@ -136,11 +136,19 @@ async fn authorities() -> Result<(), Failed> {
 /// Fails if `certs` writes a certificate before it has verified it, or replaces a `ca.key`.
 async fn useless() -> Result<(), Failed> {
     let cases = [
-        ("cp ../node-0/node.key ca.key", CONFIG, "ca.key is not the key of"),
-        ("cp ../node-0/node.key ca.key; cp ../node-0/node.crt ca.crt", CONFIG, "needs CA:TRUE"),
-        ("$root $p256 -subj /DC=com/DC=firm/CN=Root", CONFIG, "repeats or combines attributes"),
-        ("$root $p256 -addext 'nameConstraints=permitted;DNS:firm'", CONFIG, "a rule of X.509"),
-        ("rm ca.crt", MISSING, "has a ca.key, but no ca.crt"),
+        ("cp ../node-0/node.key ca.key", CONFIG, "ca.key does not match the certificate"),
+        ("cp ../node-0/node.key ca.key; cp ../node-0/node.crt ca.crt", CONFIG, "must have CA:TRUE"),
+        (
+            "$root $p256 -subj /DC=com/DC=firm/CN=Root",
+            CONFIG,
+            "has repeated or multi-valued attributes",
+        ),
+        (
+            "$root $p256 -addext 'nameConstraints=permitted;DNS:firm'",
+            CONFIG,
+            "violates an X.509 rule",
+        ),
+        ("rm ca.crt", MISSING, "contains ca.key but no ca.crt"),
     ];
     for (script, status, why) in cases {
         let data = data()?;
@@ -163,27 +171,33 @@ async fn unsupported() -> Result<(), Failed> {
         $root $p256; key $p256; sign -extfile ext";
     let encrypt = "openssl pkey -in tls.key -aes128 -passout pass:example -out key";
     let cases = [
-        ("sign -extfile ext -sha512", "tls.crt: the certificate is wrong: its signature algorithm"),
-        ("sign -extfile ext -sha1", "is not supported: have it signed by"),
+        (
+            "sign -extfile ext -sha512",
+            "tls.crt: the certificate is invalid: its signature algorithm",
+        ),
+        ("sign -extfile ext -sha1", "is not supported: have it signed with"),
         ("echo keyUsage=digitalSignature >ext; sign -extfile ext", "DNS name in subjectAltName"),
         ("sign", "subjectAltName"),
         ("echo 1.2.3=critical,DER:0500 >>ext; sign -extfile ext", "critical extension 1.2.3 is"),
-        ("cp ca.crt tls.crt; cp ca.key tls.key", "tls.crt: this is the certificate of an auth"),
+        ("cp ca.crt tls.crt; cp ca.key tls.key", "tls.crt: this is a CA certificate"),
         ("key rsa:1024; sign -extfile ext", "tls.key: the key algorithm (RSA with 1024 bits)"),
         ("key ed448; sign -extfile ext", "tls.key: the key algorithm (ed448) is not supported"),
         ("$root ec -pkeyopt ec_paramgen_curve:P-521; sign -extfile ext", "the curve secp521r1"),
-        ("$root $p256 -subj /CN=Other", "append its issuer \"O=Firm, CN=Root\" to this file"),
+        (
+            "$root $p256 -subj /CN=Other",
+            "append the certificate of its issuer \"O=Firm, CN=Root\" to this file",
+        ),
         (&format!("{encrypt}; mv key tls.key"), "tls.key: the key is encrypted with a passphrase"),
         (&format!("{encrypt} -traditional; mv key tls.key"), "encrypted with a passphrase"),
         ("openssl x509 -in ca.crt -outform der -out der; mv der ca.crt", "it is binary, not PEM"),
-        ("cp csr tls.crt", "tls.crt: this is no certificate: its PEM block has the label"),
+        ("cp csr tls.crt", "tls.crt: not a certificate: its PEM block has the label"),
     ];
     let data = data()?;
     for (script, why) in cases {
         shell(data.path(), &format!("{prelude}; {script}"))?;
         run(data.path(), "status --replicas=127.0.0.1:1 --certs=.")?.fails(CONFIG, why)?;
     }
-    let warning = "other users can read the key ./tls.key";
+    let warning = "the key ./tls.key is readable by other users";
     for (mode, is_public) in [("644", true), ("640", false)] {
         shell(data.path(), &format!("{prelude}; chmod {mode} tls.key"))?;
         // The certificate is read, and then refused as that of a member.

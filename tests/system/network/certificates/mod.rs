@@ -47,7 +47,7 @@ async fn moves() -> Result<(), Failed> {
     restart(&mut cluster, "prefer", &storm).await?;
     chat(&cluster, "")?.success()?;
     restart(&mut cluster, "require", &storm).await?;
-    chat(&cluster, "")?.fails(CONFIG, "requires TLS: give --certs")?;
+    chat(&cluster, "")?.fails(CONFIG, "requires TLS: pass --certs")?;
     encrypted_links(&cluster, 6).await?;
     rights(&cluster)?;
 
@@ -194,7 +194,7 @@ async fn renew(
     }
     for &node in nodes {
         let count =
-            || cluster.log(node).matches("read the certificate and the rights again").count();
+            || cluster.log(node).matches("reloaded the certificate and permissions").count();
         until("a renewed certificate is read", async || Ok(count() >= times)).await?;
     }
     Ok(())
@@ -206,8 +206,8 @@ fn rights(cluster: &TestCluster) -> Result<(), Failed> {
     chat(cluster, "--certs=certs/client-ann")?.success()?;
     let why = "only admins may speak under another name, such as \"bob\"";
     chat(cluster, "--certs=certs/client-ann --name=bob")?.fails(FORBIDDEN, why)?;
-    as_ann("retention --before=1")?.fails(FORBIDDEN, "only admins may see or change")?;
-    as_ann("handover")?.fails(FORBIDDEN, "only admins may hand over")?;
+    as_ann("retention --before=1")?.fails(FORBIDDEN, "only admins may view or change")?;
+    as_ann("handover")?.fails(FORBIDDEN, "only admins may transfer leadership")?;
     as_ann("bench --seconds=1 --clients=1")?.success().map(drop)
 }
 
@@ -216,7 +216,10 @@ fn rights(cluster: &TestCluster) -> Result<(), Failed> {
 fn without_certificate(cluster: &TestCluster) -> Result<(), Failed> {
     for line in ["handover", "backup --to=room.backup", "replace 0 --store=new --ballast=0"] {
         let why = cluster.command(line).run()?.fails(CONFIG, "")?.err;
-        assert!(why.ends_with(" refuses: this node requires TLS: give --certs\n"), "{line}: {why}");
+        assert!(
+            why.ends_with(" rejected the request: this node requires TLS: pass --certs\n"),
+            "{line}: {why}"
+        );
     }
     Ok(())
 }

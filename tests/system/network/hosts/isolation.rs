@@ -256,7 +256,8 @@ impl Case {
 
 /// Returns the number of times that a node became leader, according to all logs.
 fn elections_won(cluster: &LocalCluster) -> usize {
-    let count = |node| cluster.log(NodeId(node)).matches("this node leads in view").count();
+    let count =
+        |node| cluster.log(NodeId(node)).matches("this node became the leader in view").count();
     (0..super::NODES).map(count).sum()
 }
 

@@ -282,7 +282,7 @@ async fn primary(data: PathBuf) -> Result<(), Failed> {
     let stream = scene.stream();
     stream.more(1).await?;
     // With an id, the primary's answer alone does not confirm the cluster. `status` still shows it.
-    scene.cluster.wait_for_log(NodeId(PRIMARY), "the id of this cluster is").await?;
+    scene.cluster.wait_for_log(NodeId(PRIMARY), "the cluster ID is").await?;
     scene.cut_off(&[PRIMARY])?;
     let alone = Roles::new(2, BACKUP, &[]);
     scene.announced(&alone).await?;
@@ -317,13 +317,13 @@ async fn witness(data: PathBuf) -> Result<(), Failed> {
     let mut scene = PollCluster::set(&data, "random").await?;
     let stream = scene.stream();
     scene.cut_off(&[WITNESS])?;
-    scene.logged(PRIMARY, "the witness, node 2, has missed 5 heartbeats").await?;
+    scene.logged(PRIMARY, "witness node 2 has missed 5 heartbeats").await?;
     scene.goes_on(&stream).await?;
     sleep(ELECTION_TIMEOUT * 2).await;
     scene.shows(["primary", "backup", "-"]).await?;
     scene.goes_on(&stream).await?;
     scene.heal()?;
-    scene.logged(PRIMARY, "the witness, node 2, answers again").await?;
+    scene.logged(PRIMARY, "witness node 2 is responding again").await?;
     scene.shows(["primary", "backup", "witness"]).await?;
     let roles = Roles::new(1, PRIMARY, &[BACKUP]);
     scene.check_announced(std::slice::from_ref(&roles))?;
@@ -337,13 +337,13 @@ async fn backup(data: PathBuf) -> Result<(), Failed> {
     scene.cut_off(&[BACKUP])?;
     let alone = Roles::new(1, PRIMARY, &[]);
     scene.announced(&alone).await?;
-    scene.logged(PRIMARY, "the backup, node 1, has missed 5 heartbeats").await?;
+    scene.logged(PRIMARY, "backup node 1 has missed 5 heartbeats").await?;
     scene.goes_on(&stream).await?;
     scene.shows(["primary", "-", "witness"]).await?;
     scene.heal()?;
     let roles = Roles::new(1, PRIMARY, &[BACKUP]);
     scene.announced(&roles).await?;
-    scene.logged(PRIMARY, "the backup, node 1, answers again").await?;
+    scene.logged(PRIMARY, "backup node 1 is responding again").await?;
     scene.shows(["primary", "backup", "witness"]).await?;
     scene.check_announced(&[roles.clone(), alone, roles.clone()])?;
     scene.finish(stream, &roles, "backup").await
@@ -384,7 +384,7 @@ async fn both(data: PathBuf) -> Result<(), Failed> {
     );
     for voter in &scene.voters {
         voter.prints("no quorum since ").await?;
-        voter.prints(" UTC, reports node 0; still asking").await?;
+        voter.prints(" UTC (reported by node 0); retrying").await?;
     }
     scene.heal()?;
     stream.more(1).await?;

@@ -83,7 +83,7 @@ async fn found_nothing(engine: &mut Engine) -> Result<(), Failed> {
         let refused = engine.running.get_mut(node).ok_or("it was started")?.ended().await?;
         let log = engine.log(node);
         assert!(
-            refused.code() == Some(exit::CONFIG) && log.contains("the cluster exists"),
+            refused.code() == Some(exit::CONFIG) && log.contains("the cluster already exists"),
             "{log}"
         );
         assert!(!engine.volume(node).join("store/identity").exists());
@@ -104,7 +104,7 @@ async fn repeat(mut engine: Engine) -> Result<(), Failed> {
     engine.down().await?;
     engine.up().await?;
     assert!(send(&engine, "second\n")?.contains("first"));
-    assert!(!engine.log("node0").contains("outside every volume"));
+    assert!(!engine.log("node0").contains("not on a persistent volume"));
 
     engine.stop("node1").await?;
     fs::remove_dir_all(engine.volume("node1"))?;
@@ -228,12 +228,12 @@ async fn restore(mut engine: Engine) -> Result<(), Failed> {
     engine.set_env("")?;
     engine.run("restore", "room.backup")?.run()?.fails(exit::CONFIG, "INDELIBLE_CLUSTER_NAME")?;
     engine.set_env("INDELIBLE_CLUSTER_NAME=room2")?;
-    engine.run("restore", "torn.backup")?.run()?.fails(exit::DISK, "damaged")?;
+    engine.run("restore", "torn.backup")?.run()?.fails(exit::DISK, "is corrupted at byte")?;
     assert_eq!(entries(&engine.volume("node0"))?, [engine.volume("node0").join("store")]);
 
     fs::remove_dir_all(engine.volume("node2"))?;
     let output = engine.follow("restore room.backup").await?;
-    assert!(output.contains("node1 keeps its former store"), "{output}");
+    assert!(output.contains("node1: moved the previous store"), "{output}");
     assert_eq!(entries(&engine.volume("node0"))?.len(), 2);
     check_pinned(&engine)?;
     let chat = send(&engine, "again\n")?;

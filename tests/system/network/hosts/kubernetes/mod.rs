@@ -101,7 +101,10 @@ async fn daily(operator: &mut Operator) -> Result<(), Failed> {
     assert_eq!(operator.call(7081, "GET /v1/lines", "wrong", "").await?.status, 401);
     assert_eq!(operator.call(7080, "GET /", "", "").await?.status, 200);
     let logs = operator.kubelet.logs();
-    assert!(!logs.contains("Set --join-code") && !logs.contains("outside every volume"), "{logs}");
+    assert!(
+        !logs.contains("Set --join-code") && !logs.contains("not on a persistent volume"),
+        "{logs}"
+    );
     let written = operator.expect(1, "kubectl exec indelible-0 -- touch /tmp/file").await?;
     assert!(written.contains("Read-only file system"), "{written}");
 
@@ -163,7 +166,10 @@ async fn found_nothing(operator: &mut Operator) -> Result<(), Failed> {
     for pod in ["indelible-0", "indelible-1", "indelible-2"] {
         until("the member waits for its cluster", async || {
             operator.kubelet.sync().await?;
-            Ok(operator.kubelet.readiness(pod).is_some_and(|text| text.contains("its lost store")))
+            Ok(operator
+                .kubelet
+                .readiness(pod)
+                .is_some_and(|text| text.contains("lost store replaced")))
         })
         .await?;
         let has_no_store = "test ! -e /var/lib/indelible/store/identity";

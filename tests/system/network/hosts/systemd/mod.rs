@@ -121,7 +121,7 @@ fn changes_nothing(machine: &Machine, steps: &str) -> Result<(), Failed> {
 /// Gives the spare machine the pin of another cluster. Fails if a recipe ignores or replaces it, or
 /// if a member does not name it.
 fn other_id(machines: &[Machine], id: &str) -> Result<(), Failed> {
-    const NAMED: &str = "is that of `cluster_id` in the cluster file";
+    const NAMED: &str = "comes from `cluster_id` in the cluster file";
     let spare = &machines[3];
     machines[0].run("cp /etc/indelible/cluster.toml pinned.toml")?;
     spare.run(&format!("sed s/{id}/{:032}/ pinned.toml > /etc/indelible/cluster.toml", 1))?;
@@ -160,7 +160,7 @@ async fn folders(machine: &Machine) -> Result<(), Failed> {
              runuser -u indelible -- indelible node --id 0 --store /var/lib/indelible/0",
             variables()
         );
-        machine.shell(&start).run()?.fails(exit::DISK, "belongs to user 0, and this process")?;
+        machine.shell(&start).run()?.fails(exit::DISK, "is owned by user 0, but this process")?;
         machine.run("chown -R indelible /var/lib/indelible/0")?;
     }
 
@@ -251,12 +251,13 @@ async fn membership(machines: &[Machine]) -> Result<(), Failed> {
     machines[1].run(&replace)?;
     changes_nothing(
         &machines[1],
-        &replace.replace("this member votes from now on", "resumes on it"),
+        &replace
+            .replace("caught up; this node is now a voting member", "resuming with the store in"),
     )?;
     machines[1].wait(&follows(1)).await?;
     machines[1].run("systemctl stop indelible@1; rm -r /var/lib/indelible/1")?;
     machines[1].run(&commands(RUNNING, "INDELIBLE_REPLACE_LOST"))?;
-    machines[1].logs("this member votes from now on").await?;
+    machines[1].logs("caught up; this node is now a voting member").await?;
 
     machines[3].run(&typed("indelible join 3"))?;
     machines[3].wait(&follows(3)).await?;
@@ -287,7 +288,7 @@ async fn restore(machines: &[Machine], former_id: &str) -> Result<(), Failed> {
     for machine in &machines[..3] {
         machine.run_as_member(&restoration)?;
     }
-    first.logs("freshly restored, [^.]*. Remove [^.]*INDELIBLE_CLUSTER_ID[^.]*$").await?;
+    first.logs("was just restored, [^.]*. Remove [^.]*INDELIBLE_CLUSTER_ID[^.]*$").await?;
     first.run("sed -i /CLUSTER_ID/d /etc/default/indelible; systemctl restart indelible@0")?;
     assert_ne!(pin(&machines[..3])?, former_id);
     first.run("rm -r /var/lib/indelible/0.former")?;
@@ -322,7 +323,9 @@ async fn empty_stores(machines: &[Machine]) -> Result<(), Failed> {
     }
     for machine in machines {
         // Member 1 has `--replace-lost`, and waits.
-        machine.logs("`cluster_id` in the cluster file says that the cluster exists").await?;
+        machine
+            .logs("`cluster_id` in the cluster file indicates that the cluster already exists")
+            .await?;
         machine.run_as_member(
             "[[ ! -e /var/lib/indelible/0/identity && ! -e /srv/disk/indelible/0/identity ]]",
         )?;
