@@ -117,8 +117,8 @@ fn refused(cluster: &mut TestCluster) -> Result<(), Failed> {
     fs::write(cluster.path("listed"), "hello\n")?;
     for (words, status, why) in [
         ("node-0 missing", MISSING, "no store"),
-        ("node-0 copy-0", CONFIG, "two stores of node"),
-        ("node-0 copy-1", DISK, "damaged"),
+        ("node-0 copy-0", CONFIG, "more than one store was specified for node"),
+        ("node-0 copy-1", DISK, "corrupted"),
         ("--acks listed node-0", USAGE, ""),
         ("--acks no-list node-0", MISSING, ""),
     ] {

@@ -104,10 +104,10 @@ async fn one_wrong() -> Result<(), Failed> {
     let is_outvoted = async || Ok(output(cluster, "status")?.contains("ahead of the majority"));
     until("status names the majority", is_outvoted).await?;
     leaping.set_ahead(false)?;
-    cluster.wait_for_log(FIRST, "the clock of node 0 agrees again").await?;
+    cluster.wait_for_log(FIRST, "the clock of node 0 is back in sync").await?;
     output(cluster, "poll open Lunch? --for 1s")?;
     wait_until_closed(cluster).await?;
-    cluster.command("clock --set-back").run()?.prints(0, "nothing changes").map(drop)
+    cluster.command("clock --set-back").run()?.prints(0, "nothing was changed").map(drop)
 }
 
 /// Fails if a log time that is ahead is not reported, if `restore` blames its own clock, or if the
@@ -132,7 +132,9 @@ async fn set_back() -> Result<(), Failed> {
     };
     restore("")?.fails(exit::USAGE, "Add --first-slot ")?;
     let restored = restore("--first-slot=5000")?;
-    assert!(restored.err.contains("365 days ahead of this machine's clock. The new cluster sets"));
+    assert!(
+        restored.err.contains("365 days ahead of this machine's clock. The new cluster will set")
+    );
     new.up().await?;
     wait_until_closed(&new).await?;
 
@@ -147,7 +149,7 @@ async fn set_back() -> Result<(), Failed> {
     output(cluster, "audit node-0").map(drop)
 }
 
-const WAITS: &str = "log time has advanced by 365 days that the members' monotonic clocks did not";
+const WAITS: &str = "log time advanced by 365 days more than the members' monotonic clocks";
 
 /// Fails if a leap of all clocks cuts the history, if the log, `status`, `retention` or the metric
 /// is silent about the wait, or if an order by age is carried out while log time is ahead.
@@ -160,7 +162,7 @@ async fn bad_time_server() -> Result<(), Failed> {
     let lines = cluster.send("minutes\n")?;
     (0..3).try_for_each(|node| leaping.set_ahead_of(NodeId(node), true))?;
     leaping.reports(WAITS, "retention_waiting_step").await?;
-    cluster.command("retention").run()?.prints(0, "the cut of the history before slot")?;
+    cluster.command("retention").run()?.prints(0, "truncation of the history before slot")?;
 
     (0..3).try_for_each(|node| leaping.set_ahead_of(NodeId(node), false))?;
     until("the clocks are back", async || Ok(output(cluster, "clock")?.contains("--set-back")))
@@ -172,7 +174,7 @@ async fn bad_time_server() -> Result<(), Failed> {
         Ok(cluster.command("clock --set-back").run()?.out.contains("is set back"))
     })
     .await?;
-    cluster.command("retention --resume").run()?.prints(0, "No cut waits")?;
+    cluster.command("retention --resume").run()?.prints(0, "Truncation is not paused")?;
     assert_eq!(cluster.send("")?, lines);
     Ok(())
 }
@@ -200,10 +202,13 @@ async fn outage() -> Result<(), Failed> {
         let new = cluster.send("new\n")?;
         assert!(new.starts_with(&lines), "{new}");
         let resumed = output(cluster, "retention --resume")?;
-        assert!(resumed.contains("goes now: 1 of 2 entries") && !resumed.contains("--resume"));
+        assert!(
+            resumed.contains("will be deleted now: 1 of 2 entries")
+                && !resumed.contains("--resume")
+        );
         assert_eq!(cluster.send("")?, new[lines.len()..]);
         let first = lines.split(' ').next().ok_or("a slot")?.parse::<u64>()? + 1;
-        let cut = format!("history from slot 0 to below slot {first}, because of --max-age");
+        let cut = format!("history in slots 0..{first}, because of --max-age");
         cluster.wait_for_log(FIRST, &cut).await?;
     }
     Ok(())

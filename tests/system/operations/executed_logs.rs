@@ -122,7 +122,7 @@ fn files() -> Result<(), Failed> {
         ("twice twice", 1, "no executed log: "),
         ("whole missing", MISSING, "missing: No such file"),
         ("whole /", DISK, "Is a directory"),
-        ("whole", USAGE, "give two logs or more"),
+        ("whole", USAGE, "pass at least two log files"),
     ] {
         let done = verify(logs)?;
         let printed = format!("{}{}", done.out, done.err);
@@ -140,7 +140,7 @@ async fn views() -> Result<(), Failed> {
     let cluster = TestCluster::formatted(3)?;
     let mut nodes = vec![start(&cluster, 2)?];
     until("one node answers", async || Ok(statuses(&cluster).await?.len() == 1)).await?;
-    cluster.command("verify").run()?.prints(UNAVAILABLE, "does not answer")?;
+    cluster.command("verify").run()?.prints(UNAVAILABLE, "is unavailable")?;
     nodes.insert(0, start(&cluster, 1)?);
     agreed(&cluster, 2).await?;
     cluster.send("two are enough\n")?;
@@ -150,9 +150,9 @@ async fn views() -> Result<(), Failed> {
     let next = agreed(&cluster, 2).await?;
     assert_ne!(next, primary);
     for node in (0..3).filter(|node| *node != primary) {
-        cluster.wait_for_log(NodeId(node), &format!("its primary is node {next}")).await?;
+        cluster.wait_for_log(NodeId(node), &format!("the primary is node {next}")).await?;
     }
-    cluster.wait_for_log(NodeId(next), "this node leads in view").await?;
+    cluster.wait_for_log(NodeId(next), "this node became the leader in view").await?;
     // No message is sent meanwhile. The node receives messages from the new primary, and makes no
     // promise to it.
     nodes.push(start(&cluster, primary)?);
@@ -204,7 +204,7 @@ async fn killed() -> Result<(), Failed> {
     nodes[1] = None;
     cluster.send("only two hear this\n")?;
     let report = cluster.command("verify 1.log").run()?.prints(0, "1.log is 1 line behind")?.out;
-    let silent: Vec<&str> = report.lines().filter(|it| it.contains("does not answer")).collect();
+    let silent: Vec<&str> = report.lines().filter(|it| it.contains("is unavailable")).collect();
     assert!(silent.len() == 1 && silent[0].contains("node 1 at"), "{report}");
     Ok(())
 }
@@ -218,7 +218,7 @@ async fn foreign() -> Result<(), Failed> {
         ([start(&cluster, 0)?, start(&cluster, 1)?], start_over(&cluster, 2, &other)?);
     agreed(&cluster, 3).await?;
     cluster.send("hello\n")?;
-    let words = "line 1 is \"0 bob: I was here\", but this cluster has executed \"0 ann: hello\"";
+    let words = "line 1 is \"0 bob: I was here\", but this cluster applied \"0 ann: hello\"";
     let refuses = async |mut node: Child| {
         assert_eq!(node.ended().await?.code(), Some(CONFIG));
         cluster.wait_for_log(NodeId(2), words).await
@@ -287,7 +287,8 @@ async fn holes() -> Result<(), Failed> {
         cluster.up().await?;
         let chat = cluster.send("after the power cut\n")?;
         until("the file is whole", async || Ok(fs::read(&log)? == chat.as_bytes())).await?;
-        cluster.wait_for_log(node, &format!("executed.damaged-{} keeps", number + 1)).await?;
+        let saved = format!("of the old bytes to {}.damaged-{}", log.display(), number + 1);
+        cluster.wait_for_log(node, &saved).await?;
     }
     cluster.shut_down(node).await?;
     cluster.offline("audit --trace trace").run()?.prints(0, "lines after holes not checked")?;
@@ -301,16 +302,16 @@ async fn full() -> Result<(), Failed> {
     let _nodes = [start_over(&cluster, 0, &log)?, start(&cluster, 1)?, start(&cluster, 2)?];
     agreed(&cluster, 3).await?;
     cluster.send(&("x".repeat(100_000) + "\n").repeat(15))?;
-    cluster.wait_for_log(NodeId(0), "this node cannot write its log file").await?;
+    cluster.wait_for_log(NodeId(0), "cannot write the log file").await?;
     identical(&cluster, &["1.log", "2.log"], 15).await?;
     assert_eq!(statuses(&cluster).await?.len(), 3, "the node goes on");
     assert!(fs::metadata(&log)?.len() <= 1 << 20);
     cluster.offline("verify 1.log").arg(&log).run()?.prints(0, "0.log is ")?;
     small.grow(4)?;
     identical(&cluster, &["1.log", &log.to_string_lossy()], 15).await?;
-    cluster.wait_for_log(NodeId(0), "writes its log file again").await?;
+    cluster.wait_for_log(NodeId(0), "resumed writing the log file").await?;
     assert_eq!(
-        cluster.log(NodeId(0)).matches("cannot write its log file").count(),
+        cluster.log(NodeId(0)).matches("cannot write the log file").count(),
         1,
         "one warning"
     );

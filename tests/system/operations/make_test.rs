@@ -81,7 +81,7 @@ fn good() -> Result<(), Failed> {
     let unit = "echo 'running 200 tests'; seq -f 'test number_%g ... ok' 200
         echo 'test result: ok. 200 passed; 0 failed; 0 ignored; 0 measured; 9 filtered out'";
     let out = make_test(&Parts { unit, ..GOOD })?.success()?;
-    let progress = ["  20 of 200\n  40 of 200\n", "1000 runs", "9 of the simulator need"];
+    let progress = ["  20 of 200\n  40 of 200\n", "1000 runs", "9 simulator tests need"];
     check(&out, &progress, "212 passed, 0 failed, 9 skipped");
     assert!(!out.contains("number_") && !out.contains("FAILED"), "{out}");
     Ok(())

@@ -143,7 +143,7 @@ async fn foreign() -> Result<(), Failed> {
         for flag in ["--log-file=notes.json", "--trace=notes.json"] {
             fs::write(&notes, text)?;
             let refused = cluster.node(NODE, flag).run_async().await?;
-            let why = refused.fails(exit::CONFIG, "stays as it is")?.err;
+            let why = refused.fails(exit::CONFIG, "was left unchanged")?.err;
             assert_eq!(why.lines().count(), 1, "{flag}: {why}");
             assert_eq!(fs::read_to_string(&notes)?, text, "{flag}");
         }

@@ -52,7 +52,7 @@ async fn backup() -> Result<(), Failed> {
         assert!(ask_for_snapshot(&cluster).await?.is_ok());
         cluster.when_available(&format!("retention {order}")).await?.success()?;
         match ask_for_snapshot(&cluster).await? {
-            Err(Refusal::Denied(why)) => assert!(why.contains("upgrade the program"), "{why}"),
+            Err(Refusal::Denied(why)) => assert!(why.contains("upgrade the binary"), "{why}"),
             other => return Err(format!("after {order}: {other:?}").into()),
         }
     }

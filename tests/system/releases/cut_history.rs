@@ -42,7 +42,7 @@ async fn backup(release: &Release) -> Result<(), Failed> {
         cluster.when_available(&format!("retention {order}")).await?.success()?;
         let refused = back_up("after").await?;
         assert!(!refused.err.contains("majority"), "{}", refused.err);
-        refused.fails(FORBIDDEN, "upgrade the program")?;
+        refused.fails(FORBIDDEN, "upgrade the binary")?;
         cluster.command("backup --to=new").run()?.success()?;
     }
     Ok(())

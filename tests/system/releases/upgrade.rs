@@ -167,7 +167,12 @@ impl Upgrade {
             let log = cluster.log(node);
             assert!(joiner.is_alive(), "{program} joins: {log}");
             let has_snapshot = !history::snapshots(&cluster.store(node)).is_empty();
-            Ok(log.contains("this node votes from slot ") && has_snapshot)
+            let promoted = if program == PROGRAM {
+                "this node is now a voting member (promoted at slot "
+            } else {
+                "this node votes from slot "
+            };
+            Ok(log.contains(promoted) && has_snapshot)
         })
         .await?;
         self.serves_both().await?;
@@ -180,7 +185,7 @@ impl Upgrade {
     /// Checks that `removed` stays a member, because `earlier` runs the released program.
     async fn refuses_removal(&self, removed: NodeId, earlier: NodeId) -> Result<(), Failed> {
         let refused = run(&self.cluster, PROGRAM, &format!("remove {}", removed.0)).await?;
-        let why = format!("node {} runs an earlier release", earlier.0);
+        let why = format!("node {} runs a release that does not support membership", earlier.0);
         refused.fails(exit::UNAVAILABLE, &why).map(drop)
     }
 

@@ -88,7 +88,7 @@ async fn start(program: &str) -> Result<TestCluster, Failed> {
     let options = Options { program: program.into(), ..options(3) };
     let mut cluster = TestCluster::new(options, |cluster| cluster)?;
     // Some callers of 0.5.0 do not bind their client id to their certificate.
-    cluster.expect_warnings(&["did not begin this session"]);
+    cluster.expect_warnings(&["did not begin this session", "does not own this session"]);
     for node in NODES {
         cluster.wipe(node)?;
         let format = format!("format --id={0} --store=node-{0} --ballast=0", node.0);

@@ -42,7 +42,7 @@ async fn damaged_newest() -> Result<(), Failed> {
     cluster.ready(TIMEOUT).await?;
     let log = cluster.log(VICTIM);
     let file = format!("{newest:020}.snap");
-    let says = |line: &str| line.contains("ignores the damaged snapshot") && line.contains(&file);
+    let says = |line: &str| line.contains("ignoring a corrupted snapshot") && line.contains(&file);
     assert!(log.lines().any(says), "nothing of {file}:\n{log}");
 
     // The cluster is idle, so the peers take no snapshot for this repair.
@@ -51,7 +51,7 @@ async fn damaged_newest() -> Result<(), Failed> {
         fs::write(history::snapshot(&store, slot), "damaged")?;
     }
     cluster.start(VICTIM)?;
-    cluster.wait_for_log(VICTIM, "this node has the lost slots again").await?;
+    cluster.wait_for_log(VICTIM, "recovered the slots that were lost").await?;
     writer.say(10, 100).await?;
     cluster.ready(TIMEOUT).await?;
     check_modes(&store)?;
@@ -64,8 +64,8 @@ async fn nothing_whole() -> Result<(), Failed> {
     cluster.kill(VICTIM);
     let store = cluster.store(VICTIM);
     let lost: [(&[&str], &str); 2] = [
-        (&["snapshots"], "no intact snapshot covers the slots below"),
-        (&["archive", "snapshots"], "no intact snapshot covers the slots below"),
+        (&["snapshots"], "no intact snapshot covers the earlier slots"),
+        (&["archive", "snapshots"], "no intact snapshot covers the earlier slots"),
     ];
     for (folders, why) in lost {
         folders.iter().try_for_each(|folder| take_away(&store.join(folder)))?;

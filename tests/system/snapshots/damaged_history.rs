@@ -91,7 +91,7 @@ async fn heals() -> Result<(), Failed> {
         File::options().write(true).open(segment)?.set_len(100)?;
     }
     cluster.start(node)?;
-    cluster.wait_for_log(node, "the archive is damaged").await?;
+    cluster.wait_for_log(node, "the archive is corrupted").await?;
     cluster.wait_for_vote(node).await?;
     assert!(!cluster.log(node).contains("indelible replace"), "{}", cluster.log(node));
     Ok(())
@@ -114,7 +114,7 @@ async fn patterns() -> Result<(), Failed> {
         wait_until_intact(&cluster, &numbers).await?;
         writer.say(1, 100).await?;
     }
-    cluster.command("status --check").run()?.prints(1, "has repaired damaged files")?;
+    cluster.command("status --check").run()?.prints(1, "repaired corrupted files")?;
 
     // The sources of a backup and of a transfer repair what they read.
     let damage_all = |cluster: &TestCluster| {
@@ -154,7 +154,7 @@ async fn scrubber() -> Result<(), Failed> {
 async fn lost() -> Result<(), Failed> {
     let (mut cluster, mut writer) = with_old_history().await?;
     MEMBERS.iter().try_for_each(|node| damage(&cluster.store(*node), 10))?;
-    let read = cluster.command("chat").run()?.fails(exit::DISK, "can get no copy")?;
+    let read = cluster.command("chat").run()?.fails(exit::DISK, "cannot obtain an intact copy")?;
     assert!(read.out.contains(" 9 x") && !read.out.contains(" 11 x"), "{read:?}");
     let (_, next) = read.err.trim_end().rsplit_once("--from ").ok_or("no advice")?;
     let rest = cluster.command(&format!("chat --from={next}")).run()?.success()?;
@@ -166,7 +166,10 @@ async fn lost() -> Result<(), Failed> {
     .await?;
     writer.say(1, 100).await?;
 
-    cluster.command(&format!("retention --before={next}")).run()?.fails(exit::CONFIG, "damaged")?;
+    cluster
+        .command(&format!("retention --before={next}"))
+        .run()?
+        .fails(exit::CONFIG, "corrupted")?;
     // The cut of `all` also reads the entries that closely precede it.
     writer.say(200, 4000).await?;
     let end = history::end(&mut cluster).await;
@@ -186,7 +189,7 @@ async fn start() -> Result<(), Failed> {
     cluster.kill(node);
     segments(&cluster.store(node))?.iter().try_for_each(fs::remove_file)?;
     cluster.restart(&[node]).await?;
-    cluster.wait_for_log(node, "has repaired the slots").await?;
+    cluster.wait_for_log(node, "has repaired slots").await?;
     cluster.kill(node);
     cluster.set_program_of(node, Path::new(released::release("0.5.0").program));
     cluster.restart(&[node]).await?;

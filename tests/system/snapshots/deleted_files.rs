@@ -77,7 +77,7 @@ async fn stalled() -> Result<(), Failed> {
     cluster.kill_all(&MEMBERS);
     cluster.start_all()?;
     until("the order is refused", async || {
-        Ok(cluster.command("retention --off").run()?.err.contains("applies no command"))
+        Ok(cluster.command("retention --off").run()?.err.contains("stopped applying commands"))
     })
     .await?;
     cluster.kill_all(&MEMBERS);
@@ -112,12 +112,12 @@ async fn unequal_holes() -> Result<(), Failed> {
     until("the policy is refused", async || {
         let output = cluster.command("retention --max-bytes=1GB").run()?;
         assert_ne!(output.status, 0, "{output:?}");
-        Ok(output.err.contains("would stop all writes"))
+        Ok(output.err.contains("would block all writes"))
     })
     .await?;
 
-    read_fails(&cluster, 1, &format!("Read on with --from {first}\n")).await?;
-    let read = read_fails(&cluster, 0, "another has more").await?;
+    read_fails(&cluster, 1, &format!("To continue reading, pass --from {first}\n")).await?;
+    let read = read_fails(&cluster, 0, "another member has more").await?;
     assert!(!read.err.contains("--from"), "{read:?}");
 
     cluster.kill_all(&MEMBERS);
@@ -137,7 +137,7 @@ async fn long_hole() -> Result<(), Failed> {
     writer.say(40, 100_000).await?;
     cluster.ready(TIMEOUT).await?;
     delete_below(&cluster, NodeId(0), end.0)?;
-    let read = read_fails(&cluster, 0, "another has more").await?;
+    let read = read_fails(&cluster, 0, "another member has more").await?;
     assert!(!read.err.contains("--from"), "{read:?}");
     Ok(())
 }

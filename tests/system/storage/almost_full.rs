@@ -33,13 +33,13 @@ async fn majority() -> Result<(), Failed> {
 
     disks[0].fill_until(16)?;
     cluster.wait_for_log(NodeId(0), "the disk is almost full").await?;
-    cluster.wait_for_log(NodeId(0), "The shortage ends at").await?;
+    cluster.wait_for_log(NodeId(0), "This warning clears at").await?;
     cluster.send("one is full\n")?;
 
     let filler = disks[1].fill_until(16)?;
     until("lines are refused", async || Ok(chat(&cluster, "early\n")?.status == DISK)).await?;
-    chat(&cluster, "refused\n")?.fails(DISK, "the disks of the cluster are almost full")?;
-    check(&cluster)?.prints(1, "the disk of node 1 is almost full: free some space")?;
+    chat(&cluster, "refused\n")?.fails(DISK, "the cluster's disks are almost full")?;
+    check(&cluster)?.prints(1, "the disk of node 1 is almost full: free up disk space")?;
     until("status names the refusal", async || {
         let members = cluster.command("status --json").run()?.prints(0, "")?.json();
         let alerts = members.as_array().into_iter().flatten().map(|it| it["alerts"].to_string());
@@ -60,7 +60,7 @@ async fn majority() -> Result<(), Failed> {
 async fn ballast() -> Result<(), Failed> {
     const NODE: NodeId = NodeId(0);
     let mut cluster = TestCluster::formatted(1)?;
-    cluster.expect_warnings(&["ballast is missing", "ballast was missing"]);
+    cluster.expect_warnings(&["ballast is missing", "recreated the missing ballast file"]);
     let disk = SmallDisk::mount(128)?;
     cluster.wipe(NODE)?;
     std::os::unix::fs::symlink(disk.path(), cluster.store(NODE))?;
@@ -72,7 +72,7 @@ async fn ballast() -> Result<(), Failed> {
     cluster.wait_for_log(NODE, "ballast is missing").await?;
     assert!(!ballast.exists());
     fs::remove_file(filler)?;
-    cluster.wait_for_log(NODE, "ballast was missing, and is restored").await?;
+    cluster.wait_for_log(NODE, "recreated the missing ballast file").await?;
     assert_eq!(fs::metadata(&ballast)?.len(), 20_000_000);
     Ok(())
 }
@@ -84,8 +84,8 @@ async fn small_volume() -> Result<(), Failed> {
         let line = format!("format --replicas=127.0.0.1:1 --id=0 --store=store {flag}");
         indelible(&line).current_dir(disk.path()).run()
     };
-    let advice = "needs 80 MiB with a ballast of 64 MiB, and the disk has 49 MiB free. Use a \
-                  larger disk, or give a smaller --ballast, such as 0";
+    let advice = "needs 80 MiB, including 64 MiB of ballast, but the disk has only 49 MiB free. \
+                  Use a larger disk, or pass a smaller --ballast, such as 0";
     format("")?.fails(DISK, advice)?;
     format("--ballast=0")?.success().map(drop)
 }

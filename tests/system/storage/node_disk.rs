@@ -272,7 +272,7 @@ async fn disk_error(mut node: Child) -> Result<String, Failed> {
 /// Checks that a node ends with one line that names the store, the problem and the remedy.
 async fn ended_for(cluster: &TestCluster, node: Child, trouble: &str) -> Result<(), Failed> {
     let (log, store) = (disk_error(node).await?, cluster.store(NODE).display().to_string());
-    let is_clear = [trouble, &store, "start again"].iter().all(|words| log.contains(words));
+    let is_clear = [trouble, &store, "then restart"].iter().all(|words| log.contains(words));
     let lines = log.lines().filter(|line| !line.contains("ballast is missing"));
     assert!(is_clear && lines.count() == 1, "{log:?}, not \"{store}: {trouble}\"");
     Ok(())

@@ -93,7 +93,7 @@ async fn slow_leader() -> Result<(), Failed> {
         Ok(faulty.cluster.leader().await.is_some_and(|leader| leader != LEADER))
     })
     .await?;
-    faulty.cluster.wait_for_log(LEADER, "hands over: its disk is much slower").await
+    faulty.cluster.wait_for_log(LEADER, "because this node's disk is much slower").await
 }
 
 /// Fails if a campaign ends before the four syncs of its two promises, which take 600 ms here.

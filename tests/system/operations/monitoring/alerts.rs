@@ -173,7 +173,7 @@ async fn processes() -> Result<(), Failed> {
 
 /// Whether any node has warned that it steps down for this reason.
 fn has_warned(cluster: &TestCluster, reason: &str) -> bool {
-    let line = format!("this node no longer leads: {reason}");
+    let line = format!("this node stepped down as leader: {reason}");
     let logs: String = (0..3).map(|node| cluster.log(NodeId(node))).collect();
     logs.lines().any(|it| it.contains("WARN") && it.contains(&line))
 }
@@ -257,7 +257,10 @@ async fn disk() -> Result<(), Failed> {
     scene.cluster.start(LAST)?;
     wait_for(scene.http(LAST), "/livez", 200).await?;
     prometheus.expect(&["NodeStarting n2"]).await?;
-    assert_eq!(get(scene.http(LAST), "/readyz")?, (503, "NOT YET  has read its log\n".to_owned()));
+    assert_eq!(
+        get(scene.http(LAST), "/readyz")?,
+        (503, "NOT YET  write-ahead log loaded\n".to_owned())
+    );
     Ok(())
 }
 
@@ -310,7 +313,7 @@ async fn certificate() -> Result<(), Failed> {
         reload(&scene.cluster)?;
         tokio::time::sleep(Duration::from_secs(2)).await;
         let (status, text) = get(scene.http(node), "/readyz")?;
-        Ok(text.contains("NOT YET  has a valid certificate: it expired on").then_some(status))
+        Ok(text.contains("NOT YET  certificate valid: expired on").then_some(status))
     });
     assert_eq!(refusal.await?, 503);
     prometheus.expect(&["CertificateEnds n0"]).await
@@ -324,12 +327,17 @@ async fn nobody_leads() -> Result<(), Failed> {
     scene.inject(NodeId(1), &fault)?;
     let cluster = &mut scene.cluster;
     cluster.restart(&[NodeId(0), NodeId(1)]).await?;
-    let table =
-        cluster.when_available("status").await?.prints(0, "\nnobody leads, so clients")?.out;
+    let table = cluster
+        .when_available("status")
+        .await?
+        .prints(0, "\nno member is leading, so requests")?
+        .out;
     assert!(!table.contains("leader"), "scripts wait for this word: {table}");
-    let json = cluster.when_available("status --json").await?.fails(0, "nobody leads")?.json();
+    let json =
+        cluster.when_available("status --json").await?.fails(0, "no member is leading")?.json();
     assert_eq!(json[1]["node"], 1);
     scene.heal(NodeId(1), &fault)?;
-    let is_led = async || Ok(!scene.cluster.when_available("status").await?.out.contains("nobody"));
+    let is_led =
+        async || Ok(!scene.cluster.when_available("status").await?.out.contains("no member"));
     until("somebody leads", is_led).await
 }

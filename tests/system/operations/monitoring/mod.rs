@@ -158,14 +158,19 @@ async fn port() -> Result<(), Failed> {
     }
     assert_eq!(ask(ports.port(leader), "POST /livez", TIMEOUT)?.0, 405);
     let (_, text) = get(ports.port(leader), "/readyz?verbose")?;
-    assert!(text.contains(&format!("ok       hears a leader (node {leader})\n")), "{text}");
+    assert!(
+        text.contains(&format!("ok       in contact with a leader (node {leader})\n")),
+        "{text}"
+    );
 
     let others: Vec<NodeId> =
         (0..3).filter(|it| *it != leader).map(|it| NodeId(it as u16)).collect();
     cluster.kill_all(&others);
     let port = ports.port(leader);
     wait_for(port, "/readyz", 503).await?;
-    assert!(get(port, "/readyz")?.1.starts_with("NOT YET  hears a leader: none for "));
+    assert!(
+        get(port, "/readyz")?.1.starts_with("NOT YET  in contact with a leader: no leader for ")
+    );
     assert_eq!(get(port, "/livez")?, (200, "ok\n".to_owned()));
     cluster.stop(NodeId(leader as u16));
     // The signal stops the threads one after the other.
@@ -195,7 +200,7 @@ async fn systemd(is_abstract: bool) -> Result<(), Failed> {
     let mut child = cluster
         .spawn(node, cluster.node(node, &flags).arg("--log=info").env("NOTIFY_SOCKET", &socket))?;
     let ready = next()?;
-    assert!(ready.contains("READY=1\nSTATUS=hears no leader in view "), "{ready}");
+    assert!(ready.contains("READY=1\nSTATUS=no leader in view "), "{ready}");
     let refused = cluster.command(&format!("node --id=1 --store=node-1 {flags}")).run()?;
     let reason: Value = serde_json::from_str(&refused.fails(exit::UNAVAILABLE, "")?.err)?;
     let reason = reason["message"].as_str().unwrap_or_default();

@@ -201,10 +201,10 @@ async fn restarts() -> Result<(), Failed> {
     for (flags, cause, is_temporary) in [
         // No machine has this address, which is reserved for documentation.
         (format!("{own} --listen=192.0.2.1:7000"), "cannot listen on", true),
-        (format!("{own} --listen={taken}"), "is in use: another process", true),
+        (format!("{own} --listen={taken}"), "is in use by another process", true),
         (format!("{own} --http={taken}"), "--http: address", true),
         (format!("{own} --certs=early"), "not valid yet", true),
-        (format!("{own} --certs=mount-point"), "has no certificate", true),
+        (format!("{own} --certs=mount-point"), "does not contain a certificate", true),
         (format!("{own} --log-file=mount-point/logs/0"), "mount-point/logs/0", true),
         ("-f cluster.toml --id=1 --store=node-1".to_owned(), "the store is in use", true),
         ("-f cluster.toml --id=0 --store=mount-point".to_owned(), "mount-point: ", true),

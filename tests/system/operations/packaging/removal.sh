@@ -39,7 +39,7 @@ grep -qx daemon-reload /run/calls
 [ -L $link ]
 [ -L $web_link ]
 
-script postrm purge | grep 'are kept'
+script postrm purge | grep 'not removing the stores'
 [ ! -L $link ]
 [ ! -L $web_link ]
 rmdir /var/lib/indelible/0

@@ -96,7 +96,7 @@ fn check(pods: &[Pod]) -> Result<(), Failed> {
         None => {
             assert_eq!(said.matches("waiting for indelible-").count(), unready, "{pods:?}: {said}");
             let is_held_back = pods.iter().any(|pod| pod.is_outdated && pod.state != State::Absent);
-            assert_eq!(said.contains("could cost the majority"), is_held_back, "{pods:?}: {said}");
+            assert_eq!(said.contains("could lose its quorum"), is_held_back, "{pods:?}: {said}");
             let restarts_all = said.contains("kubectl delete pod -l app=indelible");
             assert_eq!(restarts_all, unready == pods.len(), "{pods:?}: {said}");
         }

@@ -44,7 +44,7 @@ pub(super) async fn pin() -> Result<(), Failed> {
     cluster.create_again().await?;
     let second = cluster.wait_for_id().await?;
     for (script, file) in PINS {
-        shell(&cluster, script)?.fails(CONFIG, "nothing has changed")?;
+        shell(&cluster, script)?.fails(CONFIG, "nothing was changed")?;
         let text = fs::read_to_string(cluster.path(file))?;
         assert!(text.matches(&first).count() == 1 && !text.contains(&second), "{text}");
         let again = format!("sed -i 's/INDELIBLE_CLUSTER_ID/# &/' {file}; {script}; cat {file}");

@@ -111,7 +111,7 @@ async fn cut_once() -> Result<(), Failed> {
         until("the files go", async || Ok(size(&cluster, node, "archive")? < 1_600_000)).await?;
     }
 
-    let gone = "the history before slot 90 is gone";
+    let gone = "the history before slot 90 has been removed";
     let chat = cluster.command("chat").run()?.fails(0, gone)?.out;
     assert_eq!((first_printed(&chat), chat.lines().count()), (Some(90), 10));
     assert_eq!(cluster.command("chat --from=89").run()?.fails(MISSING, gone)?.out, "");
@@ -145,7 +145,7 @@ async fn by_size() -> Result<(), Failed> {
     cluster.shut_down(NODES[1]).await?;
     write(&cluster, 400, 1000)?;
     cluster.up().await?;
-    cluster.wait_for_log(NODES[1], "renames the file").await?;
+    cluster.wait_for_log(NODES[1], "renamed the file").await?;
     cluster.wipe(NODES[2])?;
     cluster.replace(NODES[2])?;
     cluster.wait_for_vote(NODES[2]).await?;
@@ -189,7 +189,7 @@ async fn by_age() -> Result<(), Failed> {
     retain(&cluster, &format!("--before={end}"))?;
     cluster.shut_down(NODES[0]).await?;
     cluster
-        .wait_for_log(NODES[0], &format!("below slot {end}, because of an admin's --before"))
+        .wait_for_log(NODES[0], &format!("..{end}, because of an admin command with --before"))
         .await
 }
 
@@ -200,9 +200,16 @@ async fn refusals() -> Result<(), Failed> {
     cluster.command("retention --max-age=1d").run()?.fails(CONFIG, "start or remove node 2")?;
     cluster.up().await?;
     let beyond = async || cluster.command("retention --before=999").run()?.fails(CONFIG, "");
-    until("node 2 is known", async || Ok(beyond().await?.err.contains("the log ends at"))).await?;
+    until("node 2 is known", async || {
+        Ok(beyond().await?.err.contains("is beyond the end of the log"))
+    })
+    .await?;
     cluster.command("retention --max-bytes=10").run()?.fails(USAGE, "Add a unit")?;
 
     let polls = TestCluster::running_as(1, &[], only(Service::Poll)).await?;
-    polls.command("retention --max-age=1d").run()?.fails(CONFIG, "owes its clients").map(drop)
+    polls
+        .command("retention --max-age=1d")
+        .run()?
+        .fails(CONFIG, "must still be delivered to clients")
+        .map(drop)
 }

@@ -41,7 +41,7 @@ pub(super) async fn small_disk() -> Result<(), Failed> {
         disks[2].fill_until(4)?;
         cluster.wait_for_log(AWAY, "the disk is almost full").await?;
         peers.iter().for_each(|peer| cluster.resume(*peer));
-        cluster.wait_for_log(AWAY, "it drops that history").await?;
+        cluster.wait_for_log(AWAY, "dropping that history").await?;
         let mark = cluster.store(AWAY).join("snapshots/dropped");
         until("the snapshot arrives", async || Ok(!mark.exists())).await?;
         cluster.up().await?;
