@@ -63,13 +63,13 @@ async fn huge_files() -> Result<(), Failed> {
     };
     capped("replay --trace range.trace")?.prints(0, "8999999999999")?;
     for (line, status, words) in [
-        ("backup --check /dev/zero", DISK, "this is no backup"),
-        ("backup --check long.backup", DISK, "longer than the limit of 256 MiB"),
+        ("backup --check /dev/zero", DISK, "not a backup file"),
+        ("backup --check long.backup", DISK, "exceeds the limit of 256 MiB"),
         ("replay --scene zeros", DISK, "larger than the limit of 1 MiB"),
         ("replay --trace /dev/zero", DISK, "longer than 1048576 bytes"),
         ("audit --trace zeros", DISK, "longer than 1048576 bytes"),
-        ("replay --trace late.trace", DISK, "line 2: the time is after the year 9999"),
-        ("replay --trace wide.trace", DISK, "at most 64 members"),
+        ("replay --trace late.trace", DISK, "line 2: the timestamp is after the year 9999"),
+        ("replay --trace wide.trace", DISK, "can show at most 64"),
         ("replay --trace unsynced.trace", DISK, "more than 50000 lines"),
     ] {
         capped(line)?.fails(status, words)?;
@@ -92,11 +92,11 @@ async fn mistakes() -> Result<(), Failed> {
     let mut terminal = remove("")?;
     terminal.exp_string("Remove node 0 permanently? [y/N]")?;
     terminal.send_line("")?;
-    terminal.exp_string("nothing has changed")?;
+    terminal.exp_string("nothing was changed")?;
     assert!(!remove("7")?.exp_eof()?.contains("[y/N]"));
     for (line, name) in [("lock list -f cluster.toml", "list"), ("lock -f cluster.toml ls", "ls")] {
         let output = cluster.offline(line).run()?.prints(0, name)?;
-        assert!(output.err.contains("type `indelible lock ls`"), "{}", output.err);
+        assert!(output.err.contains("run `indelible lock ls`"), "{}", output.err);
     }
     Ok(())
 }
@@ -111,23 +111,23 @@ async fn statuses() -> Result<(), Failed> {
     )?;
     let [format, node] = ["format", "node"].map(|command| format!("{command} {OWN} --store=new"));
     fails("no-such-command", USAGE, "no-such-command")?;
-    fails("status", USAGE, "which cluster?")?;
-    fails("chat --drop=1.5", USAGE, "a share lies between 0 and 1")?;
+    fails("status", USAGE, "no cluster specified")?;
+    fails("chat --drop=1.5", USAGE, "expected a fraction between 0 and 1")?;
     fails("node --cluster-file=none.toml --id=0 --store=new", MISSING, "none.toml")?;
     fails("node --cluster-file=bad.toml --id=0 --store=new", CONFIG, "line 2")?;
     fails(&node, MISSING, "no store here")?;
     fails("inspect new", MISSING, "no store here")?;
     fails("status -fcluster.toml", UNAVAILABLE, "no quorum")?;
-    let too_few = "--f 1 needs a cluster of 3 members, but \"room\" has 1";
+    let too_few = "--f 1 requires a cluster size of 3, but \"room\" has 1";
     fails("status --cluster=cluster.toml --f=1", CONFIG, too_few)?;
     fails(&format!("{format} --ballast=4000000"), USAGE, "at least 16777216 bytes, or 0 for none")?;
     cluster.offline(&format!("{format} --ballast=0")).run()?.success()?;
-    fails(&format!("{format} --ballast=0"), EXISTS, "exists already")?;
+    fails(&format!("{format} --ballast=0"), EXISTS, "already exists")?;
     fails(&format!("{node} --log-file=none/a.log"), MISSING, "a.log: No such file")?;
     let foreign = "of cluster \"room\", not to node 0 of";
     fails("node --cluster-file=other.toml --id=0 --store=new", CONFIG, foreign)?;
     fs::write(cluster.path("new/high-water"), vec![7; 4608])?;
-    fails(&node, DISK, "damaged")
+    fails(&node, DISK, "corrupted")
 }
 
 /// Starts the node, and waits until it listens.
@@ -154,7 +154,7 @@ async fn taken() -> Result<(), Failed> {
 
 async fn foreign_bytes() -> Result<(), Failed> {
     let cluster = TestCluster::formatted(1)?;
-    cluster.expect_warnings(&["it does not speak this protocol"]);
+    cluster.expect_warnings(&["is not using the Indelible protocol"]);
     let node = start(&cluster).await?;
     let strangers: [&[u8]; 5] = [
         b"GET / HTTP/1.1\r\n\r\n",
@@ -174,7 +174,7 @@ async fn foreign_bytes() -> Result<(), Failed> {
     cluster.command("status").run()?.success()?;
     drop(node);
     let log = cluster.log(NODE);
-    let lines = log.lines().filter(|line| line.contains("connection ended")).count();
+    let lines = log.lines().filter(|line| line.contains("connection closed")).count();
     // The first two are refused for the same reason. The last only goes away within its hello.
     assert_eq!(lines, strangers.len() - 2, "a line for each reason: {log}");
     Ok(())

@@ -16,9 +16,9 @@ async fn depth() -> Result<(), Failed> {
     let field = |name| result[name].as_f64().ok_or_else(|| format!("no {name}: {result}"));
     assert!(field("rate")? * field("p50_us")? / 1e6 > 4.0, "{result}");
     for (flags, why) in [
-        ("--depth=0", "1 to 256 in flight"),
-        ("--depth=257", "1 to 256 in flight"),
-        ("--depth=2 --locks", "--depth is for messages"),
+        ("--depth=0", "must be between 1 and 256"),
+        ("--depth=257", "must be between 1 and 256"),
+        ("--depth=2 --locks", "--depth must be 1 with --locks"),
     ] {
         cluster.command(&format!("bench {flags}")).run()?.fails(exit::USAGE, why)?;
     }

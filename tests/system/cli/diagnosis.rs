@@ -52,8 +52,8 @@ const COMMANDS: &[(&str, Option<&str>)] = &[
     ("lock break door --token=1 --reason=test", Some("is free")),
     ("unlock door 1 --session=0123456789abcdef0123456789abcdef", Some("is free")),
     ("poll open Lunch?", None),
-    ("poll close 999999", Some("no poll")),
-    ("poll show 999999", Some("no poll")),
+    ("poll close 999999", Some("poll 999999 does not exist")),
+    ("poll show 999999", Some("poll 999999 does not exist")),
     ("poll ls", None),
     ("poll status", None),
     ("poll client --name=ops --results=FRESH", Some("primary")),
@@ -61,7 +61,7 @@ const COMMANDS: &[(&str, Option<&str>)] = &[
 
 /// The commands that change the members, in an order in which all work while node 2 is down.
 const CHANGES: &[(&str, Option<&str>)] = &[
-    ("replace 2 --store=FRESH --ballast=0 --address=ADDRESS", Some("votes from now on")),
+    ("replace 2 --store=FRESH --ballast=0 --address=ADDRESS", Some("is now a voting member")),
     ("remove 2", None),
     ("join 3 --store=FRESH --ballast=0 --address=ADDRESS", Some("is a learner")),
 ];
@@ -112,14 +112,16 @@ impl Cause {
     /// The texts that name this cause.
     fn texts(self) -> &'static [&'static str] {
         match self {
-            Cause::NoCertificate => &["give --certs"],
+            Cause::NoCertificate => &["pass --certs"],
             Cause::NoRight => &["only admins may", "is for node-0"],
-            Cause::Expired => &["the certificate ended on"],
-            Cause::WrongId => &["00000000000000000000000000000001 is expected"],
-            Cause::OnlyFollower(_) => &["the addresses of all members", "the addresses list no"],
-            Cause::SlowNameServer => &["the lookup of its name is slow"],
+            Cause::Expired => &["the certificate expired on"],
+            Cause::WrongId => &["00000000000000000000000000000001 was expected"],
+            Cause::OnlyFollower(_) => {
+                &["the addresses of all members", "is not in the member list"]
+            }
+            Cause::SlowNameServer => &["the DNS lookup is slow"],
             Cause::OneDown => &[],
-            Cause::TwoDown => &["do not answer: 1, 2", "Connection refused", "vote: node 1 at"],
+            Cause::TwoDown => &["not responding: 1, 2", "Connection refused", "vote: node 1 at"],
         }
     }
 
@@ -128,7 +130,7 @@ impl Cause {
         match self {
             Cause::TwoDown => &["restart"],
             Cause::OneDown => &["restart", "lost-majority"],
-            _ => &["restart", "lost-majority", "is down", "Start the", "certs make"],
+            _ => &["restart", "lost-majority", "is down", "Start the", "Start any", "certs make"],
         }
     }
 
@@ -238,8 +240,8 @@ impl Row<'_> {
             let is_right = status.is_some_and(|status| status.success())
                 || served.is_some_and(|served| text.contains(served))
                 || cause.texts().iter().any(|it| last.contains(it));
-            Ok((status.is_some() || is_lasting && (is_right || last.contains("still asking")))
-                .then_some(is_right))
+            let is_retrying = line.starts_with("poll client") && last.contains("; retrying");
+            Ok((status.is_some() || is_lasting && (is_right || is_retrying)).then_some(is_right))
         });
         let is_right = verdict.await.unwrap_or(false);
         let misleads = cause.wrong_texts().iter().any(|wrong| text.contains(wrong));
@@ -353,7 +355,7 @@ async fn ending_certificate() -> Result<(), Failed> {
         lock.args(["--", "true"]);
         for mut command in [cluster.command("status --certs=own"), lock] {
             let err = command.run_async().await?.err;
-            let found = err.matches("renew it where its authority's key is").count();
+            let found = err.matches("renew it on the machine that has the CA key").count();
             assert_eq!(found, warnings, "{err}");
         }
     }

@@ -43,7 +43,7 @@ fn booleans() -> Result<(), Failed> {
     }
     // A variable that is set to false conflicts with no flag.
     let no = output(&[("INDELIBLE_NOWAIT", "0")], "lock a --wait 1s --connect-timeout 1ms")?;
-    no.fails(USAGE, "which cluster?").map(drop)
+    no.fails(USAGE, "no cluster specified").map(drop)
 }
 
 /// Sets every variable that the help of a command names to an empty value. Fails if any of them
@@ -53,7 +53,7 @@ fn empty() -> Result<(), Failed> {
     let address = format!("--replicas 127.0.0.1:{}", ports.port(0));
     for (line, status, expected) in [
         (format!("status {address}"), UNAVAILABLE, "no quorum"),
-        (format!("node {address} --id 0 --store none"), MISSING, "no store here"),
+        (format!("node {address} --id 0 --store none"), MISSING, "no store found"),
         (format!("lock {address} a --connect-timeout 50ms"), UNAVAILABLE, ""),
     ] {
         let (command, _) = line.split_once(' ').ok_or("a command")?;
@@ -143,7 +143,7 @@ fn home() -> Result<(), Failed> {
     assert_eq!(entries(folder.path())?.len(), 0, "a folder called ~");
     assert!(home.path().join("a").is_dir() && home.path().join("b").is_dir());
     let line = "format --replicas a:1 --id 0 --store=~nobody/a";
-    output(&[], line)?.fails(USAGE, "write the whole path").map(drop)
+    output(&[], line)?.fails(USAGE, "use the full path").map(drop)
 }
 
 /// Runs each command with long output while nobody reads it. Fails if a command reports an error or

@@ -70,12 +70,12 @@ async fn cluster() -> Result<(), Failed> {
     }
     let (taken, other, free) = (ports.port(2), ports.port(1), ports.port(6));
     for (line, status, expected) in [
-        (format!("vault --service lock --port {taken}"), 69, "is in use: choose other ports"),
-        (format!("vault --port {free} --http 127.0.0.1:{free}"), 69, "other ports with --http"),
-        ("room".to_owned(), 69, "is in use: end the program"),
-        (format!("room --port {other}"), 64, "does not fit the cluster that room has"),
-        ("room --members 5".to_owned(), 64, "--members 5 does not fit"),
-        ("room --service lock".to_owned(), 64, "--service lock does not fit"),
+        (format!("vault --service lock --port {taken}"), 69, "is in use: choose different ports"),
+        (format!("vault --port {free} --http 127.0.0.1:{free}"), 69, "different ports with --http"),
+        ("room".to_owned(), 69, "is in use: stop the process"),
+        (format!("room --port {other}"), 64, "does not match the existing cluster in room"),
+        ("room --members 5".to_owned(), 64, "--members 5 does not match"),
+        ("room --service lock".to_owned(), 64, "--service lock does not match"),
     ] {
         typed(folder, &format!("indelible local {line}"))?.run()?.fails(status, expected)?;
     }
@@ -84,7 +84,7 @@ async fn cluster() -> Result<(), Failed> {
     let first: i32 = printed[0].rsplit(' ').next().unwrap_or_default().parse()?;
     kill_process(Pid::from_raw(first).ok_or("a process")?, Signal::KILL)?;
     let ended = lines.next().ok_or("it ended")??;
-    assert!(ended.starts_with("node 0 has ended (signal: 9"), "{ended}");
+    assert!(ended.starts_with("node 0 exited (signal: 9"), "{ended}");
     let again = typed(folder, &ended)?.start()?;
     until("node 0 is back", async || {
         let status = typed(folder, "indelible status -f room/cluster.toml")?.run()?;
@@ -135,10 +135,10 @@ async fn mistakes() -> Result<(), Failed> {
     let (folder, port) = (folder.path(), ports.port(0));
     let run = |line: &str| typed(folder, &format!("indelible {line}"))?.run();
     for (flags, expected) in [
-        ("--f 2 --members 3", "--f 2 needs 5 members"),
-        ("--f 40000", "give 0 to 31"),
+        ("--f 2 --members 3", "--f 2 requires --members 5"),
+        ("--f 40000", "must be between 0 and 31"),
         ("--members 2 --witness", "at least 3 members"),
-        ("--election 1ms", "give 50ms to 10m"),
+        ("--election 1ms", "must be between 50ms and 10m"),
         ("--service poll --restart-delay 1s", "--witness"),
     ] {
         run(&format!("local hall {flags}"))?.fails(64, expected)?;
@@ -146,7 +146,8 @@ async fn mistakes() -> Result<(), Failed> {
     let line = format!("indelible local hall --service poll --members 2 --port {port} --log warn");
     let (local, _, _lines) = start_with(folder, &line)?;
     let log = || fs::read_to_string(folder.join("hall/node-0.log"));
-    until("the warning", async || Ok(log()?.contains("two members cannot fail over"))).await?;
+    until("the warning", async || Ok(log()?.contains("two-member cluster cannot fail over")))
+        .await?;
     let cut = || run("link cut 0 1 -f hall/cluster.toml");
     until("the refusal", async || Ok(cut()?.err.contains("not started with --allow-faults")))
         .await?;
@@ -198,12 +199,12 @@ async fn one_command() -> Result<(), Failed> {
     let busy = busy.local_addr()?;
     let new = format!("indelible local data/team --port {port}");
     for (flags, status, report) in [
-        (format!("--web {busy}"), 69, "is in use: choose another address with --web"),
-        (format!("--web 127.0.0.1:{port}"), 69, "is in use: choose another address with --web"),
-        (format!("--api {busy}"), 69, "is in use: choose another address with --api"),
+        (format!("--web {busy}"), 69, "in use; choose a different address with --web"),
+        (format!("--web 127.0.0.1:{port}"), 69, "in use; choose a different address with --web"),
+        (format!("--api {busy}"), 69, "in use; choose a different address with --api"),
         ("--web --service lock".to_owned(), 64, "--service all"),
         ("--join-code swordfish".to_owned(), 64, "add --web"),
-        ("--web --moderator-secret swordfish".to_owned(), 64, "moderators need"),
+        ("--web --moderator-secret swordfish".to_owned(), 64, "moderation requires"),
         ("--web 127.0.0.1:0 --api 127.0.0.1:0 --join-code swordfish".to_owned(), 64, "--tokens"),
     ] {
         typed(folder, &format!("{new} {flags}"))?.run()?.fails(status, report)?;
@@ -225,7 +226,7 @@ async fn one_command() -> Result<(), Failed> {
         get(&printed, "The API", "/v1/lines", "wrong")?.expect(401)?;
         let lines = get(&printed, "The API", "/v1/lines", SECRET)?.body;
         assert!(lines.contains(&format!("\"{text}\"")), "{lines}");
-        typed(folder, &line)?.run()?.fails(69, "perhaps a member of this cluster")?;
+        typed(folder, &line)?.run()?.fails(69, "may be a member of this cluster")?;
         local.stop(signal).await?;
         for node in &printed[..3] {
             let process = Process::of(node.rsplit(' ').next().unwrap_or_default().parse()?);

@@ -65,9 +65,9 @@ async fn cluster_folder() -> Result<(), Failed> {
     for (line, status, words) in [
         ("status team", USAGE, "-f team"),
         ("status -f other", MISSING, "other/cluster.toml"),
-        ("audit tema", MISSING, "Check the path"),
-        ("audit other", MISSING, "Check the path"),
-        ("audit team/node-0 team.backup", MISSING, "This is a file"),
+        ("audit tema", MISSING, "Check that the path is correct"),
+        ("audit other", MISSING, "Check that the path is correct"),
+        ("audit team/node-0 team.backup", MISSING, "The path is a file"),
         ("audit team/node-3", MISSING, "one of team/node-0, team/node-1, team/node-2?"),
         ("inspect team", MISSING, "one of team/node-0,"),
         ("inspect team/node-0/log", MISSING, "one of team/node-0,"),
@@ -75,10 +75,10 @@ async fn cluster_folder() -> Result<(), Failed> {
         ("node -f team --id 1 --store team", MISSING, "Did you mean team/node-1?"),
         ("node -f team --id 1 --store team/node-1.log", MISSING, "Did you mean team/node-1?"),
         ("node -f team --id 1 --store tema/node-1", MISSING, "Did you mean team/node-1?"),
-        ("node -f team --id 3 --store team/node-3", MISSING, "ids are 0 to 2"),
-        ("format -f team --id 1 --store team", EXISTS, "team/node-1: a store exists"),
+        ("node -f team --id 3 --store team/node-3", MISSING, "IDs are 0 to 2"),
+        ("format -f team --id 1 --store team", EXISTS, "team/node-1: a store already exists"),
         ("local team/cluster.toml", USAGE, "is a file"),
-        ("local team/node-0", USAGE, "is the store of one member"),
+        ("local team/node-0", USAGE, "is a single member's store"),
     ] {
         is_led_on(folder, line, status, words)?;
     }

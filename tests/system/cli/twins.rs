@@ -43,7 +43,7 @@ async fn with_line(nodes: u16, line: &str) -> Result<(TestCluster, String), Fail
 async fn stale_addresses() -> Result<(), Failed> {
     let (own, id) = with_line(3, "own\n").await?;
     let (twin, twin_id) = with_line(3, "twin\n").await?;
-    twin.expect_warnings(&["a client of the cluster with id"]);
+    twin.expect_warnings(&["cluster ID mismatch: the client expects"]);
     let table = own.command("status").run()?.prints(0, &format!("\ncluster id: {id}"))?.out;
     assert!(!table.contains("several clusters"), "{table}");
 
@@ -54,7 +54,7 @@ async fn stale_addresses() -> Result<(), Failed> {
     };
     let majority = [second, own.address(NodeId(2))];
     let table = run("status", majority)?.prints(0, &format!("\ncluster id: {id}"))?.out;
-    assert!(table.contains(&format!("{stale} to the cluster with id {twin_id}")), "{table}");
+    assert!(table.contains(&format!("{stale} (the cluster with ID {twin_id})")), "{table}");
     run("verify", majority)?.success()?;
     // A session tries a random address first.
     for _ in 0..12 {
@@ -65,7 +65,7 @@ async fn stale_addresses() -> Result<(), Failed> {
     let ports = Ports::reserve(3)?;
     let silent = [0, 1].map(|at| format!("127.0.0.1:{}", ports.port(at)));
     let contested = [second, &silent[0]];
-    run("status", contested)?.prints(UNAVAILABLE, "the addresses lead to several clusters")?;
+    run("status", contested)?.prints(UNAVAILABLE, "the addresses belong to several clusters")?;
     run("backup --to=room.backup", contested)?.fails(CONFIG, "--cluster-id")?;
     run(&format!("verify --cluster-id={id}"), contested)?.success()?;
 
@@ -74,12 +74,17 @@ async fn stale_addresses() -> Result<(), Failed> {
     let alone = [&*silent[0], &*silent[1]];
     for line in ["backup --to=room.backup", "retention", "chat"] {
         let output = run(line, alone)?.prints(0, "")?;
-        assert_eq!(output.err.matches("most addresses are silent").count(), 1, "{output:?}");
+        assert_eq!(
+            output.err.matches("most addresses are not responding").count(),
+            1,
+            "{output:?}"
+        );
     }
     let replace = format!("replace 1 --store=new --ballast=0 --listen=127.0.0.1:{}", ports.port(2));
     let replace = format!("{replace} --replicas={stale},{}", alone.join(","));
     let _replace = own.spawn(NodeId(1), &mut own.offline(&replace))?;
-    own.wait_for_log(NodeId(1), "this member waits: most addresses are silent").await?;
+    own.wait_for_log(NodeId(1), "waiting to replace the store: most addresses are not responding")
+        .await?;
     assert!(!own.path("new").exists());
     Ok(())
 }
@@ -97,7 +102,9 @@ async fn final_orders() -> Result<(), Failed> {
         "remove 1",
     ];
     // A single node knows no other addresses, and so contradicts nothing.
-    for (nodes, text) in [(3, "are not at the given addresses"), (1, "this order may go to")] {
+    for (nodes, text) in
+        [(3, "are not at the configured addresses"), (1, "this admin command may reach")]
+    {
         let mut twin = TestCluster::plaintext(options(nodes), Cluster::with_all_services)?;
         twin.expect_faults();
         twin.up().await?;
@@ -131,7 +138,7 @@ async fn final_orders() -> Result<(), Failed> {
 async fn yielding_gateway() -> Result<(), Failed> {
     let (mut own, id) = with_line(3, "own\n").await?;
     let (twin, _) = with_line(1, "twin\n").await?;
-    twin.expect_warnings(&["a client of the cluster with id"]);
+    twin.expect_warnings(&["cluster ID mismatch: the client expects"]);
     own.kill_all(&[NodeId(0), NodeId(1), NodeId(2)]);
     let file = fs::read_to_string(own.cluster_file())?;
     replace_file(
@@ -164,7 +171,7 @@ async fn emptied_member() -> Result<(), Failed> {
     let chat = format!("chat --wait=1s --cluster-id={id}");
     until("the empty store is named", async || {
         let err = cluster.command(&chat).run()?.fails(UNAVAILABLE, "no quorum")?.err;
-        Ok(err.contains("these have empty stores: 0, and these do not answer: 1, 2"))
+        Ok(err.contains("Nodes with empty stores: 0. Nodes not responding: 1, 2"))
     })
     .await
 }
@@ -173,14 +180,14 @@ async fn emptied_member() -> Result<(), Failed> {
 async fn expected_id() -> Result<(), Failed> {
     let (mut cluster, id) = with_line(1, "one\n").await?;
     let other = format!("{:032}", 1);
-    let refusal = format!("with id {id}, but the one with id {other} is expected");
+    let refusal = format!("with ID {id}, but the cluster with ID {other} was expected");
     let mut chat = cluster.command("chat");
     chat.env("INDELIBLE_CLUSTER_ID", &other).run_with("stray\n")?.fails(CONFIG, &refusal)?;
     cluster.command(&format!("members --cluster-id={other}")).run()?.fails(CONFIG, &refusal)?;
 
     cluster.kill(NodeId(0));
     let mut node = cluster.node(NodeId(0), &format!("--cluster-id={other}"));
-    node.run()?.fails(CONFIG, &format!("belongs to the cluster with id {id}"))?;
+    node.run()?.fails(CONFIG, &format!("belongs to the cluster with ID {id}"))?;
     cluster.set_flags(&[&format!("--cluster-id={id}")]);
     cluster.up().await?;
     let chat = cluster.command(&format!("chat --cluster-id={id}")).run()?.success()?;
@@ -216,9 +223,9 @@ async fn without_id() -> Result<(), Failed> {
     cluster.set_program_of(NodeId(0), Path::new(release));
     cluster.up().await?;
     cluster.send("one\n")?;
-    cluster.command("status").run()?.prints(0, "not settled, waits for the upgrade of node 0")?;
+    cluster.command("status").run()?.prints(0, "not settled, waiting for node 0 to be upgraded")?;
     let mut chat = cluster.command(&format!("chat --cluster-id={:032}", 1));
-    chat.run()?.fails(CONFIG, "without an id")?;
+    chat.run()?.fails(CONFIG, "without an ID")?;
 
     cluster.shut_down(NodeId(0)).await?;
     cluster.set_program_of(NodeId(0), Path::new(PROGRAM));

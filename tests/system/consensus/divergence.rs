@@ -55,9 +55,10 @@ async fn some(nodes: u16, corrupt: &[u16]) -> Result<(), Failed> {
     more(&storm, 500, TIMEOUT).await?;
     let others = cluster.alive();
     assert_eq!(others.len(), usize::from(nodes) - corrupt.len(), "the others go on");
-    let has_led = |node: &NodeId| cluster.log(*node).contains("this node leads in view");
+    let has_led =
+        |node: &NodeId| cluster.log(*node).contains("this node became the leader in view");
     for (other, node) in others.iter().flat_map(|it| corrupt.iter().map(move |of| (*it, of))) {
-        let report = format!("node {} has another state than this node and a majority", node.0);
+        let report = format!("the state of node {} differs from that of a majority", node.0);
         let reports = || cluster.log(other).matches(&report).count();
         // Hashes travel through the leader. One that has diverged may end before it passes them on.
         if !corrupt.iter().any(|it| it != node && has_led(it)) {
@@ -121,7 +122,7 @@ async fn failing_transfer() -> Result<(), Failed> {
         writer.say(25, 100).await?;
     }
     cluster.start(node)?;
-    cluster.wait_for_log(node, "one state transfer after another fails").await?;
+    cluster.wait_for_log(node, "state transfers keep failing").await?;
     until("the alert", async || {
         let output = cluster.command("status --check").run()?;
         Ok(output.status == 1 && output.out.contains("node 2 cannot catch up"))

@@ -49,7 +49,7 @@ async fn in_turn() -> Result<(Duration, Duration), Failed> {
     let took = start.elapsed();
     let acknowledged = final_checks::prove(storm, &mut cluster, TIMEOUT).await?;
     let logs = (0..NODES).map(|node| cluster.log(NodeId(node)));
-    let handed: usize = logs.map(|log| log.matches("has handed over").count()).sum();
+    let handed: usize = logs.map(|log| log.matches("transferred leadership").count()).sum();
     waits.sort_unstable();
     let (median, longest) = (waits[waits.len() / 2], waits[waits.len() - 1]);
     eprintln!(
@@ -83,7 +83,8 @@ async fn by_command() -> Result<(), Failed> {
     cluster.kill(NodeId(third));
     sleep(Duration::from_millis(200)).await;
     let refused = cluster.command(&format!("handover --to {third}")).run()?;
-    let expected = format!("indelible: node {third} cannot lead: it does not answer\n");
+    let expected =
+        format!("indelible: node {third} cannot become the leader: it is not responding\n");
     assert_eq!((refused.status, refused.err), (exit::UNAVAILABLE, expected));
 
     // The successor is paused, so the leader waits.

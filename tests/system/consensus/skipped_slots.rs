@@ -109,11 +109,11 @@ async fn later_view() -> Result<(), Failed> {
     cluster.when_available("handover --to 1").await?.success()?;
     let client = Client::open(cluster.cluster(), ClientId(fastrand::u128(..)));
     let (below, above) = (say(&client, 0).await?, say(&client, 1).await?);
-    cluster.wait_for_log(NodeId(1), "this node leaves slot 1 empty").await?;
+    cluster.wait_for_log(NodeId(1), "left slot 1 empty").await?;
     all_show(&mut cluster, 3, |status: &NodeStatus| status.holes == [(Slot(1), Slot(2))]).await?;
     cluster.kill(NodeId(1));
     assert_eq!((reply(below).await?, reply(above).await?), (Slot(0), Slot(2)));
-    cluster.wait_for_log(NodeId(2), "has no effect on this node for slot 1").await
+    cluster.wait_for_log(NodeId(2), "had no effect on this node for slot 1").await
 }
 
 /// More requests than fit into the window wait behind a hole. None may be lost or doubled.

@@ -143,7 +143,7 @@ async fn outlives() -> Result<(), Failed> {
     // The witness trims its log when it has a copy of the next snapshot.
     said += send_until(&mut cluster, &mut writer, |it| it.trimmed > end).await?;
     let log = cluster.log(WITNESS);
-    assert!(log.contains("the log of this witness holds"), "it warned of nothing:\n{log}");
+    assert!(log.contains("this witness's log has grown to"), "it warned of nothing:\n{log}");
     // From here on, the witness has all messages on disk, and the returning replica has none.
     cluster.ready(TIMEOUT).await?;
     cluster.kill(REPLICAS[0]);

@@ -142,10 +142,10 @@ async fn quorum_goes() -> Result<(), Failed> {
     cluster.kill_all(&[first, other]);
     ann.send("it dies\r")?;
     ann.flush()?;
-    ann.exp_regex("no quorum since [0-9:]{8}Z; 1 line not yet decided")?;
+    ann.exp_regex("no quorum since [0-9:]{8}Z; 1 message not yet decided")?;
     ann.send("the second\r")?;
     ann.flush()?;
-    ann.exp_string("-- waits for 1 line not yet decided: the second")?;
+    ann.exp_string("-- queued behind 1 message not yet decided: the second")?;
     cluster.start(other)?;
     ann.exp_string("-- #1 decided in slot 0")?;
     let between = ann.exp_string("-- #2 decided in slot 1")?;
@@ -155,7 +155,7 @@ async fn quorum_goes() -> Result<(), Failed> {
     let dead = format!("primary {},", first.0);
     assert!(!status.contains(&dead), "{status} tells a dead primary");
     ann.send_control('d')?;
-    ann.exp_string("-- left the room")?;
+    ann.exp_string("-- left the chat room")?;
     let rest = ann.exp_eof()?;
     assert!(rest.contains(GIVEN_BACK), "{rest:?}");
     assert_eq!(exit_code(&ann)?, 0);
@@ -170,15 +170,18 @@ async fn quorum_goes() -> Result<(), Failed> {
 async fn leaving() -> Result<(), Failed> {
     let cluster = TestCluster::new(options(3), only(Service::Chat))?;
     let mut ann = ann(&cluster, &[("NO_COLOR", "1")])?;
-    let (before, _) = ann.exp_regex("-- no replica answers; no quorum since [0-9:]{8}Z")?;
+    let (before, _) = ann.exp_regex("-- no replica is responding; no quorum since [0-9:]{8}Z")?;
     assert!(!before.contains(DIMMED), "{before:?}");
     ann.send("one\rtwo\rthree\r")?;
     ann.flush()?;
-    ann.exp_string("-- waits for 2 lines not yet decided: three")?;
+    ann.exp_string("-- queued behind 2 messages not yet decided: three")?;
     ann.send_control('d')?;
-    ann.exp_string("-- 3 lines not yet decided: waiting; Ctrl-C leaves at once")?;
+    ann.exp_string("-- 3 messages not yet decided; waiting (press Ctrl-C to exit now)")?;
     ann.send_control('c')?;
-    ann.exp_string("left with 3 lines not decided: 1 was sent and may yet be, 2 never sent\r\n")?;
+    ann.exp_string(
+        "exited with 3 messages not yet decided: 1 was sent and may still be decided, \
+         2 never sent\r\n",
+    )?;
     ann.exp_eof()?;
     assert_eq!(exit_code(&ann)?, exit::UNAVAILABLE);
     Ok(())
@@ -193,7 +196,7 @@ async fn dumb() -> Result<(), Failed> {
     ann.flush()?;
     shown += &ann.exp_string("-- #1 sent")?;
     ann.send_control('c')?;
-    shown += &ann.exp_string("left with 1 line not decided")?;
+    shown += &ann.exp_string("exited with 1 message not yet decided")?;
     shown += &ann.exp_eof()?;
     assert!(!shown.contains('\u{1b}'), "{shown:?}");
     assert_eq!(exit_code(&ann)?, exit::UNAVAILABLE);
@@ -210,8 +213,9 @@ async fn open_pipe() -> Result<(), Failed> {
         return Err(format!("two lines are right: {report}").into());
     };
     assert!(first.starts_with("indelible: no quorum since "), "{report}");
-    assert!(first.ends_with("Z: 256 of 256 undecided; reading has paused"), "{report}");
-    let gives_up = |what: &str| format!("indelible: no quorum answers: {what} (see `indelible ");
+    assert!(first.ends_with("Z: 256 of 256 messages undecided; paused reading input"), "{report}");
+    let gives_up =
+        |what: &str| format!("indelible: no quorum is available: {what} (see `indelible ");
     assert!(second.starts_with(&gives_up("256 of 256 messages undecided")), "{report}");
     // With fewer lines the client goes on reading, and nothing more arrives.
     let report = give_up(&cluster, 1, "1s").await?;
@@ -281,7 +285,7 @@ async fn too_long() -> Result<(), Failed> {
     };
     assert!(first.starts_with("indelible: line 251: longer than 196"), "{report}");
     assert!(second.starts_with("indelible: line 253: longer than 196"), "{report}");
-    assert_eq!(last, "indelible: 2 lines were not sent");
+    assert_eq!(last, "indelible: 2 input lines were not sent");
     let log = log(&cluster).await?;
     assert_eq!(log.join("\n") + "\n", printed);
     assert_eq!(log.len(), 251);
@@ -338,7 +342,8 @@ async fn no_end() -> Result<(), Failed> {
     let mut cluster = TestCluster::new(options(3), only(Service::Chat))?;
     let Output { status, out, err, .. } = piped(chat(&cluster, "--wait=1s"), "").await?;
     assert_eq!((status, &*out), (exit::UNAVAILABLE, ""));
-    assert!(err.starts_with("indelible: no quorum answers: the log may have more lines"), "{err}");
+    let expected = "indelible: no quorum is available: the log may contain more messages";
+    assert!(err.starts_with(expected), "{err}");
     cluster.up().await?;
     bob(&cluster, 0, "hello").await?;
     let leader = cluster.wait_for_leader().await?;
@@ -364,7 +369,7 @@ async fn one_line() -> Result<(), Failed> {
 /// will never match.
 async fn refused() -> Result<(), Failed> {
     let cluster = TestCluster::chat_alone(3, &[]).await?;
-    cluster.expect_warnings(&["connection ended: this is cluster"]);
+    cluster.expect_warnings(&["connection closed: this is cluster"]);
     let file = cluster.cluster_file().display().to_string();
     let text = std::fs::read_to_string(&file)?;
     let name = format!("cluster = \"{}\"", cluster.cluster().name);
@@ -381,7 +386,10 @@ async fn refused() -> Result<(), Failed> {
     ] {
         let mut command = indelible(line);
         command.arg("--cluster-file").arg(&other);
-        let report = piped(command, input).await?.fails(status, "refuses: this is cluster ")?.err;
+        let report = piped(command, input)
+            .await?
+            .fails(status, "rejected the request: this is cluster ")?
+            .err;
         assert!(!report.contains("no quorum"), "{line}: {report}");
     }
     piped(chat(&cluster, "--batch=1 --size=1000000"), "")

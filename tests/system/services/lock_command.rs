@@ -137,7 +137,7 @@ impl Holder {
 
 async fn statuses() -> Result<(), Failed> {
     let mut cluster = locks::alone(3).await?;
-    cluster.expect_warnings(&["connection ended: this is cluster"]);
+    cluster.expect_warnings(&["connection closed: this is cluster"]);
     let file = cluster.cluster_file();
     expect(&file, &["lock", "a", "--", "sh", "-c", "exit 7"], 7, "", "")?;
     expect(&file, &["lock", "a", "--", "sh", "-c", "kill -9 $$"], 128 + 9, "", "")?;
@@ -152,7 +152,7 @@ async fn statuses() -> Result<(), Failed> {
     for wrong in [&["lock"][..], &["lock", "a", "--ttl", "1ms"], &["lock", "a", "-n", "-w", "1s"]] {
         expect(&file, wrong, exit::USAGE, "", "")?;
     }
-    expect(&file, &["lock", "a,,b", "--", "true"], exit::USAGE, "", "check the commas")?;
+    expect(&file, &["lock", "a,,b", "--", "true"], exit::USAGE, "", "check for stray commas")?;
     expect(&file, &["chat"], exit::CONFIG, "", "runs the lock service")?;
     let other = cluster.path("other.toml");
     let list = std::fs::read_to_string(&file)?;
@@ -165,7 +165,7 @@ async fn statuses() -> Result<(), Failed> {
     cluster.kill_all(&nodes);
     let since = Instant::now();
     let words = ["lock", "a", "--connect-timeout", "1s", "--", "true"];
-    expect(&file, &words, exit::UNAVAILABLE, "", "no quorum answered within 1s")?;
+    expect(&file, &words, exit::UNAVAILABLE, "", "no quorum responded within 1s")?;
     assert!(since.elapsed() < TIMEOUT / 2, "{:?}", since.elapsed());
     for words in [&["ls"][..], &["show", "a"], &["check", "a", "1"]] {
         let words = [words, &["--connect-timeout", "300ms"]].concat();
@@ -235,7 +235,7 @@ async fn lost_lease() -> Result<(), Failed> {
     let ended = since.elapsed();
     let err = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(LOST), "{err}");
-    assert!(err.contains("lost while the command ran: no quorum has renewed"), "{err}");
+    assert!(err.contains("lost while the command was running: no quorum has renewed"), "{err}");
     // At most a moment passed between the last renewal of the lease and the death of the two nodes.
     assert!(asked < ended && ended < ttl, "asked after {asked:.1?}, killed after {ended:.1?}");
     cluster.start(NodeId(0))?;
@@ -510,7 +510,7 @@ async fn script() -> Result<(), Failed> {
     piped.prints(exit::USAGE, "x  held by")?.fails(exit::USAGE, "line 3")?;
     expect(&file, &["show", "x"], 1, "is free", "")?;
     let piped = command(&file, &["lock", "--script", "-"]).run_with("lock a,b\n")?;
-    piped.prints(0, "granted")?.fails(0, "all of \"a,b\" is one name")?;
+    piped.prints(0, "granted")?.fails(0, "\"a,b\" is treated as a single lock name")?;
     kill_and_audit(&mut cluster)
 }
 
@@ -522,8 +522,14 @@ async fn routes() -> Result<(), Failed> {
     for (cluster, label) in [(locks::running(3, &[]).await?, "ann"), (all, "bob")] {
         let words = ["lock", "--route=hash", "-v", "--label", label, "--script", "-"];
         let routes = command(&cluster.cluster_file(), &words).run_with(&script)?.fails(0, "")?.err;
-        let replica = |line: &str| Some(line.split_once("goes to replica ")?.1.to_owned());
-        runs.push(routes.lines().filter_map(replica).collect::<Vec<_>>());
+        let route = |line: &str| {
+            let (number, rest) = line.split_once("sending request ")?.1.split_once(' ')?;
+            Some((number.parse::<u64>().ok()?, rest.split_once(" to replica ")?.1.to_owned()))
+        };
+        let mut routes: Vec<_> = routes.lines().filter_map(route).collect();
+        // The first request is reported late if the node knows no leader yet.
+        routes.sort_by_key(|(number, _)| *number);
+        runs.push(routes.into_iter().map(|(_, replica)| replica).collect::<Vec<_>>());
     }
     assert_eq!((runs[0].len(), &runs[0]), (16, &runs[1]));
     assert!(runs[0].chunks(2).all(|pair| pair[0] == pair[1]), "{runs:?}");

@@ -120,7 +120,7 @@ async fn killed() -> Result<(), Failed> {
         if victim == "keeper" {
             let err = String::from_utf8_lossy(&output.stderr);
             assert_eq!(output.status.code(), Some(LOST), "{err}");
-            assert!(err.contains("its keeper was killed by signal 9"), "{err}");
+            assert!(err.contains("the lock-keeper process was killed by signal 9"), "{err}");
         } else {
             expect(&file, &["lock", "a", "-w", "60s", "--", "true"], 0, "", "")?;
         }
@@ -376,14 +376,14 @@ async fn interactive() -> Result<(), Failed> {
     shell.exp_string("ready> ")?;
     expect(&file, &["show", "x"], 1, "is free", "")?;
     shell.send_line(&format!("{lock} \"it's\""))?;
-    shell.exp_string("held for 10m")?;
+    shell.exp_string("the lease expires in 10m")?;
     shell.exp_string("indelible unlock")?;
     let arguments = shell.read_line()?;
     shell.send_line(&format!("{PROGRAM} unlock {arguments}"))?;
     shell.exp_string("unlocked")?;
     shell.send_line("exit")?;
     for replica in ["0", "1", "2"] {
-        let route = format!("request 1 (lock y) goes to replica {replica}");
+        let route = format!("sending request 1 (lock y) to replica {replica}");
         expect(&file, &["lock", "y", "--route", replica, "-v", "--", "true"], 0, "", &route)?;
     }
     let quiet = command(&file, &["lock", "z"]).run()?;

@@ -295,8 +295,14 @@ async fn compare(cluster: &TestCluster, way: Way, kind: Kind) -> Result<(), Fail
     };
     let job = stopped("lock").await?;
     match kind {
-        Kind::Worker => job.until_file("log", "waits for these processes: ").await?,
-        Kind::Ignoring => job.until_file("log", "(a) b (c) gets SIGKILL").await?,
+        Kind::Worker => job.until_file("log", "waiting for these processes: ").await?,
+        Kind::Ignoring => {
+            let is_kill = |line: &str| {
+                line.contains("sent SIGKILL to process ") && line.contains("(a) b (c)")
+            };
+            let what = format!("{:?} reports SIGKILL", job.folder.join("log"));
+            until(&what, async || Ok(job.read("log").lines().any(is_kill))).await?;
+        }
         Kind::Plain | Kind::Daemon | Kind::TrapsDaemon => (),
     }
     if way == Way::Process1 && under_lock(way, kind) == Outcome::Killed {
@@ -430,7 +436,7 @@ async fn terminated_after(cluster: &TestCluster, name: &str) -> Result<Option<Du
     let mut job = Job::start(cluster, name, Way::Group, script)?;
     let is_terminated = until("the keeper spares or terminates the service", async || {
         let has_exited = !job.child.is_alive();
-        let is_terminated = job.read("log").contains("gets SIGTERM");
+        let is_terminated = job.read("log").contains("sent SIGTERM to process");
         Ok((has_exited || is_terminated).then_some(is_terminated))
     })
     .await?;

@@ -191,7 +191,7 @@ async fn outlives() -> Result<(), Failed> {
     pair.announced(&Roles::new(1, FIRST.0, &[SECOND.0])).await?;
     assert_eq!(pair.holder(SECOND), Some(started), "who holds the store is who was started");
     assert!(started.leads_its_group());
-    let line = format!("the backup, node 1, is restarted as process {}", started.pid);
+    let line = format!("backup node 1 was restarted as process {}", started.pid);
     pair.cluster.wait_for_log(FIRST, &line).await?;
     let primary = pair.kill(FIRST)?;
     pair.announced(&Roles::new(2, SECOND.0, &[])).await?;
@@ -227,8 +227,8 @@ async fn stopped() -> Result<(), Failed> {
     pair.cluster.resume(SECOND);
     let roles = Roles::new(1, FIRST.0, &[SECOND.0]);
     pair.announced(&roles).await?;
-    pair.cluster.wait_for_log(FIRST, "the backup, node 1, answers again").await?;
-    assert!(!pair.cluster.log(FIRST).contains("is restarted"), "{}", pair.cluster.log(FIRST));
+    pair.cluster.wait_for_log(FIRST, "backup node 1 is responding again").await?;
+    assert!(!pair.cluster.log(FIRST).contains("was restarted"), "{}", pair.cluster.log(FIRST));
     pair.finish(stream, &roles).await.map(drop)
 }
 
@@ -239,7 +239,9 @@ async fn on_purpose() -> Result<(), Failed> {
     let process = pair.running(SECOND).ok_or("it runs")?;
     process.signal(Signal::TERM);
     pair.announced(&Roles::new(1, FIRST.0, &[])).await?;
-    pair.cluster.wait_for_log(FIRST, "node 1, is not restarted: somebody has stopped it").await?;
+    pair.cluster
+        .wait_for_log(FIRST, "node 1 was not restarted: it was stopped deliberately")
+        .await?;
     assert_eq!(pair.running(SECOND), None);
     // The kill only removes the harness's record of the old process.
     pair.cluster.kill(SECOND);
@@ -267,7 +269,7 @@ async fn dies_at_once() -> Result<(), Failed> {
     pair.announced(&roles).await?;
     assert_eq!(pair.holder(SECOND), Some(stays));
     let log = pair.cluster.log(FIRST);
-    let ends = log.matches("node 1, which this member has restarted, has ended: signal: 9").count();
+    let ends = log.matches("node 1, which this member restarted, has exited: signal: 9").count();
     assert_eq!(ends, scale::revivals() as usize, "{log}");
     pair.finish(stream, &roles).await.map(drop)
 }

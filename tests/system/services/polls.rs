@@ -191,8 +191,8 @@ async fn foreign() -> Result<(), Failed> {
     // The cases run twice: before any poll exists, and after the first poll.
     for _ in 0..2 {
         for (content, cause) in [
-            ("{\"budget\": 12000}", "line 1 is not the next result"),
-            ("1 3 0\n", "the result of poll 1 is not that of this cluster"),
+            ("{\"budget\": 12000}", "line 1 is not the expected next result"),
+            ("1 3 0\n", "the result of poll 1 does not match this cluster's"),
         ] {
             std::fs::write(&file, content)?;
             let mut client = Voter::at(&cluster, "ann", "yes", file.clone())?;

@@ -115,7 +115,7 @@ pub(crate) fn owes_a_trim(store: &Path) -> Result<bool, Failed> {
 
 /// Returns whether a node's log output shows a state transfer that began and did not end.
 pub(crate) fn ends_in_a_transfer(log: &str) -> bool {
-    let (begins, ends) = ("and sends a snapshot", "the transfer of a snapshot has ended");
+    let (begins, ends) = ("whose log no longer contains the slots", "snapshot transfer ended");
     log.rfind(begins).is_some_and(|began| log.rfind(ends).is_none_or(|ended| ended < began))
 }
 

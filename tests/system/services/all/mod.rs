@@ -219,7 +219,7 @@ async fn hiding() -> Result<(), Failed> {
             let line = format!("restore --id=0 --ballast=0 --store=restored {flags}");
             into.command(&line).arg(cluster.path(backup)).run()
         };
-        restore(&cluster, "--first-slot=5000")?.fails(exit::CONFIG, "give it another name")?;
+        restore(&cluster, "--first-slot=5000")?.fails(exit::CONFIG, "choose a different name")?;
         let mut new = formatted(1)?;
         restore(&new, "")?.fails(exit::USAGE, "Add --first-slot")?;
         restore(&new, "--first-slot=5000")?.success()?;
@@ -236,11 +236,11 @@ async fn hiding() -> Result<(), Failed> {
 /// reader's zone, or accepts `--times` on a cluster without times.
 async fn chat() -> Result<(), Failed> {
     let cluster = running(1).await?;
-    cluster.expect_warnings(&["connection ended: this is cluster"]);
+    cluster.expect_warnings(&["connection closed: this is cluster"]);
     let room = Room::open(&cluster);
     room.claim("Bob").await?;
     room.block("eve").await?;
-    for (name, why) in [("bob", "belongs to somebody else"), ("eve", "has blocked this name")] {
+    for (name, why) in [("bob", "is already taken"), ("eve", "has blocked this name")] {
         for flags in ["", "--follow", "--batch=3"] {
             let mut chat = cluster.command(&format!("chat --name={name} {flags}"));
             assert_eq!(chat.run_with("hi\n")?.fails(exit::FORBIDDEN, why)?.out, "");
@@ -251,7 +251,7 @@ async fn chat() -> Result<(), Failed> {
     let mut terminal = spawn_command(typing, Some(u64::try_from(TIMEOUT.as_millis())?))?;
     terminal.exp_string("-- replica 0")?;
     terminal.send_line("hi")?;
-    terminal.exp_string("belongs to somebody else")?;
+    terminal.exp_string("is already taken")?;
     assert!(matches!(terminal.process().wait()?, WaitStatus::Exited(_, exit::FORBIDDEN)));
 
     let start = SystemTime::now() - Duration::from_secs(1);
@@ -274,7 +274,7 @@ async fn chat() -> Result<(), Failed> {
         .offline(&by_flags)
         .arg("--times")
         .run()?
-        .fails(exit::CONFIG, "records no times")
+        .fails(exit::CONFIG, "does not record timestamps")
         .map(drop)
 }
 

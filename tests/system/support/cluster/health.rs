@@ -27,16 +27,38 @@ const ID_INTERVAL: Duration = Duration::from_millis(200);
 /// Parts of the warnings that need no fault. Most come from a busy machine: a process or a disk is
 /// late, and others take it for failed.
 const ALWAYS_EXPECTED: &[&str] = &[
-    "this node no longer leads",
-    "this node hands over: its disk is much slower",
+    "this node stepped down as leader",
+    "transferring leadership because this node's disk is much slower",
     "blocked this node for",
     "this node needs another snapshot",
+    "this witness's log has grown to",
+    "stopped writing the trace file because its disk is too slow",
+    // A caller has given up, or is late itself.
+    "connection closed: Connection reset by peer",
+    "is not reading its responses",
+    // A member starts late, or joins.
+    "waiting to catch up as a learner",
+    "catching up as a learner",
+    "this store replaces a lost store",
+    "this node is now a voting member",
+    "this store is new and cannot vote until",
+    "all members responded and formed a NEW cluster",
+    "to connect to this node at",
+    // The record of what an admin or a moderator has ordered.
+    "because of an admin command with --before",
+    "gateway::moderation: moderator",
+    // The supervisor of polls, and the gateway's monitor.
+    "suspended: ",
+    "heartbeats. The service continues without it",
+    "is responding again",
+    "is unavailable to this gateway",
+    // The same warnings in the wording of released binaries.
+    "this node no longer leads",
+    "this node hands over: its disk is much slower",
     "the log of this witness holds",
     "the trace file ends here, because its disk is too slow",
-    // A caller has given up, or is late itself.
     "connection ended: Connection reset by peer",
     "does not read",
-    // A member starts late, or joins.
     "this node is a learner",
     "this store replaces a lost one",
     "this node votes from slot",
@@ -44,11 +66,7 @@ const ALWAYS_EXPECTED: &[&str] = &[
     "all members have answered: this node votes",
     "this member votes from now on",
     "has arrived at",
-    // The record of what an admin or a moderator has ordered.
     "because of an admin's --before",
-    "gateway::moderation: moderator",
-    // The supervisor of polls, and the gateway's monitor.
-    "suspended: ",
     "heartbeats. The service goes on without it",
     "answers again",
     "the gateway cannot serve",
@@ -107,7 +125,11 @@ impl TestCluster {
             && self.alive().len() == self.cluster().nodes.len()
         {
             // A test may have changed the cluster file, so `status` is only the second source.
-            let has_logged = |node| self.log(node).contains("the id of this cluster is");
+            let has_logged = |node| {
+                let log = self.log(node);
+                // Released binaries use the second wording.
+                log.contains("the cluster ID is") || log.contains("the id of this cluster is")
+            };
             if self.cluster().nodes.iter().all(|member| has_logged(member.id)) {
                 break;
             }
@@ -184,8 +206,17 @@ fn is_warning(line: &str) -> bool {
 
 /// Whether a line says that either end of a connection has refused the certificate of the other.
 fn is_refusal(line: &str) -> bool {
-    let is_ended = ["connection ended: ", "refuse", "not connected: "];
-    let is_about_it = ["the certificate", "this certificate", "node's certificate"];
+    let is_ended = [
+        "connection closed: ",
+        "rejected",
+        "cannot accept node",
+        "not connected: ",
+        // The wording of released binaries.
+        "connection ended: ",
+        "refuse",
+    ];
+    let is_about_it =
+        ["the certificate", "local certificate", "this certificate", "node's certificate"];
     is_about_it.iter().any(|part| line.contains(part))
         && is_ended.iter().any(|part| line.contains(part))
 }
@@ -224,10 +255,10 @@ async fn warnings() -> Result<(), Failed> {
 
 /// Fails if a fault turns off the search for refusals.
 async fn refusals() -> Result<(), Failed> {
-    const REFUSAL: &str = "ops did not begin this session";
+    const REFUSAL: &str = "ops does not own this session";
     let mut cluster = TestCluster::running(1, &[]).await?;
-    let refusal = "WARN connection ended: ops did not begin this session: the certificate of its \
-                   client is needed";
+    let refusal = "WARN connection closed: ops does not own this session: use the certificate of \
+                   the client that started it";
     fs::write(cluster.path("node-1.log"), refusal)?;
     cluster.kill(NodeId(0));
     drop(cluster);

@@ -423,7 +423,7 @@ async fn late_first() -> Result<(), Failed> {
     [NodeId(1), NodeId(2)].into_iter().try_for_each(|node| cluster.start(node))?;
     cluster.wait_for_leader().await?;
     cluster.up_led_by_first().await?;
-    cluster.wait_for_log(NodeId(0), "this node leads in view").await
+    cluster.wait_for_log(NodeId(0), "this node became the leader in view").await
 }
 
 /// Returns the cluster id in the output of `status --json`, if all members have it.
