@@ -10,7 +10,7 @@ use crate::cluster::Cluster;
 use crate::paxos::members::Impossible;
 use crate::paxos::{Change, Members, NodeId, Slot};
 use crate::server::{self, ChangeError, JoinError};
-use crate::wire::reason::Reason;
+use crate::wire::reason::{Reason, readable};
 
 /// Maximum wait for a membership change to be decided, including any leader changes.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,9 +60,10 @@ pub(crate) fn no_answer(cluster: &Cluster) -> Failure {
 }
 
 fn with_remedy(reason: Option<Reason>, sentence: &str) -> String {
+    let shown = readable(sentence);
     match reason.and_then(remedy) {
-        Some(remedy) => format!("{sentence}. {remedy}"),
-        None => sentence.to_owned(),
+        Some(remedy) => format!("{shown}. {remedy}"),
+        None => shown,
     }
 }
 
@@ -158,14 +159,15 @@ mod tests {
         for (why, reason) in cases {
             assert_eq!(Reason::parse(&why.to_string()), Some(reason), "{why}");
             let failure = Failure::from(ChangeError::Refused(why.to_string()));
-            assert_eq!(failure.to_string(), format!("{why}. {}", remedy(reason).expect("advice")));
+            let (shown, advice) = (readable(&why.to_string()), remedy(reason).expect("advice"));
+            assert_eq!(failure.to_string(), format!("{shown}. {advice}"));
             assert!(failure.is(Status::Unavailable), "{failure:?}");
         }
         // The text of these refusals already includes the advice.
         let other_kind = Impossible::OtherKind(one, true).into();
         for why in [Unchanged::EarlierRelease(one), Unchanged::Unheard(one, two), other_kind] {
             let why = why.to_string();
-            assert_eq!(with_remedy(Reason::parse(&why), &why), why);
+            assert_eq!(with_remedy(Reason::parse(&why), &why), readable(&why));
         }
     }
 
@@ -191,10 +193,13 @@ mod tests {
     #[test]
     fn a_missing_answer_has_the_status_of_its_cause() {
         let failure = |cause: &str| Failure::from(ChangeError::NoAnswer(cause.to_owned()));
-        let denied = failure("a:1 refuses: ann is denied");
-        assert_eq!(denied.to_string(), "no leader answers: a:1 refuses: ann is denied");
+        let denied = failure("a:1 rejected the request: ann is denied access");
+        assert_eq!(
+            denied.to_string(),
+            "no response from a leader: a:1 rejected the request: ann is denied access"
+        );
         assert!(denied.is(Status::NotOwner));
-        let silent = failure("a:1 does not answer: no greeting in time");
+        let silent = failure("a:1 is unavailable: timed out");
         assert!(silent.is(Status::Unavailable) && silent.quorum_symptom().is_some());
     }
 }

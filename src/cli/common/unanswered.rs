@@ -5,7 +5,7 @@ use crate::client::{Client, Diagnosis, Error, ErrorKind, LinkError, Refused, obs
 use crate::cluster::Cluster;
 use crate::text::terminal::harmless;
 use crate::tools::blocking::Blocking;
-use crate::wire::reason::{Kind, Reason};
+use crate::wire::reason::{Kind, Reason, readable};
 
 /// Runs the calls of a command to their end. A failure is [`explained`].
 pub(crate) fn run<T>(
@@ -86,7 +86,7 @@ pub(crate) fn by_link(error: LinkError) -> Failure {
 
 /// Returns the failure for a member's refusal, given the text of the refusal.
 pub(crate) fn by_reason(sentence: &str) -> Failure {
-    with_reason(Reason::parse(sentence), sentence)
+    with_reason(Reason::parse(sentence), &readable(sentence))
 }
 
 /// Returns a failure with the message `line`, and the exit status that fits `reason`.
@@ -163,7 +163,7 @@ mod tests {
     /// retry although the error is permanent.
     #[test]
     fn the_cause_that_a_member_gave_comes_first() {
-        let cause = "a:1 refuses: this is cluster \"hall\", not \"room\"".to_owned();
+        let cause = "a:1 rejected the request: this is cluster \"hall\", not \"room\"".to_owned();
         let refused = |is_final| refused(&Refused { cause: cause.clone(), is_final }, "1 of 2");
         assert_eq!(refused(true).to_string(), format!("{cause}: 1 of 2"));
         assert!(refused(true).is(Status::Config) && refused(false).is(Status::Unavailable));
@@ -172,7 +172,7 @@ mod tests {
         let nobody = by_members([&dead], "0 of 2").to_string();
         assert_eq!(nobody, "no quorum: 0 of 2");
         let both = by_members([&dead, &full], "0 of 2");
-        assert_eq!(both.to_string(), "a:1 refuses: it is full\\u{1b}: 0 of 2");
+        assert_eq!(both.to_string(), "a:1 rejected the request: it is full\\u{1b}: 0 of 2");
     }
 
     /// Fails if a timeout gets no diagnosis, or if a diagnosis is decided by the text of a failure.
@@ -181,7 +181,7 @@ mod tests {
         let silent = leased::Error::Silent(std::time::Duration::from_secs(2));
         let plain = Failure::new(Status::Unavailable, &silent);
         assert_eq!(plain.quorum_symptom(), None);
-        let symptom = "no quorum answered within 2s (see `indelible status -f FILE`)";
+        let symptom = "no quorum responded within 2s (see `indelible status -f FILE`)";
         let timed_out = Failure::from(silent);
         assert_eq!(timed_out.quorum_symptom(), Some(symptom));
         assert_eq!(timed_out.to_string(), symptom);
@@ -198,13 +198,17 @@ mod tests {
         assert_eq!(not_admin, "only admins may hand over; \"ann\" is none (admins: none)");
         let cases = [
             (&*not_admin, Status::NotOwner),
-            ("a:1 refuses: ann is denied", Status::NotOwner),
-            ("a:1 refuses: this node requires TLS: give --certs", Status::Config),
-            ("a:1 refuses: it requires a certificate", Status::Config),
-            ("a:1 refuses: this is cluster \"hall\", not \"room\"", Status::Config),
-            ("a:1 refuses: this is cluster \"hall\", not \"only admins may \"", Status::Config),
+            ("a:1 rejected the request: ann is denied", Status::NotOwner),
+            ("a:1 rejected the request: this node requires TLS: give --certs", Status::Config),
+            ("a:1 rejected the request: it requires a certificate", Status::Config),
+            ("a:1 rejected the request: this is cluster \"hall\", not \"room\"", Status::Config),
             (
-                "a:1 refuses: it does not speak TLS (give --tls prefer while the cluster moves)",
+                "a:1 rejected the request: this is cluster \"hall\", not \"only admins may \"",
+                Status::Config,
+            ),
+            (
+                "a:1 rejected the request: it does not speak TLS (give --tls prefer while the \
+                 cluster moves)",
                 Status::Unavailable,
             ),
             ("certificates.example:1 does not answer: no greeting in time", Status::Unavailable),
@@ -212,8 +216,10 @@ mod tests {
         ];
         for (reason, status) in cases {
             let failure = by_reason(reason);
-            assert!(failure.is(status) && failure.to_string() == reason, "{failure:?}");
+            assert!(failure.is(status) && failure.to_string() == readable(reason), "{failure:?}");
         }
+        let shown = "only admins may hand over; \"ann\" is not an admin (admins: none)";
+        assert_eq!(by_reason(&not_admin).to_string(), shown);
         let plain = LinkError::Refused("a:1".to_owned(), Reason::TlsRequired.format(&[]));
         assert!(by_members([&plain], "0 of 2").is(Status::Config));
     }

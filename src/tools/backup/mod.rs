@@ -39,6 +39,7 @@ use crate::services::table::{self, ServiceSpec};
 use crate::storage::disk::access;
 use crate::storage::disk::verdict::Verdict;
 use crate::storage::wal;
+use crate::wire::reason::readable;
 
 #[doc(hidden)]
 pub use fetch::{Fetched, fetch};
@@ -115,7 +116,7 @@ pub enum Error {
     #[error(transparent)]
     Refused(#[from] LinkError),
     /// The client lacks the right to make a backup.
-    #[error("{0}")]
+    #[error("{}", readable(.0))]
     Denied(String),
     /// The entries in the archive do not match the snapshot.
     #[error(
