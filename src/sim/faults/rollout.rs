@@ -107,7 +107,8 @@ impl World {
         node: NodeId,
         error: &node::Error<DiskError>,
     ) -> bool {
-        if !error.to_string().contains("this program knows only versions up to") {
+        let outdated = "of the service, but this binary supports only versions up to";
+        if !error.to_string().contains(outdated) {
             return false;
         }
         assert!(
