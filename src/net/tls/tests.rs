@@ -154,7 +154,7 @@ fn a_certificate_that_ends_soon_is_worth_a_warning() {
     let tls = Tls::read(Mode::Require, folder.path(), &cluster(), None).expect("a certificate");
     assert_eq!(tls.warning(SystemTime::now() + 69 * DAY), None);
     let warning = tls.warning(SystemTime::now() + 71 * DAY).expect("a warning");
-    assert!(warning.contains(&format!("ends on {}", date(tls.ends()))), "{warning}");
+    assert!(warning.contains(&format!("expires on {}", date(tls.ends()))), "{warning}");
 }
 
 /// Returns a folder with a certificate for node 0, its authority, and the pair.

@@ -47,7 +47,7 @@ fn the_active_version_survives_a_snapshot() {
     assert_eq!(missing, [Some(2), None]);
     let refused = Executor::new(Counter::knowing(1)).try_restore(&snapshot);
     let why = refused.expect_err("an older program").to_string();
-    assert!(why.contains("version 2 of the service, but this program knows only"), "{why}");
+    assert!(why.contains("version 2 of the service, but this binary supports only"), "{why}");
 }
 
 /// Fails if the layout of the retention in a snapshot changes, without or with time checks.

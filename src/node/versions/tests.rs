@@ -82,7 +82,7 @@ fn an_older_program_stops_at_the_activation() {
     assert_eq!(cluster.versions(), [2; 2]);
     cluster.start_knowing(2, 1);
     cluster.run(SETTLE_MS);
-    let named = |why: &String| why.contains("this program knows only versions up to 1: upgrade");
+    let named = |why: &String| why.contains("this binary supports only versions up to 1. Upgrade");
     let errors = cluster.errors.take().unwrap_or_default();
     assert!(errors.len() == 2 && errors.iter().all(named), "{errors:?}");
     cluster.start_knowing(2, 2);

@@ -67,7 +67,7 @@ async fn a_long_reply_is_an_error_and_the_session_goes_on() {
     let client = Client::open_with(&servers.cluster, new_id(), options);
     let error = send(&client, "reply", LONGEST + 1).await.expect_err("too long");
     assert!(matches!(error, Error::REPLY_TOO_LONG));
-    assert!(error.to_string().contains("has executed the request"), "{error}");
+    assert!(error.to_string().contains("the request was applied"), "{error}");
     assert_eq!(within(client.query("all".into())).await, Err(Error::REPLY_TOO_LONG));
     let longest = send(&client, "reply", LONGEST).await.expect("fits").body.expect("kept");
     assert_eq!((longest.len(), longest[0]), (LONGEST, 2));
@@ -97,7 +97,10 @@ async fn a_long_entry_ends_a_subscription_right_before_it() {
     let mut probe = servers.probe(NodeId(0)).await;
     assert_eq!(probe.frontier().await, Ok(Some(last.next())));
     let error = probe.page(long).await.expect_err("too long").to_string();
-    assert!(error.contains(&format!("entry of slot {long} does not fit")), "{error}");
+    assert!(
+        error.contains(&format!("entry for slot {long} exceeds the maximum frame size")),
+        "{error}"
+    );
     servers.stop().await;
 }
 

@@ -291,6 +291,6 @@ mod tests {
         let again = || restore(&file("chat"), &hall, NodeId(0), &store, NO_BALLAST, None);
         again().expect("restored");
         let refused = again().expect_err("a store exists").to_string();
-        assert!(refused.contains("exists already"), "{refused}");
+        assert!(refused.contains("a store already exists"), "{refused}");
     }
 }

@@ -215,7 +215,7 @@ fn the_stores_of_another_service_do_not_pass_for_chat() {
     assert!(stores.suggest_another_service());
     let refused = stores.back_up(|| Chat, &folder.path().join("backup"));
     let why = refused.expect_err("chat has no state").to_string();
-    assert!(why.contains("s0/snapshots: the service cannot read the snapshot of slot 2"), "{why}");
+    assert!(why.contains("s0/snapshots: the service cannot read the snapshot at slot 2"), "{why}");
 }
 
 /// Fails if a backup calls a recorded service chat, or if another service may replay the stores.
