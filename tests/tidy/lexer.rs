@@ -33,6 +33,22 @@ pub(crate) fn blank(source: &str) -> String {
     out
 }
 
+/// Returns the comments and literals in `source` as written, each with its first line.
+pub(crate) fn comments_and_literals(source: &str) -> Vec<(usize, String)> {
+    let chars: Vec<char> = source.chars().collect();
+    let (mut found, mut at, mut line) = (Vec::new(), 0, 1);
+    while at < chars.len() {
+        let end = skipped(&chars, at);
+        if end > at {
+            found.push((line, chars[at..end].iter().collect()));
+        }
+        let next = end.max(at + 1);
+        line += chars[at..next].iter().filter(|&&c| c == '\n').count();
+        at = next;
+    }
+    found
+}
+
 /// Returns the tokens of the code in `source`.
 pub(crate) fn tokens(source: &str) -> Vec<Token> {
     let mut found = words(&blank(source));

@@ -3,7 +3,8 @@
 //! The rules state which modules may import each other, and which may use the disk, the clock or a
 //! certain crate. Otherwise a reviewer would have to check this each time. `rules` defines the
 //! rules, and `planted` proves that each of them can fail. `planted_bugs` checks the bugs that
-//! are planted for the simulator, `vocabulary` the words in identifiers, and `manual` the docs.
+//! are planted for the simulator, `vocabulary` the words in identifiers and messages, and `manual`
+//! the docs.
 
 mod lexer;
 mod manual;
@@ -11,6 +12,7 @@ mod paths;
 mod planted;
 mod planted_bugs;
 mod rules;
+mod texts;
 mod vocabulary;
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Keeps retired words out of identifiers, so that the code uses the field's terms.
+//! Keeps retired words out of identifiers and messages, so that both use the field's terms.
 //!
 //! A released name cannot change. It is allowed if the manual lists it among the released names.
 
@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::lexer::tokens;
+use crate::texts::{self, Text};
 
 /// The inflections of each retired word, and the term to use instead.
 const RETIRED: [(&str, &str); 24] = [
@@ -38,6 +39,43 @@ const RETIRED: [(&str, &str); 24] = [
 /// The places that must name released items.
 const EXEMPT: [&str; 3] = ["src/compat.rs", "tests/released", "tests/released_paths.rs"];
 
+/// Like [`RETIRED`], for the texts that people read.
+const RETIRED_IN_TEXTS: [(&str, &str); 15] = [
+    ("ledger ledgers", "write-ahead log"),
+    ("pledge pledges pledged pledging", "promise, vote"),
+    ("suffrage", "voting status"),
+    ("testify testifies testified testifying testimony testimonies", "report"),
+    ("patience", "timeout"),
+    ("canvass canvasses canvassed canvassing", "pre-vote"),
+    ("parcel parcels", "transfer message"),
+    ("pulse pulses", "heartbeat, ping"),
+    ("heir heirs", "transfer target"),
+    ("ghost ghosts", "stale node"),
+    ("rig rigs", "test cluster, harness"),
+    ("seat seats seated", "member"),
+    ("folder folders", "directory"),
+    ("damaged", "corrupted"),
+    ("refuse refuses refused refusing refusal refusals", "reject, error"),
+];
+
+/// The phrases that must keep a retired word, each with the path below which it is allowed.
+const EXEMPT_PHRASES: [(&str, &str); 8] = [
+    // The operating system's name for the error.
+    ("", "connection refused"),
+    ("", "Connection refused"),
+    // A heading in docs/troubleshooting.md.
+    ("src", "Damaged history"),
+    // Stored in trace files.
+    ("src/node/trace/annotation.rs", "a request, refused for lack of room"),
+    // Values in the output of `sim --pairs --json`.
+    ("src/sim/report/effects.rs", "refused session"),
+    ("src/sim/report/effects.rs", "damaged file"),
+    // A value in the ROLE column of `status`, which the help explains.
+    ("src/cli/admin/status.rs", "canvassing (pre-vote)"),
+    // The name of a record type.
+    ("src/apps/replay/show.rs", "Testified {node}"),
+];
+
 /// Splits an identifier into lower-case words, at underscores and changes to upper case.
 fn words(identifier: &str) -> Vec<String> {
     let (mut spaced, mut after_lower) = (String::new(), false);
@@ -56,6 +94,22 @@ fn replacement(identifier: &str) -> Option<&'static str> {
     let words = words(identifier);
     let is_used = |forms: &str| forms.split(' ').any(|form| words.iter().any(|word| word == form));
     RETIRED.iter().find(|(forms, _)| is_used(forms)).map(|(_, term)| *term)
+}
+
+/// Returns a complaint for each retired word in a text of this file, except in `{placeholders}`.
+fn complaints_about(file: &Path, text: &Text) -> Vec<String> {
+    let exempt = EXEMPT_PHRASES.iter().filter(|(path, _)| file.starts_with(path));
+    let rest = exempt.fold(text.content.clone(), |rest, (_, phrase)| rest.replace(phrase, ""));
+    let complaint = |word: &str| {
+        let word = word.to_lowercase();
+        let mut retired = RETIRED_IN_TEXTS.iter();
+        let (_, term) = retired.find(|(forms, _)| forms.split(' ').any(|form| form == word))?;
+        Some(format!("{}:{}: `{word}`: use {term}", file.display(), text.line))
+    };
+    // A compound name, such as that of a metric or an alert, counts as one word.
+    let is_separator = |letter: char| !letter.is_alphanumeric() && letter != '_';
+    let prose = rest.split(['{', '}']).step_by(2);
+    prose.flat_map(|part| part.split(is_separator)).filter_map(complaint).collect()
 }
 
 /// Returns the identifiers in the first column of the manual's table of released names.
@@ -96,4 +150,53 @@ fn a_retired_word_counts_in_any_case_but_not_inside_another_word() {
     for identifier in ["snapshot", "their_vote", "heartbeat", "Origin", "outstanding"] {
         assert_eq!(replacement(identifier), None, "{identifier}");
     }
+}
+
+#[test]
+fn texts_have_no_retired_words() {
+    let mut complaints = Vec::new();
+    for (file, texts) in texts::by_file(Path::new(env!("CARGO_MANIFEST_DIR"))) {
+        complaints.extend(texts.iter().flat_map(|text| complaints_about(&file, text)));
+    }
+    assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
+}
+
+#[test]
+fn a_retired_word_is_found_in_each_kind_of_text() {
+    let cases = [
+        ("a.rs", r#"fn f() { warn!("{node} refuses"); }"#),
+        ("a.rs", r#"const A: &str = "failed:\nDamaged";"#),
+        ("a.rs", "#[cfg(test)] mod tests;\nconst A: &str = \"damaged file\";"),
+        ("a.rs", "/// Lists a folder.\n#[must_use] #[derive(clap::Args)] struct A;"),
+        ("a.rs", "#[derive(ToSchema)] struct A {\n/// The folder.\na: u8 }"),
+        ("a.rs", "/// Lists a folder.\n#[utoipa::path(get)] fn f() {}"),
+        ("a.js", "show(`${name} was refused`);"),
+        ("a.py", r#"raise Invalid(f"{name} was refused")"#),
+        ("a.html", "<p>Choose a folder</p>"),
+        ("a.yml", "summary: The history is damaged"),
+    ];
+    for (file, source) in cases {
+        assert_eq!(count_complaints(file, source), 1, "{source}");
+    }
+}
+
+#[test]
+fn a_retired_word_is_allowed_in_names_comments_tests_and_exempt_phrases() {
+    let cases = [
+        ("a.rs", r#"fn f() { warn!("{folder} is in their way"); json!({ "refused": 1 }); }"#),
+        ("a.rs", "/// A \"damaged file\".\nstruct A;\n#[derive(clap::Args)] struct B;"),
+        ("a.rs", r#"#[cfg(test)] mod tests { const A: &str = "a folder"; }"#),
+        ("a.rs", r#"const A: &str = "failed: connection refused";"#),
+        ("src/sim/report/effects.rs", r#"const A: &str = "damaged file";"#),
+        ("a.js", "// Shows \"a refusal\".\nshow(refusal, `Error: ${refusal}`);"),
+        ("a.yml", "- alert: ClientsRefused\n  expr: clients_refused_total > 0"),
+    ];
+    for (file, source) in cases {
+        assert_eq!(count_complaints(file, source), 0, "{source}");
+    }
+}
+
+fn count_complaints(file: &str, source: &str) -> usize {
+    let file = Path::new(file);
+    texts::in_file(file, source).iter().flat_map(|text| complaints_about(file, text)).count()
 }
