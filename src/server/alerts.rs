@@ -148,7 +148,7 @@ impl AlertWatch {
             let remedy = "restart the node, and check that the network delivers large packets";
             add(
                 "WritesStuck",
-                format!("node {node} is the leader, but no requests are being decided: {remedy}"),
+                format!("node {node} is leading, but no requests are being decided: {remedy}"),
             );
         }
         for (peer, _) in self.unlinked.iter().filter(|(_, at)| now > **at + RECONNECT_TIME_MAX) {
@@ -158,7 +158,7 @@ impl AlertWatch {
         let change = self.leader_changes.get(LEADER_CHANGES_MAX);
         if change.is_some_and(|at| now < *at + LEADER_CHANGES_PERIOD) {
             let remedy = "check for packet loss and overload, or raise the `election` timeout";
-            add("LeaderUnstable", format!("the leader is changing frequently: {remedy}"));
+            add("LeaderUnstable", format!("elections are happening frequently: {remedy}"));
         }
         if self.differed_at.is_some_and(|at| now < at + EVENT_MEMORY) {
             let remedy =
