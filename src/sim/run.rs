@@ -253,7 +253,7 @@ mod tests {
 
     /// Seeds that have found bugs. A change of the simulator shifts what a seed does, so the
     /// lasting checks are the planted bugs in `tests/sabotage`.
-    const FOUND: [(&str, u64); 23] = [
+    const FOUND: [(&str, u64); 24] = [
         ("a replacement is older than the store of a node that was just promoted", 72001),
         ("the bytes of a restarted leader keep a follower from voting", 92339),
         ("a rolled-back log gives the members for a newer snapshot", 46913),
@@ -277,6 +277,7 @@ mod tests {
         ("the end of a session overtakes its first request", 27),
         ("a new leader replaces the hashes of its followers by older ones", 56903),
         ("a new leader waits for decided slots from a member that has died", 10052),
+        ("a repaired log loses the count that would reveal a peer's rollback", 3741),
     ];
 
     #[test]

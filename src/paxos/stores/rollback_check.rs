@@ -30,7 +30,8 @@
 //!
 //! Not detected: lost commitments that were reported only to members that are unreachable now. Such
 //! commitments were made just before a leader died, or before a power cut of all nodes. Also not
-//! detected: an old copy of a node that later became the only member, and so has no peer to ask.
+//! detected: an old copy of a node that later became the only member, and so has no peer to ask;
+//! and an old copy whose count the answering peers have lost with a corrupted commit of their logs.
 
 use bytes::Bytes;
 

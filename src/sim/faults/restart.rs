@@ -55,11 +55,12 @@ impl World {
             return self.plan(1, SimEvent::Restart(node));
         }
         let disk = &self.cluster[node].disk;
+        let mut is_repaired = false;
         let verdict = match &opened {
             Ok(opened) => {
                 let found = opened.replica().state();
                 let lacks = disk.lacks(found);
-                let is_repaired = lacks.is_some() && disk.is_repair_of(found);
+                is_repaired = lacks.is_some() && disk.is_repair_of(found);
                 self.report.mended += u64::from(is_repaired);
                 lacks.filter(|_| !is_repaired)
             }
@@ -83,6 +84,9 @@ impl World {
                 self.snapshot_schedule.on_restart(&opened);
                 let process = self.next_process(node);
                 self.cluster[node].start(opened, process, self.now);
+                if is_repaired {
+                    self.discard_forgotten_rollbacks(node);
+                }
                 for late in self.net.late_duplicates.late(&mut self.rng, node) {
                     let delay = 1 + self.rng.u64(0..self.scenario.election_ticks);
                     self.plan(delay, SimEvent::Deliver(Box::new(late)));

@@ -253,6 +253,22 @@ impl World {
             && self.cluster.may_lose(node)
     }
 
+    /// Discards each rolled-back store whose later votes this node no longer remembers, because
+    /// the record was in a corrupted commit of its log. Such a rollback is outside the fault model:
+    /// this node would confirm the old copy.
+    pub(super) fn discard_forgotten_rollbacks(&mut self, node: NodeId) {
+        for other in Vec::from_iter(self.cluster.others(node)) {
+            let disk = &self.cluster[other].disk;
+            let held = disk.inspect(AcceptorState::commitments);
+            let confirms = |image: &AcceptorState| {
+                image.is_fit() && image.heard(other, disk.store().1) <= held
+            };
+            if disk.is_rolled_back() && self.cluster[node].disk.inspect(confirms) {
+                self.stop_for_good(other);
+            }
+        }
+    }
+
     fn restore_backup(&mut self, node: NodeId) {
         self.effects.insert(Effect::Rollback);
         self.crash(node, "is rolled back");
