@@ -126,7 +126,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             return Ok(());
         };
         let node = self.replica.config().node.0;
-        let why = format!("node {node} {why}: see \"Damaged history\" in docs/troubleshooting.md");
+        let why =
+            format!("node {node} {why}: see \"Corrupted history\" in docs/troubleshooting.md");
         Err(NoChange { why, passes: false })
     }
 

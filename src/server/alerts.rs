@@ -210,7 +210,7 @@ pub(super) fn of_node(node: &ServerNode) -> Vec<Alert> {
     if node.executor().is_stalled() {
         let cause =
             format!("the truncation in slot {} depends on corrupted history", node.applied());
-        let remedy = "see \"Damaged history\" in docs/troubleshooting.md";
+        let remedy = "see \"Corrupted history\" in docs/troubleshooting.md";
         add(
             "ApplyStalled",
             format!("node {id} stopped applying commands because {cause}: {remedy}"),

@@ -59,12 +59,10 @@ const RETIRED_IN_TEXTS: [(&str, &str); 15] = [
 ];
 
 /// The phrases that must keep a retired word, each with the path below which it is allowed.
-const EXEMPT_PHRASES: [(&str, &str); 8] = [
+const EXEMPT_PHRASES: [(&str, &str); 7] = [
     // The operating system's name for the error.
     ("", "connection refused"),
     ("", "Connection refused"),
-    // A heading in docs/troubleshooting.md.
-    ("src", "Damaged history"),
     // Stored in trace files.
     ("src/node/trace/annotation.rs", "a request, refused for lack of room"),
     // Values in the output of `sim --pairs --json`.

@@ -28,7 +28,7 @@ pub(in crate::server) fn describe(part: &Unrepaired) -> String {
     let end = part.holes.last().map_or(part.slots.end, |hole| hole.end);
     if part.is_lost {
         format!(
-            "has lost the history in slots {first}..{end} and cannot repair it: see \"Damaged \
+            "has lost the history in slots {first}..{end} and cannot repair it: see \"Corrupted \
              history\" in docs/troubleshooting.md"
         )
     } else {

@@ -1,4 +1,4 @@
-//! Causes each failure of docs/monitoring.md on real nodes, and checks that its alert fires.
+//! Causes each failure of packaging/alerts.yml on real nodes, and checks that its alert fires.
 //!
 //! One job scrapes the cluster `faulty`, whose instances are `n0`, `n1` and so on, and a healthy
 //! cluster. A test fails if a rule is missing, if a metric hides the fault, or if an alert does not
