@@ -1,12 +1,16 @@
-//! Indelible: persistent, recoverable Multi-Paxos nodes on a write-ahead log.
+//! A durable, replicated log based on Multi-Paxos.
 //!
-//! In Lamport's "The Part-Time Parliament" each legislator keeps a ledger written in indelible ink.
-//! This crate is that ledger: acceptors that have their promises and acceptances on disk *before*
-//! they tell anybody, and services on the log that they agree on.
+//! You write a deterministic [`StateMachine`], and Indelible applies the same commands to it, in
+//! the same order, on every node of a cluster. A command is acknowledged only after a majority of
+//! the nodes have written it to disk with fsync, so acknowledged commands survive crashes and
+//! restarts. The cluster stays available as long as a majority of its nodes can communicate.
 //!
-//! A service is a [`StateMachine`]. This program runs a counter on three nodes, each with its own
-//! port and its own *store*, or data directory. It needs the crate `tokio` with the features
-//! `macros` and `rt`. The first run prints 6, and the second run prints 12:
+//! # Example
+//!
+//! This example runs a counter on three nodes in one process. Each node has its own port and its
+//! own data directory, called a *store*. The first run prints 6, and the second run prints 12,
+//! because the nodes recover the count from their stores. The example requires `tokio` with the
+//! `macros` and `rt` features.
 //!
 //! ```no_run
 //! use indelible::{Archive, Client, Cluster, Context, NodeId, StateMachine, Storage, server};
@@ -63,33 +67,41 @@
 //! }
 //! ```
 //!
-//! `examples/kv.rs` is a complete key-value store, and `examples/bank.rs` is the example to copy
-//! for a service that you will upgrade. `docs/service.md` explains both.
+//! The repository has two complete examples, which `docs/service.md` explains. `examples/kv.rs` is
+//! a key-value store, and `examples/bank.rs` is a starting point for a service that needs rolling
+//! upgrades.
 //!
-//! # Where to begin
+//! # Where to start
 //!
-//! | to | use |
+//! | Task | API |
 //! |---|---|
-//! | write a service | [`StateMachine`], with [`Context`] and [`Archive`] |
-//! | test it | [`rsm::check()`], [`rsm::check_upgrade`] |
-//! | name the members | [`Cluster`], [`NodeId`] |
-//! | run a member | [`Storage`], and [`server::run_member`] or [`Server`] |
-//! | add or replace a member | [`server::join`], [`server::format_replacement`] |
-//! | send commands and queries | [`Client`], [`Reply`], [`client::Error`] |
-//! | use the lock service | [`services::lock::client::LockClient`] |
-//! | encrypt connections | [`net::tls`] |
-//! | recover from a lost majority | [`tools::backup::Stores`] |
-//! | learn how the protocol works | [`paxos`], [`paxos::durable`] |
+//! | Write a service | [`StateMachine`], [`Context`], [`Archive`] |
+//! | Test a service | [`rsm::check()`], [`rsm::check_upgrade`] |
+//! | Define a cluster | [`Cluster`], [`NodeId`] |
+//! | Run a node | [`Storage`], and [`server::run_member`] or [`Server`] |
+//! | Add or replace a member | [`server::join`], [`server::format_replacement`] |
+//! | Send commands and queries | [`Client`], [`Reply`], [`client::Error`] |
+//! | Acquire locks | [`services::lock::client::LockClient`] |
+//! | Encrypt connections | [`net::tls`] |
+//! | Recover from a lost majority | [`tools::backup::Stores`] |
+//! | Learn how the protocol works | [`paxos`], [`paxos::durable`] |
 //!
-//! A member's storage has the type `Storage<storage::wal::Store, storage::archive::DiskArchive>`.
-//! A program only passes these two parts on, so they have no pages.
+//! Topics have no Rust client. Use the HTTP API instead, as described in `docs/topics.md`.
 //!
-//! The other public items are documented in their sources; `docs/architecture.md` has the map. They
-//! include the client of the poll service, `services::poll::client::PollClient`, and the paths of
-//! earlier releases. Topics have no Rust client: use the HTTP API, described in `docs/topics.md`.
+//! # Cargo features
 //!
-//! The default features `cli` and `sim` add the program and the simulator. With
-//! `default-features = false`, only the library is built.
+//! The `cli` feature builds the `indelible` binary, and the `sim` feature builds the simulator.
+//! Both are enabled by default. To build only the library, set `default-features = false`.
+//!
+//! # Items not listed here
+//!
+//! Some public items are documented only in their source files. `docs/architecture.md` has a map of
+//! the code. These items include the poll client, `services::poll::client::PollClient`, and import
+//! paths that are kept for compatibility.
+//!
+//! The full type of a node's storage is
+//! `Storage<storage::wal::Store, storage::archive::DiskArchive>`. Its two type arguments are not
+//! listed either, because applications do not use them directly.
 
 #[cfg(feature = "cli")]
 #[doc(hidden)]

@@ -1,4 +1,5 @@
-//! The code of `docs/service.md`, compiled and run. The nodes are tasks of this process.
+//! Compiles and runs the code in `docs/service.md` and `docs/large-states.md`. The nodes are tasks
+//! of this process.
 
 use std::error::Error;
 use std::fs;
@@ -37,7 +38,7 @@ fn limited(name: &str, body: impl AsyncFnOnce() -> Result<(), Failed> + Send + '
     test(&format!("library::manual::{name}"), async || timeout(2 * TIMEOUT, body()).await?)
 }
 
-/// Fails if a block of Rust on the page is neither in an example nor in a file of this folder.
+/// Fails if a Rust block on these pages is neither in an example nor in a file of this directory.
 /// Comments and blanks do not count, and `{ .. }` stands for any code.
 fn page_is_compiled() -> Result<(), Failed> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -50,7 +51,8 @@ fn page_is_compiled() -> Result<(), Failed> {
     for file in entries(&root.join("tests/system/library"))?.iter().filter(|it| it.is_file()) {
         compiled += &bare(&fs::read_to_string(file)?);
     }
-    let page = fs::read_to_string(root.join("docs/service.md"))?;
+    let mut page = fs::read_to_string(root.join("docs/service.md"))?;
+    page += &fs::read_to_string(root.join("docs/large-states.md"))?;
     let blocks = page.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next());
     let is_compiled = |block: &&str| bare(block).split("{..}").all(|it| compiled.contains(it));
     let (found, missing): (Vec<_>, Vec<_>) = blocks.partition(is_compiled);
@@ -61,10 +63,10 @@ fn page_is_compiled() -> Result<(), Failed> {
 /// A running node. Dropping the task's handle does not stop it.
 type Node = JoinHandle<Result<(), Failed>>;
 
-fn start(cluster: &Cluster, folder: PathBuf, id: u16, machine: impl Machine) -> Node {
+fn start(cluster: &Cluster, directory: PathBuf, id: u16, machine: impl Machine) -> Node {
     let cluster = cluster.clone();
     spawn_local(async move {
-        let storage = Storage::open_or_format(&folder, &cluster, NodeId(id))?;
+        let storage = Storage::open_or_format(&directory, &cluster, NodeId(id))?;
         Ok(server::run_member(&cluster, storage, machine, pending()).await?)
     })
 }
@@ -84,19 +86,19 @@ fn addresses(ports: &Ports, count: usize) -> Vec<String> {
 
 async fn run_first(
     addresses: Vec<String>,
-    folder: PathBuf,
+    directory: PathBuf,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Failed> {
     let cluster = Cluster::from_addresses("kv", &addresses)?;
-    let storage = Storage::open_or_format(&folder, &cluster, NodeId(0))?;
+    let storage = Storage::open_or_format(&directory, &cluster, NodeId(0))?;
     server::run_member(&cluster, storage, Kv::default(), stop).await?;
     Ok(())
 }
 
 /// Fails if the threads of a node outlive its future, and keep the store or the port.
 async fn dropped_member() -> Result<(), Failed> {
-    let (folder, ports) = (data()?, Ports::reserve(1)?);
-    let (store, addresses) = (folder.path().join("store"), addresses(&ports, 1));
+    let (directory, ports) = (data()?, Ports::reserve(1)?);
+    let (store, addresses) = (directory.path().join("store"), addresses(&ports, 1));
     let cluster = Cluster::from_addresses("kv", &addresses)?;
     let client = Client::connect(&cluster);
     for (old, new) in [("", "1"), ("1", "2"), ("2", "3")] {
@@ -112,9 +114,9 @@ async fn dropped_member() -> Result<(), Failed> {
         })
         .await?;
     }
-    let folders = [store];
-    let target = folder.path().join("last.backup");
-    let recovered = backup::Stores::read(&folders)?.back_up(Kv::default, &target)?;
+    let directories = [store];
+    let target = directory.path().join("last.backup");
+    let recovered = backup::Stores::read(&directories)?.back_up(Kv::default, &target)?;
     if let Some(why) = recovered.incomplete {
         eprintln!("acknowledged writes may be missing: {why}");
     }
@@ -123,13 +125,13 @@ async fn dropped_member() -> Result<(), Failed> {
 
 async fn run_newcomer(
     cluster: Cluster,
-    folder: PathBuf,
+    directory: PathBuf,
     (node, address): (NodeId, String),
     stop: impl Future<Output = ()>,
 ) -> Result<(), Failed> {
     let newcomer = server::Newcomer { node, address, is_witness: false };
-    server::join(&folder, &cluster, &newcomer, wal::Options::default()).await?;
-    let storage = Storage::open_or_format(&folder, &cluster, node)?;
+    server::join(&directory, &cluster, &newcomer, wal::Options::default()).await?;
+    let storage = Storage::open_or_format(&directory, &cluster, node)?;
     server::run_member(&cluster, storage, Kv::default(), stop).await?;
     Ok(())
 }
@@ -137,10 +139,10 @@ async fn run_newcomer(
 /// Fails if `open_or_format` refuses a store because the cluster does not list its node, or if the
 /// node cannot restart with the old or the new list of members.
 async fn joined_member() -> Result<(), Failed> {
-    let (folder, ports) = (data()?, Ports::reserve(2)?);
-    let (store, addresses) = (folder.path().join("1"), addresses(&ports, 2));
+    let (directory, ports) = (data()?, Ports::reserve(2)?);
+    let (store, addresses) = (directory.path().join("1"), addresses(&ports, 2));
     let cluster = Cluster::from_addresses("grows", &addresses[..1])?;
-    let _first = start(&cluster, folder.path().join("0"), 0, Kv::default());
+    let _first = start(&cluster, directory.path().join("0"), 0, Kv::default());
     let client = Client::connect(&cluster);
     assert_eq!(write(&client, "colour", None, "blue").await?, "ok");
     let newcomer = (NodeId(1), addresses[1].clone());
@@ -197,10 +199,10 @@ async fn call(client: &Client, command: Bytes, limit: Duration) -> Result<Reply,
 
 /// Fails if a cause gets the explanation of another, or if a timeout withdraws the command.
 async fn waiting_call() -> Result<(), Failed> {
-    let (folder, ports) = (data()?, Ports::reserve(3)?);
+    let (directory, ports) = (data()?, Ports::reserve(3)?);
     let addresses = addresses(&ports, 3);
     let cluster = Cluster::from_addresses("waits", &addresses)?;
-    let start = |id: u16| start(&cluster, folder.path().join(id.to_string()), id, Kv::default());
+    let start = |id: u16| start(&cluster, directory.path().join(id.to_string()), id, Kv::default());
     let explains = async |client: &Client, cause: &str| {
         until(cause, async || Ok(client.diagnose().await.contains(cause))).await
     };
@@ -250,13 +252,13 @@ async fn watch(client: Client, from: Slot, on_change: impl Fn(Slot, Bytes)) -> R
 
 /// Fails if a watch misses or repeats a change across a restart of its node.
 async fn resumed_watch() -> Result<(), Failed> {
-    let (folder, ports) = (data()?, Ports::reserve(1)?);
+    let (directory, ports) = (data()?, Ports::reserve(1)?);
     let cluster = Cluster::from_addresses("watched", &addresses(&ports, 1))?;
     let (changed, mut changes) = mpsc::unbounded_channel();
     let on_change = move |slot, body| _ = changed.send((slot, body));
     let _watch = spawn_local(watch(Client::connect(&cluster), Slot(0), on_change));
     for command in ["a", "b"].map(Bytes::from) {
-        let node = start(&cluster, folder.path().join("store"), 0, Published);
+        let node = start(&cluster, directory.path().join("store"), 0, Published);
         let (expected, key) = (command.clone(), Bytes::new());
         let client = Client::connect(&cluster);
         let reply = client.submit(command).await?.reply().await?;
