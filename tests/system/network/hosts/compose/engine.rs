@@ -81,7 +81,7 @@ impl Engine {
         let block = PAGE.split("```").skip(1).step_by(2).find(|block| block.contains(text));
         let lines = block.ok_or("the page has no such commands")?.lines();
         let mut output = String::new();
-        for line in lines.filter_map(|line| line.strip_prefix("$ docker compose ")) {
+        for line in lines.filter_map(|line| line.trim_start().strip_prefix("$ docker compose ")) {
             match (line, line.strip_prefix("run --rm ")) {
                 ("up -d --wait", _) => self.apply().await?,
                 ("down", _) => self.down().await?,

@@ -24,7 +24,9 @@ const SYNC_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the first block of commands on the page that has this text, as a script.
 pub(super) fn commands(text: &str) -> Result<String, Failed> {
-    let block = PAGE.split("```").skip(1).step_by(2).find(|block| block.contains(text));
+    // A block names its language, and is indented if it is part of a numbered step.
+    let plain = |block: &str| block.trim_start_matches(char::is_alphabetic).replace("\n   ", "\n");
+    let block = PAGE.split("```").skip(1).step_by(2).map(plain).find(|block| block.contains(text));
     Ok(block.ok_or("the page has no such commands")?.replace("\n$ ", "\n"))
 }
 

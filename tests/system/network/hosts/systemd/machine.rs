@@ -92,16 +92,17 @@ impl Machine {
     }
 }
 
-/// Returns the first block of a page that has this text.
+/// Returns the first block of a page that has this text, without the language after its fence.
 pub(super) fn block<'p>(page: &'p str, text: &str) -> &'p str {
     let found = page.split("```").skip(1).step_by(2).find(|block| block.contains(text));
-    found.unwrap_or_else(|| panic!("no block of the page has {text:?}"))
+    let found = found.unwrap_or_else(|| panic!("no block of the page has {text:?}"));
+    found.trim_start_matches(char::is_alphabetic)
 }
 
 /// Returns the commands of the first block that has this text, as a script.
 pub(super) fn commands(page: &str, text: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
-    for line in block(page, text).lines().filter(|line| *line != "^C") {
+    for line in block(page, text).lines().map(str::trim_start).filter(|line| *line != "^C") {
         match (line.strip_prefix(".. "), lines.last_mut()) {
             (Some(said), Some(last)) => {
                 *last = format!("interrupt '{}' {last}", said.trim_end_matches(" .."))

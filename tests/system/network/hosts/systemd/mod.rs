@@ -25,6 +25,9 @@ pub(super) const NAME: &str = "systemd::the_recipes_work_as_printed";
 /// The flags with which root reaches the cluster as a client.
 const CLIENT: &str = "-f /etc/indelible/cluster.toml --certs certs/client-ann";
 
+/// A text of the commands that pin the cluster ID.
+const PIN: &str = "until indelible members";
+
 /// Returns what a scenario needs beside network namespaces.
 pub(super) fn needs(name: &str) -> &'static [Need] {
     const NEEDS: &[Need] = &[
@@ -53,8 +56,10 @@ async fn recipes(work: &Path) -> Result<(), Failed> {
     let boot = |(id, place)| Machine::boot(id, &place, work);
     let machines: Vec<_> = (0..).zip(hosts.places()).map(boot).collect::<Result<_, _>>()?;
 
-    let certs = commands(SECURITY, "certs client ann") + "\nindelible certs node 3 --out certs";
-    machines[0].run(&format!("PATH=target/release:$PATH{certs}"))?;
+    let example = commands(SECURITY, "certs client ann");
+    let certs: Vec<&str> = example.lines().filter(|line| line.starts_with("indelible ")).collect();
+    let certs = certs.join("\n") + "\nindelible certs node 3 --out certs";
+    machines[0].run(&format!("PATH=target/release:$PATH\n{certs}"))?;
     for machine in &machines {
         install(machine)?;
     }
@@ -94,7 +99,7 @@ fn install(machine: &Machine) -> Result<(), Failed> {
 
 /// Pins the id on each machine, and returns it. Fails if a cluster file then has any other.
 fn pin(machines: &[Machine]) -> Result<String, Failed> {
-    let steps = typed("--with-id");
+    let steps = typed(PIN);
     for machine in machines {
         machine.run(&steps)?;
         changes_nothing(machine, &steps)?;
@@ -125,7 +130,7 @@ fn other_id(machines: &[Machine], id: &str) -> Result<(), Failed> {
     let spare = &machines[3];
     machines[0].run("cp /etc/indelible/cluster.toml pinned.toml")?;
     spare.run(&format!("sed s/{id}/{:032}/ pinned.toml > /etc/indelible/cluster.toml", 1))?;
-    changes_nothing(spare, &typed("--with-id"))?;
+    changes_nothing(spare, &typed(PIN))?;
     spare.shell(&typed("indelible join 3")).run()?.prints(1, NAMED)?;
     add_unit(spare, "indelible-backup", block(BACKUP, "Type=oneshot"))?;
     assert_eq!(spare.paste("systemctl start indelible-backup; ls /var/backups/indelible")?, "");
@@ -308,7 +313,7 @@ async fn downgrade(machine: &Machine) -> Result<(), Failed> {
     machine
         .run_as_member(&format!("{}; systemctl restart indelible@0", install(release.program)))?;
     machine.wait(&format!("{} | grep -F 0.5.0", follows(machine.id))).await?;
-    machine.run(&(install(PROGRAM) + "\n" + &typed("--with-id"))).map(drop)
+    machine.run(&(install(PROGRAM) + "\n" + &typed(PIN))).map(drop)
 }
 
 /// Fails if pinned members that may create their stores found a cluster.
