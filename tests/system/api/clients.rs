@@ -1,52 +1,26 @@
-//! Real clients, unchanged: curl and Python with the commands of the manual, Python's and Slack's
-//! libraries, nginx, and a browser.
+//! Real clients, unchanged: Python with the commands of the manual, Python's and Slack's libraries,
+//! nginx, and a browser.
 
 use indelible::tools::local::ports::Ports;
 use libtest_mimic::Failed;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::http_client::ApiGateway;
 use super::python::Installed;
 use super::running;
 use crate::support::browser::Browser;
 use crate::support::nginx::nginx;
-use crate::support::{Output, Run, TestCluster, command};
+use crate::support::{Run, command};
 
 pub(super) const MANUAL: &str = include_str!("../../../docs/http-api.md");
 
 /// The Python that has the packages of `tests/lint/requirements.txt`.
 pub(super) const PYTHON: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/venv/bin/python");
 
-/// Runs the first block of the manual that has this text. Only the address is replaced.
-pub(super) async fn printed(
-    cluster: &TestCluster,
-    gateway: &ApiGateway,
-    text: &str,
-) -> Result<Output, Failed> {
-    let mut blocks = MANUAL.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let block = blocks.find(|block| block.contains(text)).ok_or("the manual lacks the command")?;
-    let script = block.replace("127.0.0.1:7081", &gateway.http.address);
-    let mut shell = command("sh", "-ec");
-    shell.arg(script).env("no_proxy", "*").current_dir(cluster.folder()).run_async().await
-}
-
-/// Fails if a command of the manual or the example stops working, or if the example writes with a
-/// token that is too low.
+/// Fails if the manual's `fenced.py` stops working, or if it writes with a token that is too low.
 pub(super) async fn manual() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
     let gateway = ApiGateway::start(&cluster, "").await?;
-    let answers = async |text| {
-        let out = printed(&cluster, &gateway, text).await?.success()?;
-        let answers = serde_json::Deserializer::from_str(&out).into_iter();
-        Ok::<Vec<Value>, Failed>(answers.collect::<Result<_, _>>()?)
-    };
-    let [appended, page, grant] = &answers("job-1").await?[..] else { panic!("not three answers") };
-    let line = &page["lines"][0];
-    assert_eq!((&line["slot"], &line["text"]), (&appended["slot"], &json!("the backup is done")));
-    assert_eq!(grant["ttl_ms"], 30_000);
-    assert!(answers("Idempotency-Key").await?[0]["slot"].is_u64());
-    assert_eq!(answers("/v1/polls").await?[0]["choices"], json!(["pizza", "soup"]));
-
     let client = Installed::in_folder_of(&cluster)?;
     let fenced = async || client.example("fenced.py", &gateway.http.address)?.run_async().await;
     let (one, other) = tokio::try_join!(fenced(), fenced())?;

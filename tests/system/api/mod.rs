@@ -6,6 +6,7 @@ mod comparison;
 mod conditions;
 mod connections;
 mod deadlines;
+mod examples;
 mod gaps;
 pub(crate) mod http_client;
 mod isolation;
@@ -94,10 +95,11 @@ pub(crate) fn tests() -> Vec<Trial> {
             gaps::upgrade,
         ),
         test("api::topics::conditions_hold_under_faults", conditions::run),
+        test_if("api::topics::the_manual_runs", &[Program(clients::PYTHON)], topics::manual),
         test_if(
-            "api::topics::the_manual_runs",
-            &[Program("curl"), Program(clients::PYTHON)],
-            topics::manual,
+            "api::topics::the_curl_examples_run",
+            &[Program("curl"), Program("openssl")],
+            examples::topics,
         ),
         test_if(
             "api::late_calls_with_keys_are_not_applied",
@@ -109,10 +111,11 @@ pub(crate) fn tests() -> Vec<Trial> {
         test("api::locks_have_a_total_limit", limits::locks),
         test_if("api::full_disks_refuse_only_lines_until_a_cut", &[Root], limits::full_disks),
         test("api::leaders_and_gateways_are_killed", chaos::run),
+        test_if("api::the_manual_runs", &[Program(clients::PYTHON)], clients::manual),
         test_if(
-            "api::the_manual_runs",
-            &[Program("curl"), Program("openssl"), Program(clients::PYTHON)],
-            clients::manual,
+            "api::the_curl_examples_run",
+            &[Program("curl"), Program("openssl")],
+            examples::http_api,
         ),
         test_if("api::slack_sdk_posts", &[Program(clients::PYTHON)], clients::slack),
         test_if(

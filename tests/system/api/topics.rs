@@ -6,7 +6,6 @@ use libtest_mimic::Failed;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::clients::printed;
 use super::http_client::{ApiGateway, Http};
 use super::python::Installed;
 use super::{running, texts};
@@ -193,16 +192,11 @@ pub(super) async fn rights() -> Result<(), Failed> {
     Ok(())
 }
 
-/// Fails if the manual's first lines stop working, or if its consumer skips or repeats an event
-/// when it or its gateway is restarted.
+/// Fails if the manual's consumer skips or repeats an event when it or its gateway is restarted.
 pub(super) async fn manual() -> Result<(), Failed> {
     let cluster = running("all", 1).await?;
     let mut gateway = ApiGateway::start(&cluster, "").await?;
-    let out = printed(&cluster, &gateway, "").await?.success()?;
-    let answers: Vec<Value> =
-        serde_json::Deserializer::from_str(&out).into_iter().collect::<Result<_, _>>()?;
-    let event = &answers[1]["events"][0];
-    assert_eq!((&event["slot"], &event["data"]["id"]), (&answers[0]["slot"], &json!(17)));
+    gateway.http.publish("orders", r#"{"id": 17}"#).await?;
 
     let client = Installed::in_folder_of(&cluster)?;
     let address = gateway.http.address.clone();

@@ -145,15 +145,15 @@ fn under_flock(way: Way, kind: Kind) -> Option<(Outcome, Option<&'static str>)> 
         (_, Way::Selected | Way::Process1) | (Kind::TrapsDaemon, Way::Alone | Way::Nested) => {
             return None;
         }
-        (_, Way::Alone | Way::Nested) => ("", "a signal for the locking program alone"),
-        (Kind::Worker, Way::CtrlC) => ("", "a worker that the stop has not ended"),
-        (Kind::Worker, Way::Hangup) => ("HUP\n", "a worker that the stop has not ended"),
+        (_, Way::Alone | Way::Nested) => ("", "Only the locking process receives the signal"),
+        (Kind::Worker, Way::CtrlC) => ("", "A child process misses or survives the signal"),
+        (Kind::Worker, Way::Hangup) => ("HUP\n", "A child process misses or survives the signal"),
         (Kind::Plain | Kind::Worker, _) | (Kind::Daemon, Way::AllProcesses) => {
             return Some((under_lock(way, kind), None));
         }
-        (Kind::Ignoring, _) => ("", "a worker that ignores SIGTERM"),
-        (Kind::Daemon, _) => ("", "a detached daemon that the stop has missed"),
-        (Kind::TrapsDaemon, _) => ("", "a daemon that the trap starts"),
+        (Kind::Ignoring, _) => ("", "A child process ignores SIGTERM"),
+        (Kind::Daemon, _) => ("", "A daemon misses the signal"),
+        (Kind::TrapsDaemon, _) => ("", "A signal handler starts a daemon"),
     };
     Some((Outcome::Holds(signals), Some(row)))
 }
