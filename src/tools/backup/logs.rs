@@ -183,6 +183,17 @@ impl Logs {
         })
     }
 
+    /// Explains why writes may be missing if every log ends before the snapshot at this slot. One
+    /// log of a majority has a vote for each decided slot, unless the logs are old copies.
+    pub(super) fn older_than_snapshot(&self, snapshot: Slot) -> Option<String> {
+        self.0.iter().all(|log| log.state.end() < snapshot).then(|| {
+            format!(
+                "all of these logs end before the snapshot at slot {snapshot}, so they are \
+                 probably old copies, and do not contain the writes after that snapshot"
+            )
+        })
+    }
+
     /// Explains why the logs are not a majority of `voters`; `None` if they are a majority.
     pub(super) fn minority(&self, voters: &[NodeId]) -> Option<String> {
         let (mut present, mut reasons) = (BTreeSet::new(), Vec::new());

@@ -65,8 +65,8 @@ pub struct Recovered {
     pub entries: u64,
     /// The size of the file in bytes.
     pub bytes: u64,
-    /// The reason why acknowledged writes may be missing: the stores are no majority, or have all
-    /// lost a part of the history.
+    /// The reason why acknowledged writes may be missing: the stores are no majority, have only
+    /// old copies of their logs, or have all lost a part of the history.
     pub incomplete: Option<String>,
 }
 
@@ -398,8 +398,9 @@ impl Stores {
         if executor.is_stalled() && executor.cut_lost(lost) {
             node::replay_spilled(&mut executor, Slot(u64::MAX)).map_err(Failed::Archive)?;
         }
-        let mut members = self.logs.members_at(executor.applied());
-        for command in self.logs.decided(executor.applied())? {
+        let snapshot_end = executor.applied();
+        let mut members = self.logs.members_at(snapshot_end);
+        for command in self.logs.decided(snapshot_end)? {
             apply(&mut executor, command, lost)?;
             members = command.members().or(members);
         }
@@ -413,7 +414,8 @@ impl Stores {
         let mut incomplete = self
             .minority(members)
             .or_else(|| self.minority(Some(adopted.last()?.members()?)))
-            .or_else(|| self.logs.decided_beyond(executor.applied()));
+            .or_else(|| self.logs.decided_beyond(executor.applied()))
+            .or_else(|| self.logs.older_than_snapshot(snapshot_end));
         if has_loss {
             let first = executor.archive().first();
             let more = incomplete.map(|why| format!(". Also, {why}")).unwrap_or_default();

@@ -89,7 +89,7 @@ async fn all_members() -> Result<(), Failed> {
     let renamed = |it| Cluster { name: "restored".to_owned(), ..it }.with_all_services();
     let mut new = TestCluster::plaintext(options(1), renamed)?;
     let mut backup = old.offline("backup --from-store node-0 node-1 node-2 --to");
-    backup.arg(new.path("backup")).run()?.fails(0, "")?;
+    backup.arg(new.path("backup")).run()?.fails(0, "logs end before the snapshot")?;
     new.wipe(NodeId(0))?;
     let restore = "restore backup --id=0 --ballast=0 --first-slot=1000000";
     new.on_store(NodeId(0), restore).run()?.success()?;
