@@ -39,8 +39,8 @@ use runner::serve;
 /// for a member that has voted: it would forget its promises. To recover a member whose store is
 /// lost, use `indelible replace`.
 ///
-/// The other members do not need to be running. A new store uses 73 MB; pass --ballast 0 to make it
-/// smaller.
+/// The other members do not need to be running. Most of a new store's size is its ballast; pass
+/// --ballast 0 to omit it.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Example:
