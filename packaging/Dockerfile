@@ -23,6 +23,7 @@ RUN --mount=type=cache,id=indelible-registry,target=/usr/local/cargo/registry,sh
     && cp target/release/indelible /indelible
 
 # `--build-context program=DIR` replaces this stage by a folder with the program, and skips the build.
+# Docker Engine 20.10 does not have this flag.
 FROM scratch AS program
 COPY --from=build /indelible /indelible
 

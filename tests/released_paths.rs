@@ -4,6 +4,9 @@
 //! The test is that this file compiles. The lists come from the rustdoc JSON of their releases, and
 //! that of 0.3.0 from the `pub` items in its public modules. All include hidden items. Never remove
 //! a name: give a moved or renamed item an alias in `src/compat.rs`.
+//!
+//! cargo-semver-checks treats hidden items as removed, so run it on a copy without the
+//! `#[doc(hidden)]` lines. It should report only new variants in the enums of the wire protocol.
 
 #[test]
 #[rustfmt::skip]

@@ -176,7 +176,9 @@ const NOTICES_MAX: usize = 256;
 pub struct Reply {
     /// The slot at which the request was applied.
     pub slot: Slot,
-    /// The reply of the state machine, or `None` if this session has received it before.
+    /// The reply of the state machine, or `None` if this session has received it before. That
+    /// happens if [`Client::resume`] repeats such a request, or if two clients share an ID. `slot`
+    /// is then meaningless.
     pub body: Option<Bytes>,
 }
 

@@ -23,6 +23,10 @@
 //! | [`explore`] | model checking: every interleaving of events in a small cluster |
 //! | `tests` | chosen scenarios that random seeds would rarely reach |
 //!
+//! At the end of a run, each of the latest commits of one log is dropped in turn, and its repair is
+//! checked. No seed kills a node or fills its log during a slow restore; the tests of
+//! `world::slow_restores` cover those cases.
+//!
 //! The planted bugs of `tests/sabotage` test the simulator: a seed or a directed test finds each.
 //!
 //! **Architecture invariant:** no real clock, thread, disk, socket or hash map. The same seed

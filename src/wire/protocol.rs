@@ -5,6 +5,14 @@
 //! sides then use the highest that they share. A node of release 0.1.0 supports only protocol 3 and
 //! refuses any other. The caller then reconnects with protocol 3.
 //!
+//! # Minor differences in mixed clusters
+//!
+//! - Members of 0.4.0 do not report their clients to the leader. As a sender of a transfer, 0.4.0
+//!   waits only 3.2 s for a silent receiver. As a leader, it does not log `SessionsFull`.
+//! - A rejection for a full disk ends the session of a client before 0.4.0.
+//! - A client before 0.3.0 gets an empty reply instead of an error for a reply above 1 MiB.
+//! - A gateway polls locks every 250 ms, unless both it and the leader run 0.7.0 or later.
+//!
 //! # How to add something
 //!
 //! Existing fields, their order and their meaning never change. Every addition is a new variant.

@@ -12,6 +12,12 @@
 //! The time and the claim (a name's registration) are 8 bytes each, little endian; 0 means none.
 //!
 //! Replies and notices have no tag, because a session uses one service.
+//!
+//! The claim is the slot in which the sender claimed the name, plus 1. From version 2 of the
+//! service, its highest bit marks a moderator's message. Messages restored from the backup of a
+//! `chat` cluster have neither a time nor a claim. The archive entry of an event holds its log
+//! time, topic, sender, whether it is JSON, and its data. From version 3, a topic's deletion is
+//! also archived, with its log time and topic.
 
 use bytes::Bytes;
 use serde::Serialize;

@@ -11,6 +11,8 @@
 //! campaign deposes the leader. Also, if the successor needs the old leader for a quorum, every
 //! decision waits for the old leader's disk. The leader sends one probe per voter, through the
 //! successor to the voter and back. Only the leader holds state, and it keeps proposing meanwhile.
+//!
+//! An admin command that arrives during a handover is rejected, and can be retried.
 
 use std::collections::BTreeSet;
 

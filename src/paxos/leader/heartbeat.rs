@@ -12,7 +12,8 @@
 //!
 //! A *periodic* round goes to every member and learner once per heartbeat interval. The extra
 //! rounds for reads can be as fast as the nearest quorum, and would saturate the link to a slower
-//! member. So they skip a member that has many of them unanswered.
+//! member. So they skip a member that has many of them unanswered, and all learners. If the member
+//! that was answering them fails, the reads in flight wait for the next periodic round.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -6,6 +6,8 @@
 //!
 //! A service does not say what a command has changed, so the queries are repeated after each
 //! applied batch. However many there are, that takes a small share of the event loop's time.
+//!
+//! A gateway also reads again after 30 s without a hint.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

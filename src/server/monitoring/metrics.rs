@@ -256,6 +256,8 @@ fn peers(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
         (peer.0.to_string(), bytes)
     });
     let help = "Time since the last message from the peer.";
+    // Clock reports do not count as messages. Followers send each other nothing else, so only the
+    // leader's values show a fault.
     page.group("indelible_peer_silence_seconds", help, MetricType::Gauge)?
         .values("peer", silences)?;
     let help = "Total bytes sent to the peer.";
@@ -347,7 +349,8 @@ fn callers(page: &mut MetricsPage<'_>, callers: &Callers, stats: Option<&Stats>)
     let sent = stats.map_or(&[][..], |stats| &stats.sent);
     let peers = sent.iter().filter(|(_, traffic)| traffic.is_connected).count();
     let kinds = [("client", callers.clients), ("peer", peers), ("unknown", callers.unidentified)];
-    page.group("indelible_connections", "Number of open connections, by kind.", MetricType::Gauge)?
+    let help = "Number of open connections, by kind; `unknown` means not yet identified.";
+    page.group("indelible_connections", help, MetricType::Gauge)?
         .values("kind", kinds.map(|(kind, count)| (kind, count as u64)))?;
     let refused = callers.refused.iter().map(|(reason, count)| (*reason, *count));
     page.group(

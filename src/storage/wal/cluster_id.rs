@@ -2,6 +2,8 @@
 //!
 //! Earlier releases ignore the file, and may leave it behind when they create a store again. The
 //! file therefore names its store, and counts as absent in any other.
+//!
+//! If the file is lost, the other members supply the ID again.
 
 use std::path::Path;
 

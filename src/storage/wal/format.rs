@@ -15,6 +15,8 @@
 //! A store that is restored from a backup also has its own marker. The marker is removed only after
 //! the archive and the snapshot are durable, because the log begins above them. Their folders are
 //! deleted only if this marker exists: otherwise they may hold somebody else's data.
+//!
+//! Every release ignores unknown files in a store, so a new file does not prevent a downgrade.
 
 use std::collections::BTreeMap;
 use std::fs;

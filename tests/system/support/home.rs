@@ -1,4 +1,6 @@
 //! A temporary home folder, so that shells and browsers write nothing into the user's own.
+//!
+//! CI fails if the tests change the shell history, settings or caches in the real home directory.
 
 use std::io;
 use std::path::Path;
