@@ -10,6 +10,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustix::process::geteuid;
+
 /// A run's folder. Dropping this value removes the folder, unless `keep` is set.
 #[derive(Debug)]
 pub struct RunFolder {
@@ -21,6 +23,11 @@ pub struct RunFolder {
 }
 
 const PREFIX: &str = "run-";
+
+/// The prefix in the system's temporary directory. Runs have no common parent directory there,
+/// because the user who created it would lock out all others.
+const TEMPORARY_PREFIX: &str = "indelible-run-";
+
 const LOCK: &str = "lock";
 
 /// The minimum age of a leftover without a lock file. A newer folder may belong to a starting run.
@@ -38,7 +45,7 @@ impl RunFolder {
     ///
     /// If neither place is writable.
     pub fn create(base: &Path, keep: bool) -> io::Result<RunFolder> {
-        RunFolder::create_or(base, &std::env::temp_dir().join("indelible"), keep)
+        RunFolder::create_or(base, &std::env::temp_dir(), keep)
     }
 
     /// Returns the absolute path of the folder.
@@ -54,23 +61,25 @@ impl RunFolder {
     }
 
     fn create_or(base: &Path, fallback: &Path, keep: bool) -> io::Result<RunFolder> {
-        RunFolder::create_in(base, keep).or_else(|_| RunFolder::create_in(fallback, keep))
+        RunFolder::create_in(base, PREFIX, keep)
+            .or_else(|_| RunFolder::create_in(fallback, TEMPORARY_PREFIX, keep))
     }
 
-    fn create_in(base: &Path, keep: bool) -> io::Result<RunFolder> {
+    fn create_in(base: &Path, prefix: &str, keep: bool) -> io::Result<RunFolder> {
         let has_made_base = !base.exists();
         fs::create_dir_all(base)?;
         let base = base.canonicalize()?;
-        remove_leftovers(&base);
+        remove_leftovers(&base, prefix);
         for _ in 0..ATTEMPTS_MAX {
-            let prefix = format!("{PREFIX}{}-", std::process::id());
+            let prefix = format!("{prefix}{}-", std::process::id());
             let folder =
                 tempfile::Builder::new().prefix(&prefix).rand_bytes(4).tempdir_in(&base)?;
             if let Some(lock) = take_lock(folder.path())? {
                 return Ok(RunFolder { path: folder.keep(), keep, has_made_base, _lock: lock });
             }
         }
-        Err(io::Error::other(format!("no run folder in {} stayed", base.display())))
+        let base = base.display();
+        Err(io::Error::other(format!("other runs kept removing the new directory in {base}")))
     }
 }
 
@@ -111,11 +120,13 @@ fn is_same(a: &fs::Metadata, b: &fs::Metadata) -> bool {
     (a.dev(), a.ino()) == (b.dev(), b.ino())
 }
 
-/// Removes the folders of dead runs. Folders that cannot be removed stay.
-fn remove_leftovers(base: &Path) {
+/// Removes the folders of this user's dead runs. Folders that cannot be removed stay.
+fn remove_leftovers(base: &Path, prefix: &str) {
     let Ok(entries) = fs::read_dir(base) else { return };
     for entry in entries.flatten() {
-        if entry.file_name().to_string_lossy().starts_with(PREFIX) {
+        // Another user's entry could be anything, such as a `lock` that blocks when it is opened.
+        let is_own = || entry.metadata().is_ok_and(|it| it.uid() == geteuid().as_raw());
+        if entry.file_name().to_string_lossy().starts_with(prefix) && is_own() {
             let _ = remove_if_dead(&entry.path());
         }
     }
