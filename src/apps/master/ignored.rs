@@ -37,7 +37,7 @@ impl Checker {
         let Some(command) = Command::parse(line) else { return syntax_error(line) };
         let missing = |kind: &str, index: usize, count: usize| {
             (index >= count).then(|| {
-                format!("there is no {kind} {index}: `start` has created {count}, numbered from 0")
+                format!("there is no {kind} {index}; `start` created {count}, numbered from 0")
             })
         };
         match (self.started, command) {
@@ -48,8 +48,8 @@ impl Checker {
                 self.started = Some((nodes.into(), clients));
                 None
             }
-            (None, _) => Some("no valid `start` comes before it".to_owned()),
-            (Some(_), Command::Start { .. }) => Some("only the first `start` counts".to_owned()),
+            (None, _) => Some("no valid `start` command precedes it".to_owned()),
+            (Some(_), Command::Start { .. }) => Some("the cluster is already started".to_owned()),
             (Some((_, clients)), Command::Send { client, .. } | Command::Print(client)) => {
                 missing("client", client, clients)
             }
@@ -66,7 +66,7 @@ pub(super) fn report(line: &[u8], reason: &str) -> String {
     let line = line.trim_ascii();
     let (quoted, rest) = line.split_at(line.len().min(QUOTED_BYTES_MAX));
     let more = if rest.is_empty() { "" } else { "..." };
-    format!("\"{}{more}\" is ignored: {reason}", harmless(quoted))
+    format!("ignoring \"{}{more}\": {reason}", harmless(quoted))
 }
 
 /// Explains why a line is not a valid command.
@@ -77,15 +77,15 @@ fn syntax_error(line: &[u8]) -> Option<String> {
     }
     let known = COMMANDS.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
     Some(match known {
-        None => "no such command; see docs/master.md".to_owned(),
+        None => "unknown command; see docs/master.md".to_owned(),
         Some((name, _)) if word != name.as_bytes() => {
-            format!("no such command; did you mean `{name}`?")
+            format!("unknown command; did you mean `{name}`?")
         }
         Some((name, arguments)) => {
             let numbers = match *name {
                 "start" => format!("1 to {MEMBERS_MAX} servers and at most {CLIENTS_MAX} clients"),
                 "skipSlots" => format!("a number from 0 to {SKIP_MAX}"),
-                _ => "a number from 0 on".to_owned(),
+                _ => "a non-negative integer".to_owned(),
             };
             format!("expected `{name} {arguments}`, with {numbers}")
         }
@@ -107,9 +107,9 @@ mod tests {
             ("# a comment", ""),
             ("\u{a0}\u{a0}# a comment", ""),
             ("crashServer\u{a0}x", "expected `crashServer SERVER`"),
-            ("start 3 2", "only the first"),
-            ("crashserver 0\n", "\"crashserver 0\" is ignored: no such command; did you mean"),
-            ("kill\x1b 0", "\"kill\\u{1b} 0\" is ignored: no such command; see"),
+            ("start 3 2", "already started"),
+            ("crashserver 0\n", "ignoring \"crashserver 0\": unknown command; did you mean"),
+            ("kill\x1b 0", "ignoring \"kill\\u{1b} 0\": unknown command; see"),
             ("crashServer 2", ""),
             ("restartServer 3", "there is no server 3"),
             ("sendMessage 1 hello", ""),

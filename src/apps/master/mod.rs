@@ -20,6 +20,7 @@ use std::path::PathBuf;
 
 use tokio::sync::mpsc;
 
+pub(crate) use recorder::counted;
 pub use room::Error;
 pub(crate) use streams::{Script, termination_signal};
 
@@ -52,8 +53,8 @@ pub struct Options {
 ///
 /// # Errors
 ///
-/// If the cluster cannot be started, a client ends unexpectedly, or the commands are not text (a
-/// system error of the kind `InvalidData`).
+/// If the cluster cannot be started, a server or a client exits unexpectedly, a message is
+/// rejected, or the commands are not text (a system error of the kind `InvalidData`).
 pub async fn run(options: &Options) -> Result<(), Error> {
     run_with(options, Script::stdin(), false, None).await
 }
@@ -76,12 +77,18 @@ pub(crate) async fn run_with(
         checker: ignored::Checker::default(),
         recorder: journal.map(Recorder::new),
     };
+    let executing = async {
+        let done = master.execute_all(&mut lines).await;
+        // Lets the runtime deliver a signal that has arrived meanwhile.
+        tokio::task::yield_now().await;
+        done
+    };
     let end = tokio::select! {
-        // Ctrl-C also ends the clients, which must not count as their failure.
+        // Ctrl-C also ends the servers and clients, which must not count as their failure.
         biased;
         () = asked => Ok("The master is interrupted"),
         () = streams::stdout_closed() => Ok(UNREAD),
-        done = master.execute_all(&mut lines) => match done {
+        done = executing => match done {
             // A write may notice the closed pipe before `stdout_closed` does.
             Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(UNREAD),
             done => done.map(|()| "The script ends"),
@@ -98,7 +105,7 @@ pub(crate) async fn run_with(
 }
 
 /// The reason for the end of a run whose standard output is closed.
-const UNREAD: &str = "The master's output is closed, as by a grader whose time is over";
+const UNREAD: &str = "The master's output is closed (for example, by a grader that timed out)";
 
 /// The state of a run.
 struct Master<'a> {
@@ -123,13 +130,13 @@ impl Master<'_> {
                     streams::report(
                         &self.script_name,
                         line,
-                        &format!("{cause}: it is passed over"),
+                        &format!("{cause}; skipping this line"),
                     );
                 }
                 Err(unreadable) => return Err(no_text(&self.script_name, unreadable)),
             }
         }
-        Ok(())
+        self.room.as_mut().map_or(Ok(()), Room::check_processes)
     }
 
     async fn execute(&mut self, number: usize, line: &[u8]) -> Result<(), Error> {
@@ -141,7 +148,7 @@ impl Master<'_> {
                 let bytes = text.len();
                 let most = TEXT_BYTES_MAX;
                 report =
-                    Some(format!("a message of {bytes} bytes is not sent: {most} is the most"));
+                    Some(format!("cannot send a message of {bytes} bytes: the limit is {most}"));
                 is_reported = true;
             }
             (Some(room), Some(command)) => room.prepare(command).await?,

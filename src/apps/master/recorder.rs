@@ -108,17 +108,19 @@ impl<'j> Recorder<'j> {
 pub(super) fn intent(command: &Command) -> String {
     match command {
         Command::Start { nodes, clients } => format!(
-            "The master starts {} and {}. The page calls a server a node.",
+            "The master starts {} and {}. This page calls the servers nodes.",
             counted((*nodes).into(), "server"),
             counted(*clients as u64, "client")
         ),
         Command::Send { client, .. } => {
-            format!("Client {client} sends the message, and repeats it until a leader answers.")
+            format!("Client {client} sends the message, and retries until a leader responds.")
         }
         Command::Crash(node) => format!("The master kills node {node}."),
-        Command::Restart(node) => format!("The master starts node {node} again, on its old disk."),
-        Command::AllClear => "The master waits until all that can be decided is decided. If slots \
-                              are empty, it orders the leader to fill them."
+        Command::Restart(node) => {
+            format!("The master restarts node {node} with its existing data.")
+        }
+        Command::AllClear => "The master waits until everything that can be decided is decided. \
+                              If the log has gaps, it tells the leader to fill them."
             .to_owned(),
         Command::Bomb(fuse) => bomb("The leader", *fuse),
         Command::Skip(count) => skip("The leader", *count),
@@ -128,24 +130,24 @@ pub(super) fn intent(command: &Command) -> String {
 
 fn bomb(leader: &str, fuse: u64) -> String {
     match fuse {
-        0 => format!("{leader} gets a time bomb that goes off at once."),
+        0 => format!("{leader} gets a time bomb that goes off immediately."),
         _ => format!(
-            "{leader} gets a time bomb: it dies when it has sent {}.",
+            "{leader} gets a time bomb: it will crash after sending {}.",
             counted(fuse, "more Prepare or Accept message")
         ),
     }
 }
 
 fn skip(leader: &str, count: u64) -> String {
-    format!("{leader} gets the order to leave {} empty.", counted(count, "slot"))
+    format!("{leader} is told to leave {} empty.", counted(count, "slot"))
 }
 
 fn printed(client: usize, lines: &[u8]) -> String {
     if lines.is_empty() {
-        return format!("Client {client} prints nothing: it has received no message so far.");
+        return format!("Client {client} prints nothing: it has not received any messages yet.");
     }
     let mut lines = lines.split_inclusive(|byte| *byte == b'\n');
-    let mut text = format!("Client {client} prints, as slot, sender and text:");
+    let mut text = format!("Client {client} prints its log (slot, sender and text):");
     for line in lines.by_ref().take(PRINTED_LINES_MAX) {
         text += &format!("\n{}", shortened(line.trim_ascii_end(), LINE_BYTES_MAX));
     }
@@ -155,6 +157,7 @@ fn printed(client: usize, lines: &[u8]) -> String {
     text
 }
 
-fn counted(count: u64, noun: &str) -> String {
+/// Returns a number with its noun, in the singular or the plural.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

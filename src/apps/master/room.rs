@@ -4,11 +4,18 @@
 //! message overtakes it unless a node fails. Messages of one client always keep their order. The
 //! master therefore waits for the hand-over only before another client's message or a different
 //! command. The wait lasts one failover at most, and is skipped while no majority is alive.
+//!
+//! **Failures.** A server may die only by `crashServer` or a time bomb, and a client never. Any
+//! other exit ends the run with an error, because the output could lack messages. A client exits
+//! when one of its messages is rejected.
 
+use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rustix::process::Signal;
 use tokio::time::Instant;
 
 use super::parse::Command;
@@ -17,6 +24,7 @@ use crate::cluster::{Cluster, ELECTION_DEFAULT};
 use crate::paxos::NodeId;
 use crate::tools::local::driven::{self, Driven};
 use crate::tools::local::journal::{self, Journal};
+use crate::tools::local::local_cluster::NO_RESERVE_FLAG;
 use crate::tools::local::{self, LocalCluster, Pause, Verdict};
 use crate::wire::client::Order;
 
@@ -38,7 +46,7 @@ const HEAL_INTERVAL: Duration = Duration::from_millis(50);
 const BOMB_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason why an order to the leader is ignored.
-const NO_LEADER: &str = "no server leads";
+const NO_LEADER: &str = "there is no leader";
 
 /// The number of bytes of a printed log that [`Outcome::Printed`] keeps.
 const PRINTED_BYTES_MAX: usize = 64 << 10;
@@ -61,20 +69,22 @@ pub(super) struct Room {
     clients: Vec<Driven>,
     /// The client whose last message might still be on its way to the leader's queue.
     handing_over: Option<usize>,
+    /// The servers that the script has crashed or given a time bomb since their last start.
+    doomed: BTreeSet<NodeId>,
     pub(super) cluster: LocalCluster,
 }
 
 /// A fatal error of the master.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The cluster cannot be created, or a node cannot be started.
+    /// The cluster cannot be created, or a node cannot be started or has exited unexpectedly.
     #[error(transparent)]
     Rig(#[from] local::Error),
-    /// A client has ended unexpectedly.
-    #[error("a client is lost: {0}")]
+    /// A client has exited unexpectedly, for example because one of its messages was rejected.
+    #[error("{0}")]
     Client(io::Error),
     /// Writing to standard output failed.
-    #[error("standard output: {0}")]
+    #[error("cannot write to standard output: {0}")]
     Output(io::Error),
     /// A system call failed.
     #[error("{0}")]
@@ -101,20 +111,20 @@ impl Room {
         let election = ELECTION_DEFAULT * u32::from((nodes / SERVERS_PER_TIMEOUT).max(1));
         let mut cluster =
             LocalCluster::format_as(options, |cluster| Cluster { election, ..cluster })?;
+        let mut flags = vec![NO_RESERVE_FLAG];
         if let Some(journal) = journal {
-            cluster.set_flags(&[journal::NODE_FLAG]);
+            flags.push(journal::NODE_FLAG);
             for node in (0..nodes).map(NodeId) {
                 journal.add_trace(&cluster.store(node)).map_err(Error::System)?;
             }
         }
+        cluster.set_flags(&flags);
         cluster.start_all()?;
         let driven = (0..clients).map(|client| cluster.start_client(&client.to_string()));
         let clients = driven.collect::<Result<Vec<_>, _>>()?;
-        let mut room = Room { clients, handing_over: None, cluster };
+        let mut room = Room { clients, handing_over: None, doomed: BTreeSet::new(), cluster };
         room.cluster.ready(START_TIMEOUT).await?;
-        for client in &mut room.clients {
-            client.sync().await.map_err(Error::Client)?;
-        }
+        room.client_states().await?;
         Ok(room)
     }
 
@@ -128,16 +138,20 @@ impl Room {
 
     /// Executes a command after [`Room::prepare`], or ignores it if it does not apply.
     pub(super) async fn apply(&mut self, command: Command) -> Result<Outcome, Error> {
+        self.check_servers()?;
         match command {
             // Only the first `start` counts.
             Command::Start { .. } => (),
             Command::Send { client, text } => self.send(client, text).await?,
             Command::Crash(node) if !self.cluster.is_alive(NodeId(node)) => {
-                return Ok(Outcome::Ignored("the server is down already"));
+                return Ok(Outcome::Ignored("the server is already down"));
             }
-            Command::Crash(node) => self.cluster.kill(NodeId(node)),
+            Command::Crash(node) => {
+                self.doomed.insert(NodeId(node));
+                self.cluster.kill(NodeId(node));
+            }
             Command::Restart(node) if self.cluster.is_alive(NodeId(node)) => {
-                return Ok(Outcome::Ignored("the server is running"));
+                return Ok(Outcome::Ignored("the server is already running"));
             }
             Command::Restart(node) => self.restart(NodeId(node)).await?,
             Command::AllClear => self.all_clear().await?,
@@ -148,9 +162,41 @@ impl Room {
         Ok(Outcome::Done)
     }
 
+    /// Fails if a server or a client has exited although the script did not ask for it.
+    pub(super) fn check_processes(&mut self) -> Result<(), Error> {
+        self.check_servers()?;
+        match self.clients.iter_mut().position(|client| !client.process().is_alive()) {
+            Some(client) => Err(self.client_failure(client)),
+            None => Ok(()),
+        }
+    }
+
+    fn check_servers(&mut self) -> Result<(), Error> {
+        for node in (0..self.cluster.cluster().members()).map(NodeId) {
+            let Some(status) = self.cluster.ended(node) else { continue };
+            // A server with a time bomb can still fail for a different reason.
+            let is_killed = status.signal() == Some(Signal::KILL.as_raw());
+            if !(is_killed && self.doomed.contains(&node)) {
+                return Err(self.cluster.failure_of(node).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the error for a client that has exited or closed its pipes.
+    fn client_failure(&mut self, client: usize) -> Error {
+        let process = self.clients[client].process();
+        // The pipes close just before the exit status is available, and this waits for the status.
+        process.kill();
+        let status = process.ended().unwrap_or_default();
+        let exit =
+            self.cluster.describe_exit(status, &self.cluster.client_log(&client.to_string()));
+        Error::Client(io::Error::other(format!("client {client} {exit}")))
+    }
+
     async fn send(&mut self, client: usize, text: Vec<u8>) -> Result<(), Error> {
         let Some(driven) = self.clients.get_mut(client) else { return Ok(()) };
-        driven.send(Bytes::from(text)).await.map_err(Error::Client)?;
+        driven.send(Bytes::from(text)).await.map_err(|_| self.client_failure(client))?;
         self.handing_over = Some(client);
         Ok(())
     }
@@ -161,7 +207,8 @@ impl Room {
         if let Some(client) = self.handing_over.take()
             && self.cluster.has_majority()
         {
-            self.clients[client].hand_over(failover).await.map_err(Error::Client)?;
+            let handed_over = self.clients[client].hand_over(failover).await;
+            handed_over.map_err(|_| self.client_failure(client))?;
         }
         Ok(())
     }
@@ -174,15 +221,19 @@ impl Room {
         if self.cluster.cluster().member(node).is_none() {
             return Ok(());
         }
+        // The new process replaces the exit status of the old one.
+        self.check_servers()?;
+        self.doomed.remove(&node);
         self.cluster.start(node)?;
-        // A server that does not start counts as dead. The server's log has the reason.
+        // A server that is merely slow is no error, and `allClear` waits for it.
         let _ = self.cluster.answers(node, START_TIMEOUT).await;
-        Ok(())
+        self.check_servers()
     }
 
     /// Orders the leader to kill itself.
     async fn bomb(&mut self, fuse: u64) -> Outcome {
         let Some(leader) = self.cluster.leader().await else { return Outcome::Ignored(NO_LEADER) };
+        self.doomed.insert(leader);
         // An error is expected: the order kills the leader, or the node no longer leads.
         let _ = self.cluster.order(leader, Order::Bomb(fuse)).await;
         if fuse == 0 {
@@ -212,10 +263,11 @@ impl Room {
 
     async fn print(&mut self, client: usize) -> Result<Outcome, Error> {
         let Some(driven) = self.clients.get_mut(client) else { return Ok(Outcome::Done) };
-        driven.ask_log().await.map_err(Error::Client)?;
+        driven.ask_log().await.map_err(|_| self.client_failure(client))?;
         let mut printed = Vec::new();
         loop {
-            let (lines, is_last) = driven.log_piece().await.map_err(Error::Client)?;
+            let piece = self.clients[client].log_piece().await;
+            let (lines, is_last) = piece.map_err(|_| self.client_failure(client))?;
             streams::print(&lines).map_err(Error::Output)?;
             printed.extend(lines.iter().take(PRINTED_BYTES_MAX - printed.len()));
             if is_last {
@@ -229,6 +281,7 @@ impl Room {
         let mut pause = Pause::default();
         let mut heal_sent_at: Option<Instant> = None;
         loop {
+            self.check_servers()?;
             let states = self.client_states().await?;
             let has_majority = self.cluster.has_majority();
             match self.cluster.check_idle().await {
@@ -256,8 +309,9 @@ impl Room {
 
     async fn client_states(&mut self) -> Result<Vec<driven::State>, Error> {
         let mut states = Vec::with_capacity(self.clients.len());
-        for client in &mut self.clients {
-            states.push(client.sync().await.map_err(Error::Client)?);
+        for client in 0..self.clients.len() {
+            let state = self.clients[client].sync().await;
+            states.push(state.map_err(|_| self.client_failure(client))?);
         }
         Ok(states)
     }

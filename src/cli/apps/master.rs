@@ -16,49 +16,53 @@ use crate::tools::blocking::Blocking;
 use crate::tools::local::journal::Journal;
 use crate::tools::local::local_cluster::COMMIT_FLAG;
 
-/// Drive a test cluster on this machine by the commands in a file or on standard input.
+/// Run a test cluster on this machine, controlled by commands from a file or standard input.
 ///
-/// The servers and clients are processes of their own, and end with this one. Standard output has
-/// the lines of printChatLog and nothing else, `SLOT SENDER: text`. Lines that are no command or
-/// make no sense are ignored. On a terminal, or with `--log info`, standard error names each with
-/// the reason. A message that is too long is always reported.
+/// Each server and client is a separate process, and exits when the master does. Standard output
+/// contains only the lines that printChatLog prints, in the form `SLOT SENDER: text`. Unknown and
+/// invalid commands are ignored. On a terminal, or with `--log info`, each ignored line is reported
+/// on standard error with the reason. A message that is too long is always reported, and skipped.
 ///
-/// Stores and logs are in a new folder under --data, which is removed at the end.
+/// If a server exits without the script asking for it, or the cluster rejects a message, the master
+/// reports the cause on standard error and exits with a nonzero status.
+///
+/// Stores and logs are written to a new directory under --data, which is removed on exit.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_long_help = "\
 Commands:
-  start N C             start N servers and C clients, numbered from 0, and wait until they work
+  start N C             start N servers and C clients, numbered from 0, and wait until ready
   sendMessage I text..  client I sends the text
   crashServer I         kill server I (SIGKILL)
-  restartServer I       start server I again, on its own store
-  allClear              wait until everything is decided that can be, and all know it
-  timeBombLeader N      the leader kills itself after its Nth Prepare or Accept from now on
-  skipSlots N           the leader leaves the next N slots empty
-  printChatLog I        print the lines that client I has read
+  restartServer I       restart server I with its existing data
+  allClear              wait until every message that can be decided has been delivered
+  timeBombLeader N      make the leader crash after it sends N more Prepare or Accept messages
+  skipSlots N           make the leader leave the next N slots empty
+  printChatLog I        print the messages that client I has received
 
-Example:
+Examples:
   printf 'start 3 1\\nsendMessage 0 hello\\nallClear\\nprintChatLog 0\\n' | indelible master
   indelible master one.test --replay run.html")]
 pub(crate) struct MasterCommand {
-    /// File with the commands [default: standard input]
+    /// File to read commands from [default: standard input]
     script: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) args: MasterArgs,
     #[command(flatten)]
     commit: CommitArgs,
-    /// Write a web page that explains this run, also after Ctrl-C: who led when, why each slot
-    /// holds its value, and each step. The page holds the texts of the messages
+    /// Write an HTML replay of this run, even after Ctrl-C. The replay shows each leader, why each
+    /// slot has its value, and every step. It includes the text of the messages
     #[arg(long, env = "INDELIBLE_REPLAY", value_name = "FILE")]
     replay: Option<PathBuf>,
 }
 
-/// The flags of `master` for the folder of its run.
+/// The flags of `master` for the directory of its run.
 #[derive(clap::Args, Clone, Debug)]
 pub struct MasterArgs {
-    /// Parent of the run's folder. If it cannot be written, a temporary folder is used
+    /// Directory in which to create the run's directory. If it is not writable, the system's
+    /// temporary directory is used
     #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
     pub data: PathBuf,
-    /// Keep the folder of the run, with stores and logs
+    /// Keep the run's directory, with its stores and logs, instead of removing it on exit
     #[arg(long, env = "INDELIBLE_KEEP")]
     pub keep: bool,
 }
@@ -68,8 +72,8 @@ fn open_script(path: Option<&Path>) -> Result<Script, Failure> {
         return Ok(Script::stdin());
     };
     if path.is_dir() {
-        let advice = "give a file with commands. `indelible grade DIR` runs the cases of a folder";
-        let line = format!("{} is a folder: {advice}", path.display());
+        let advice = "pass a script file, or run its test cases with `indelible grade DIR`";
+        let line = format!("{} is a directory: {advice}", path.display());
         return Err(Failure::new(Status::Usage, line));
     }
     Script::open(path).map_err(|error| Failure::file(path, &error))
@@ -94,7 +98,7 @@ pub(crate) fn run(command: MasterCommand, log: String) -> Result<(), Failure> {
     let running =
         master::run_with(&options, script, is_verbose, page.is_some().then_some(&mut journal));
     let done = crate::cli::runtime()?.wait_for(running);
-    let written = page.map_or(Ok(()), |page| page.write("A run of the master", journal));
+    let written = page.map_or(Ok(()), |page| page.write("Replay of a master script", journal));
     done.map_err(|error| match error {
         master::Error::Rig(error) => Failure::from(error),
         master::Error::System(error) if error.kind() == io::ErrorKind::InvalidData => {

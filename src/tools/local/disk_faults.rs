@@ -47,7 +47,8 @@ impl LocalCluster {
         let ports = self.ports.iter().flat_map(|ports| ports.others());
         let free = ports.map(|port| format!("127.0.0.1:{port}"));
         let mut free = free.filter(|address| !taken.contains(address));
-        let none = || Error::System("no port to move to", io::ErrorKind::AddrNotAvailable.into());
+        let none =
+            || Error::System("cannot find a new port", io::ErrorKind::AddrNotAvailable.into());
         let address = free.next().ok_or_else(none)?;
         drop(free);
         self.places[usize::from(node.0)].address = address;
@@ -76,7 +77,7 @@ impl LocalCluster {
         self.kill(node);
         let (store, copy) = (self.store(node), self.copy_of(node));
         let set_back = remove(&store).and_then(|()| copy_folder(&copy, &store));
-        set_back.map_err(|error| Error::System("cannot set a store back", error))
+        set_back.map_err(|error| Error::System("cannot roll back a store", error))
     }
 
     /// Kills a node, and flips one bit in a file of its store. `draw` selects the byte and the bit:
@@ -104,7 +105,7 @@ impl LocalCluster {
             let (at, byte) = written.nth(nth as usize).ok_or(io::ErrorKind::UnexpectedEof)?;
             file.write_all_at(&[byte ^ 1 << bit], at)
         };
-        flip().map_err(|error| Error::System("cannot damage a store", error))
+        flip().map_err(|error| Error::System("cannot flip a bit in a store", error))
     }
 
     fn copy_of(&self, node: NodeId) -> PathBuf {

@@ -2,7 +2,7 @@
 //!
 //! The harness writes framed orders, and reads framed answers, each with the id of its request. The
 //! child runs `indelible chat`, which sends, retransmits and receives by itself. The child exits
-//! when its input pipe closes.
+//! when its input pipe closes, or with an error when a message fails.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -77,7 +77,7 @@ pub struct Driven {
 impl Driven {
     /// Connects to the pipes of a started client process. Needs a surrounding tokio runtime.
     pub(super) fn over(mut process: Process) -> io::Result<Driven> {
-        let no_pipes = || io::Error::other("a driven client needs two pipes");
+        let no_pipes = || io::Error::other("the client's stdin and stdout must be pipes");
         let (stdin, stdout) = process.take_pipes().ok_or_else(no_pipes)?;
         let orders = pipe::Sender::from_owned_fd(OwnedFd::from(stdin))?;
         let answers = pipe::Receiver::from_owned_fd(OwnedFd::from(stdout))?;

@@ -17,7 +17,7 @@ use tokio::task::spawn_local;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
 use super::driven::{Drive, Driving, State, frames};
-use crate::client::{Client, Page, Ticket};
+use crate::client::{self, Client, Page, Ticket};
 use crate::paxos::Slot;
 use crate::services::chat::Message;
 use crate::wire::codec;
@@ -33,19 +33,22 @@ const PIECE_BYTES_MAX: usize = 256 << 10;
 ///
 /// # Errors
 ///
-/// If a pipe fails, or an order cannot be decoded.
+/// If a pipe fails, an order cannot be decoded, or a message is rejected or may be lost.
 pub async fn drive(client: Client, name: Bytes) -> io::Result<()> {
     let stdin = io::stdin().as_fd().try_clone_to_owned()?;
     let stdout = io::stdout().as_fd().try_clone_to_owned()?;
     let mut orders = FramedRead::new(pipe::Receiver::from_owned_fd(stdin)?, frames());
     let answers = FramedWrite::new(pipe::Sender::from_owned_fd(stdout)?, frames());
     let mut pages = client.subscribe(Slot(0)).await.map_err(io::Error::other)?;
-    let mut driver = Driver::new(client, name, answers);
+    let (report, mut failures) = mpsc::unbounded_channel();
+    let mut driver = Driver::new(client, name, answers, report);
     loop {
         tokio::select! {
             // Decided messages are read first, so that an answer covers all of them.
             biased;
             Some(page) = pages.recv() => driver.on_page(page),
+            // No answer can carry an error, so the harness learns of it from the exit.
+            Some(error) = failures.recv() => return Err(describe_failure(&error)),
             () = driver.handed_over() => driver.answer_hand_overs().await?,
             order = orders.next() => match order {
                 Some(frame) => {
@@ -56,6 +59,11 @@ pub async fn drive(client: Client, name: Bytes) -> io::Result<()> {
             },
         }
     }
+}
+
+fn describe_failure(error: &client::Error) -> io::Error {
+    let what = if error.may_have_been_applied() { "may have been lost" } else { "was rejected" };
+    io::Error::other(format!("a message {what}: {error}"))
 }
 
 struct Driver {
@@ -83,10 +91,11 @@ impl Driver {
         client: Client,
         name: Bytes,
         answers: FramedWrite<pipe::Sender, LengthDelimitedCodec>,
+        failures: mpsc::UnboundedSender<client::Error>,
     ) -> Driver {
         let (submit, messages) = mpsc::unbounded_channel();
         let (publish, progress) = watch::channel(Progress::default());
-        spawn_local(submit_all(client, messages, publish));
+        spawn_local(submit_all(client, messages, publish, failures));
         let (hand_overs, log) = (VecDeque::new(), Vec::new());
         Driver { name, answers, submit, sent: 0, progress, hand_overs, log, seen: Slot(0) }
     }
@@ -157,32 +166,36 @@ impl Driver {
 }
 
 /// Submits messages in order, and counts how many have reached a leader and how many have replies.
+/// A failed message never counts as answered, so that the harness cannot mistake it for a success.
 async fn submit_all(
     client: Client,
     mut messages: mpsc::UnboundedReceiver<Bytes>,
     publish: watch::Sender<Progress>,
+    failures: mpsc::UnboundedSender<client::Error>,
 ) {
     let publish = Rc::new(publish);
     while let Some(message) = messages.recv().await {
-        match client.submit(message).await {
-            Ok(ticket) => drop(spawn_local(follow(ticket, Rc::clone(&publish)))),
-            Err(error) => {
-                tracing::error!(target: LOG_TARGET, "a message was not sent: {error}");
-                publish.send_modify(|progress| {
-                    progress.handed_over += 1;
-                    progress.answered += 1;
-                });
+        let submitted = client.submit(message).await;
+        let (publish, failures) = (Rc::clone(&publish), failures.clone());
+        spawn_local(async move {
+            if let Err(error) = follow(submitted, &publish).await {
+                tracing::debug!(target: LOG_TARGET, "a message failed: {error}");
+                // The receiver is gone if an earlier failure has ended the driver.
+                let _ = failures.send(error);
             }
-        }
+        });
     }
 }
 
 /// Updates the progress counts when a message reaches a leader, and when its reply arrives.
-async fn follow(mut ticket: Ticket, publish: Rc<watch::Sender<Progress>>) {
+async fn follow(
+    submitted: Result<Ticket, client::Error>,
+    publish: &watch::Sender<Progress>,
+) -> Result<(), client::Error> {
+    let mut ticket = submitted?;
     ticket.queued().await;
     publish.send_modify(|progress| progress.handed_over += 1);
-    if let Err(error) = ticket.reply().await {
-        tracing::error!(target: LOG_TARGET, "a message may be lost: {error}");
-    }
+    ticket.reply().await?;
     publish.send_modify(|progress| progress.answered += 1);
+    Ok(())
 }

@@ -54,7 +54,7 @@ impl Started {
 #[must_use]
 pub fn check_idle(members: u16, live: &[Option<NodeStatus>]) -> Verdict {
     let Some(answers) = live.iter().cloned().collect::<Option<Vec<NodeStatus>>>() else {
-        return Verdict::Busy("a node does not answer");
+        return Verdict::Busy("a node is not responding");
     };
     let has_majority = answers.len() > usize::from(members) / 2;
     if has_majority { check_with_majority(&answers) } else { check_applied(&answers) }
@@ -68,7 +68,7 @@ pub fn leader(answers: &[NodeStatus]) -> Option<&NodeStatus> {
 }
 
 fn check_with_majority(answers: &[NodeStatus]) -> Verdict {
-    let Some(leader) = leader(answers) else { return Verdict::Busy("nobody leads") };
+    let Some(leader) = leader(answers) else { return Verdict::Busy("there is no leader") };
     let follows = |answer: &NodeStatus| {
         let is_elsewhere = match answer.role {
             Role::Follower | Role::Witness => false,
@@ -78,16 +78,16 @@ fn check_with_majority(answers: &[NodeStatus]) -> Verdict {
         answer.leader == Some(leader.node) && answer.ballot <= leader.ballot && !is_elsewhere
     };
     if !answers.iter().all(follows) {
-        return Verdict::Busy("an election is under way");
+        return Verdict::Busy("an election is in progress");
     }
     if answers.iter().any(|answer| !answer.votes) {
-        return Verdict::Busy("a node does not vote yet");
+        return Verdict::Busy("a node is not voting yet");
     }
     if !leader.holes.is_empty() {
         return Verdict::Holes(leader.node);
     }
     if leader.outstanding > 0 || leader.end > leader.decided {
-        return Verdict::Busy("the leader has something undecided");
+        return Verdict::Busy("the leader has undecided proposals");
     }
     if answers.iter().any(|answer| answer.catching_up || !answer.holes.is_empty()) {
         return Verdict::Busy("a node is catching up");
@@ -105,7 +105,7 @@ fn check_applied(answers: &[NodeStatus]) -> Verdict {
     if answers.iter().all(is_settled) {
         Verdict::Idle(decided)
     } else {
-        Verdict::Busy("what is decided is not applied everywhere")
+        Verdict::Busy("a node has not applied all decided slots")
     }
 }
 

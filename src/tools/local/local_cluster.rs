@@ -25,6 +25,11 @@ use crate::storage::wal::{self, Identity, Store};
 /// options of a cluster, of the master and of the demos are released structs.
 pub(crate) static COMMIT_FLAG: OnceLock<Option<&str>> = OnceLock::new();
 
+/// The flag that lets a node use all free space. The default reserve protects a long-lived cluster;
+/// on a shared disk, it would only make a short run reject its messages.
+#[cfg(feature = "cli")]
+pub(crate) const NO_RESERVE_FLAG: &str = "--min-free=0";
+
 /// The options of a cluster on this machine.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -54,11 +59,11 @@ pub enum Error {
     /// The cluster file could not be written.
     #[error(transparent)]
     Cluster(#[from] cluster::Error),
-    /// A node ended, or did not answer in time. The text quotes the end of its log.
-    #[error("node {0} is not ready: {1}")]
+    /// A node exited, or did not answer in time. The text says which, and quotes its log.
+    #[error("node {} {}", .0.0, .1)]
     NotReady(NodeId, String),
     /// The nodes did not agree on a leader in time.
-    #[error("the cluster is not ready, and has made no progress for {0:?}: {1}")]
+    #[error("the cluster is not ready and has made no progress for {0:?}: {1}")]
     NotIdle(Duration, &'static str),
 }
 
@@ -110,7 +115,7 @@ impl LocalCluster {
         shape: impl FnOnce(Cluster) -> Cluster,
     ) -> Result<LocalCluster, Error> {
         let ports = Ports::reserve(usize::from(options.nodes))
-            .map_err(|error| Error::System("no ports", error))?;
+            .map_err(|error| Error::System("cannot reserve ports", error))?;
         let port = |node| ports.port(usize::from(node));
         let places = (0..options.nodes).map(|node| Place::loopback(port(node))).collect();
         let mut local = LocalCluster::format_at(options, places, shape)?;
@@ -134,7 +139,7 @@ impl LocalCluster {
     ) -> Result<LocalCluster, Error> {
         assert_eq!(usize::from(options.nodes), places.len(), "a place for each node");
         let folder = RunFolder::create(&options.data, options.keep)
-            .map_err(|error| Error::System("cannot make a folder for the run", error))?;
+            .map_err(|error| Error::System("cannot create a directory for the run", error))?;
         let member = |(node, place): (u16, &Place)| Member {
             id: NodeId(node),
             address: place.address.clone(),
@@ -274,7 +279,7 @@ impl LocalCluster {
             format!("--cluster-file={}", self.cluster_file().display()),
             format!("--log={}", self.options.log),
         ];
-        let log = self.folder.path().join(format!("client-{name}.log"));
+        let log = self.client_log_file(name);
         let spawned = Process::spawn(&self.options.program, args, Output::Pipe, &log);
         spawned
             .and_then(driven::Driven::over)
@@ -403,13 +408,26 @@ impl LocalCluster {
     /// Returns the log of a node.
     #[must_use]
     pub fn log(&self, node: NodeId) -> String {
-        let bytes = fs::read(self.log_file(node)).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
+        read_log(&self.log_file(node))
+    }
+
+    /// Returns the log of the client with this name.
+    #[cfg(feature = "cli")]
+    pub(crate) fn client_log(&self, name: &str) -> String {
+        read_log(&self.client_log_file(name))
+    }
+
+    fn client_log_file(&self, name: &str) -> PathBuf {
+        self.folder.path().join(format!("client-{name}.log"))
     }
 
     fn log_file(&self, node: NodeId) -> PathBuf {
         self.folder.path().join(format!("node-{}.log", node.0))
     }
+}
+
+fn read_log(path: &Path) -> String {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
 impl Drop for LocalCluster {

@@ -48,7 +48,7 @@ impl Ports {
                 return Ok(ports);
             }
         }
-        let reason = format!("no {count} free ports outside the ephemeral range");
+        let reason = format!("not enough free ports outside the ephemeral range (need {count})");
         Err(io::Error::new(io::ErrorKind::AddrInUse, reason))
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Each connection is reused for the next query, because a wait polls the nodes often.
 
+use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use tokio::task::JoinSet;
@@ -10,6 +11,7 @@ use super::idle::{self, Started, Verdict};
 use super::local_cluster::{Error, LocalCluster};
 use crate::client::Probe;
 use crate::paxos::NodeId;
+use crate::storage::disk::space::Space;
 use crate::wire::client::{NodeStatus, Order};
 
 /// The timeout of a status query, for every [`NODES_PER_TIMEOUT`] nodes on the machine.
@@ -19,6 +21,9 @@ const NODES_PER_TIMEOUT: u16 = 8;
 
 /// The number of log lines that an error quotes.
 const LOG_TAIL_LINES: usize = 3;
+
+/// The free space below which an error calls the disk full.
+const FULL_DISK_BYTES: u64 = 1 << 20;
 
 /// The initial polling interval.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -76,7 +81,8 @@ impl LocalCluster {
     ///
     /// If the node refuses the order, or does not answer.
     pub async fn order(&mut self, node: NodeId, order: Order) -> Result<(), String> {
-        let mut probe = self.probe(node).await.ok_or_else(|| "it does not answer".to_owned())?;
+        let mut probe =
+            self.probe(node).await.ok_or_else(|| "the node is not responding".to_owned())?;
         let outcome = probe.order(order).await.map_err(|error| error.to_string())?;
         self.nodes[usize::from(node.0)].probe = Some(probe);
         outcome
@@ -98,7 +104,7 @@ impl LocalCluster {
         let mut pause = Pause::default();
         while self.status(node).await.is_none() {
             if !self.is_alive(node) || Instant::now() > until {
-                return Err(Error::NotReady(node, self.log_tail(node)));
+                return Err(self.failure_of(node));
             }
             pause.wait().await;
         }
@@ -124,11 +130,11 @@ impl LocalCluster {
             }
             let why = match idle::check_idle(self.cluster().members(), &answers) {
                 Verdict::Idle(_) => return Ok(()),
-                Verdict::Holes(_) => "there are holes",
+                Verdict::Holes(_) => "the log has gaps",
                 Verdict::Busy(why) => why,
             };
             if let Some(dead) = alive.iter().find(|node| !self.is_alive(**node)) {
-                return Err(Error::NotReady(*dead, self.log_tail(*dead)));
+                return Err(self.failure_of(*dead));
             }
             if Instant::now() > until {
                 return Err(Error::NotIdle(timeout, why));
@@ -137,11 +143,25 @@ impl LocalCluster {
         }
     }
 
-    /// Returns the last lines of a node's log, for errors.
-    fn log_tail(&self, node: NodeId) -> String {
-        let log = self.log(node);
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join(" | ")
+    /// Returns the error for a node that has exited or does not answer.
+    pub(crate) fn failure_of(&mut self, node: NodeId) -> Error {
+        let what = match self.ended(node) {
+            Some(status) => self.describe_exit(status, &self.log(node)),
+            None => format!("did not respond in time{}", quote_log(&self.log(node))),
+        };
+        Error::NotReady(node, what)
+    }
+
+    /// Describes the unexpected exit of a child with this log. The text follows the child's name.
+    pub(crate) fn describe_exit(&self, status: ExitStatus, log: &str) -> String {
+        // On a full disk, the child could not write the cause to its log.
+        let disk = match Space::of(self.folder()) {
+            Some(space) if space.free < FULL_DISK_BYTES => {
+                format!("; the disk that holds {} is full", self.folder().display())
+            }
+            _ => String::new(),
+        };
+        format!("exited unexpectedly ({status}){disk}{}", quote_log(log))
     }
 
     async fn probe(&mut self, node: NodeId) -> Option<Probe> {
@@ -162,6 +182,13 @@ impl LocalCluster {
             STATUS_TIMEOUT * u32::from((self.cluster().members() / NODES_PER_TIMEOUT).max(1));
         async move { Probe::dial(&address?, &name, timeout).await.ok() }
     }
+}
+
+/// Returns a clause that quotes the last lines of a log, or nothing if the log is empty.
+fn quote_log(log: &str) -> String {
+    let lines: Vec<&str> = log.lines().collect();
+    let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join(" | ");
+    if tail.is_empty() { tail } else { format!("; its log ends with: {tail}") }
 }
 
 /// An exponential backoff for polling a condition.

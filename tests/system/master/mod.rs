@@ -2,6 +2,7 @@
 
 mod cases;
 mod commit;
+mod failures;
 mod grade;
 mod process;
 mod random_scripts;
@@ -13,6 +14,7 @@ pub(crate) fn tests() -> Vec<Trial> {
     let parts = [
         cases::tests(),
         commit::tests(),
+        failures::tests(),
         grade::tests(),
         process::tests(),
         random_scripts::tests(),

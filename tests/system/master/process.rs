@@ -21,7 +21,6 @@ type Body = fn() -> Result<(), Failed>;
 pub(crate) fn tests() -> Vec<Trial> {
     let all: [(&str, Body); 18] = [
         ("a_stopped_server_does_not_stop_the_room", stopped_servers),
-        ("a_server_killed_from_outside_comes_back", killed_from_outside),
         ("a_killed_master_leaves_no_process_and_its_folder_goes", killed_master),
         ("a_master_that_nobody_reads_ends", nobody_reads),
         ("two_masters_live_side_by_side", side_by_side),
@@ -29,6 +28,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         ("ports_are_kept_and_not_ephemeral", ports),
         ("the_end_of_input_waits_for_nothing", end_waits_for_nothing),
         ("a_data_folder_that_cannot_be_written_is_no_hindrance", unwritable_data),
+        ("runs_share_no_parent_in_the_temporary_directory", shared_temporary),
         ("kept_folders_are_kept", retained_folders),
         ("a_bomb_of_zero_has_gone_off_when_the_next_command_comes", bomb_of_zero),
         ("the_command_is_plain_words", plain_words),
@@ -49,7 +49,7 @@ pub(crate) fn tests() -> Vec<Trial> {
 
 /// Starts a master with this number of servers and clients, and waits until it has printed a first
 /// message.
-fn started(data: &Path, servers: usize, clients: usize) -> Result<Master, Failed> {
+pub(super) fn started(data: &Path, servers: usize, clients: usize) -> Result<Master, Failed> {
     let mut master = Master::start(data)?;
     master.say(&format!("start {servers} {clients}"))?;
     master.say("sendMessage 0 first")?;
@@ -73,7 +73,7 @@ fn large_room() -> Result<(), Failed> {
 }
 
 /// Returns the server processes of a master.
-fn servers(master: &Master) -> Result<Vec<Process>, Failed> {
+pub(super) fn servers(master: &Master) -> Result<Vec<Process>, Failed> {
     let mut found = master.process()?.descendants();
     found.retain(|process| process.arguments().get(1).is_some_and(|word| word == "node"));
     found.sort();
@@ -128,20 +128,6 @@ fn shows(master: &mut Master, log: &[String]) -> Result<(), Failed> {
         }
     }
     Err("nothing was decided while one of three servers stood still".into())
-}
-
-/// The server is killed by a signal, not by a command. The master must notice its death, and
-/// restart it on command.
-fn killed_from_outside() -> Result<(), Failed> {
-    let data = data()?;
-    let master = started(data.path(), 1, 1)?;
-    let servers = servers(&master)?;
-    servers.iter().for_each(|server| server.signal(Signal::KILL));
-    assert_eq!(survivors(&servers, TIMEOUT), []);
-    let script = b"restartServer 0\nsendMessage 0 second\nallClear\nprintChatLog 0\n";
-    let finished = master.finish(script, TIMEOUT)?.cleanly()?;
-    assert_eq!(String::from_utf8_lossy(&finished.output), "0 0: first\n1 0: second\n");
-    Ok(())
 }
 
 fn killed_master() -> Result<(), Failed> {
@@ -240,6 +226,34 @@ fn unwritable_data() -> Result<(), Failed> {
     Ok(())
 }
 
+/// Fails if runs share a parent directory, whose owner would lock out other users. Also fails if a
+/// killed run's directory stays, or if a run removes a directory of a different program.
+fn shared_temporary() -> Result<(), Failed> {
+    let temporary = data()?;
+    let start = || -> Result<Master, Failed> {
+        let mut command = indelible("master --data /proc/no-such-folder");
+        command.env("TMPDIR", temporary.path());
+        let mut master = Master::of(command)?;
+        master.say("start 1 1\nsendMessage 0 first\nallClear\nprintChatLog 0")?;
+        assert_eq!(master.line(TIMEOUT)?, "0 0: first");
+        Ok(master)
+    };
+    let killed = start()?;
+    let created = entries(temporary.path())?;
+    assert!(matches!(&created[..], [run] if run.join("cluster.toml").exists()), "{created:?}");
+    let family = killed.process()?.descendants();
+    killed.process()?.signal(Signal::KILL);
+    assert_eq!(survivors(&family, TIMEOUT), []);
+    drop(killed);
+
+    let foreign = temporary.path().join("run-1-foreign");
+    std::fs::create_dir(&foreign)?;
+    std::fs::write(foreign.join("lock"), "")?;
+    start()?.finish(b"", TIMEOUT)?.cleanly()?;
+    assert_eq!(entries(temporary.path())?, [foreign]);
+    Ok(())
+}
+
 fn retained_folders() -> Result<(), Failed> {
     let data = data()?;
     let master = Master::start_with(data.path(), &["--keep"])?;
@@ -331,7 +345,7 @@ fn too_long() -> Result<(), Failed> {
     assert_eq!(output, format!("0 0: {}\n1 0: short\n", "x".repeat(most)));
     let errors = String::from_utf8_lossy(&finished.errors);
     let lines: Vec<_> = errors.lines().collect();
-    let bytes = format!("line 3: a message of {} bytes is not sent: {most} is", most + 1);
+    let bytes = format!("line 3: cannot send a message of {} bytes: the limit is {most}", most + 1);
     assert!(lines.len() == 2 && lines[0].contains(&bytes), "{errors}");
     assert!(lines[1].contains("line 4: longer than"), "{errors}");
     assert!(finished.status.success(), "{}", finished.status);
@@ -349,7 +363,7 @@ fn ignored_lines() -> Result<(), Failed> {
     let verbose = verbose.finish(script.as_bytes(), TIMEOUT)?;
     assert_eq!([&*quiet.output, &*verbose.output], [b"0 0: hello\n"; 2]);
     let errors = String::from_utf8_lossy(&verbose.errors);
-    let reasons = ["line 2: \"crashserver 0\" is ignored", "no server 7", "the server is running"];
+    let reasons = ["line 2: ignoring \"crashserver 0\"", "no server 7", "is already running"];
     assert_eq!(errors.lines().count(), reasons.len(), "{errors}");
     assert!(errors.lines().zip(reasons).all(|(line, reason)| line.contains(reason)), "{errors}");
     for (folder, file) in [("tests", "a.test"), ("solutions", "a.sol")] {
@@ -358,7 +372,7 @@ fn ignored_lines() -> Result<(), Failed> {
     }
     std::fs::write(data.path().join("COMMAND"), "cat; echo")?;
     let graded = indelible("grade tests --limit 60s").current_dir(data.path()).run()?;
-    graded.prints(0, "1 passed")?.fails(0, "tests/a.test: line 3: \"crashServer 7\" is ignored")?;
+    graded.prints(0, "1 passed")?.fails(0, "tests/a.test: line 3: ignoring \"crashServer 7\"")?;
     Ok(())
 }
 
