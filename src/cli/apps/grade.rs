@@ -6,10 +6,12 @@
 
 mod capture;
 mod orphans;
+mod process_group;
 
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +19,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use self::capture::{Capture, End};
+use self::process_group::ProcessGroup;
 use super::replay::{self, RunPage};
+use crate::apps::master::counted;
 use crate::apps::master::expected_output::{OutputMatch, compare, count_differences, diff};
 use crate::apps::master::ignored::Checker;
 use crate::cli::common::exit::{Failure, Status};
@@ -33,17 +37,19 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of bytes by which an output may exceed twice the expected one.
 const OUTPUT_MARGIN_BYTES: usize = 1 << 20;
 
-/// Run test cases for `indelible master`, as a grader does.
+/// Run test cases against `indelible master`, as a grader would.
 ///
-/// A case is a pair of files: NAME.test has the commands, and NAME.sol the expected output. Both
-/// are in one folder, or they are tests/NAME.test and solutions/NAME.sol. `grade` runs the command
-/// line in the file COMMAND for each case, or `indelible master` if this folder has no such file.
-/// It warns of lines that the master ignores. After a case, it kills what that case has started.
+/// A test case is a pair of files: NAME.test contains the commands, and NAME.sol the expected
+/// output. Put both in one directory, or in tests/NAME.test and solutions/NAME.sol. For each case,
+/// `grade` runs the command line in the file COMMAND, or `indelible master` if the current
+/// directory has no such file. It warns about lines that the master would ignore. After each case,
+/// it kills every process that the case started.
 ///
-/// Prints a line for each case: `pass`, `lines` or `FAIL`, and the time it took. `lines` means that
-/// the output has the right set of lines, which the grader accepts. Their order may differ, and
-/// repeated lines may be missing or extra: `grade` says how many. A case fails at once if its
-/// output exceeds twice the expected size by 1 MiB. Exit status 1 if a case failed.
+/// Prints one line per case with the verdict (`pass`, `lines` or `FAIL`) and the elapsed time.
+/// `lines` means that the output has the expected set of lines, which the course's grader accepts:
+/// the order may differ, and `grade` reports how many repeated lines are missing or extra. A case
+/// fails immediately if its output exceeds twice the expected size plus 1 MiB. Exits with status 1
+/// if any case failed.
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -52,10 +58,10 @@ Examples:
   indelible grade tests/cases --replay failed.html
   indelible grade tests/cases --only bomb --times 10 --busy 1 --keep /tmp/answers")]
 pub(crate) struct GradeArgs {
-    /// Files NAME.test, folders with cases, or the folder that holds tests/ and solutions/
+    /// NAME.test files, directories of test cases, or the parent of tests/ and solutions/
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<PathBuf>,
-    /// Folder that has the file COMMAND. The command line runs there [default: .]
+    /// Directory that contains the file COMMAND, and in which the command runs [default: .]
     #[arg(long, env = "INDELIBLE_ROOT", value_name = "DIR")]
     root: Option<PathBuf>,
     /// Run only the cases whose names contain this text
@@ -65,17 +71,17 @@ pub(crate) struct GradeArgs {
     /// Number of times to run each case
     #[arg(long, env = "INDELIBLE_TIMES", default_value_t = 1)]
     times: u32,
-    /// Time that a case may take
+    /// Time limit for each case
     #[arg(long, env = "INDELIBLE_LIMIT", default_value = "10s", value_name = "DUR")]
     limit: humantime::Duration,
-    /// Number of threads that keep the machine busy meanwhile
+    /// Number of busy-looping threads to run during the tests, to simulate CPU load
     #[arg(long, env = "INDELIBLE_BUSY", default_value_t = 0, value_name = "THREADS")]
     busy: usize,
-    /// Keep the outputs in this folder
+    /// Save each case's output in this directory
     #[arg(long, env = "INDELIBLE_ANSWERS", value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// Write a web page that explains the first case that fails, as `master --replay` does. If all
-    /// cases pass, there is no such file afterwards
+    /// Write an HTML replay of the first failed case, like `master --replay`. If all cases pass,
+    /// the file is removed
     #[arg(long, env = REPLAY_VARIABLE, value_name = "FILE")]
     replay: Option<PathBuf>,
 }
@@ -125,7 +131,7 @@ pub(crate) fn run(args: &GradeArgs) -> Result<(), Failure> {
     writeln!(io::stdout(), "{passed} passed, {failed} failed").map_err(system)?;
     match failed {
         0 => Ok(()),
-        failed => Err(Failure::new(Status::Failed, format!("{failed} cases failed"))),
+        failed => Err(Failure::new(Status::Failed, counted(failed as u64, "case") + " failed")),
     }
 }
 
@@ -142,11 +148,11 @@ fn command(args: &GradeArgs) -> Result<String, Failure> {
         return text::decode(&read(&file)?).map_err(|error| unreadable(&file, &error));
     }
     if args.root.is_some() {
-        let advice = "It must hold the command line that starts the master";
+        let advice = "It must contain the command line that starts the master";
         let line = format!("{}: no such file. {advice}", file.display());
         return Err(Failure::new(Status::Missing, line));
     }
-    logging::print("indelible: this folder has no file COMMAND: the cases run `indelible master`");
+    logging::print("indelible: no COMMAND file in the current directory; using `indelible master`");
     let program = super::program()?.to_string_lossy().replace('\'', r"'\''");
     Ok(format!("exec '{program}' master"))
 }
@@ -162,7 +168,7 @@ fn cases(paths: &[PathBuf], only: &str) -> Result<Vec<Case>, Failure> {
     scripts.dedup();
     scripts.retain(|script| name_of(script).contains(only));
     if scripts.is_empty() {
-        let line = format!("--only {only}: no case has this text in its name");
+        let line = format!("--only {only}: no test case name contains this text");
         return Err(Failure::new(Status::Missing, line));
     }
     let mut cases = scripts.iter().map(|it| read_case(it)).collect::<Result<Vec<_>, _>>()?;
@@ -191,8 +197,8 @@ fn scripts_at(path: &Path) -> Result<Vec<PathBuf>, Failure> {
         scripts.retain(|script| script.file_stem() == name);
     }
     if scripts.is_empty() {
-        let advice = "Give a file NAME.test, or a folder with such files";
-        let line = format!("{}: there is no case here. {advice}", path.display());
+        let advice = "Pass a NAME.test file, or a directory that contains such files";
+        let line = format!("{}: no test cases found. {advice}", path.display());
         return Err(Failure::new(Status::Missing, line));
     }
     Ok(scripts)
@@ -220,7 +226,7 @@ fn solution_of(script: &Path) -> Result<PathBuf, Failure> {
     found.ok_or_else(|| {
         let beside = script.with_extension("sol");
         let apart = tests.join("../solutions").join(format!("{}.sol", name_of(script)));
-        let line = format!("{}: no such file, and no {} either", beside.display(), apart.display());
+        let line = format!("{}: no such file (also tried {})", beside.display(), apart.display());
         Failure::new(Status::Missing, line)
     })
 }
@@ -308,8 +314,8 @@ fn run_all(
                     replay::add_failure(&page, &case.name, &case.expected, &outcome.answer)?;
                 }
                 let line = match page.exists() {
-                    true => format!("the page of this run is {}", page.display()),
-                    false => "there is no page: no `indelible master` has written one".to_owned(),
+                    true => format!("replay written to {}", page.display()),
+                    false => "no replay was written; only `indelible master` writes one".to_owned(),
                 };
                 writeln!(io::stdout(), "      {line}")?;
             }
@@ -340,11 +346,11 @@ fn report(case: &Case, outcome: &Outcome) -> (bool, String) {
     match outcome.end {
         End::Closed => (),
         End::TimedOut => {
-            report += "\n      the time is over, and a process still has its standard output open";
+            report += "\n      timed out: a process still has standard output open";
         }
         End::TooLong => {
             // Writing to a string cannot fail.
-            let _ = write!(report, "\n      the output is cut at {} bytes", outcome.answer.len());
+            let _ = write!(report, "\n      output truncated at {} bytes", outcome.answer.len());
         }
     }
     if !is_quiet {
@@ -366,8 +372,10 @@ fn run_case(
     limit: Duration,
     page: Option<&Path>,
 ) -> io::Result<Outcome> {
+    let group = ProcessGroup::create()?;
     let began = Instant::now();
     let mut shell = Command::new("sh")
+        .process_group(group.id())
         .env_remove(REPLAY_VARIABLE)
         .envs(page.map(|page| (REPLAY_VARIABLE, page)))
         .args(["-c", command])
@@ -528,7 +536,7 @@ mod tests {
         assert!(!passed && text.contains("standard error: oh"), "{text}");
         let slow = outcome("echo a; exec sleep 60", b"", Duration::from_secs(1));
         let (passed, text) = report(&case(b"a\n"), &slow);
-        assert!(!passed && text.contains("the time is over"), "{text}");
+        assert!(!passed && text.contains("timed out"), "{text}");
         assert!(slow.took < Duration::from_secs(30), "the shell was killed");
         let fine = outcome("echo a", b"", AMPLE);
         assert!(report(&case(b"a\n"), &fine).0);

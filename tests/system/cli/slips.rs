@@ -102,10 +102,10 @@ async fn case_file() -> Result<(), Failed> {
     for (line, status, words) in [
         ("master .", USAGE, "indelible grade DIR"),
         ("master two.test", MISSING, "two.test: No such file"),
-        ("grade two.test", MISSING, "Give a file NAME.test"),
+        ("grade two.test", MISSING, "Pass a NAME.test file"),
         ("grade unsolved.test", MISSING, "unsolved.sol: no such file"),
-        ("grade . --only One", MISSING, "no case has this text"),
-        ("grade one --root .", MISSING, "COMMAND: no such file. It must hold"),
+        ("grade . --only One", MISSING, "no test case name contains this text"),
+        ("grade one --root .", MISSING, "COMMAND: no such file. It must contain"),
     ] {
         is_led_on(folder, line, status, words)?;
     }

@@ -1,15 +1,52 @@
 //! Tests of which processes `grade` ends.
 
 use std::fs;
+use std::os::unix::process::CommandExt;
 
 use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 
-use crate::support::processes::Process;
-use crate::support::{PROGRAM, Run, command, data};
+use crate::support::processes::{Process, survivors};
+use crate::support::{PROGRAM, Run, TIMEOUT, command, data, indelible, test, until};
 
 pub(super) fn tests() -> Vec<Trial> {
-    vec![Trial::test("master::grade::a_case_leaves_no_process_and_others_live_on", leftovers)]
+    vec![
+        Trial::test("master::grade::a_case_leaves_no_process_and_others_live_on", leftovers),
+        Trial::test("master::grade::a_case_that_kills_its_group_is_graded", kills_its_group),
+        test("master::grade::a_case_ends_when_grade_is_terminated", terminated),
+    ]
+}
+
+fn submission(command: &str) -> Result<tempfile::TempDir, Failed> {
+    let folder = data()?;
+    for (name, text) in [("COMMAND", command), ("a.test", ""), ("a.sol", "a")] {
+        fs::write(folder.path().join(name), text)?;
+    }
+    Ok(folder)
+}
+
+/// Fails if a case shares the process group of `grade`. That group excludes the test itself.
+fn kills_its_group() -> Result<(), Failed> {
+    let folder = submission("echo a; kill 0")?;
+    let mut grade = indelible("grade a.test --times 2 --limit 60s");
+    grade.process_group(0).current_dir(&folder).run()?.prints(0, "2 passed")?;
+    Ok(())
+}
+
+/// Ctrl-C does not reach the group of a case. Fails if the case then outlives `grade`.
+async fn terminated() -> Result<(), Failed> {
+    let folder = submission("sleep 300 & echo $! > server; wait")?;
+    let mut grade = indelible("grade a.test --limit 300s").current_dir(&folder).start()?;
+    let started = async || {
+        let pid = fs::read_to_string(folder.path().join("server")).unwrap_or_default();
+        Ok(pid.trim().parse().ok().and_then(Process::of))
+    };
+    let server = until("the case starts", started).await?;
+    grade.signal(Signal::TERM)?;
+    let left = survivors(&[server], TIMEOUT);
+    server.signal(Signal::KILL);
+    assert_eq!(left, []);
+    Ok(())
 }
 
 /// Waits for the end of a detached process. Then leaves a daemon behind, whose child is `server`.

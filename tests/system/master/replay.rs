@@ -86,7 +86,7 @@ fn graded() -> Result<(), Failed> {
             .run()
     };
     let out = grade("")?.prints(1, "1 passed, 2 failed")?.out;
-    assert_eq!(out.matches("the page of this run is").count(), 1, "{out}");
+    assert_eq!(out.matches("replay written to").count(), 1, "{out}");
     let failure = "The case “b” fails. The first difference is in line 1: the solution has \
                    “0 0: other”, and the output has “0 0: b”. They differ at byte 6.";
     check_page(&folder.join("run.html"), &[r#""value":"0: b""#, failure])?;
