@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::trace_reader::TraceReader;
 use super::{Error, Options, harness, proof};
-use crate::apps::master::termination_signal;
+use crate::apps::master::{counted, termination_signal};
 use crate::apps::replay::recorder::{DOWN, Recorder};
 use crate::apps::replay::trace_file::Event;
 use crate::apps::web::button_key::ButtonKey;
@@ -34,6 +34,7 @@ use crate::paxos::{NodeId, Slot};
 use crate::tools::blocking::Blocking;
 use crate::tools::load::storm::Storm;
 use crate::tools::local::journal::now_us;
+use crate::tools::local::local_cluster::NO_RESERVE_FLAG;
 use crate::tools::local::{self, LocalCluster};
 use crate::wire::client::Order;
 use links::Links;
@@ -109,14 +110,21 @@ pub async fn play(
     let mut live = Live::open(options, feed)?;
     let (url, fragment) = (http::url(address), key.as_ref().map(ButtonKey::fragment));
     let link = format!("{url}/{}", fragment.unwrap_or_default());
-    writeln!(out, "Five nodes run. Watch them and break them: {link}")?;
+    writeln!(out, "Five nodes are running. Watch them and inject faults at {link}")?;
     if key.is_some() {
         let port = address.port();
-        writeln!(out, "The key in this link gives the buttons. Others watch at port {port}.")?;
+        writeln!(
+            out,
+            "The key in this link unlocks the buttons. Others can watch on port {port}."
+        )?;
     }
     let file = live.cluster.cluster_file();
-    writeln!(out, "Talk with them: indelible chat -f {} --name ann", file.display())?;
-    writeln!(out, "Ctrl-C ends them and removes their files.")?;
+    writeln!(
+        out,
+        "To send your own messages, run: indelible chat -f {} --name ann",
+        file.display()
+    )?;
+    writeln!(out, "Press Ctrl-C to stop the nodes and remove their files.")?;
     out.flush()?;
     let mut ticker = tokio::time::interval(REFRESH_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -161,15 +169,16 @@ fn serve(
             io::Result::Ok(())
         });
         if let Err(error) = served {
-            tracing::warn!(target: LOG_TARGET, "the page ends: {error}");
+            tracing::warn!(target: LOG_TARGET, "stopped serving the live view: {error}");
         }
     })
 }
 
 impl<'o> Live<'o> {
     fn open(options: &'o Options, feed: Arc<Feed>) -> Result<Live<'o>, Error> {
-        let cluster =
+        let mut cluster =
             LocalCluster::format(local::Options { allow_faults: true, ..options.local(NODES) })?;
+        cluster.set_flags(&[NO_RESERVE_FLAG]);
         let storm = Storm::start(cluster.cluster(), CLIENTS);
         let rate = 1;
         storm.set_rate(rate);
@@ -232,9 +241,9 @@ impl<'o> Live<'o> {
         let node = |id: u16| Some(NodeId(id)).filter(|_| id < NODES);
         let all = harness::replicas(&self.cluster);
         match press {
-            Press::Kill(id) => self.kill(&Vec::from_iter(node(id)), "You kill"),
-            Press::KillLeader => self.kill(&Vec::from_iter(self.recorder.leader()), "You kill"),
-            Press::KillAll => self.kill(&all, "You kill"),
+            Press::Kill(id) => self.kill(&Vec::from_iter(node(id)), "You killed"),
+            Press::KillLeader => self.kill(&Vec::from_iter(self.recorder.leader()), "You killed"),
+            Press::KillAll => self.kill(&all, "You killed"),
             Press::Start(id) => {
                 if let Some(node) = node(id) {
                     self.start(node, LocalCluster::start)?;
@@ -247,7 +256,7 @@ impl<'o> Live<'o> {
             Press::Connect(id) => self.cut(node(id), false),
             Press::Wipe(id) => {
                 if let Some(node) = node(id) {
-                    self.kill(&[node], "You wipe the disk of");
+                    self.kill(&[node], "You wiped the disk of");
                     self.cluster.wipe(node)?;
                     self.wiped.insert(node);
                     self.start(node, LocalCluster::replace)?;
@@ -259,17 +268,17 @@ impl<'o> Live<'o> {
             Press::Skip => {
                 if let Some(leader) = self.order_leader(Order::Skip(1)).await {
                     let name = leader.0;
-                    self.caption(format!("You order node {name} to leave the next slot empty."));
+                    self.caption(format!("You told node {name} to leave the next slot empty."));
                 }
             }
             Press::Lose(is_lossy) => {
                 self.links.lose(is_lossy, &self.up);
-                let what = if is_lossy { "lose 1 message in 10" } else { "lose no more messages" };
-                self.caption(format!("All nodes {what}."));
+                let what = if is_lossy { "now drop 10% of their" } else { "no longer drop" };
+                self.caption(format!("The nodes {what} messages."));
             }
             Press::Rate(rate) => self.set_rate(rate.min(1000)),
             Press::Check => {
-                self.kill(&all, "You kill");
+                self.kill(&all, "You killed");
                 self.check();
                 self.start_all()?;
             }
@@ -296,8 +305,8 @@ impl<'o> Live<'o> {
     fn pause(&mut self, node: Option<NodeId>, is_paused: bool) {
         let Some(node) = node.filter(|node| self.up.contains(node)) else { return };
         let (what, does) = match is_paused {
-            true => (self.paused.insert(node), "stands still"),
-            false => (self.paused.remove(&node), "goes on"),
+            true => (self.paused.insert(node), "is paused"),
+            false => (self.paused.remove(&node), "has resumed"),
         };
         if !what {
             return;
@@ -315,14 +324,14 @@ impl<'o> Live<'o> {
     fn cut(&mut self, node: Option<NodeId>, is_cut: bool) {
         let Some(node) = node else { return };
         self.links.cut(node, is_cut, &self.up);
-        let does = if is_cut { "is cut off from the others" } else { "reaches the others again" };
+        let does = if is_cut { "is isolated from its peers" } else { "is connected again" };
         self.caption(format!("Node {} {does}.", node.0));
     }
 
     fn send_one(&mut self) {
         self.set_rate(0);
         // The page switches to slow motion when it receives this exact caption.
-        self.caption("You send one line.".to_owned());
+        self.caption("You sent one message.".to_owned());
         self.storm.send_one();
     }
 
@@ -342,17 +351,18 @@ impl<'o> Live<'o> {
     fn check(&mut self) {
         self.show_state();
         let acknowledged = self.storm.acknowledgements();
-        let count = acknowledged.len();
+        let count = counted(acknowledged.len() as u64, "acknowledged message");
         match proof::prove(&self.options.program, &self.cluster, &acknowledged) {
             Ok(audited) => {
                 let text = format!(
-                    "Nothing is lost: each of the {count} acknowledged lines stands at its slot on \
-                     a majority of the disks."
+                    "Nothing was lost: found {count} on a majority of the disks. The LINES column \
+                     can be lower, because it omits messages that are stored as votes but not yet \
+                     marked as decided."
                 );
                 let details = format!("$ indelible {}\n{}", audited.command, audited.said);
                 self.feed.prove(&text, &details);
             }
-            Err(error) => self.feed.prove("The check fails.", &error.to_string()),
+            Err(error) => self.feed.prove("The check failed.", &error.to_string()),
         }
     }
 
@@ -368,7 +378,7 @@ impl<'o> Live<'o> {
             if let Err(error) = trace.read() {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "the trace of node {} ends here: {error}", node.0
+                    "cannot read the rest of the trace of node {}: {error}", node.0
                 );
                 *trace = TraceReader::new(trace.path().with_extension("ended"), false);
             }
@@ -404,12 +414,12 @@ impl<'o> Live<'o> {
                 let last = log.lines().last().unwrap_or_default();
                 let sentence = match (status.code(), self.bomb_target.take_if(|it| *it == node)) {
                     (None, Some(_)) => format!(
-                        "Node {} is killed in mid-write. Its proposal has left, and its own disk \
-                         may not have it.",
+                        "Node {} was killed mid-write. It had sent its proposal, but may not have \
+                         written it to its own disk.",
                         node.0
                     ),
-                    (Some(code), _) => format!("Node {} ended with status {code}: {last}", node.0),
-                    (None, None) => format!("Somebody killed node {}.", node.0),
+                    (Some(code), _) => format!("Node {} exited with status {code}: {last}", node.0),
+                    (None, None) => format!("Node {} was killed by a signal.", node.0),
                 };
                 self.recorder.end(now_us(), &[node], sentence);
                 self.mark_down(node);
@@ -421,7 +431,7 @@ impl<'o> Live<'o> {
         let decided = self.recorder.decided();
         if moments.len() > MOMENTS_MAX {
             let rate = decided.since(decided_before) as f64 / before.elapsed().as_secs_f64();
-            let text = format!("{rate:.0} slots a second: too fast to draw each.");
+            let text = format!("{rate:.0} slots per second: too many to draw individually.");
             moments = self.recorder.sum_up(until_us, text);
         }
         self.last_refresh = (Instant::now(), decided);

@@ -248,7 +248,7 @@ pub(crate) async fn serve_tab<Command: DeserializeOwned>(
             message = socket.recv() => {
                 let Some(Ok(message)) = message else { return };
                 if rate.try_take().is_err() {
-                    let reason = format!("More than {MESSAGES_MAX} messages in 10 s.").into();
+                    let reason = format!("Sent over {MESSAGES_MAX} commands in 10 s.").into();
                     let frame = CloseFrame { code: close_code::POLICY, reason };
                     // The connection ends either way.
                     let _ = socket.send(Message::Close(Some(frame))).await;

@@ -94,16 +94,18 @@ async fn breaks() -> Result<(), Failed> {
     browser.go(&format!("http://{}/", live.address))?;
     let banner =
         |text: &str| format!("document.querySelector('#news').textContent.includes('{text}')");
-    browser.wait_for(&banner("leads. 5 of 5"))?;
+    browser.wait_for(&banner("is the leader. 5 of 5"))?;
     browser.wait_for("document.querySelectorAll('.decided').length > 12")?;
+    browser
+        .wait_for("document.querySelector('#key').innerText.includes('indicates the ballot')")?;
     let before = browser.run("return document.querySelector('#news').textContent[5]")?;
     click(&browser, "Kill the leader")?;
-    browser.wait_for(&banner("leads. 4 of 5"))?;
+    browser.wait_for(&banner("is the leader. 4 of 5"))?;
     let leader = browser.run("return document.querySelector('#news').textContent[5]")?;
     assert_ne!(leader, before);
     // The keyboard alone is enough: a number picks the node, and S starts it.
     browser.press(&format!("{}s", before.as_str().unwrap_or_default()))?;
-    browser.wait_for(&banner("leads. 5 of 5"))?;
+    browser.wait_for(&banner("is the leader. 5 of 5"))?;
     assert_eq!(browser.spoken(".acts button")?, ("button".to_owned(), "Kill node 0".to_owned()));
 
     // The window of a browser on a screen of 1366 × 768.
@@ -111,12 +113,11 @@ async fn breaks() -> Result<(), Failed> {
     browser.command("Emulation.setDeviceMetricsOverride", &laptop)?;
     browser
         .wait_for("(it => it.scrollHeight <= it.clientHeight)(document.querySelector('main'))")?;
-    click(&browser, "Send one line, slowly")?;
+    click(&browser, "Send one message slowly")?;
     let current = "document.querySelector('#steps [aria-current]').textContent";
-    browser.wait_for(&format!("{current}.includes('You send one line')"))?;
-    let is_decided =
-        "/You send one line.*majority: slot/s.test(document.querySelector('#steps').textContent)";
-    browser.wait_for(is_decided)?;
+    browser.wait_for(&format!("{current}.includes('You sent one message')"))?;
+    let steps = "document.querySelector('#steps').textContent";
+    browser.wait_for(&format!("/You sent one message.*majority: slot/s.test({steps})"))?;
     click(&browser, "1")?;
 
     let phone = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
@@ -125,7 +126,7 @@ async fn breaks() -> Result<(), Failed> {
     browser.command("Emulation.clearDeviceMetricsOverride", &json!({}))?;
 
     click(&browser, "Kill all")?;
-    browser.wait_for(&banner("0 of 5 nodes run. Nothing can be decided until 3 run."))?;
+    browser.wait_for(&banner("0 of 5 nodes are up. Writes are blocked until 3 are up."))?;
     browser.wait_for("document.querySelectorAll('#grid tr.down').length === 5")?;
     let shown = browser.run(include_str!("live.js"))?;
     for node in 0..5 {
@@ -134,13 +135,13 @@ async fn breaks() -> Result<(), Failed> {
             .map_err(|why| format!("node {node}: {why}"))?;
     }
     click(&browser, "Start all")?;
-    browser.wait_for(&banner("leads. 5 of 5"))?;
+    browser.wait_for(&banner("is the leader. 5 of 5"))?;
 
     click(&browser, "Check the disks")?;
     click(&browser, "Check")?;
     browser.wait_for("document.querySelector('dialog pre')?.textContent.includes('proved')")?;
     click(&browser, "Close")?;
-    browser.wait_for(&banner("leads. 5 of 5"))?;
+    browser.wait_for(&banner("is the leader. 5 of 5"))?;
     drop(browser);
     live.end().await
 }
@@ -166,13 +167,13 @@ async fn wipes() -> Result<(), Failed> {
         };
         timeout(TIMEOUT, waiting).await.map_err(|_| format!("no news: {expected}"))?
     };
-    press(&[], "leads. 5 of 5").await?;
+    press(&[], "is the leader. 5 of 5").await?;
     let kills = [r#"{"kill":2}"#, r#"{"kill":3}"#, r#"{"kill":4}"#];
     let (wipe, starts) = ([r#"{"wipe":2}"#], [r#""start_all""#]);
-    press(&[&kills[..], &wipe].concat(), "3 of 5 nodes run, but a wiped node").await?;
-    press(&starts, "leads. 5 of 5").await?;
+    press(&[&kills[..], &wipe].concat(), "3 of 5 nodes are up, but a wiped node").await?;
+    press(&starts, "is the leader. 5 of 5").await?;
     press(&[], "what the others have reported").await?;
-    press(&kills[1..], "leads. 3 of 5").await?;
+    press(&kills[1..], "is the leader. 3 of 5").await?;
     let wipes = [r#""kill_all""#, r#"{"wipe":0}"#, r#"{"wipe":1}"#, r#"{"wipe":3}"#];
     press(&wipes, "3 of 5 disks are wiped").await?;
     live.end().await

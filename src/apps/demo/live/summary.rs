@@ -19,24 +19,21 @@ pub(super) fn of(
     let is_there = |leader: &NodeId| {
         nodes.get(usize::from(leader.0)).is_some_and(|node| !node.is_paused && !node.is_cut)
     };
+    let up = format!("{running} of {all} nodes {} up", if running == 1 { "is" } else { "are" });
     let summary = match leader.filter(is_there) {
         _ if all - wiped.len() < majority => format!(
-            "{} of {all} disks are wiped, so decided lines may be lost. Nothing can be decided any \
-             more: start the demonstration again.",
+            "{} of {all} disks are wiped, so decided messages may be lost. Writes are blocked \
+             permanently; restart the demo.",
             wiped.len()
         ),
-        _ if running < majority => {
-            let run = if running == 1 { "runs" } else { "run" };
-            let until = format!("Nothing can be decided until {majority} run.");
-            format!("{running} of {all} nodes {run}. {until}")
-        }
+        _ if running < majority => format!("{up}. Writes are blocked until {majority} are up."),
         _ if is_bad && connected().count() >= majority => format!(
-            "{running} of {all} nodes run, but a wiped node cannot vote yet. Nothing can be \
-             decided until {majority} nodes with their disks are connected."
+            "{up}, but a wiped node cannot vote yet. Writes are blocked until {majority} nodes \
+             with intact disks are connected."
         ),
-        _ if is_bad => "No majority of the nodes is connected. Nothing can be decided.".to_owned(),
-        Some(leader) => format!("Node {} leads. {running} of {all} nodes run.", leader.0),
-        None => format!("Nobody leads yet. {running} of {all} nodes run."),
+        _ if is_bad => "No majority of the nodes is connected, so writes are blocked.".to_owned(),
+        Some(leader) => format!("Node {} is the leader. {up}.", leader.0),
+        None => format!("There is no leader yet. {up}."),
     };
     (summary, is_bad)
 }
@@ -53,17 +50,13 @@ mod tests {
         let cut = NodeState { is_cut: true, ..up };
         let leader = Some(NodeId(0));
         let cases = [
-            ([up; 3], "Node 0 leads. 3 of 3 nodes run.", false),
-            ([cut, up, up], "Nobody leads yet. 3 of 3 nodes run.", false),
-            ([paused, up, up], "Nobody leads yet. 2 of 3 nodes run.", false),
-            (
-                [up, cut, cut],
-                "No majority of the nodes is connected. Nothing can be decided.",
-                true,
-            ),
+            ([up; 3], "Node 0 is the leader. 3 of 3 nodes are up.", false),
+            ([cut, up, up], "There is no leader yet. 3 of 3 nodes are up.", false),
+            ([paused, up, up], "There is no leader yet. 2 of 3 nodes are up.", false),
+            ([up, cut, cut], "No majority of the nodes is connected, so writes are blocked.", true),
             (
                 [up, paused, NodeState::default()],
-                "1 of 3 nodes runs. Nothing can be decided until 2 run.",
+                "1 of 3 nodes is up. Writes are blocked until 2 are up.",
                 true,
             ),
         ];
@@ -77,8 +70,8 @@ mod tests {
     fn wiped_nodes_do_not_decide() {
         let up = NodeState { is_up: true, ..NodeState::default() };
         let cases = [
-            ([up; 3], &[2][..], "Node 0 leads.", false),
-            ([up, NodeState::default(), up], &[2], "2 of 3 nodes run, but a wiped node", true),
+            ([up; 3], &[2][..], "Node 0 is the leader.", false),
+            ([up, NodeState::default(), up], &[2], "2 of 3 nodes are up, but a wiped node", true),
             ([up; 3], &[1, 2], "2 of 3 disks are wiped", true),
         ];
         for (nodes, wiped, summary, is_bad) in cases {

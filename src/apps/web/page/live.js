@@ -3,7 +3,7 @@
 const STEPS_MAX = 1500, STEPS_KEPT = 1000;
 
 /** The sentence with which the way of a single line begins. */
-const SENT_ONE = "You send one line.";
+const SENT_ONE = "You sent one message.";
 
 let socket, isFollowing = true;
 /** While a single line is played: the time of the next step, or 0 until its first step is here. */
@@ -27,7 +27,7 @@ buttonsOf = id => {
   return [make("span", { className: "acts" },
     is_up ? button("Kill", { kill: id }, of("Kill")) : button("Start", { start: id }, of("Start")),
     is_paused ? button("Resume", { resume: id }, of("Resume")) : button("Pause", { pause: id }, { disabled: !is_up, ...of("Pause") }),
-    is_cut ? button("Connect", { connect: id }, of("Connect")) : button("Cut off", { cut_off: id }, of("Cut off")),
+    is_cut ? button("Connect", { connect: id }, of("Connect")) : button("Isolate", { cut_off: id }, of("Isolate")),
     button("Wipe", { wipe: id }, of("Wipe the disk of")),
   )];
 };
@@ -41,30 +41,32 @@ const dialog = make("dialog");
 $("title").after(news);
 $("grid").closest("section").after(breaks);
 document.querySelector("header").append(
-  make("a", { href: "run.html", download: "run.html", className: "quiet", textContent: "Save this run as a page" }),
+  make("a", { href: "run.html", download: "run.html", className: "quiet", textContent: "Save this run as HTML" }),
   check,
 );
+const swatches = ["b0", "b1", "b2"].map(ballot => make("i", { className: `decided ${ballot}` }));
+$("key").append(make("li", {}, ...swatches, "color indicates the ballot (a leader's term)"));
 document.body.append(dialog);
 document.body.classList.add("live");
 
 function drawBreaks() {
   const toggle = (text, what, isOn) => button(text, what, { ariaPressed: String(isOn) });
-  const watch = "You watch. The link that the demonstration prints at its start gives the buttons.";
-  const rates = make("span", { className: "rates" }, make("span", { id: "rates", textContent: "Lines a second" }),
+  const watch = "View only. To use the buttons, open the link that the demo printed at startup.";
+  const rates = make("span", { className: "rates" }, make("span", { id: "rates", textContent: "Messages per second" }),
     ...[0, 1, 10, 1000].map(rate => toggle(String(rate), { rate }, rate === now.rate)));
   rates.setAttribute("role", "group");
   rates.setAttribute("aria-labelledby", "rates");
   updateChildren(breaks, now.may_press ? [
-    make("h3", { id: "break", textContent: "Break it" }),
-    button("Send one line, slowly", "send_one"),
+    make("h3", { id: "break", textContent: "Inject faults" }),
+    button("Send one message slowly", "send_one"),
     button("Kill the leader", "kill_leader"),
-    button("Kill it in mid-write", "kill_in_mid_write"),
+    button("Kill the leader mid-write", "kill_in_mid_write"),
     button("Kill all", "kill_all"),
     button("Start all", "start_all"),
     button("Leave a slot empty", "skip"),
-    toggle("Lose 1 message in 10", { lose: !now.is_lossy }, now.is_lossy),
+    toggle("Drop 10% of messages", { lose: !now.is_lossy }, now.is_lossy),
     rates,
-  ] : [make("h3", { id: "break", textContent: "Break it" }), make("p", { textContent: watch })]);
+  ] : [make("h3", { id: "break", textContent: "Inject faults" }), make("p", { textContent: watch })]);
   check.hidden = !now.may_press;
 }
 
@@ -94,14 +96,14 @@ function ask(text, details, ...choices) {
 
 check.addEventListener("click", async () => {
   dialog.returnValue = "";
-  const answer = await ask("This kills all nodes, reads their disks, and starts them again.", "", "Check", "Cancel");
+  const answer = await ask("This kills all nodes, audits their disks, and restarts them.", "", "Check", "Cancel");
   if (answer === "Check") press("check");
 });
 
 function follow(isOn) {
   isFollowing = isOn;
   drawNews();
-  $("play").textContent = isOn ? "Pause" : "Back to now";
+  $("play").textContent = isOn ? "Pause" : "Back to live";
   // A screen reader reads the steps that a person chooses, and the news.
   $("caption").ariaLive = isOn ? "off" : "polite";
 }
@@ -119,7 +121,7 @@ KEYS.k = pressBeside("Kill");
 KEYS.s = pressBeside("Start");
 // A dialog has keys of its own.
 document.addEventListener("keydown", event => { if (dialog.open) event.stopImmediatePropagation(); }, true);
-document.querySelector(".hint").textContent = "Arrow keys step. 0 to 4 pick a node, K kills it, S starts it.";
+document.querySelector(".hint").textContent = "Arrow keys: step. 0 to 4: select a node. K: kill. S: start.";
 
 /** Moves on to the newest step, faster if many wait. */
 setInterval(() => {
@@ -194,7 +196,7 @@ function connect() {
   socket.addEventListener("open", () => buttonKey && socket.send(JSON.stringify({ key: buttonKey })));
   socket.addEventListener("message", ({ data }) => receive(JSON.parse(data)));
   socket.addEventListener("close", ({ reason }) => {
-    now = { ...now, news: `No connection to the demonstration. ${reason}`, is_bad: true };
+    now = { ...now, news: `Disconnected from the demo. ${reason}`, is_bad: true };
     drawNews();
     setTimeout(connect, 1000);
   });

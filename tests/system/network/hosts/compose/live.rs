@@ -43,8 +43,8 @@ pub(super) async fn buttons(mut engine: Engine) -> Result<(), Failed> {
     let shows =
         |text: &str| browser.wait_for(&format!("document.body.innerText.includes('{text}')"));
     browser.go(PAGE)?;
-    shows("leads. 5 of 5")?;
-    shows("You watch")?;
+    shows("is the leader. 5 of 5")?;
+    shows("View only")?;
     assert_eq!(browser.run("return document.querySelectorAll('.acts, .break button').length")?, 0);
     browser.run(HAND_MADE)?;
 
