@@ -17,20 +17,22 @@ const SEGMENTS: usize = 4;
 /// Flips another bit in the oldest file of each archive, and lets `verify` read all of them.
 pub(super) async fn flip_bits(harness: &mut DemoHarness<'_>, program: &Path) -> Result<(), Error> {
     let nodes = replicas(&harness.cluster);
-    writeln!(harness.out, "On each disk, a bit flips in the oldest file of the history.")?;
+    writeln!(harness.out, "  Flipping a different bit in each node's oldest history file.")?;
+    let mut originals = Vec::new();
     for (number, node) in (1..).zip(&nodes) {
         let archive = harness.cluster.store(*node).join("archive");
-        wait_until("the history does not grow", || Ok(segments(&archive).len() >= SEGMENTS))
+        wait_until("the history stopped growing", || Ok(segments(&archive).len() >= SEGMENTS))
             .await?;
-        let path = &segments(&archive)[0];
-        let bytes = fs::read(path)?;
+        let path = segments(&archive).swap_remove(0);
+        let bytes = fs::read(&path)?;
         let at = bytes.len() * number / (nodes.len() + 1);
-        File::options().write(true).open(path)?.write_all_at(&[bytes[at] ^ 1], at as u64)?;
-        writeln!(harness.out, "  Replica {}: byte {at} of {}.", node.0, bytes.len())?;
+        File::options().write(true).open(&path)?.write_all_at(&[bytes[at] ^ 1], at as u64)?;
+        writeln!(harness.out, "  Node {}: corrupted byte {at} of {}.", node.0, bytes.len())?;
+        originals.push((node.0, path, bytes));
     }
     writeln!(
         harness.out,
-        "No replica has an intact copy of that file. A reader asks each for it:"
+        "  No node has an intact copy of that file now. Reading the whole history from each node:"
     )?;
     let (program, folder) = (program.to_owned(), harness.cluster.folder().to_owned());
     let verify = ["verify", "-f", "cluster.toml"];
@@ -38,16 +40,13 @@ pub(super) async fn flip_bits(harness: &mut DemoHarness<'_>, program: &Path) -> 
     let verifying = tokio::task::spawn_blocking(move || program::run(&program, &folder, verify));
     let output = verifying.await.map_err(std::io::Error::other)??;
     print_command(harness.out, &verify.join(" "), &output.success("verify")?)?;
-    for node in nodes {
-        let repair = || {
-            let log = harness.cluster.log(node);
-            log.lines().find_map(|line| Some(line[line.find("has repaired")?..].to_owned()))
-        };
-        wait_until("a replica has not repaired its file", || Ok(repair().is_some())).await?;
-        writeln!(harness.out, "  Replica {} {}.", node.0, repair().unwrap_or_default())?;
+    for (id, path, original) in originals {
+        let is_repaired = || Ok(fs::read(&path).is_ok_and(|bytes| bytes == original));
+        wait_until(&format!("node {id} did not repair its file"), is_repaired).await?;
+        writeln!(harness.out, "  Node {id} repaired its file with entries from its peers.")?;
     }
-    let took = harness.wait_for_progress().await?;
-    writeln!(harness.out, "  No replica has stopped: the next answer came after {took:.0?}.\n")?;
+    harness.wait_for_progress().await?;
+    writeln!(harness.out, "  No node had to stop, and writes still succeed.")?;
     Ok(())
 }
 

@@ -36,11 +36,11 @@ pub(super) fn check(log: &str, acknowledged: &[Acknowledgement]) -> Result<(), S
             Some(found) => {
                 return Err(format!("\"{found}\" was executed where \"{line}\" was acknowledged"));
             }
-            None => return Err(format!("\"{line}\" was acknowledged and is not executed")),
+            None => return Err(format!("\"{line}\" was acknowledged but not executed")),
         }
     }
     match executed.next() {
-        Some(found) => Err(format!("\"{found}\" was executed and not acknowledged")),
+        Some(found) => Err(format!("\"{found}\" was executed but not acknowledged")),
         None => Ok(()),
     }
 }
@@ -63,7 +63,7 @@ mod tests {
         let log = "0 0: message 0\n3 1: message 0\n";
         assert_eq!(check(log, &two), Ok(()));
         let cases = [
-            ("0 0: message 0\n", "is not executed"),
+            ("0 0: message 0\n", "but not executed"),
             ("0 0: message 0\n2 1: message 0\n", "executed where"),
             ("0 0: message 0\n3 1: message 0\n4 1: message 0\n", "not acknowledged"),
             ("0 0: message 0\n1 0: message 0\n3 1: message 0\n", "executed where"),

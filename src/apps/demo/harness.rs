@@ -3,14 +3,23 @@
 //!
 //! Each replica appends the commands it executes to a text file next to its store. A restarted
 //! replica continues that file.
+//!
+//! Each step waits for a condition, and times are only printed. A busy machine therefore slows a
+//! demo down, but does not change its verdict.
 
-use std::io::Write;
+use std::ffi::OsStr;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::{Error, refuted};
-use crate::paxos::NodeId;
+use serde_json::Value;
+
+use super::{Error, program, refuted};
+use crate::apps::master::counted;
+use crate::paxos::{NodeId, Slot};
 use crate::tools::load::storm::{Acknowledgement, Storm};
-use crate::tools::local::LocalCluster;
+use crate::tools::local::local_cluster::{COMMIT_FLAG, NO_RESERVE_FLAG};
+use crate::tools::local::{LocalCluster, Pause};
 use crate::wire::drop::Loss;
 
 /// Maximum wait for a cluster to start, or to recover from a fault.
@@ -23,6 +32,9 @@ pub(super) struct DemoHarness<'o> {
     pub(super) cluster: LocalCluster,
     pub(super) storm: Storm,
     pub(super) out: &'o mut dyn Write,
+    program: PathBuf,
+    /// The leader that the narration has named last.
+    announced_leader: Option<NodeId>,
 }
 
 impl<'o> DemoHarness<'o> {
@@ -30,10 +42,12 @@ impl<'o> DemoHarness<'o> {
     /// client drops the share `loss` of its outgoing messages.
     pub(super) async fn open(
         mut cluster: LocalCluster,
-        flags: Vec<String>,
+        program: &Path,
+        mut flags: Vec<String>,
         loss: Loss,
         out: &'o mut dyn Write,
     ) -> Result<DemoHarness<'o>, Error> {
+        flags.push(NO_RESERVE_FLAG.to_owned());
         cluster.set_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>());
         for node in replicas(&cluster) {
             let file = cluster.folder().join(executed(node));
@@ -42,24 +56,35 @@ impl<'o> DemoHarness<'o> {
         }
         cluster.ready(WAIT_TIMEOUT).await?;
         let storm = Storm::lossy(cluster.cluster(), CLIENTS, loss);
-        let mut harness = DemoHarness { cluster, storm, out };
+        let program = program.to_owned();
+        let mut harness = DemoHarness { cluster, storm, out, program, announced_leader: None };
         harness.wait_for_progress().await?;
         Ok(harness)
     }
 
-    /// Kills the victims simultaneously while requests are in flight. Prints `why` as the reason
-    /// for choosing them, and returns the time of the kill.
-    pub(super) async fn kill(&mut self, victims: &[NodeId], why: &str) -> Result<Instant, Error> {
-        let open = self.unanswered().await?;
-        let names = names(victims);
-        writeln!(self.out, "SIGKILL for {names}, with {open} messages unanswered. {why}.")?;
+    /// Kills the victims simultaneously while requests are in flight, and returns the time of the
+    /// kill. `who` describes them in the narration.
+    pub(super) async fn kill(&mut self, victims: &[NodeId], who: &str) -> Result<Instant, Error> {
+        let in_flight = counted(self.unanswered().await?, "message");
+        writeln!(self.out, "  Killing {who} with SIGKILL; {in_flight} in flight.")?;
         let killed = Instant::now();
         self.cluster.kill_all(victims);
         Ok(killed)
     }
 
+    /// Kills the leader, waits until the others have replaced it, and returns the killed replica.
+    pub(super) async fn kill_leader(&mut self) -> Result<NodeId, Error> {
+        let leader = self.announce_leader().await?;
+        let killed = self.kill(&[leader], &format!("node {} (the leader)", leader.0)).await?;
+        self.wait_for_progress().await?;
+        let took = killed.elapsed().as_millis();
+        self.announce_leader().await?;
+        writeln!(self.out, "  Writes resumed {took} ms after the kill.")?;
+        Ok(leader)
+    }
+
     /// Waits until some messages are unanswered, and returns their number.
-    async fn unanswered(&self) -> Result<u64, Error> {
+    pub(super) async fn unanswered(&self) -> Result<u64, Error> {
         let until = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < until {
             match self.storm.unacknowledged() {
@@ -67,29 +92,67 @@ impl<'o> DemoHarness<'o> {
                 open => return Ok(open),
             }
         }
-        Err(refuted("the clients send nothing any more"))
+        Err(refuted("the clients have stopped sending messages"))
     }
 
-    /// Restarts replicas, and prints what they recovered.
+    /// Restarts replicas, and prints what they recovered and what they had to get from their peers.
     pub(super) async fn restart(&mut self, victims: &[NodeId]) -> Result<(), Error> {
+        // A running replica cannot tell what it has recovered from what it has fetched since.
+        let stored = victims.iter().map(|node| self.stored_slots(*node));
+        let stored = stored.collect::<Result<Vec<_>, _>>()?;
+        writeln!(self.out, "  Restarting {}.", names(victims))?;
+        let was_blocked = !self.cluster.has_majority();
+        let end = self.acknowledged_end();
         let started = Instant::now();
+        let writes_resumed = self.restart_silently(victims).await?;
+        for (node, stored) in victims.iter().zip(stored) {
+            let from_peers = match end.0.saturating_sub(stored) {
+                0 => "had missed none".to_owned(),
+                missed => format!("fetched {missed} more from its peers"),
+            };
+            writeln!(
+                self.out,
+                "  Node {} recovered {} from its write-ahead log and {from_peers}.",
+                node.0,
+                counted(stored, "slot")
+            )?;
+        }
+        self.announce_leader().await?;
+        if was_blocked {
+            let took = (writes_resumed - started).as_millis();
+            writeln!(self.out, "  Writes resumed {took} ms after the restart.")?;
+        }
+        Ok(())
+    }
+
+    /// Restarts replicas, and waits until they have caught up. Returns the time at which the first
+    /// message sent after the restart was acknowledged.
+    pub(super) async fn restart_silently(&mut self, victims: &[NodeId]) -> Result<Instant, Error> {
+        let end = self.acknowledged_end();
         for victim in victims {
             self.cluster.start(*victim)?;
         }
+        // A replica that cannot start must be reported with its cause, and not as a stall.
         for victim in victims {
             self.cluster.answers(*victim, WAIT_TIMEOUT).await?;
         }
         self.wait_for_progress().await?;
-        let took = started.elapsed();
+        let writes_resumed = Instant::now();
         for victim in victims {
-            let log = self.cluster.log(*victim);
-            let read = last_value(&log, "records=");
-            let ms = last_value(&log, "took_ms=");
-            let node = victim.0;
-            writeln!(self.out, "  Replica {node} is back: read {read} records in {ms} ms.")?;
+            self.wait_for_catch_up(*victim, end).await?;
         }
-        writeln!(self.out, "  {took:.0?} after the start of the first, answers come.")?;
-        self.print_leader().await
+        Ok(writes_resumed)
+    }
+
+    /// Returns the number of slots in the store of a dead replica: decided ones, and votes.
+    fn stored_slots(&self, node: NodeId) -> Result<u64, Error> {
+        let store = self.cluster.store(node);
+        let args = [OsStr::new("inspect"), store.as_os_str(), OsStr::new("--json")];
+        let output = program::run(&self.program, self.cluster.folder(), args)?;
+        let facts: Value =
+            serde_json::from_str(&output.success("inspect")?).map_err(io::Error::other)?;
+        let votes = facts["accepted"].as_array().map_or(0, Vec::len);
+        Ok(facts["decided"].as_u64().unwrap_or_default() + votes as u64)
     }
 
     /// Replaces a replica whose store is gone, and removes its executed log file.
@@ -101,25 +164,58 @@ impl<'o> DemoHarness<'o> {
         Ok(self.cluster.replace(node)?)
     }
 
-    /// Prints the leader, and how many undecided slots it proposed again after its election.
-    pub(super) async fn print_leader(&mut self) -> Result<(), Error> {
-        if let Some(leader) = self.cluster.leader().await {
-            let log = self.cluster.log(leader);
-            let adopted = last_value(&log, "adopted=");
-            let filled = last_value(&log, "filled=");
-            let node = leader.0;
-            writeln!(
-                self.out,
-                "  Replica {node} leads: it found {adopted} undecided slots and proposed them \
-                 again, {filled} of them holes."
-            )?;
+    /// Returns the leader, and prints it if it has changed.
+    pub(super) async fn announce_leader(&mut self) -> Result<NodeId, Error> {
+        let leader = wait_for_leader(&mut self.cluster).await?;
+        if let Some(sentence) = self.record_leader(leader) {
+            writeln!(self.out, "  {sentence}")?;
         }
-        Ok(())
+        Ok(leader)
+    }
+
+    /// Returns the sentence that announces this leader, unless it is the one announced last.
+    pub(super) fn record_leader(&mut self, leader: NodeId) -> Option<String> {
+        match self.announced_leader.replace(leader) {
+            None => Some(format!("Node {} is the leader.", leader.0)),
+            Some(old) if old != leader => Some(format!("Node {} is the new leader.", leader.0)),
+            Some(_) => None,
+        }
     }
 
     /// Waits until a message sent from now on is answered, and returns the time this took.
     pub(super) async fn wait_for_progress(&mut self) -> Result<Duration, Error> {
-        self.storm.next(WAIT_TIMEOUT).await.ok_or_else(|| refuted("no answer came any more"))
+        let stalled = || refuted(format!("no write succeeded within {WAIT_TIMEOUT:?}"));
+        self.storm.next(WAIT_TIMEOUT).await.ok_or_else(stalled)
+    }
+
+    /// Waits until `more` additional messages are acknowledged.
+    pub(super) async fn wait_for_acks(&mut self, more: usize) -> Result<(), Error> {
+        let wanted = self.storm.acknowledged() + more;
+        while self.storm.acknowledged() < wanted {
+            self.wait_for_progress().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the slot after the last acknowledged message.
+    pub(super) fn acknowledged_end(&self) -> Slot {
+        Slot(self.storm.acknowledgements().iter().map(|it| it.slot + 1).max().unwrap_or(0))
+    }
+
+    /// Waits until a replica has applied all slots below `end`.
+    pub(super) async fn wait_for_catch_up(&mut self, node: NodeId, end: Slot) -> Result<(), Error> {
+        let until = Instant::now() + WAIT_TIMEOUT;
+        let mut pause = Pause::default();
+        loop {
+            self.cluster.answers(node, WAIT_TIMEOUT).await?;
+            if self.cluster.status(node).await.is_some_and(|status| status.applied >= end) {
+                return Ok(());
+            }
+            if Instant::now() > until {
+                return Err(refuted(format!("node {} did not catch up with its peers", node.0)));
+            }
+            pause.wait().await;
+        }
     }
 
     /// Stops the clients, and waits until all their messages are answered.
@@ -127,8 +223,8 @@ impl<'o> DemoHarness<'o> {
         self,
     ) -> Result<(LocalCluster, Vec<Acknowledgement>, &'o mut dyn Write), Error> {
         let acknowledged = self.storm.end(WAIT_TIMEOUT).await;
-        let acknowledged =
-            acknowledged.map_err(|open| refuted(format!("{open} messages had no answer")))?;
+        let acknowledged = acknowledged
+            .map_err(|open| refuted(format!("no response to {}", counted(open, "message"))))?;
         Ok((self.cluster, acknowledged, self.out))
     }
 }
@@ -148,6 +244,19 @@ pub(super) async fn wait_until(
     Ok(())
 }
 
+/// Waits until a replica leads, and returns it.
+pub(super) async fn wait_for_leader(cluster: &mut LocalCluster) -> Result<NodeId, Error> {
+    let until = Instant::now() + WAIT_TIMEOUT;
+    let mut pause = Pause::default();
+    while Instant::now() < until {
+        if let Some(leader) = cluster.leader().await {
+            return Ok(leader);
+        }
+        pause.wait().await;
+    }
+    Err(refuted(format!("no leader was elected within {WAIT_TIMEOUT:?}")))
+}
+
 /// Returns all replicas, dead or alive.
 pub(super) fn replicas(cluster: &LocalCluster) -> Vec<NodeId> {
     cluster.cluster().nodes.iter().map(|member| member.id).collect()
@@ -158,10 +267,35 @@ pub(super) fn executed(node: NodeId) -> String {
     format!("{}.log", node.0)
 }
 
-/// Formats a list of replicas for the output.
+/// Formats a list of replicas for the output, such as "nodes 0, 1 and 4".
 pub(super) fn names(nodes: &[NodeId]) -> String {
-    let names: Vec<String> = nodes.iter().map(|node| node.0.to_string()).collect();
-    format!("replica{} {}", if nodes.len() == 1 { "" } else { "s" }, names.join(", "))
+    let mut ids: Vec<u16> = nodes.iter().map(|node| node.0).collect();
+    ids.sort_unstable();
+    let ids: Vec<String> = ids.iter().map(u16::to_string).collect();
+    match ids.as_slice() {
+        [] => "no nodes".to_owned(),
+        [only] => format!("node {only}"),
+        [others @ .., last] => format!("nodes {} and {last}", others.join(", ")),
+    }
+}
+
+/// Explains the cluster and its clients to a reader who knows nothing of the project.
+pub(super) fn print_introduction(out: &mut dyn Write, nodes: u16) -> Result<(), Error> {
+    let log = match COMMIT_FLAG.get().copied().flatten() {
+        Some(_) => "its write-ahead log in sled, an embedded database,",
+        None => "its write-ahead log",
+    };
+    writeln!(
+        out,
+        "Starting a cluster of {nodes} nodes on this machine. Each node is a separate process.\n\
+         {CLIENTS} clients keep sending messages, which the nodes append to a replicated log.\n\
+         The leader proposes each message for the next position in the log, called a slot.\n\
+         Each node fsyncs its vote to {log} before it replies.\n\
+         Once a majority ({} nodes) has voted, the slot is decided and the message is \
+         acknowledged.",
+        nodes / 2 + 1
+    )?;
+    Ok(())
 }
 
 /// Prints a command and its output.
@@ -171,10 +305,4 @@ pub(super) fn print_command(out: &mut dyn Write, command: &str, output: &str) ->
         writeln!(out, "  {line}")?;
     }
     Ok(())
-}
-
-/// Returns the last value of the field `name` in a node's log output.
-fn last_value<'l>(log: &'l str, name: &str) -> &'l str {
-    let from = log.rfind(name).map_or("", |at| &log[at + name.len()..]);
-    from.split_whitespace().next().unwrap_or("?")
 }

@@ -1,14 +1,11 @@
 //! The demonstration of durability: whichever replicas are killed, no acknowledged message is lost.
 
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use tokio::time::sleep;
-
-use super::harness::{CLIENTS, DemoHarness, print_command};
-use super::{Error, proof, refuted};
-use crate::paxos::NodeId;
+use super::harness::{DemoHarness, names, print_introduction, wait_for_leader};
+use super::{Error, final_check, refuted};
 use crate::tools::local::LocalCluster;
 use crate::wire::drop::Loss;
 
@@ -28,8 +25,12 @@ pub struct Options {
 }
 
 const NODES: u16 = 5;
-/// Time for which in-flight replies may still arrive after a majority is killed.
-const LATE_REPLY_GRACE: Duration = Duration::from_millis(400);
+
+/// The number of messages that the clients send before a step, or while a replica is down.
+const MESSAGES: usize = 100;
+
+/// How long the demo shows that writes are blocked without a majority.
+const OUTAGE: Duration = Duration::from_secs(1);
 
 /// Runs the demo and describes it on `out`. Must run on the main thread, inside a `LocalSet`.
 ///
@@ -39,76 +40,87 @@ const LATE_REPLY_GRACE: Duration = Duration::from_millis(400);
 pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> {
     let Options { data, keep, program, .. } = options.clone();
     let cluster = LocalCluster::format(super::Options { data, keep, program }.local(NODES))?;
-    writeln!(out, "{NODES} replicas start, each a process with a ledger of its own.")?;
-    writeln!(out, "{CLIENTS} clients send messages; each waits for its answer.\n")?;
-    let mut harness = DemoHarness::open(cluster, Vec::new(), Loss::default(), out).await?;
-    sleep(Duration::from_millis(700)).await;
+    print_introduction(out, NODES)?;
+    let mut harness =
+        DemoHarness::open(cluster, &options.program, Vec::new(), Loss::default(), out).await?;
     kill_the_leader(&mut harness).await?;
     kill_a_majority(&mut harness).await?;
     kill_all(&mut harness).await?;
-    let mut rng = fastrand::Rng::with_seed(options.seed);
-    writeln!(harness.out, "\n{} more kills at random (seed {}).", options.kills, options.seed)?;
-    for _ in 0..options.kills {
+    let Options { seed, kills, .. } = *options;
+    if kills > 0 {
+        writeln!(harness.out, "\nStep 4: kill and restart nodes at random (seed {seed})")?;
+    }
+    let mut rng = fastrand::Rng::with_seed(seed);
+    for _ in 0..kills {
         kill_some(&mut harness, &mut rng).await?;
     }
-    prove(harness, &options.program).await
+    final_check::run(harness, &options.program).await
 }
 
 async fn kill_the_leader(harness: &mut DemoHarness<'_>) -> Result<(), Error> {
-    let Some(leader) = harness.cluster.leader().await else { return Err(refuted("nobody leads")) };
-    harness.kill(&[leader], "It leads").await?;
-    let took = harness.wait_for_progress().await?;
-    writeln!(harness.out, "  The others elected another and went on after {took:.0?}.")?;
-    harness.print_leader().await?;
-    harness.restart(&[leader]).await
+    writeln!(harness.out, "\nStep 1: kill the leader")?;
+    harness.wait_for_acks(MESSAGES).await?;
+    let killed = harness.kill_leader().await?;
+    harness.wait_for_acks(MESSAGES).await?;
+    harness.restart(&[killed]).await
 }
 
 async fn kill_a_majority(harness: &mut DemoHarness<'_>) -> Result<(), Error> {
-    let leader = harness.cluster.leader().await;
-    let all = harness.cluster.alive();
-    let mut victims: Vec<NodeId> = leader.into_iter().collect();
-    victims.extend(all.iter().filter(|node| Some(**node) != leader).take(2));
-    harness.kill(&victims, "That is the leader, and a majority").await?;
-    let silent_since = Instant::now();
-    sleep(Duration::from_millis(1000)).await;
-    let silent = harness.storm.last().is_none_or(|last| last < silent_since + LATE_REPLY_GRACE);
-    if !silent {
-        return Err(refuted("something was decided without a majority"));
+    writeln!(harness.out, "\nStep 2: kill a majority")?;
+    harness.wait_for_acks(MESSAGES).await?;
+    let leader = harness.announce_leader().await?;
+    let mut victims = harness.cluster.alive();
+    victims.retain(|node| *node != leader);
+    victims.truncate(usize::from(NODES / 2));
+    victims.push(leader);
+    victims.sort();
+    harness.kill(&victims, &format!("{} (including the leader)", names(&victims))).await?;
+    // Replies to earlier messages may arrive arbitrarily late, so only new messages count.
+    if harness.storm.next(OUTAGE).await.is_some() {
+        return Err(refuted("a message was acknowledged without a quorum"));
     }
-    writeln!(harness.out, "  For a second nothing is decided: two of five cannot speak for all.")?;
+    let up = harness.cluster.alive().len();
+    writeln!(
+        harness.out,
+        "  Only {up} of {NODES} nodes are up, so there is no quorum and writes are blocked."
+    )?;
     harness.restart(&victims).await
 }
 
 async fn kill_all(harness: &mut DemoHarness<'_>) -> Result<(), Error> {
+    writeln!(harness.out, "\nStep 3: kill all nodes at once")?;
+    harness.wait_for_acks(MESSAGES).await?;
     let all = harness.cluster.alive();
-    harness.kill(&all, "That is everyone, at once").await?;
+    harness.kill(&all, &format!("all {NODES} nodes")).await?;
     harness.restart(&all).await
 }
 
 /// Kills and restarts a random set of replicas, which is a majority about half of the time.
 async fn kill_some(harness: &mut DemoHarness<'_>, rng: &mut fastrand::Rng) -> Result<(), Error> {
-    sleep(Duration::from_millis(rng.u64(20..200))).await;
-    let mut nodes = harness.cluster.alive();
-    rng.shuffle(&mut nodes);
-    nodes.truncate(rng.usize(1..=nodes.len()));
-    harness.kill(&nodes, "At random").await?;
-    harness.restart(&nodes).await
-}
-
-/// Kills all replicas, and compares their disks with the clients' acknowledgements.
-pub(super) async fn prove(harness: DemoHarness<'_>, program: &Path) -> Result<(), Error> {
-    let (mut cluster, acknowledged, out) = harness.end().await?;
-    let all = cluster.alive();
-    cluster.kill_all(&all);
-    writeln!(out, "\nThe proof. All replicas are killed; what do their disks hold?")?;
-    let audited = proof::prove(program, &cluster, &acknowledged)?;
-    print_command(out, &audited.command, &audited.said)?;
-    let (count, of) = (acknowledged.len(), all.len());
-    let majority = of / 2 + 1;
-    writeln!(
-        out,
-        "Each of the {count} acknowledged messages stands at its slot on at least {majority} of \
-         the {of} disks, once, in its client's order."
-    )?;
-    Ok(())
+    harness.wait_for_acks(rng.usize(1..MESSAGES)).await?;
+    let mut victims = harness.cluster.alive();
+    rng.shuffle(&mut victims);
+    victims.truncate(rng.usize(1..=victims.len()));
+    let old_leader = wait_for_leader(&mut harness.cluster).await?;
+    harness.unanswered().await?;
+    let killed = Instant::now();
+    harness.cluster.kill_all(&victims);
+    let resumed = if harness.cluster.has_majority() {
+        harness.wait_for_progress().await?;
+        let resumed = Instant::now();
+        harness.restart_silently(&victims).await?;
+        victims.contains(&old_leader).then_some(resumed)
+    } else {
+        Some(harness.restart_silently(&victims).await?)
+    };
+    let writes = match resumed {
+        Some(resumed) => format!("writes resumed after {} ms", (resumed - killed).as_millis()),
+        None => "writes continued".to_owned(),
+    };
+    let mut line = format!("  Killed {}; {writes}.", names(&victims));
+    let leader = wait_for_leader(&mut harness.cluster).await?;
+    if let Some(sentence) = harness.record_leader(leader) {
+        line = format!("{line} {sentence}");
+    }
+    Ok(writeln!(harness.out, "{line}")?)
 }

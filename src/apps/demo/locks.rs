@@ -10,12 +10,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::harness::{WAIT_TIMEOUT, print_command, replicas, wait_until};
+use super::harness::{WAIT_TIMEOUT, print_command, replicas, wait_for_leader, wait_until};
 use super::{Error, Options, program, proof, refuted};
 use crate::cluster::{Cluster, Service};
 use crate::paxos::{NodeId, Slot};
 use crate::services::lock::client::{self, LockClient, Outcome, Terms, Want};
 use crate::tools::local::LocalCluster;
+use crate::tools::local::local_cluster::NO_RESERVE_FLAG;
 
 const NODES: u16 = 3;
 
@@ -34,7 +35,8 @@ pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> 
     let mut cluster = LocalCluster::format_as(options.local(NODES), |cluster| {
         cluster.with_service(Service::Lock)
     })?;
-    writeln!(out, "{NODES} replicas start, each a process with a ledger of its own.")?;
+    writeln!(out, "Starting a lock service with {NODES} nodes. Each node is a separate process.")?;
+    cluster.set_flags(&[NO_RESERVE_FLAG]);
     cluster.start_all()?;
     cluster.ready(WAIT_TIMEOUT).await?;
     let mut demo = LockDemo { cluster, program: options.program.clone(), out };
@@ -57,9 +59,9 @@ impl<W: Write> LockDemo<'_, W> {
         let (sessions, times) = CONTENTION;
         writeln!(
             self.out,
-            "\nContention. {sessions} sessions count to {}: each reads a number, pauses, and \
-             writes it back,\n{times} times, under one lock; and the leader is killed meanwhile.",
-            sessions * times
+            "\nStep 1: contend for one lock while the leader fails\n  {sessions} sessions each \
+             increment a shared counter {times} times, with a separate read and write.\n  Without \
+             mutual exclusion, some increments would be lost."
         )?;
         let counter = std::sync::Arc::new(std::sync::Mutex::new((0, None)));
         let mut tasks = JoinSet::new();
@@ -69,7 +71,8 @@ impl<W: Write> LockDemo<'_, W> {
             tasks.spawn(count(client, times, counter.clone()));
         }
         sleep(Duration::from_millis(300)).await;
-        let leader = self.cluster.leader().await.ok_or_else(|| refuted("nobody leads"))?;
+        let leader = wait_for_leader(&mut self.cluster).await?;
+        writeln!(self.out, "  Killing node {} (the leader) with SIGKILL.", leader.0)?;
         self.cluster.kill(leader);
         let started = Instant::now();
         for counted in tasks.join_all().await {
@@ -77,14 +80,15 @@ impl<W: Write> LockDemo<'_, W> {
         }
         let (number, token) = *counter.lock().map_err(|_| refuted("a session panicked"))?;
         if number != sessions * times {
-            return Err(refuted(format!("they counted to {number}: two were inside at once")));
+            return Err(refuted(format!(
+                "mutual exclusion failed: the counter reached only {number}"
+            )));
         }
         writeln!(
             self.out,
-            "  They counted to {number}, {:.1?} after SIGKILL for replica {}; the last token was \
-             {}.",
-            started.elapsed(),
-            leader.0,
+            "  The counter reached {number}, {} ms after the kill, so no increment was lost.\n  \
+             Each grant came with a higher fencing token; the last token was {}.",
+            started.elapsed().as_millis(),
             token.unwrap_or_default()
         )?;
         self.cluster.start(leader)?;
@@ -95,18 +99,18 @@ impl<W: Write> LockDemo<'_, W> {
     /// Kills a lock holder, and checks that another session then gets the lock.
     async fn dead_holder(&mut self) -> Result<(), Error> {
         let shown = "lock job --ttl 2s --label ann -- sleep 1000";
-        writeln!(self.out, "\nA dead holder. ann holds a lock while a command runs.")?;
+        writeln!(self.out, "\nStep 2: kill a lock holder\n  ann runs a command under a lock:")?;
         let mut holder = self.hold(shown).await?;
         let mut waiting = open(self.cluster.cluster(), "bob", TTL);
         holder.kill()?;
         holder.wait()?;
         let killed = Instant::now();
-        writeln!(self.out, "SIGKILL for ann. bob waits in the queue.")?;
+        writeln!(self.out, "  Killed ann's process with SIGKILL. bob is waiting for the lock.")?;
         let token = granted_token(waiting.lock(&names(&["job"]), queue()).await.map_err(failed)?)?;
         writeln!(
             self.out,
-            "  bob holds it {:.1?} later, with token {token}: ann's command was killed, too.",
-            killed.elapsed()
+            "  ann's command was killed too, and bob got the lock after {} ms, with token {token}.",
+            killed.elapsed().as_millis()
         )?;
         waiting.end().await.map_err(failed)
     }
@@ -116,36 +120,42 @@ impl<W: Write> LockDemo<'_, W> {
         let shown = "lock file --ttl 2s --label ann -- sleep 1000";
         writeln!(
             self.out,
-            "\nA stopped holder. ann holds another lock, and is stopped (SIGSTOP)."
+            "\nStep 3: pause a lock holder\n  ann runs a command under a different lock:"
         )?;
         let mut holder = self.hold(shown).await?;
         let old = self.token("file").await?;
         let pid = Pid::from_child(&holder);
+        writeln!(self.out, "  Pausing ann's process with SIGSTOP. bob is waiting for the lock.")?;
         kill_process(pid, Signal::STOP).map_err(std::io::Error::from)?;
         let mut waiting = open(self.cluster.cluster(), "bob", TTL);
         let new = granted_token(waiting.lock(&names(&["file"]), queue()).await.map_err(failed)?)?;
         writeln!(
             self.out,
-            "  bob holds it now, with token {new}: ann's command was ended before. What it has \
-             sent may\n  still be on its way, with her token, {old}. Whoever guards the file asks, \
-             or keeps the highest\n  token seen:"
+            "  ann's command was terminated, and then bob got the lock with token {new}.\n  \
+             Requests with ann's old token, {old}, may still be in flight. The protected resource \
+             can\n  reject them by remembering the highest token it has seen, or by asking the \
+             cluster:"
         )?;
         let stale = format!("check file {old}");
         let output = self.run(&stale)?;
         if output.ok {
-            return Err(refuted("an old token passed for the current one"));
+            return Err(refuted("a stale fencing token was accepted"));
         }
         print_command(self.out, &stale, &output.err)?;
         kill_process(pid, Signal::CONT).map_err(std::io::Error::from)?;
-        wait_until("a holder without its lock goes on", || Ok(holder.try_wait()?.is_some()))
-            .await?;
-        let status = holder.wait()?.code().ok_or_else(|| refuted("a holder was killed"))?;
+        wait_until("the holder kept running after it lost its lock", || {
+            Ok(holder.try_wait()?.is_some())
+        })
+        .await?;
+        let status =
+            holder.wait()?.code().ok_or_else(|| refuted("the holder was killed by a signal"))?;
         writeln!(
             self.out,
-            "ann goes on (SIGCONT), and reports that the lock was lost: exit status {status}."
+            "  After SIGCONT, ann's process found that it had lost the lock, and exited with \
+             status {status}."
         )?;
         if status != 76 {
-            return Err(refuted("76 says that a lock was lost"));
+            return Err(refuted("expected exit status 76 (lock lost)"));
         }
         waiting.end().await.map_err(failed)
     }
@@ -154,7 +164,8 @@ impl<W: Write> LockDemo<'_, W> {
     async fn deadlock(&mut self) -> Result<(), Error> {
         writeln!(
             self.out,
-            "\nA deadlock. ann, bob and eve hold a lock each, and want the next one's."
+            "\nStep 4: provoke a deadlock\n  ann, bob and eve each hold one lock, and then each \
+             requests the next person's lock."
         )?;
         let mut lock_clients = Vec::new();
         for (who, what) in [("ann", "pen"), ("bob", "ink"), ("eve", "paper")] {
@@ -162,7 +173,7 @@ impl<W: Write> LockDemo<'_, W> {
             granted_token(client.lock(&names(&[what]), Want::Now).await.map_err(failed)?)?;
             lock_clients.push(client);
         }
-        let mut eve = lock_clients.pop().ok_or_else(|| refuted("there are three"))?;
+        let mut eve = lock_clients.pop().ok_or_else(|| refuted("expected three lock clients"))?;
         let mut waiting = JoinSet::new();
         for (mut client, wanted) in lock_clients.into_iter().zip(["ink", "paper"]) {
             waiting.spawn(async move {
@@ -173,11 +184,11 @@ impl<W: Write> LockDemo<'_, W> {
         }
         self.wait_for_waiter("ink").await?;
         self.wait_for_waiter("paper").await?;
-        let refused = eve.lock(&names(&["pen"]), queue()).await.map_err(failed)?;
-        let Outcome::Deadlock { cycle, .. } = refused else {
-            return Err(refuted(format!("eve was told {refused:?}")));
+        let outcome = eve.lock(&names(&["pen"]), queue()).await.map_err(failed)?;
+        let Outcome::Deadlock { cycle, .. } = outcome else {
+            return Err(refuted(format!("expected a deadlock error, but got {outcome:?}")));
         };
-        writeln!(self.out, "  eve asks last, and is refused at once:")?;
+        writeln!(self.out, "  eve's request would complete the cycle, so it is rejected:")?;
         for edge in &cycle {
             let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
             let (who, what) = (text(&edge.label), text(&edge.name));
@@ -187,7 +198,10 @@ impl<W: Write> LockDemo<'_, W> {
         for outcome in waiting.join_all().await {
             granted_token(outcome.map_err(failed)?)?;
         }
-        writeln!(self.out, "  eve gives up, and the other two get what they want.")?;
+        writeln!(
+            self.out,
+            "  eve releases her lock, and bob and ann get the locks they requested."
+        )?;
         Ok(())
     }
 
@@ -195,9 +209,8 @@ impl<W: Write> LockDemo<'_, W> {
     fn prove(&mut self) -> Result<(), Error> {
         let all: Vec<NodeId> = replicas(&self.cluster);
         self.cluster.kill_all(&all);
-        writeln!(self.out, "\nThe proof. All replicas are killed; what do their disks hold?")?;
-        let audited = proof::audit(&self.program, &self.cluster, &[])?;
-        print_command(self.out, &audited.command, &audited.said)
+        writeln!(self.out, "\nFinal check: kill all nodes and audit their disks")?;
+        proof::audit(&self.program, &self.cluster, &[])?.print_verdict(self.out)
     }
 
     /// Runs the `indelible lock` command line `shown`, and waits until it holds the lock.
@@ -209,21 +222,26 @@ impl<W: Write> LockDemo<'_, W> {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let child = command.spawn()?;
         let is_held = || Ok(self.run(&format!("show {}", words[1]))?.ok);
-        wait_until("nobody got a lock that was free", is_held).await?;
+        wait_until("a free lock was not granted", is_held).await?;
         Ok(child)
     }
 
     /// Waits until a session is in the queue of a lock.
     async fn wait_for_waiter(&self, name: &str) -> Result<(), Error> {
-        let show = format!("show {name}");
-        wait_until("nobody waits", || Ok(self.run(&show)?.out.contains("waits in the queue"))).await
+        let has_waiter = || Ok(self.show(name)?["waiting"].get(0).is_some());
+        wait_until("no session joined the lock's queue", has_waiter).await
     }
 
     /// Returns the token of a lock's holder.
     async fn token(&self, name: &str) -> Result<u64, Error> {
+        let token = self.show(name)?["holder"]["token"].as_u64();
+        token.ok_or_else(|| refuted("`show` reported no token for a held lock"))
+    }
+
+    /// Returns the state of a lock, or `null` if the command has printed none.
+    fn show(&self, name: &str) -> Result<serde_json::Value, Error> {
         let shown = self.run(&format!("show {name} --json"))?;
-        let object: serde_json::Value = serde_json::from_str(&shown.out).unwrap_or_default();
-        object["holder"]["token"].as_u64().ok_or_else(|| refuted("a held lock has a token"))
+        Ok(serde_json::from_str(&shown.out).unwrap_or_default())
     }
 
     fn run(&self, line: &str) -> Result<program::Output, Error> {
@@ -256,7 +274,9 @@ async fn count(
         let token = granted_token(client.lock(&names(&["count"]), queue()).await.map_err(failed)?)?;
         let (number, before) = *counter.lock().map_err(|_| panicked())?;
         if Some(token) <= before {
-            return Err(refuted(format!("token {token} came after {before:?}")));
+            return Err(refuted(format!(
+                "token {token} is not higher than the previous one, {before:?}"
+            )));
         }
         sleep(Duration::from_millis(1)).await;
         *counter.lock().map_err(|_| panicked())? = (number + 1, Some(token));
@@ -271,10 +291,10 @@ async fn count(
 fn granted_token(outcome: Outcome) -> Result<Slot, Error> {
     match outcome {
         Outcome::Granted(tokens) => {
-            tokens.first().map(|(_, token)| *token).ok_or_else(|| refuted("a grant of nothing"))
+            tokens.first().map(|(_, token)| *token).ok_or_else(|| refuted("a grant has no token"))
         }
         Outcome::Busy { .. } | Outcome::Deadlock { .. } | Outcome::Refused(_) => {
-            Err(refuted(format!("a lock should be had by now: {outcome:?}")))
+            Err(refuted(format!("expected the lock to be granted, but got {outcome:?}")))
         }
     }
 }

@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use super::harness::{CLIENTS, DemoHarness, WAIT_TIMEOUT, wait_until};
-use super::kill::prove;
-use super::{Error, Options, damaged_disks, refuted};
+use super::harness::{DemoHarness, WAIT_TIMEOUT, print_introduction, wait_until};
+use super::{Error, Options, damaged_disks, final_check, refuted};
 use crate::paxos::NodeId;
 use crate::tools::local::LocalCluster;
 use crate::wire::drop::Loss;
@@ -20,6 +19,12 @@ const NODES: u16 = 3;
 /// Time for which the clients send messages between two steps of the demo.
 const STEP_INTERVAL: Duration = Duration::from_millis(1000);
 
+/// The least number of messages that the clients send after a store is copied.
+const MESSAGES_AFTER_COPY: usize = 100;
+
+/// The exit status of a node whose store has lost data.
+const DISK_STATUS: i32 = 74;
+
 /// Runs the demo and describes it on `out`. Must run on the main thread, inside a `LocalSet`.
 ///
 /// # Errors
@@ -27,35 +32,37 @@ const STEP_INTERVAL: Duration = Duration::from_millis(1000);
 /// If the cluster cannot be created or does not recover, or if the final audit fails.
 pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> {
     let cluster = LocalCluster::format(options.local(NODES))?;
-    writeln!(out, "{NODES} replicas start, each a process with a ledger of its own.")?;
-    writeln!(out, "{CLIENTS} clients send messages; each waits for its answer.\n")?;
+    print_introduction(out, NODES)?;
     let flags = vec![damaged_disks::FLAG.to_owned()];
-    let mut harness = DemoHarness::open(cluster, flags, Loss::default(), out).await?;
+    let mut harness =
+        DemoHarness::open(cluster, &options.program, flags, Loss::default(), out).await?;
+    writeln!(harness.out, "\nStep 1: corrupt every disk")?;
     damaged_disks::flip_bits(&mut harness, &options.program).await?;
+    writeln!(harness.out, "\nStep 2: lose the leader's disk")?;
     let lost = lose_the_leaders_disk(&mut harness).await?;
+    writeln!(harness.out, "\nStep 3: kill another node, so that the quorum needs the replacement")?;
     kill_original_member(&mut harness, lost).await?;
+    writeln!(harness.out, "\nStep 4: restore a node from an outdated copy of its disk")?;
     restore_old_copy(&mut harness, lost).await?;
-    prove(harness, &options.program).await
+    final_check::run(harness, &options.program).await
 }
 
 /// Wipes the leader's store, and replaces that member with an empty store at another port.
 async fn lose_the_leaders_disk(harness: &mut DemoHarness<'_>) -> Result<NodeId, Error> {
-    let Some(leader) = harness.cluster.leader().await else { return Err(refuted("nobody leads")) };
-    harness.kill(&[leader], "It leads, and its disk is lost: the store is removed").await?;
-    harness.cluster.wipe(leader)?;
-    let took = harness.wait_for_progress().await?;
-    writeln!(harness.out, "  The others elected another and went on after {took:.0?}.")?;
+    let lost = harness.kill_leader().await?;
+    let id = lost.0;
+    writeln!(harness.out, "  Erasing node {id}'s store (its data directory).")?;
+    harness.cluster.wipe(lost)?;
     sleep(STEP_INTERVAL).await;
-    harness.cluster.relocate(leader)?;
-    let id = leader.0;
+    harness.cluster.relocate(lost)?;
     writeln!(
         harness.out,
-        "`indelible replace {id} -f FILE --store DIR` starts it again, on an empty store, at \
-         another port.\n  It does not vote: it asks both others what they have promised and \
-         accepted,\n  and fetches what is decided."
+        "  Starting node {id} with an empty store on a new port: `indelible replace {id} -f FILE \
+         --store DIR`.\n  The node has forgotten its votes, so it must not vote until both peers \
+         have reported theirs."
     )?;
-    replace(harness, leader).await?;
-    Ok(leader)
+    replace(harness, lost).await?;
+    Ok(lost)
 }
 
 /// Replaces a member, and reports when it votes again.
@@ -63,18 +70,21 @@ async fn replace(harness: &mut DemoHarness<'_>, node: NodeId) -> Result<(), Erro
     let started = Instant::now();
     harness.replace(node)?;
     loop {
-        if !harness.cluster.is_alive(node) || started.elapsed() > WAIT_TIMEOUT {
-            return Err(refuted(format!("replica {} does not vote again", node.0)));
+        if !harness.cluster.is_alive(node) {
+            return Err(harness.cluster.failure_of(node).into());
+        }
+        if started.elapsed() > WAIT_TIMEOUT {
+            return Err(refuted(format!("node {} did not become a voting member again", node.0)));
         }
         // Clients must get answers meanwhile, so a replacement must not block the others.
         harness.wait_for_progress().await?;
         let status = harness.cluster.status(node).await;
         if let Some(status) = status.filter(|status| status.votes) {
-            let (id, decided, took) = (node.0, status.decided, started.elapsed());
+            let (id, decided, took) = (node.0, status.decided, started.elapsed().as_millis());
             writeln!(
                 harness.out,
-                "  Replica {id} votes again after {took:.0?}: it knows what is decided in \
-                 {decided} slots, and what the\n  others accepted above."
+                "  Node {id} fetched {decided} decided slots from its peers, and was voting again \
+                 after {took} ms."
             )?;
             return Ok(());
         }
@@ -84,10 +94,15 @@ async fn replace(harness: &mut DemoHarness<'_>, node: NodeId) -> Result<(), Erro
 /// Kills a replica that never lost its disk. Then every decision needs the replaced replica.
 async fn kill_original_member(harness: &mut DemoHarness<'_>, lost: NodeId) -> Result<(), Error> {
     let old = (0..NODES).map(NodeId).find(|node| *node != lost).unwrap_or(lost);
-    harness.kill(&[old], "Two are left, and one of them was replaced").await?;
-    let took = harness.wait_for_progress().await?;
-    writeln!(harness.out, "  They went on after {took:.0?}: the replaced one carries the quorum.")?;
-    harness.print_leader().await?;
+    let killed = harness.kill(&[old], &format!("node {}", old.0)).await?;
+    harness.wait_for_progress().await?;
+    let took = killed.elapsed().as_millis();
+    harness.announce_leader().await?;
+    writeln!(
+        harness.out,
+        "  A write succeeded {took} ms after the kill, so the replaced node {} is voting.",
+        lost.0
+    )?;
     harness.restart(&[old]).await
 }
 
@@ -95,22 +110,26 @@ async fn kill_original_member(harness: &mut DemoHarness<'_>, lost: NodeId) -> Re
 async fn restore_old_copy(harness: &mut DemoHarness<'_>, lost: NodeId) -> Result<(), Error> {
     let node = (0..NODES).map(NodeId).rfind(|node| *node != lost).unwrap_or(lost);
     let id = node.0;
-    writeln!(harness.out, "\nReplica {id} is killed, its store copied, and it goes on.")?;
+    writeln!(harness.out, "  Killing node {id} and copying its store.")?;
     harness.cluster.keep_copy(node)?;
     harness.restart(&[node]).await?;
+    // The copy is outdated only after the node has voted again, and its peers have seen that.
+    harness.wait_for_acks(MESSAGES_AFTER_COPY).await?;
+    harness.wait_for_catch_up(node, harness.acknowledged_end()).await?;
     sleep(STEP_INTERVAL * 2).await;
-    harness.kill(&[node], "Its store is set back to the copy, and it is started").await?;
+    harness.kill(&[node], &format!("node {id} again")).await?;
+    writeln!(harness.out, "  Restarting node {id} from the copy, which lacks its latest votes.")?;
     harness.cluster.roll_back(node)?;
     harness.cluster.start(node)?;
     let has_ended = || Ok(!harness.cluster.is_alive(node));
-    wait_until("a store that was set back was not refused", has_ended).await?;
-    let log = harness.cluster.log(node);
-    let last_line = log.lines().last().unwrap_or_default();
-    if !last_line.contains("so this node must not vote") {
-        return Err(refuted(format!("it should have told what it forgot, but said: {last_line}")));
+    wait_until("a node kept running on an outdated copy of its store", has_ended).await?;
+    if harness.cluster.ended(node).and_then(|status| status.code()) != Some(DISK_STATUS) {
+        return Err(harness.cluster.failure_of(node).into());
     }
-    writeln!(harness.out, "  {last_line}")?;
-    writeln!(harness.out, "Its folder is removed, and it is replaced.")?;
+    let log = harness.cluster.log(node);
+    writeln!(harness.out, "  Node {id} detected the rollback and exited with this error:")?;
+    writeln!(harness.out, "    {}", log.lines().last().unwrap_or_default())?;
+    writeln!(harness.out, "  Erasing the copy and replacing node {id}, as in step 2.")?;
     harness.cluster.wipe(node)?;
     replace(harness, node).await
 }

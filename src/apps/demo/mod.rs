@@ -5,6 +5,7 @@
 
 mod damaged_disks;
 mod executed;
+mod final_check;
 mod harness;
 pub mod kill;
 pub mod live;
@@ -60,13 +61,13 @@ pub enum Error {
     #[error("{0}")]
     System(#[from] io::Error),
     /// The web page cannot listen on this address.
-    #[error("{0}: {1}: choose another address with --listen")]
+    #[error("cannot listen on {0}: {1}; choose a different address with --listen")]
     Listen(SocketAddr, io::Error),
     /// A property that the demo checks does not hold.
-    #[error("the proof fails: {0}")]
+    #[error("the demo failed: {0}")]
     Refuted(String),
     /// No step has this name.
-    #[error("there is no step {0}. The steps are {names}", names = views::names_of_all())]
+    #[error("unknown step `{0}`; the steps are {names}", names = views::names_of_all())]
     NoStep(String),
 }
 

@@ -16,6 +16,7 @@ use super::{Error, Options, program, proof, refuted};
 use crate::cluster::Service;
 use crate::paxos::NodeId;
 use crate::tools::local::LocalCluster;
+use crate::tools::local::local_cluster::NO_RESERVE_FLAG;
 
 /// The number of nodes: two replicas and a witness.
 const NODES: u16 = 3;
@@ -40,7 +41,11 @@ pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> 
         cluster.election = ELECTION_TIMEOUT;
         cluster.with_service(Service::Poll)
     })?;
-    writeln!(out, "Replicas 0 and 1 start, and 2, a witness; each a process with a ledger.")?;
+    writeln!(
+        out,
+        "Starting a poll service with {NODES} nodes. Nodes 0 and 1 are the primary and its \
+         backup.\nNode 2 is a witness: it counts toward the quorum, but does not run the service."
+    )?;
     for node in replicas(&cluster) {
         start(&mut cluster, node)?;
     }
@@ -75,14 +80,19 @@ impl<W: Write> PollDemo<'_, W> {
             let client = self.client(name, answer)?;
             self.clients.push(client);
         }
-        writeln!(self.out, "\nann says yes, bob no, and eve nothing. Each keeps the results.")?;
-        self.wait_for("all three are joined", "ls --names", |output| output.lines().count() == 3)
-            .await?;
-        self.wait_for("a backup has joined", "status", |output| output.contains(", backup "))
-            .await?;
-        let status = self.show("status")?;
-        if !status.contains("epoch 1") {
-            return Err(refuted("the first primary is in epoch 1"));
+        writeln!(
+            self.out,
+            "\nStep 1: run a poll without failures\n  Three clients join: ann votes yes, bob votes \
+             no, and eve abstains.\n  Each client saves the results to its own file."
+        )?;
+        self.wait_for("all three clients to join", "ls --names", |output| {
+            output.lines().count() == 3
+        })
+        .await?;
+        self.wait_for_status("the backup to join", has_backup).await?;
+        self.show("status")?;
+        if self.status()?["epoch"] != 1 {
+            return Err(refuted("the primary changed although no node failed"));
         }
         self.show("open \"Adopt the budget?\" --for 1s --wait")?;
         Ok(())
@@ -90,25 +100,24 @@ impl<W: Write> PollDemo<'_, W> {
 
     /// The primary is killed with a poll open. The backup closes the poll and restarts the primary.
     async fn primary_dies(&mut self) -> Result<(), Error> {
-        writeln!(self.out, "\nThe primary dies. A poll is open for 5 seconds.")?;
+        writeln!(self.out, "\nStep 2: kill the primary while a poll is open")?;
         self.show("open \"Paint it black?\" --for 5s")?;
         let primary = self.primary()?;
-        writeln!(self.out, "SIGKILL for replica {}, the primary.", primary.0)?;
+        writeln!(self.out, "  Killing node {} (the primary) with SIGKILL.", primary.0)?;
         let killed = Instant::now();
         self.cluster.kill(primary);
-        self.wait_for("the backup takes over", "status", |output| output.contains("epoch 2"))
-            .await?;
-        let took = killed.elapsed();
-        writeln!(self.out, "  {took:.1?} later the other one is. The poll is still open:")?;
+        self.wait_for_status("the backup to take over", |status| status["epoch"] == 2).await?;
+        let took = killed.elapsed().as_millis();
+        writeln!(self.out, "  The backup took over after {took} ms. The poll is still open:")?;
         self.show("status")?;
-        self.wait_for("it closes", "show 2", |output| output.contains("voted yes")).await?;
+        self.wait_for("the poll to close", "show 2", |output| output.contains("voted yes")).await?;
         self.show("show 2")?;
-        self.wait_for("it joins", "status", |output| output.contains(", backup ")).await?;
+        self.wait_for_status("the backup to rejoin", has_backup).await?;
         self.revived = Some(Revived::on(&self.cluster, primary)?);
         writeln!(
             self.out,
-            "They share a host, so the new primary has started the old one again, on its own \
-             store. It\n  joined when it had caught up; the view stays as it is:"
+            "  Both nodes run on the same host, so the new primary restarted the old one.\n  The \
+             old primary caught up and rejoined as the backup, without a view change:"
         )?;
         self.show("status")?;
         Ok(())
@@ -119,36 +128,47 @@ impl<W: Write> PollDemo<'_, W> {
     async fn backup_stops(&mut self) -> Result<(), Error> {
         let Some(Revived(backup)) = self.revived.as_ref() else { return Ok(()) };
         let backup = *backup;
-        writeln!(self.out, "\nThe backup is stopped (SIGSTOP). The primary goes on alone.")?;
-        kill_process(backup, Signal::STOP).map_err(std::io::Error::from)?;
-        self.wait_for("it is missed", "status", |output| output.contains("no backup")).await?;
-        self.show("open \"Go on alone?\" --for 1s --wait")?;
-        let primary = self.primary()?;
-        let is_logged = || Ok(self.cluster.log(primary).contains("is not restarted"));
-        wait_until("one that is stopped is left alone, and that is said", is_logged).await?;
         writeln!(
             self.out,
-            "It holds its store, so no second one is started. It goes on (SIGCONT), and joins:"
+            "\nStep 3: pause the backup\n  Pausing the backup with SIGSTOP. The primary continues \
+             without it."
+        )?;
+        kill_process(backup, Signal::STOP).map_err(std::io::Error::from)?;
+        self.wait_for_status("the backup to time out", |status| !has_backup(status)).await?;
+        self.show("open \"Continue alone?\" --for 1s --wait")?;
+        let primary = self.primary()?;
+        let is_logged = || Ok(self.cluster.log(primary).contains("not restarted"));
+        wait_until("the primary did not log that it left the paused backup alone", is_logged)
+            .await?;
+        writeln!(
+            self.out,
+            "  The paused backup still locks its store, so the primary does not start a second \
+             process.\n  After SIGCONT, the backup rejoins:"
         )?;
         kill_process(backup, Signal::CONT).map_err(std::io::Error::from)?;
-        self.wait_for("it joins", "status", |output| output.contains(", backup ")).await?;
+        self.wait_for_status("the backup to rejoin", has_backup).await?;
         self.show("status")?;
         Ok(())
     }
 
     /// A client is killed while it writes a result, and comes back.
     async fn client_dies(&mut self) -> Result<(), Error> {
-        writeln!(self.out, "\nA client dies: SIGKILL for ann, with half a line in her file.")?;
+        writeln!(
+            self.out,
+            "\nStep 4: kill a client\n  Killing ann's client with SIGKILL, and leaving a partial \
+             line in her results file."
+        )?;
         self.clients.remove(0);
         let mut file = File::options().append(true).open(self.results("ann"))?;
         file.write_all(b"4 1")?;
         self.show("open \"Where is ann?\" --for 1s --wait")?;
+        writeln!(self.out, "  Restarting ann's client.")?;
         let ann = self.client("ann", "yes")?;
         self.clients.insert(0, ann);
         self.show("open \"And now?\" --for 1s --wait")?;
         for (name, _) in CLIENTS {
             let has_all = || Ok(fs::read_to_string(self.results(name))?.lines().count() >= 5);
-            wait_until(&format!("{name} lacks a result"), has_all).await?;
+            wait_until(&format!("{name}'s file is missing a result"), has_all).await?;
         }
         Ok(())
     }
@@ -156,30 +176,34 @@ impl<W: Write> PollDemo<'_, W> {
     /// Compares the clients' files with each other, and audits the disks of all nodes.
     fn prove(&mut self) -> Result<(), Error> {
         self.clients.clear();
-        writeln!(self.out, "\nThe proof. What ann heard, and what all three have in their files:")?;
+        writeln!(
+            self.out,
+            "\nFinal check: compare the results files, and audit the disks\n  ann's client \
+             received these announcements:"
+        )?;
         let printed = fs::read_to_string(self.cluster.folder().join("ann.out"))?;
         let announced = printed.lines().filter(|line| line.starts_with("announcement"));
         let announced: Vec<&str> = announced.collect();
         for line in &announced {
-            writeln!(self.out, "  {line}")?;
+            writeln!(self.out, "    {line}")?;
         }
         let files = CLIENTS.map(|(name, _)| fs::read_to_string(self.results(name)));
         let [ann, bob, eve] = files;
         let (ann, bob, eve) = (ann?, bob?, eve?);
         if ann != bob || ann != eve {
-            return Err(refuted(format!("the files differ:\n{ann}\n{bob}\n{eve}")));
+            return Err(refuted(format!("the results files differ:\n{ann}\n{bob}\n{eve}")));
         }
         let ids: Vec<&str> = ann.lines().filter_map(|line| line.split(' ').next()).collect();
         if ids != ["1", "2", "3", "4", "5"] {
-            return Err(refuted(format!("the file has the polls {ids:?}")));
+            return Err(refuted(format!("expected results for polls 1 to 5, but found {ids:?}")));
         }
-        ann.lines().try_for_each(|line| writeln!(self.out, "  {line}"))?;
+        writeln!(self.out, "  All three results files are identical (poll, yes votes, no votes):")?;
+        ann.lines().try_for_each(|line| writeln!(self.out, "    {line}"))?;
         let all: Vec<NodeId> = replicas(&self.cluster);
         self.cluster.kill_all(&all);
         self.revived = None;
-        writeln!(self.out, "All are killed; what do their disks hold?")?;
-        let audited = proof::audit(&self.program, &self.cluster, &[])?;
-        print_command(self.out, &audited.command, &audited.said)
+        writeln!(self.out, "  Killed all nodes. Auditing their disks:")?;
+        proof::audit(&self.program, &self.cluster, &[])?.print_verdict(self.out)
     }
 
     /// Starts a client whose output goes to a file.
@@ -198,11 +222,10 @@ impl<W: Write> PollDemo<'_, W> {
     }
 
     /// Runs a `poll` command, and shows it with its output.
-    fn show(&mut self, line: &str) -> Result<String, Error> {
+    fn show(&mut self, line: &str) -> Result<(), Error> {
         let shown = format!("poll {line}");
         let output = self.run(line)?.success(&shown)?;
-        print_command(self.out, &shown, &output)?;
-        Ok(output)
+        print_command(self.out, &shown, &output)
     }
 
     fn run(&self, line: &str) -> Result<program::Output, Error> {
@@ -220,12 +243,23 @@ impl<W: Write> PollDemo<'_, W> {
         Ok(program::run(&self.program, self.cluster.folder(), words)?)
     }
 
+    fn status(&self) -> Result<Value, Error> {
+        Ok(serde_json::from_str(&self.run("status --json")?.out).unwrap_or_default())
+    }
+
     fn primary(&self) -> Result<NodeId, Error> {
-        let output = self.run("status --json")?;
-        let object: Value = serde_json::from_str(&output.out).unwrap_or_default();
-        let primary = object["primary"]["node"].as_u64();
+        let primary = self.status()?["primary"]["node"].as_u64();
         let primary = primary.and_then(|node| u16::try_from(node).ok());
-        primary.map(NodeId).ok_or_else(|| refuted("nobody presides"))
+        primary.map(NodeId).ok_or_else(|| refuted("there is no primary"))
+    }
+
+    /// Waits until the service has a primary, and its status satisfies the condition.
+    async fn wait_for_status(&self, what: &str, is_so: fn(&Value) -> bool) -> Result<(), Error> {
+        let is_met = |output: &str| {
+            let status: Value = serde_json::from_str(output).unwrap_or_default();
+            status["primary"].is_object() && is_so(&status)
+        };
+        self.wait_for(what, "status --json", is_met).await
     }
 
     /// Repeats a command until its output satisfies the condition.
@@ -242,7 +276,8 @@ impl<W: Write> PollDemo<'_, W> {
                 return Ok(());
             }
             if Instant::now() > until {
-                return Err(refuted(format!("{what}: poll {line} says {}", output.out)));
+                let printed = format!("`poll {line}` printed: {}", output.out);
+                return Err(refuted(format!("timed out waiting for {what}; {printed}")));
             }
             sleep(Duration::from_millis(100)).await;
         }
@@ -261,7 +296,7 @@ impl Revived {
     fn on(cluster: &LocalCluster, node: NodeId) -> Result<Revived, Error> {
         let holder = fs::read_to_string(cluster.store(node).join("lock"))?;
         let pid = holder.trim().parse().ok().and_then(Pid::from_raw);
-        pid.map(Revived).ok_or_else(|| refuted("a store says who holds it"))
+        pid.map(Revived).ok_or_else(|| refuted("the store's lock file has no process ID"))
     }
 }
 
@@ -271,9 +306,13 @@ impl Drop for Revived {
     }
 }
 
+fn has_backup(status: &Value) -> bool {
+    status["backups"].get(0).is_some()
+}
+
 /// Starts a member. The two replicas are configured to restart each other.
 fn start(cluster: &mut LocalCluster, node: NodeId) -> Result<(), Error> {
-    let mut flags = Vec::new();
+    let mut flags = vec![NO_RESERVE_FLAG.to_owned()];
     if node.0 < 2 {
         let other = NodeId(1 - node.0);
         flags.push(format!("--revive={}={}", other.0, cluster.store(other).display()));

@@ -21,7 +21,7 @@ impl Output {
     /// Returns the standard output if the command with this name has succeeded.
     pub(super) fn success(self, name: &str) -> Result<String, Error> {
         let Output { ok, out, err } = self;
-        if ok { Ok(out) } else { Err(refuted(format!("{name} says {err}\n{out}").trim_end())) }
+        if ok { Ok(out) } else { Err(refuted(format!("`{name}` failed: {err}\n{out}").trim_end())) }
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::Write;
 use std::path::Path;
 
 use super::{Error, harness, program};
@@ -24,6 +25,18 @@ pub struct Audited {
     pub said: String,
 }
 
+impl Audited {
+    /// Returns the last line of the output.
+    pub(super) fn verdict(&self) -> &str {
+        self.said.lines().last().unwrap_or_default()
+    }
+
+    /// Prints the command and its verdict. The audit's tables assume knowledge of the protocol.
+    pub(super) fn print_verdict(&self, out: &mut dyn Write) -> Result<(), Error> {
+        harness::print_command(out, &self.command, self.verdict())
+    }
+}
+
 /// Audits all stores of a stopped cluster, and compares them with the acknowledged messages.
 ///
 /// # Errors
@@ -34,15 +47,24 @@ pub fn prove(
     cluster: &LocalCluster,
     acknowledged: &[Acknowledgement],
 ) -> Result<Audited, Error> {
-    check_order(acknowledged).map_err(Error::Refuted)?;
-    let lines: String = acknowledged.iter().map(|it| it.line() + "\n").collect();
-    fs::write(cluster.folder().join(ACKNOWLEDGED), lines)?;
-    let audited = audit(program, cluster, &["--acks", ACKNOWLEDGED])?;
+    let audited = audit_acknowledged(program, cluster, acknowledged)?;
     for store in &stores(cluster) {
         let entries = program::run(program, cluster.folder(), ["inspect", store, "--entries"])?;
         check_unique(&entries.success("inspect")?).map_err(Error::Refuted)?;
     }
     Ok(audited)
+}
+
+/// Like [`prove`], without the search for duplicates.
+pub(super) fn audit_acknowledged(
+    program: &Path,
+    cluster: &LocalCluster,
+    acknowledged: &[Acknowledgement],
+) -> Result<Audited, Error> {
+    check_order(acknowledged).map_err(Error::Refuted)?;
+    let lines: String = acknowledged.iter().map(|it| it.line() + "\n").collect();
+    fs::write(cluster.folder().join(ACKNOWLEDGED), lines)?;
+    audit(program, cluster, &["--acks", ACKNOWLEDGED])
 }
 
 /// Runs `indelible audit` with these further flags on all stores of a stopped cluster.
@@ -59,7 +81,7 @@ pub(super) fn audit(
 }
 
 /// Returns the names of the stores in the run's folder.
-fn stores(cluster: &LocalCluster) -> Vec<String> {
+pub(super) fn stores(cluster: &LocalCluster) -> Vec<String> {
     let name = |node| cluster.store(node).file_name().unwrap_or_default().display().to_string();
     harness::replicas(cluster).into_iter().map(name).collect()
 }
@@ -76,7 +98,7 @@ fn check_order(acknowledged: &[Acknowledgement]) -> Result<(), String> {
         if let Some(before) = last.insert(it.client, it)
             && before.slot >= it.slot
         {
-            return Err(format!("\"{line}\" stands before \"{}\"", before.line()));
+            return Err(format!("\"{line}\" was reordered before \"{}\"", before.line()));
         }
     }
     Ok(())
@@ -96,7 +118,7 @@ fn check_unique(entries: &str) -> Result<(), String> {
     let said = said.filter(|(_, text)| is_own(text));
     for (_, text) in said {
         if !texts.insert(text) {
-            return Err(format!("\"{text}\" stands in two slots of one ledger"));
+            return Err(format!("\"{text}\" appears in two slots of the same log"));
         }
     }
     Ok(())
@@ -115,7 +137,7 @@ mod tests {
         let acks = [acknowledged(0, 0, 0), acknowledged(0, 1, 1)];
         assert_eq!(check_order(&acks), Ok(()));
         let swapped = [acks[1].clone(), acks[0].clone()];
-        assert!(check_order(&swapped).is_err_and(|why| why.contains("stands before")));
+        assert!(check_order(&swapped).is_err_and(|why| why.contains("reordered before")));
         let shared = [acks[0].clone(), acknowledged(1, 0, 0)];
         assert!(check_order(&shared).is_err_and(|why| why.contains("share a slot")));
         assert_eq!(check_unique("0 0: message 0\n1 0: message 1\n"), Ok(()));

@@ -22,10 +22,10 @@ pub(crate) struct DemoCommand {
     commit: CommitArgs,
 }
 
-/// Watch servers fail and recover on this machine.
+/// Run a demo in which nodes on this machine fail and recover.
 #[derive(clap::Args, Clone, Debug)]
 pub struct DemoArgs {
-    /// Demonstration to run
+    /// Demo to run
     #[command(subcommand)]
     pub play: Play,
 }
@@ -34,142 +34,147 @@ pub struct DemoArgs {
 #[derive(Subcommand, Clone, Debug)]
 #[allow(missing_docs, reason = "a doc comment would hide the help that stands at the arguments")]
 pub enum Play {
-    #[command(about = "Kill leaders, majorities and all servers while messages flow")]
+    #[command(about = "Kill the leader, a majority and all nodes while clients write")]
     Kill(KillArgs),
-    #[command(about = "Watch five servers in a browser, and break them")]
+    #[command(about = "Watch five nodes in a browser and inject faults")]
     Live(LiveArgs),
-    #[command(about = "Kill and pause lock holders, and try a deadlock")]
+    #[command(about = "Kill and pause lock holders, and provoke a deadlock")]
     Lock(LockPlayArgs),
-    #[command(about = "Damage all disks, delete the store of the leader, and recover")]
+    #[command(about = "Corrupt every disk, erase the leader's disk, and recover")]
     LostDisk(LostDiskArgs),
     #[command(about = "Kill the primary and a client while a poll is open")]
     Poll(PollPlayArgs),
-    #[command(about = "Go through view changes step by step")]
+    #[command(about = "Walk through view changes step by step")]
     Views(ViewsArgs),
 }
 
-/// Flags for the folder of a demonstration.
+/// Flags for the directory of a demo.
 #[derive(clap::Args, Clone, Debug)]
 pub struct PlaceArgs {
-    /// Parent of the run's folder. If it cannot be written, a temporary folder is used
+    /// Directory in which to create the run's directory. If it is not writable, the system's
+    /// temporary directory is used
     #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
     pub data: PathBuf,
-    /// Keep the folder of the run, with stores and logs
+    /// Keep the run's directory, with its stores and logs, instead of removing it on exit
     #[arg(long, env = "INDELIBLE_KEEP")]
     pub keep: bool,
 }
 
-/// Kill leaders, majorities and all servers while messages flow.
+/// Kill the leader, a majority and all nodes while clients write.
 ///
-/// Five servers take messages from clients while the demonstration kills them (SIGKILL). At the end
-/// it reads the stores and checks that each acknowledged message is on a majority of the disks.
-/// Exit status 70 if a check fails.
+/// Clients send messages to a cluster of five nodes, while the demo kills nodes with SIGKILL and
+/// restarts them. At the end, it reads every disk and checks that each acknowledged message is
+/// stored on a majority. Exits with status 70 if a check fails.
 #[derive(clap::Args, Clone, Debug)]
 pub struct KillArgs {
-    /// Flags for its folder
+    /// Flags for the run's directory
     #[command(flatten)]
     pub place: PlaceArgs,
-    /// Seed that selects the servers to kill at random. By default each run has another
+    /// Seed for choosing which nodes to kill [default: random]
     #[arg(long, env = "INDELIBLE_SEED")]
     pub seed: Option<u64>,
-    /// Number of random kills after the planned ones
+    /// Number of random kills to run after the scripted ones
     #[arg(long, env = "INDELIBLE_KILLS", default_value_t = 5)]
     pub kills: u32,
 }
 
-/// Kill and pause lock holders, and try a deadlock.
+/// Kill and pause lock holders, and provoke a deadlock.
 ///
-/// Ten sessions count under one lock while the leader is killed. A holder is killed, and its lock
-/// becomes free when its lease expires. A holder is paused for longer than its lease, and its
-/// fencing token is refused afterwards. Three sessions wait for each other, and the last request is
-/// refused with the cycle. At the end the demonstration checks the stores. Exit status 70 if a
-/// check fails.
+/// Ten sessions increment a counter under one lock while the leader is killed. Next, a lock holder
+/// is killed, and its lock passes to the next session. Another holder is paused until its lease
+/// expires, after which its fencing token is rejected. Finally, three sessions wait for each
+/// other's locks, and the request that would complete the cycle is rejected. The demo then audits
+/// the disks. Exits with status 70 if a check fails.
 #[derive(clap::Args, Clone, Debug)]
 pub struct LockPlayArgs {
-    /// Flags for its folder
+    /// Flags for the run's directory
     #[command(flatten)]
     pub place: PlaceArgs,
 }
 
-/// Watch five servers in a browser, and break them.
+/// Watch five nodes in a browser and inject faults.
 ///
-/// The page shows what each disk holds, which messages travel, and what happens, in words. Its
-/// buttons kill servers, wipe their disks and partition the network. You can step back in time
-/// while they run on. "Check the disks" kills all servers, and checks that each acknowledged
-/// message is on a majority of the disks.
+/// The live view shows what each disk contains, which messages are in flight, and a description of
+/// each event. Its buttons kill nodes, wipe their disks and partition the network. You can step
+/// back in time while the nodes keep running. "Check the disks" kills all nodes and checks that
+/// each acknowledged message is stored on a majority of the disks.
 ///
-/// With --listen 0.0.0.0:7090, others can watch from their machines. The buttons are for a browser
-/// on this machine, and for one that opens the printed link with the key.
+/// With --listen 0.0.0.0:7090, other people can watch from their own machines. The buttons are
+/// available only in a browser on this machine, or through the printed link, which contains a key.
 #[derive(clap::Args, Clone, Debug)]
 pub struct LiveArgs {
-    /// Flags for its folder
+    /// Flags for the run's directory
     #[command(flatten)]
     pub place: PlaceArgs,
-    /// Address of the page
+    /// Address on which to serve the live view
     #[arg(long, env = "INDELIBLE_DEMO_LISTEN", value_name = "IP:PORT")]
     #[arg(default_value = "127.0.0.1:7090")]
     pub listen: SocketAddr,
 }
 
-/// Damage all disks, delete the store of the leader, and recover.
+/// Corrupt every disk, erase the leader's disk, and recover.
 ///
-/// While messages flow, a bit flips on each of three disks, and the servers repair each other.
+/// While clients write, the demo flips a bit on each of three disks, and the nodes repair the
+/// corruption from each other's copies.
 ///
-/// Then the leader loses its store, and `replace` brings it back at another port. It votes once it
-/// knows what the others have promised and accepted, and the cluster then survives the failure of
-/// another server. A store that is restored from an old copy is refused. At the end the
-/// demonstration checks the stores. Exit status 70 if a check fails.
+/// Then the leader's disk is erased, and `replace` brings the node back on a different port. The
+/// node votes again once it has learned what the others promised and accepted, after which the
+/// cluster survives the failure of another node. A node that is restored from an outdated copy of
+/// its disk detects this and exits. At the end, the demo audits the disks. Exits with status 70 if
+/// a check fails.
 #[derive(clap::Args, Clone, Debug)]
 pub struct LostDiskArgs {
-    /// Flags for its folder
+    /// Flags for the run's directory
     #[command(flatten)]
     pub place: PlaceArgs,
 }
 
 /// Kill the primary and a client while a poll is open.
 ///
-/// The backup takes over, closes the poll, and restarts the old primary, which becomes the backup.
-/// That backup is then stopped on purpose, and stays stopped. A client is killed while it writes a
-/// line of its results file. At the end the files of all three clients are the same, and the
-/// demonstration checks the stores. It takes less than a minute. Exit status 70 if a check fails.
+/// The backup takes over, closes the poll and restarts the old primary, which becomes the backup.
+/// That backup is then suspended, and the primary continues without it. A client is killed while
+/// it writes to its results file. At the end, the demo checks that all three clients have identical
+/// results files, and audits the disks. Takes less than a minute. Exits with status 70 if a check
+/// fails.
 #[derive(clap::Args, Clone, Debug)]
 pub struct PollPlayArgs {
-    /// Flags for its folder
+    /// Flags for the run's directory
     #[command(flatten)]
     pub place: PlaceArgs,
 }
 
-/// Go through view changes, in which a new primary takes over, step by step.
+/// Walk through view changes, in which a new primary takes over, step by step.
 ///
-/// Each step runs a new chat room of 2f+1 servers on this machine, with clients that send messages.
-/// At its end the step checks the views, the executed logs and the stores against the messages that
-/// were acknowledged. All steps together take less than a minute. Exit status 70 if a check fails.
+/// Each step starts a new chat cluster of 2f+1 nodes on this machine, with clients that send
+/// messages. At the end of the step, the demo checks the views, and compares the executed logs and
+/// the disks with the acknowledged messages. Running all steps takes less than a minute. Exits with
+/// status 70 if a check fails.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_long_help = "\
 Steps:
-  normal        no server fails
-  primary-dies  the primary is killed, and the next one begins a view
-  in-a-row      f primaries are killed, each as soon as it has taken over
-  at-once       f servers are killed together, the primary among them
-  skipped-slot  the primary leaves a slot empty, and the next one fills it
-  loss          5 % and then 30 % of the messages are lost
-  recovery      all servers are killed, and start again from their disks
+  normal        no node fails
+  primary-dies  the primary is killed, and the next node starts a new view
+  in-a-row      f primaries are killed in turn, each right after it takes over
+  at-once       f nodes, including the primary, are killed at once
+  skipped-slot  the primary leaves a slot empty, and the next primary fills it
+  loss          5% and then 30% of network messages are dropped
+  recovery      all nodes are killed, and recover from their disks
 
 Examples:
   indelible demo views
   indelible demo views --f 3 --step in-a-row --step at-once")]
 pub struct ViewsArgs {
-    /// Flags for its folder
+    /// Flags for the run's directory
     #[command(flatten)]
     pub place: PlaceArgs,
-    /// Number of servers that may fail at the same time, from 1 to 31. There are 2f+1 servers
+    /// Number of simultaneous failures to tolerate, from 1 to 31. The cluster has 2f+1 nodes
     #[arg(long, env = "INDELIBLE_F", default_value_t = 2)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=31))]
     pub f: u16,
-    /// Run only this step. Give it again for more steps
+    /// Run only this step. Repeat the flag to run several steps
     #[arg(long, env = "INDELIBLE_STEP", value_name = "NAME", value_delimiter = ',')]
     pub step: Vec<String>,
-    /// Seed that selects the messages to lose. By default each run has another
+    /// Seed for choosing which network messages to drop [default: random]
     #[arg(long, env = "INDELIBLE_SEED")]
     pub seed: Option<u64>,
 }

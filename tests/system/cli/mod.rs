@@ -5,6 +5,7 @@ mod advice;
 mod bad_input;
 mod bench;
 mod demonstrations;
+mod demos;
 mod diagnosis;
 mod environment;
 mod extremes;
@@ -22,6 +23,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         bad_input::tests(),
         bench::tests(),
         demonstrations::tests(),
+        demos::tests(),
         diagnosis::tests(),
         environment::tests(),
         extremes::tests(),

@@ -56,6 +56,6 @@ fn help() -> Result<(), Failed> {
 }
 
 fn refused() -> Result<(), Failed> {
-    let expected = "there is no step half. The steps are normal, ";
+    let expected = "unknown step `half`; the steps are normal, ";
     indelible("demo views --step half").run()?.fails(exit::USAGE, expected).map(drop)
 }

@@ -363,10 +363,10 @@ async fn refused() -> Result<(), Failed> {
 /// Fails if a replica never votes again, or if the proof does not hold.
 async fn demonstration() -> Result<(), Failed> {
     let expected = [
-        "Replica 2 has repaired slots",
-        "the replaced one carries the quorum",
-        "so this node must not vote",
-        "The proof.",
+        "Node 2 repaired its file",
+        "so the replaced node",
+        "this node must not vote",
+        "disks, 0 lost, 0 duplicated.\n",
     ];
     master::demonstration("lost-disk", &expected)
 }

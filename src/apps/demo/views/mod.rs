@@ -85,26 +85,27 @@ impl Step {
     pub fn sentence(self) -> &'static str {
         match self {
             Step::Normal => {
-                "The primary of view 0 gives each message a slot; all replicas execute them in \
-                 the order of the slots."
+                "The primary of view 0 assigns a slot to each message, and all nodes execute the \
+                 messages in slot order."
             }
             Step::PrimaryDies => {
-                "The primary is killed while messages flow: the next in the ring begins a view, \
-                 and nothing that was acknowledged is missing."
+                "The primary is killed while clients write. The next node starts a new view, and \
+                 no acknowledged message is lost."
             }
-            Step::InARow => "f primaries are killed, each as soon as the one before is replaced.",
+            Step::InARow => "f primaries are killed in turn, each right after it takes over.",
             Step::AtOnce => {
-                "The primary and the f-1 after it are killed together: the one behind them leads."
+                "The primary and its f-1 successors are killed at once, and the next node in line \
+                 takes over."
             }
             Step::SkippedSlot => {
-                "The primary leaves a slot out. What comes after it is decided, but nobody \
-                 executes it until a new primary fills the slot with a no-op."
+                "The primary skips a slot. Later slots are decided, but cannot be executed until \
+                 a new primary fills the gap with a no-op."
             }
             Step::Loss => {
-                "Replicas and clients lose a share of all they send, and say it again: nothing \
-                 is lost, nothing is doubled."
+                "Nodes and clients drop some of their network messages. Retries ensure that no \
+                 chat message is lost or duplicated."
             }
-            Step::Recovery => "All are killed at once, and come back with what their disks hold.",
+            Step::Recovery => "All nodes are killed at once, and recover from their disks.",
         }
     }
 }
@@ -149,13 +150,14 @@ pub async fn play(
     let (f, replicas) = (options.f, step_cluster::replicas(options));
     writeln!(
         out,
-        "Each step has a fresh cluster: {replicas} replicas, of which f = {f} may be dead, each a \
-         process;\nand {} clients that send, and wait for each answer.",
+        "Each step starts a new cluster of {replicas} nodes, of which f = {f} may fail, and {} \
+         clients that keep\nsending messages. A view is the period during which one node is the \
+         primary (the leader).",
         super::harness::CLIENTS
     )?;
     let mut context = StepContext { options, ground, out };
     for step in steps {
-        writeln!(context.out, "\n{}. {}", step.name(), step.sentence())?;
+        writeln!(context.out, "\nStep {}\n  {}", step.name(), step.sentence())?;
         steps::play(*step, &mut context).await?;
     }
     Ok(())
@@ -171,8 +173,6 @@ mod tests {
             assert_eq!(step.name().parse::<Step>().ok(), Some(step));
         }
         let error = "half".parse::<Step>().expect_err("no step");
-        assert!(
-            error.to_string().contains("there is no step half. The steps are normal, primary-")
-        );
+        assert!(error.to_string().contains("unknown step `half`; the steps are normal, primary-"));
     }
 }

@@ -55,10 +55,11 @@ impl StepContext<'_> {
         let mut cluster = self.ground.rig(options.local(replicas(self.options)))?;
         cluster.set_election(setting.election)?;
         let share = self.ground.lose(setting.share)?;
-        let loss = Loss::new(share, *seed).ok_or_else(|| refuted("a share lies in 0..=1"))?;
+        let loss = Loss::new(share, *seed)
+            .ok_or_else(|| refuted("the loss rate is not between 0 and 1"))?;
         let mut flags = setting.flags;
         flags.extend([format!("--drop={share}"), format!("--drop-seed={seed}")]);
-        let harness = DemoHarness::open(cluster, flags, loss, self.out).await?;
+        let harness = DemoHarness::open(cluster, program, flags, loss, self.out).await?;
         Ok(StepCluster { harness, program, election: setting.election })
     }
 }
@@ -74,20 +75,6 @@ pub(super) struct StepCluster<'a> {
 }
 
 impl<'a> StepCluster<'a> {
-    /// Waits until `more` additional messages are acknowledged.
-    pub(super) async fn wait_for_acks(&mut self, more: usize) -> Result<(), Error> {
-        let wanted = self.harness.storm.acknowledged() + more;
-        let until = Instant::now() + WAIT_TIMEOUT;
-        while self.harness.storm.acknowledged() < wanted {
-            if Instant::now() > until {
-                let came = wanted - self.harness.storm.acknowledged();
-                return Err(refuted(format!("{came} of {more} answers did not come")));
-            }
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-        Ok(())
-    }
-
     /// Queries all live replicas until `wanted` finds a value in their answers. Returns the value.
     pub(super) async fn wait_for<T>(
         &mut self,
@@ -102,7 +89,9 @@ impl<'a> StepCluster<'a> {
                 return Ok(found);
             }
             if Instant::now() > until {
-                return Err(refuted(format!("not after {WAIT_TIMEOUT:?}: {what}")));
+                return Err(refuted(format!(
+                    "timed out after {WAIT_TIMEOUT:?} waiting for {what}"
+                )));
             }
             pause.wait().await;
         }
@@ -110,7 +99,7 @@ impl<'a> StepCluster<'a> {
 
     /// Waits until all live replicas are in one view, and returns it.
     pub(super) async fn view(&mut self) -> Result<View, Error> {
-        self.wait_for("all in one view, and led", succession::agreed).await
+        self.wait_for("all nodes to agree on a view", succession::agreed).await
     }
 
     /// Kills the primary of `view` together with the other victims, and returns the next view.
@@ -120,30 +109,34 @@ impl<'a> StepCluster<'a> {
         victims: &[NodeId],
     ) -> Result<View, Error> {
         let (number, primary) = (view.number, view.primary.0);
-        let rest = if victims.len() > 1 { "; the others would be next" } else { "" };
-        let why = format!("Replica {primary} leads view {number}{rest}");
-        let killed = self.harness.kill(victims, &why).await?;
+        let mut who = format!("node {primary} (the primary of view {number})");
+        let successors = Vec::from_iter(victims.iter().copied().filter(|it| *it != view.primary));
+        if !successors.is_empty() {
+            who += &format!(" and {} (next in line)", names(&successors));
+        }
+        let killed = self.harness.kill(victims, &who).await?;
         let other = |answers: &[Option<NodeStatus>]| {
             succession::agreed(answers).filter(|next| next.number != view.number)
         };
-        let next = self.wait_for("all in a view of another primary", other).await?;
+        let next = self.wait_for("all nodes to enter a new view", other).await?;
         let led = killed.elapsed();
         self.harness.wait_for_progress().await?;
         let took = killed.elapsed().as_millis();
         let (number, primary) = (next.number, next.primary.0);
         if number < view.number || victims.contains(&next.primary) {
-            return Err(refuted(format!("replica {primary} leads view {number}")));
+            return Err(refuted(format!("unexpected view {number} with primary {primary}")));
         }
         let members = self.harness.cluster.cluster().members();
         let turn = succession::turn(view.primary, next.primary, members, self.election);
         if led < turn {
             let line =
-                format!("replica {primary} leads after {led:.0?}; its turn is at {turn:.0?}");
+                format!("node {primary} took over after {led:.0?}, before its turn at {turn:.0?}");
             return Err(refuted(line));
         }
         writeln!(
             self.harness.out,
-            "  Replica {primary} leads view {number}; {took}ms after the kill, answers come."
+            "  Node {primary} is the primary of view {number}. Writes resumed {took} ms after the \
+             kill."
         )?;
         Ok(next)
     }
@@ -191,21 +184,23 @@ impl FinishedStep<'_> {
             let output = executed::verify(self.program, &folder, &logs_of_alive)?;
             Ok(output.lines().last() == Some(&verdict))
         };
-        harness::wait_until(&format!("the executed logs are not {verdict}"), are_complete).await?;
+        let failure = format!("the executed logs did not converge to the same {count} messages");
+        harness::wait_until(&failure, are_complete).await?;
         let output = executed::verify(self.program, &folder, &logs_of_all)?;
         print_command(self.out, &format!("verify {}", logs_of_all.join(" ")), &output)?;
-        let longest = logs_of_alive.first().ok_or_else(|| refuted("nobody lives"))?;
+        let longest = logs_of_alive.first().ok_or_else(|| refuted("no node is running"))?;
         let log = fs::read_to_string(folder.join(longest))?;
         executed::check(&log, &self.acknowledged).map_err(Error::Refuted)?;
         self.cluster.kill_all(&alive);
         let audited = proof::prove(self.program, &self.cluster, &self.acknowledged)?;
-        print_command(self.out, &audited.command, audited.said.lines().last().unwrap_or_default())?;
+        audited.print_verdict(self.out)?;
         let (n, quorum, whose) = (all.len(), self.cluster.cluster().quorum(), names(&alive));
         writeln!(self.out, "Checked: {claim}.")?;
         writeln!(
             self.out,
-            "  {count} messages were acknowledged. The executed logs of {whose} hold each once,\n  \
-             at its slot, and nothing else; each is on at least {quorum} of {n} disks."
+            "  {count} messages were acknowledged, and each is stored on at least {quorum} of {n} \
+             disks.\n  The executed logs of {whose} contain exactly these messages, each in its \
+             slot."
         )?;
         Ok(())
     }

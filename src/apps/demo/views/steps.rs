@@ -8,6 +8,7 @@ use super::step_cluster::{Setting, StepCluster, StepContext, replicas};
 use super::succession::View;
 use crate::apps::demo::harness::{CLIENTS, names};
 use crate::apps::demo::{Error, refuted};
+use crate::apps::master::counted;
 use crate::paxos::{NodeId, Slot};
 use crate::wire::client::NodeStatus;
 
@@ -40,23 +41,23 @@ pub(super) async fn play(step: Step, context: &mut StepContext<'_>) -> Result<()
 
 async fn normal(context: &mut StepContext<'_>) -> Result<(), Error> {
     let mut step = context.start(Setting::steady()).await?;
-    step.wait_for_acks(2 * MESSAGES).await?;
+    step.harness.wait_for_acks(2 * MESSAGES).await?;
     let view = step.view().await?;
     if view != FIRST_VIEW {
-        return Err(refuted(format!("nobody died, but all are in {view:?}")));
+        return Err(refuted(format!("no node failed, but the view changed to {}", view.number)));
     }
     step.print_status()?;
-    step.end().await?.prove("all are in view 0, and replica 0 leads").await
+    step.end().await?.prove("all nodes are in view 0, and node 0 is the primary").await
 }
 
 async fn primaries_die(context: &mut StepContext<'_>, deaths: u16) -> Result<(), Error> {
     let mut step = context.start(Setting::steady()).await?;
     let mut view = step.view().await?;
     for _ in 0..deaths {
-        step.wait_for_acks(MESSAGES).await?;
+        step.harness.wait_for_acks(MESSAGES).await?;
         view = step.kill_primary(view, &[view.primary]).await?;
     }
-    step.wait_for_acks(MESSAGES).await?;
+    step.harness.wait_for_acks(MESSAGES).await?;
     step.print_status()?;
     step.end().await?.prove(&claim(view)).await
 }
@@ -67,9 +68,9 @@ async fn at_once(context: &mut StepContext<'_>) -> Result<(), Error> {
     let view = step.view().await?;
     let in_ring = |place| NodeId((view.primary.0 + place) % members);
     let victims: Vec<NodeId> = (0..f).map(in_ring).collect();
-    step.wait_for_acks(MESSAGES).await?;
+    step.harness.wait_for_acks(MESSAGES).await?;
     let view = step.kill_primary(view, &victims).await?;
-    step.wait_for_acks(MESSAGES).await?;
+    step.harness.wait_for_acks(MESSAGES).await?;
     step.print_status()?;
     step.end().await?.prove(&claim(view)).await
 }
@@ -81,15 +82,15 @@ async fn skipped_slot(context: &mut StepContext<'_>) -> Result<(), Error> {
     step.print_status()?;
     let view = step.view().await?;
     let view = step.kill_primary(view, &[view.primary]).await?;
-    step.wait_for_acks(MESSAGES).await?;
+    step.harness.wait_for_acks(MESSAGES).await?;
     step.print_status()?;
     let finished = step.end().await?;
     let has = |slot| finished.acknowledged.iter().any(|it| it.slot == slot);
     if has(SKIPPED) || !BLOCKED_SLOTS.into_iter().all(has) {
-        return Err(refuted(format!("slot {SKIPPED} is no no-op, or what waited behind it moved")));
+        return Err(refuted(format!("slot {SKIPPED} is not a no-op, or later messages moved")));
     }
-    let hole = format!("slot {SKIPPED} has a no-op, and what waited behind it kept its slots");
-    finished.prove(&format!("{hole}; {}", claim(view))).await
+    let hole = format!("slot {SKIPPED} holds a no-op, and the blocked messages kept their slots");
+    finished.prove(&format!("{hole};\n  {}", claim(view))).await
 }
 
 /// Waits until every replica has a hole at the skipped slot, followed by one message per client.
@@ -102,18 +103,20 @@ async fn watch_hole(step: &mut StepCluster<'_>) -> Result<(), Error> {
     let all_have = |answers: &[Option<NodeStatus>]| {
         answers.iter().all(|answer| answer.as_ref().is_some_and(has_hole)).then_some(())
     };
-    step.wait_for("a hole on every replica", all_have).await?;
+    step.wait_for("a gap on every node", all_have).await?;
     tokio::time::sleep(HOLE_CHECK_DELAY).await;
     // One later check is enough, because a slot that was filled never becomes empty again.
-    step.wait_for("still a hole on every replica", all_have).await?;
+    step.wait_for("every node to still report the gap", all_have).await?;
     let answered = step.harness.storm.acknowledged() as u64;
     if answered != SKIPPED {
-        return Err(refuted(format!("{answered} messages were answered past the hole")));
+        return Err(refuted(format!(
+            "expected {SKIPPED} acknowledgments before the gap, but got {answered}"
+        )));
     }
     writeln!(
         step.harness.out,
-        "  Slot {SKIPPED} is empty on all. The {CLIENTS} messages behind it wait, and after a \
-         second still do."
+        "  Slot {SKIPPED} is empty on all nodes. A second later, the {CLIENTS} messages after it \
+         are still blocked."
     )?;
     Ok(())
 }
@@ -122,17 +125,18 @@ async fn loss(context: &mut StepContext<'_>) -> Result<(), Error> {
     let seed = context.options.seed;
     for share in LOSS_RATES {
         let mut step = context.start(Setting { share, ..Setting::default_timeout() }).await?;
-        step.wait_for_acks(2 * MESSAGES).await?;
+        step.harness.wait_for_acks(2 * MESSAGES).await?;
         let retried = step.harness.storm.retried();
         let percent = share * 100.0;
+        let retries = counted(retried, "request");
         writeln!(
             step.harness.out,
-            "  With {percent:.0} of 100 lost (seed {seed}), {retried} messages were said again."
+            "  With {percent:.0}% message loss (seed {seed}), the clients retried {retries}."
         )?;
         if retried == 0 {
-            return Err(refuted("no message was lost"));
+            return Err(refuted("the clients never had to retry, so the loss had no effect"));
         }
-        let claim = format!("{percent:.0} of 100 messages were lost, and said again where need be");
+        let claim = format!("retries made up for {percent:.0}% message loss");
         step.end().await?.prove(&claim).await?;
     }
     Ok(())
@@ -140,9 +144,9 @@ async fn loss(context: &mut StepContext<'_>) -> Result<(), Error> {
 
 async fn recovery(context: &mut StepContext<'_>) -> Result<(), Error> {
     let mut step = context.start(Setting::default_timeout()).await?;
-    step.wait_for_acks(2 * MESSAGES).await?;
+    step.harness.wait_for_acks(2 * MESSAGES).await?;
     let all = step.harness.cluster.alive();
-    step.harness.kill(&all, "That is everyone, at once").await?;
+    step.harness.kill(&all, &format!("all {} nodes", all.len())).await?;
     let before = all.iter().map(|node| step.executed(*node)).collect::<Result<Vec<_>, _>>()?;
     step.harness.restart(&all).await?;
     for (node, before) in all.iter().zip(&before) {
@@ -151,14 +155,15 @@ async fn recovery(context: &mut StepContext<'_>) -> Result<(), Error> {
             return Err(refuted(format!("{node} did not continue its executed log")));
         }
     }
-    step.wait_for_acks(MESSAGES).await?;
+    step.harness.wait_for_acks(MESSAGES).await?;
     step.print_status()?;
-    step.end().await?.prove("all came back, and continued their executed logs").await
+    step.end().await?.prove("all nodes recovered and continued their executed logs").await
 }
 
 /// The first view of every cluster.
 const FIRST_VIEW: View = View { number: 0, primary: NodeId(0) };
 
 fn claim(view: View) -> String {
-    format!("all that live are in view {}, and replica {} leads", view.number, view.primary.0)
+    let View { number, primary: NodeId(primary) } = view;
+    format!("all running nodes are in view {number}, and node {primary} is the primary")
 }

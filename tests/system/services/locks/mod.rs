@@ -291,7 +291,7 @@ async fn quorum() -> Result<(), Failed> {
 async fn demonstration() -> Result<(), Failed> {
     master::demonstration(
         "lock",
-        &["They counted to 200", "exit status 76", "eve waits for pen, held by ann"],
+        &["The counter reached 200", "status 76", "eve waits for pen, held by ann"],
     )
 }
 

@@ -1,0 +1,119 @@
+//! The end of `demo kill` and `demo lost-disk`: counts the acknowledged messages on each disk.
+//!
+//! A node fsyncs a vote at once, but marks the slot as decided only with a later write. The tables
+//! of `audit` count marked slots, so after a kill they look like a loss. This count includes votes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::path::Path;
+
+use super::harness::{DemoHarness, WAIT_TIMEOUT};
+use super::{Error, program, proof, refuted};
+use crate::tools::audit::Invariant;
+use crate::tools::load::storm::Acknowledgement;
+
+/// The messages in one store, as lines of the form `SLOT SENDER: text`.
+struct Disk {
+    store: String,
+    decided: BTreeSet<String>,
+    /// The decided messages, and those that the store holds only as a vote.
+    held: BTreeSet<String>,
+}
+
+/// Kills all replicas, and compares their disks with the clients' acknowledgements.
+pub(super) async fn run(harness: DemoHarness<'_>, program: &Path) -> Result<(), Error> {
+    let (mut cluster, acknowledgements, out) = harness.end().await?;
+    // A replica that lags is no error, but its row in the table would look like one.
+    cluster.ready(WAIT_TIMEOUT).await?;
+    let all = cluster.alive();
+    cluster.kill_all(&all);
+    writeln!(out, "\nFinal check: kill all nodes and read their disks")?;
+    let mut disks = Vec::new();
+    for store in proof::stores(&cluster) {
+        disks.push(Disk::read(program, cluster.folder(), store)?);
+    }
+    let acknowledged = BTreeSet::from_iter(acknowledgements.iter().map(Acknowledgement::line));
+    print_table(out, &disks, &acknowledged)?;
+
+    let audited = proof::audit_acknowledged(program, &cluster, &acknowledgements)?;
+    print_audit(out, &audited)?;
+
+    let is_found = |line: &&String| {
+        disks.iter().filter(|disk| disk.held.contains(*line)).count() >= cluster.cluster().quorum()
+    };
+    let total = acknowledged.len();
+    let found = acknowledged.iter().filter(is_found).count();
+    let lost = total - found;
+    // A mere vote does not count, because a retry may have left one in a different slot.
+    let decided = disks.iter().flat_map(|disk| &disk.decided);
+    let duplicated = count_duplicates(decided.chain(&acknowledged));
+    writeln!(
+        out,
+        "\nSummary: {total} acknowledged, {found} found on a majority of the disks, {lost} lost, \
+         {duplicated} duplicated."
+    )?;
+    if lost > 0 || duplicated > 0 {
+        return Err(refuted("acknowledged messages were lost or duplicated"));
+    }
+    Ok(())
+}
+
+impl Disk {
+    fn read(program: &Path, folder: &Path, store: String) -> Result<Disk, Error> {
+        let inspect = |flag: &str| -> Result<BTreeSet<String>, Error> {
+            let output = program::run(program, folder, ["inspect", &store, flag])?;
+            Ok(output.success("inspect")?.lines().map(str::to_owned).collect())
+        };
+        Ok(Disk { decided: inspect("--entries")?, held: inspect("--held")?, store })
+    }
+}
+
+fn print_table(
+    out: &mut dyn Write,
+    disks: &[Disk],
+    acknowledged: &BTreeSet<String>,
+) -> Result<(), Error> {
+    let count = acknowledged.len();
+    writeln!(out, "  The cluster acknowledged {count} messages. Of these, each disk holds:\n")?;
+    writeln!(out, "    STORE   DECIDED  VOTE ONLY  TOTAL")?;
+    let mut is_any_behind = false;
+    for Disk { store, decided, held } in disks {
+        let total = held.intersection(acknowledged).count();
+        let voted = held.difference(decided).filter(|line| acknowledged.contains(*line)).count();
+        writeln!(out, "    {store}  {:>7}  {voted:>9}  {total:>5}", total - voted)?;
+        is_any_behind |= total < count;
+    }
+    writeln!(
+        out,
+        "\n  VOTE ONLY counts messages that the node had fsynced as votes but not yet marked as \
+         decided.\n  These are just as durable: after a restart, the leader recovers them from \
+         the votes."
+    )?;
+    if is_any_behind {
+        writeln!(out, "  A message is safe on a majority of the disks, so the others may lag.")?;
+    }
+    Ok(())
+}
+
+fn print_audit(out: &mut dyn Write, audited: &proof::Audited) -> Result<(), Error> {
+    let invariants = Invariant::ALL.len();
+    writeln!(out, "\n  The audit checks the disks against {invariants} safety invariants:")?;
+    audited.print_verdict(out)?;
+    if !audited.verdict().starts_with("proved:") {
+        writeln!(
+            out,
+            "  The audit cannot recount votes that were erased or compacted, but it still checked \
+             that\n  every acknowledged message is stored."
+        )?;
+    }
+    Ok(())
+}
+
+/// Returns the number of messages that appear in more than one slot.
+fn count_duplicates<'l>(lines: impl Iterator<Item = &'l String>) -> usize {
+    let mut slots: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (slot, message) in lines.filter_map(|line| line.split_once(' ')) {
+        slots.entry(message).or_default().insert(slot);
+    }
+    slots.values().filter(|slots| slots.len() > 1).count()
+}
