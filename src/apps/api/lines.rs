@@ -187,6 +187,8 @@ pub(super) async fn hide(
 /// - `position` reports the position of an idle stream. With `last` or `since_ms`, it is also the
 ///   first event.
 /// - `hidden` contains the slot of a message that was hidden.
+/// - `hidden_lines` reports that all messages of `sender` between the slots `from` and `before`
+///   were hidden.
 /// - `unavailable` repeats while the gateway cannot reach a majority, so messages may be missing.
 /// - `available` reports that the gateway can reach a majority again.
 /// - `error` ends the stream.

@@ -56,6 +56,8 @@ pub(super) struct Poll {
 }
 
 /// Open a poll
+///
+/// On a `poll` cluster, the voters are the clients that have joined.
 #[utoipa::path(
     post, path = "/v1/polls", operation_id = "open_poll", params(Key), request_body = NewPoll,
     responses(

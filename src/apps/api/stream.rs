@@ -41,7 +41,8 @@ use crate::paxos::Slot;
 use crate::wire::client::Entry;
 
 /// The timeout for checking a stream's start position. After a timeout the status is still 200,
-/// because an `EventSource` never reconnects after an error status.
+/// because an `EventSource` never reconnects after an error status. Such a response lacks
+/// `Indelible-Log`, and the stream sends its `start` event once a majority responds.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The time without an id after which a stream sends its position, if that has advanced.

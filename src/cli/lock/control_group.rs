@@ -2,6 +2,9 @@
 //!
 //! `systemctl stop` signals every process in the unit's control group and below it. A process can
 //! move elsewhere, as `su` does with libpam-systemd, and then misses that signal.
+//!
+//! If the control groups cannot be read, a signal for the unit counts as having reached the whole
+//! job.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,5 +1,14 @@
 //! Decides which signals stop a job, and which processes are then its `work`. `docs/locks.md` has
 //! the rules.
+//!
+//! The manual calls a stop a *termination signal*. A command that handles SIGHUP has exited because
+//! of it if it exits within `PROMPT`, or fails later. If it succeeds later, the signal was a
+//! reload. If that SIGHUP came from the terminal or was sent to the whole job, the processes that
+//! do not ignore SIGHUP are still work.
+//!
+//! Under `su -c`, all of the job's processes are in a different session. A stop therefore spares a
+//! process whose parent exited earlier, as in `(worker &)`, and may spare one that started within a
+//! second of the signal.
 
 #[cfg(test)]
 mod tests;

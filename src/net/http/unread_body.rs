@@ -2,6 +2,9 @@
 //!
 //! Otherwise the connection closes while the client is still sending. The client then sees a broken
 //! pipe instead of the error, and a proxy reports 502, which makes the outcome look unknown.
+//!
+//! A body is not drained if it exceeds the size limit, if the request has `Expect: 100-continue`,
+//! or if the port is crowded.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
