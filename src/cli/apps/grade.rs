@@ -445,7 +445,10 @@ mod tests {
         save("c.sol", b"").expect("writes");
         let failure =
             cases(&[folder.path().into()], "c").map(|_| ()).expect_err("half a character");
-        assert!(failure.to_string().contains("c.test: line 2: half a character"), "{failure}");
+        assert!(
+            failure.to_string().contains("c.test: line 2: incomplete UTF-16 character"),
+            "{failure}"
+        );
     }
 
     /// Fails if the folder `solutions` is not found from `tests` or from the parent folder. Also

@@ -381,8 +381,8 @@ fn ignored_lines() -> Result<(), Failed> {
 fn no_script() -> Result<(), Failed> {
     let data = data()?;
     for (bytes, why) in [
-        (&b"PK\x03\x04\x14\0\0\0"[..], "line 1: there is a zero byte"),
-        (b"\xff\xfes\0\n\0t", "line 2: half a character"),
+        (&b"PK\x03\x04\x14\0\0\0"[..], "line 1: found a NUL byte"),
+        (b"\xff\xfes\0\n\0t", "line 2: incomplete UTF-16 character"),
     ] {
         let finished = Master::start(data.path())?.finish(bytes, TIMEOUT)?;
         let errors = String::from_utf8_lossy(&finished.errors);

@@ -47,11 +47,12 @@ fn interrupted() -> Result<(), Failed> {
     assert_eq!(entries(folder.path())?, std::slice::from_ref(&page));
     let texts = [
         "line 2: crashServer 2",
-        "Node 2 dies, killed by the master.",
         "there is no server 7",
         r#""value":"0: \u003c/script>""#,
         "The master is interrupted",
     ];
+    // The command's step and the node's exit have the same sentence.
+    assert!(fs::read_to_string(&page)?.matches("The master kills node 2.").count() >= 2);
     check_page(&page, &texts)
 }
 
@@ -62,8 +63,8 @@ fn script_stays() -> Result<(), Failed> {
     let script = folder.path().join("one.test");
     fs::write(&script, "start 1 1\n")?;
     let run = |line: &str| indelible(line).current_dir(folder.path()).run();
-    run("master --replay one.test")?.fails(exit::USAGE, "this is no page of a replay")?;
-    run("local room --replay one.test")?.fails(exit::USAGE, "this is no page of a replay")?;
+    run("master --replay one.test")?.fails(exit::USAGE, "is not a replay page")?;
+    run("local room --replay one.test")?.fails(exit::USAGE, "is not a replay page")?;
     run("local room --replay no/run.html")?.fails(exit::MISSING, "no/run.html")?;
     assert_eq!(fs::read(&script)?, b"start 1 1\n");
     assert_eq!(entries(folder.path())?, [script]);
@@ -87,7 +88,7 @@ fn graded() -> Result<(), Failed> {
     };
     let out = grade("")?.prints(1, "1 passed, 2 failed")?.out;
     assert_eq!(out.matches("replay written to").count(), 1, "{out}");
-    let failure = "The case “b” fails. The first difference is in line 1: the solution has \
+    let failure = "The case “b” failed. The first difference is in line 1: the solution has \
                    “0 0: other”, and the output has “0 0: b”. They differ at byte 6.";
     check_page(&folder.join("run.html"), &[r#""value":"0: b""#, failure])?;
     grade("--only a")?.prints(0, "1 passed, 0 failed")?;
@@ -110,10 +111,10 @@ fn long_run() -> Result<(), Failed> {
     let texts = [
         "line 3: timeBombLeader 1",
         "proposed “0: needle”",
-        "This step stands for",
+        "This step summarizes",
         "proposed each of these values",
-        "no node runs: 0 of 3, no majority",
-        "Sent, but not decided: “0: late” of line 209.",
+        "no node is running (0 of 3). That is not a majority",
+        "Sent, but not decided: “0: late” (line 209).",
     ];
     check_page(&page, &texts)
 }
@@ -138,11 +139,11 @@ fn causes() -> Result<(), Failed> {
     local.signal(Signal::INT)?;
     assert!(local.wait()?.success());
     let texts = [
-        "It steps down, because it has handed over to node",
-        "0.1 % of all messages",
+        "It steps down because it has handed over to node",
+        "0.1% of all messages",
         "all of the messages to node 2 from now on",
-        "3 of 3, a majority",
-        "Some links are still cut.",
+        "(3 of 3). That is a majority",
+        "Some links are still disconnected.",
     ];
     check_page(&folder.join("run.html"), &texts)
 }
@@ -168,13 +169,13 @@ fn local() -> Result<(), Failed> {
         let mut chat = indelible("chat -f room/cluster.toml --name ann");
         chat.current_dir(folder).run_with(format!("{text}\n"))?.success()?;
         local.signal(Signal::INT)?;
-        assert_eq!(lines.next().ok_or("it ended")??, "The page of this run is run.html.");
+        assert_eq!(lines.next().ok_or("it ended")??, "Wrote the replay of this run to run.html.");
         assert!(local.wait()?.success());
         assert!(!trace.exists());
         check_page(&folder.join("run.html"), &[&format!(r#""value":"ann: {text}""#), "ann: one"])?;
     }
     let page = fs::read_to_string(folder.join("run.html"))?;
-    assert_eq!(page.matches("It leads in ballot").count(), 1, "{page}");
+    assert_eq!(page.matches("It becomes the leader in ballot").count(), 1, "{page}");
 
     fs::write(&trace, "left by a killed run")?;
     let (mut local, _lines) = start("local room")?;

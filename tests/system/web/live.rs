@@ -117,7 +117,8 @@ async fn breaks() -> Result<(), Failed> {
     let current = "document.querySelector('#steps [aria-current]').textContent";
     browser.wait_for(&format!("{current}.includes('You sent one message')"))?;
     let steps = "document.querySelector('#steps').textContent";
-    browser.wait_for(&format!("/You sent one message.*majority: slot/s.test({steps})"))?;
+    browser
+        .wait_for(&format!("/You sent one message.*majority of votes, so slot/s.test({steps})"))?;
     click(&browser, "1")?;
 
     let phone = json!({ "width": 320, "height": 640, "deviceScaleFactor": 1, "mobile": true });
@@ -172,7 +173,7 @@ async fn wipes() -> Result<(), Failed> {
     let (wipe, starts) = ([r#"{"wipe":2}"#], [r#""start_all""#]);
     press(&[&kills[..], &wipe].concat(), "3 of 5 nodes are up, but a wiped node").await?;
     press(&starts, "is the leader. 5 of 5").await?;
-    press(&[], "what the others have reported").await?;
+    press(&[], "that the other nodes reported").await?;
     press(&kills[1..], "is the leader. 3 of 5").await?;
     let wipes = [r#""kill_all""#, r#"{"wipe":0}"#, r#"{"wipe":1}"#, r#"{"wipe":3}"#];
     press(&wipes, "3 of 5 disks are wiped").await?;
@@ -250,7 +251,7 @@ async fn plays_traces() -> Result<(), Failed> {
 
     let paths: Vec<&Path> = traces.iter().map(PathBuf::as_path).collect();
     let page = replay(&paths)?.success()?;
-    assert!(page.contains("leads in ballot"), "the traces show no election");
+    assert!(page.contains("becomes the leader in ballot"), "the traces show no election");
     assert!(shows_decision(&page), "the traces show no decision");
     assert!(page.contains(r#""has_estimates":false"#), "the traces lack receipts");
     // This trace covers only a part of the cluster, is torn, and was saved by an editor.
@@ -263,10 +264,10 @@ async fn plays_traces() -> Result<(), Failed> {
     let old: String =
         old.lines().filter(|it| !it.contains("\"at\"")).map(|it| it.to_owned() + "\n").collect();
     let cases = [
-        ("", "no trace of a node"),
-        ("hello\n", "no trace of a node"),
-        ("0 ann: hello\n1 bob: hi\n", "line 1 is not a line of a trace"),
-        (old.as_str(), "no times"),
+        ("", "not a trace, or"),
+        ("hello\n", "not a trace, or"),
+        ("0 ann: hello\n1 bob: hi\n", "line 1 is not a valid trace line"),
+        (old.as_str(), "no timestamps"),
     ];
     for (text, expected) in cases {
         fs::write(&other, text)?;
@@ -278,9 +279,9 @@ async fn plays_traces() -> Result<(), Failed> {
 }
 
 /// Whether a page shows the receipt of a vote, which no estimate does, and a majority. The word
-/// "decided" proves nothing: a node that starts alone asks for "what is decided".
+/// "decided" proves nothing: a node that starts alone asks for "the decided commands".
 fn shows_decision(page: &str) -> bool {
-    page.contains("gets the vote") && page.contains("majority: slot")
+    page.contains("receives the vote") && page.contains("majority of votes, so slot")
 }
 
 fn replay(traces: &[&Path]) -> Result<Output, Failed> {
