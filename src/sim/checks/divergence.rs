@@ -351,7 +351,8 @@ impl World {
         let has_wrong_snapshot = self.divergence.has_wrong_snapshot(node);
         self.crash(node, "its state has diverged");
         if has_wrong_snapshot {
-            self.cluster[node].gone = Some("its snapshot contains a diverged state".to_owned());
+            self.cluster[node].gone =
+                Some("the node's snapshot contains a diverged state".to_owned());
         }
     }
 }

@@ -198,7 +198,7 @@ impl<M: Model> fmt::Display for Operation<M> {
                 let place = if self.is_read() { "after seeing all slots below" } else { "slot" };
                 write!(f, "answered at tick {}, {place} {at})", returned.tick)
             }
-            (None, Some(slot)) => write!(f, "never answered, decided in slot {slot})"),
+            (None, Some(slot)) => write!(f, "decided in slot {slot}, but never answered)"),
             (None, None) => write!(f, "never answered)"),
         }
     }

@@ -218,7 +218,8 @@ impl<M: Model + Ord> Search<'_, M> {
         let next = self.candidates(&self.farthest);
         let next: Vec<String> = next.iter().map(|index| self.describe(*index)).collect();
         format!(
-            "linearized {fit} of {all} operations; none of these can come next: {}",
+            "linearized {fit} of {all} operations; none of the following operations can come next: \
+             {}",
             next.join("; ")
         )
     }

@@ -61,7 +61,7 @@ impl World {
         self.clocks.reset_to_true_time();
         if !self.scenario.load.skip_slots.is_empty() {
             // The first leader never fills its skipped slots, so it must crash now.
-            self.crash(NodeId(0), "crashed to end the first view");
+            self.crash(NodeId(0), "crashed to force a leader change");
         }
         self.cluster.stale_nodes.clear();
         self.finish_rollout();

@@ -70,7 +70,7 @@ impl Votes {
                 cast.or_insert_with(|| BallotVotes { command: command.clone(), votes: Vec::new() });
             let first = &cast.command;
             let detail =
-                || format!("ballot {ballot} has both {first} and {command} in slot {slot}");
+                || format!("ballot {ballot} proposed both {first} and {command} in slot {slot}");
             hold(first == command, "A4", detail)?;
             if cast.votes.iter().any(|(voter, _)| *voter == store) {
                 continue;
@@ -115,8 +115,8 @@ impl Votes {
         let due = membership.configuration_of(slot);
         let detail = || {
             format!(
-                "ballot {ballot} decided {command} in slot {slot}, which belongs to configuration \
-                 {due}"
+                "ballot {ballot} decided {command} in slot {slot}, but that slot belongs to \
+                 configuration {due}"
             )
         };
         hold(ballot.configuration() == due, "members", detail)
@@ -128,8 +128,8 @@ impl Votes {
             let other = &cast.command;
             let detail = || {
                 format!(
-                    "ballot {ballot} decided {command} in slot {slot}, but ballot {later} has \
-                     {other}"
+                    "ballot {ballot} decided {command} in slot {slot}, but the later ballot \
+                     {later} proposed {other}"
                 )
             };
             hold(other == command, "A5", detail)?;
@@ -151,7 +151,7 @@ impl Votes {
         let Some((earlier, decided)) = self.decided.get(&slot) else { return Ok(()) };
         let detail = || {
             format!(
-                "ballot {ballot} has {command} in slot {slot}, but ballot {earlier} decided \
+                "ballot {ballot} proposed {command} in slot {slot}, but ballot {earlier} decided \
                  {decided}"
             )
         };

@@ -36,7 +36,8 @@ pub(super) fn rests_on_a_quorum(
     let count = states.iter().filter(holds).count();
     let detail = || {
         format!(
-            "{command} is treated as decided in slot {slot}, but too few nodes ({count}) have it"
+            "{command} is treated as decided in slot {slot}, but too few nodes ({count}) accepted \
+             it"
         )
     };
     hold(count >= quorum, "quorum", detail)

@@ -143,7 +143,10 @@ impl Interner {
         if let Some(twin) = self.facts(id).twin.clone() {
             let same = self.ask(id, &twin, &input)? == outcomes;
             hold(same, "search_key", || {
-                format!("two states with the same key differ after {input:?}: {twin:?}")
+                format!(
+                    "two node states that the search treats as equal behave differently on \
+                     input {input:?}: {twin:?}"
+                )
             })?;
         }
         let outcomes: Rc<[Outcome]> = outcomes.into();

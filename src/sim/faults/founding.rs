@@ -66,9 +66,10 @@ impl World {
     pub(crate) fn stop_failed_founders(&mut self) {
         for node in self.cluster.founders() {
             if self.cluster.may_fail_to_found(node) {
-                self.crash(node, "gave up on founding the cluster");
-                self.cluster[node].gone =
-                    Some("its founding store never became a voter".to_owned());
+                self.crash(node, "gave up on bootstrapping the cluster");
+                self.cluster[node].gone = Some(
+                    "the node never became a voting member during cluster bootstrap".to_owned(),
+                );
             }
         }
     }

@@ -99,7 +99,7 @@ impl World {
     /// Stops a member for good, and replaces its store if the others can help with that.
     fn take_out(&mut self, node: NodeId) {
         self.crash(node, "lost part of its history");
-        self.cluster[node].gone = Some("it lost part of its history".to_owned());
+        self.cluster[node].gone = Some("the node lost part of its history".to_owned());
         if self.cluster.may_lose(node) {
             self.replace(node, false);
             self.heal(node);

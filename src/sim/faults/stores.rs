@@ -292,7 +292,8 @@ impl World {
         self.log(node, "ends for good", String::new);
         if is_rolled_back || is_reformatted {
             self.report.found_out += 1;
-            self.cluster[node].gone = Some("its store was rolled back or reformatted".to_owned());
+            self.cluster[node].gone =
+                Some("the node's store was rolled back or reformatted".to_owned());
         }
     }
 }

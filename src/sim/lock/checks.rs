@@ -273,7 +273,8 @@ impl LockChecker {
     fn check_cycle(&self, slot: Slot, session: ClientId, names: &[Bytes], cycle: &[Edge]) {
         let invariant = || {
             format!(
-                "no false deadlock: slot {slot} reported the invalid cycle {cycle:?} to {session}"
+                "no false deadlock: at slot {slot}, session {session} was told of a deadlock, but \
+                 the cycle {cycle:?} is invalid"
             )
         };
         let mut next = session;

@@ -142,7 +142,7 @@ impl Locks {
             .collect();
         if !self.are_settled() {
             lines.push(format!(
-                "no lost waiter: open {:?}, waiting {:?}",
+                "no lost waiter: the lock sessions have not settled (open: {:?}, waiting: {:?})",
                 lock_checker.open(),
                 lock_checker.waiting()
             ));

@@ -81,9 +81,21 @@ effects! {
 
 /// The pairs that no run combines, each with the reason.
 const EXCLUDED: &[(Effect, Effect, &str)] = &[
-    (Effect::Rollback, Effect::EmptiedVolume, "the rollback could hide the emptied volume"),
-    (Effect::Reformat, Effect::EmptiedVolume, "a run creates its stores in only one way"),
-    (Effect::BareMajority, Effect::LastingFaults, "a run has only one of these two endings"),
+    (
+        Effect::Rollback,
+        Effect::EmptiedVolume,
+        "a rollback could keep the emptied volume from being detected",
+    ),
+    (
+        Effect::Reformat,
+        Effect::EmptiedVolume,
+        "a simulation run uses only one way of creating stores",
+    ),
+    (
+        Effect::BareMajority,
+        Effect::LastingFaults,
+        "a simulation run ends with only one of these two scenarios",
+    ),
     (Effect::Divergence, Effect::LastingFaults, "a diverged leader cannot serve its clients"),
 ];
 
@@ -203,7 +215,11 @@ impl fmt::Display for Pairs {
         }
         let possible = self.0.iter().filter(|pair| pair.excluded.is_none());
         let unmet = possible.clone().filter(|pair| pair.runs == 0).count();
-        write!(f, "{unmet} of {} possible pairs did not occur in any run", possible.count())
+        write!(
+            f,
+            "{unmet} of {} possible pairs of effects did not occur in any run",
+            possible.count()
+        )
     }
 }
 
@@ -224,8 +240,10 @@ mod tests {
         assert!(text.starts_with("      2  snapshot + eviction\n      0  "), "{text}");
         assert_eq!(text.matches("(impossible: ").count(), EXCLUDED.len());
         let possible = pairs.0.len() - EXCLUDED.len();
-        let last =
-            format!("{} of {possible} possible pairs did not occur in any run", possible - 1);
+        let last = format!(
+            "{} of {possible} possible pairs of effects did not occur in any run",
+            possible - 1
+        );
         assert!(text.ends_with(&last), "{text}");
     }
 }

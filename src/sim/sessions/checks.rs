@@ -144,7 +144,7 @@ impl SessionChecker {
         if !self.has_been_orderly(now) {
             return;
         }
-        self.situations.insert("eviction in an orderly cluster");
+        self.situations.insert("session eviction in a stable cluster");
         if let Some(user) = users.iter().find(|user| user.connection.id() == client) {
             let was_cut_off = user.cut_until > 0 && now < user.cut_until + RETURN_TICKS;
             let node = user.connection.target();

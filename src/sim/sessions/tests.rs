@@ -8,7 +8,7 @@ use crate::sim::tests::departing_clients::leader;
 use crate::sim::world::World;
 use crate::sim::{Scenario, Sinks};
 
-const ORDERLY_EVICTION: &str = "eviction in an orderly cluster";
+const ORDERLY_EVICTION: &str = "session eviction in a stable cluster";
 
 /// Iterates over worlds with users and without crashes. Each has elected the given leader.
 fn worlds() -> impl Iterator<Item = (World, NodeId)> {

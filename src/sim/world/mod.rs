@@ -201,7 +201,7 @@ impl World {
                 }
             }
             SimEvent::Restart(node) => self.restart(node),
-            SimEvent::End(node) => self.crash(node, "crashes right after a critical step"),
+            SimEvent::End(node) => self.crash(node, "crashes at a point chosen to test recovery"),
             SimEvent::Turn(party) => self.turn(party),
             SimEvent::Redirect(node) => self.parties.redirect(node, &mut self.rng),
             SimEvent::Lose(node) => self.lose(node),

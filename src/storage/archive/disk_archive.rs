@@ -74,7 +74,7 @@ const EARLY_SYNC_CHECK_BYTES: usize = 256 << 10;
 /// The number of segments that one batch removes, which blocks the node.
 const REMOVALS_MAX: usize = 8;
 
-const POISONED: &str = "nothing is written after a panic on the other thread";
+const POISONED: &str = "cannot use the archive after another thread panicked while using it";
 
 impl DiskArchive {
     /// Creates empty folders for the archive and the snapshots in a store. Keeps existing files.

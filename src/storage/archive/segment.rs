@@ -145,7 +145,8 @@ impl Segment {
     }
 
     fn extent_mismatch(&self, found: Extent, to: Extent) -> ArchiveError {
-        let what = format!("the snapshot expects {to}, but the archive has {found}");
+        let what =
+            format!("the snapshot requires an archive with {to}, but the archive has {found}");
         ArchiveError::damaged(&self.path, what)
     }
 

@@ -276,7 +276,9 @@ impl Segments {
             None if to == Extent::default() => 0,
             None => {
                 // A snapshot is stored only after its entries are synced, so no crash explains it.
-                let what = format!("the snapshot expects {to}, but found no segment file");
+                let what = format!(
+                    "the snapshot requires an archive with {to}, but there is no segment file"
+                );
                 return Err(ArchiveError::damaged(&self.folder, what));
             }
         };

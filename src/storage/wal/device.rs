@@ -202,7 +202,7 @@ struct WorkerThread {
     handle: Option<JoinHandle<()>>,
 }
 
-const PANICKED: &str = "sled does not panic while it is written to";
+const PANICKED: &str = "the thread that writes to sled should not panic";
 
 impl Worker for WorkerThread {
     fn begin(&mut self, step: Step) {

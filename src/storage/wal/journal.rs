@@ -149,7 +149,10 @@ impl<V> LoadedLog<V> {
         // Only a crash with `--commit sled` tears a commit, and then there is no signpost. A record
         // of the tail holds a whole commit under one checksum.
         if !torn.is_empty() && last.is_some() {
-            return Err(Error::damaged(path, "a complete record holds an incomplete commit"));
+            return Err(Error::damaged(
+                path,
+                "a record has a valid checksum, but contains only part of a commit",
+            ));
         }
         let mut sled =
             Checkpointer::new(device.start_worker(sled).map_err(|error| Error::io(path, error))?);

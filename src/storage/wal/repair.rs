@@ -111,9 +111,10 @@ pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) ->
             None if gap.values.start == 0 => Summary::default(),
             // The commits before the gap are trimmed, so there is no summary to compare with.
             None => {
-                return Err(
-                    gap.fatal("no earlier commit remains to show what the lost data contained")
-                );
+                return Err(gap.fatal(
+                    "cannot determine what was lost, because the preceding commits were compacted \
+                     away",
+                ));
             }
         };
         // No peer can supply such a record again.

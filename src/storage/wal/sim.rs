@@ -180,7 +180,9 @@ impl World {
 
     fn work(&mut self, journal: &mut Journal, mut encoder: LogEncoder) -> Result<(), End> {
         if self.rng.u8(..4) == 0 {
-            self.machine.state().trace_event(format_args!("commits to sled from now on"));
+            self.machine
+                .state()
+                .trace_event(format_args!("switches to writing commits directly to sled"));
             journal.commit_to_sled(true)?;
         }
         for _ in 0..self.rng.usize(..self.commits_max) {
@@ -198,7 +200,7 @@ impl World {
             if self.rng.u8(..4) == 0 {
                 self.machine.schedule();
                 journal.check()?;
-                self.check_failure("an idle log passed its check")?;
+                self.check_failure("the idle log reported no error")?;
             }
         }
         Ok(())

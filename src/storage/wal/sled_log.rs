@@ -250,8 +250,8 @@ fn external_cause(message: &str) -> Option<io::Error> {
     }
     if message.contains("IO thread unexpectedly panicked") {
         let why = format!(
-            "sled failed because of a different log that this process read earlier ({sound}); \
-             check this store separately"
+            "sled cannot read this log after an earlier failure on a different log in the same \
+             process ({sound}); check this store separately"
         );
         return Some(io::Error::other(why));
     }
@@ -323,7 +323,7 @@ fn refuse_blobs(folder: &Path) -> Result<(), Error> {
     match entries.next() {
         Some(_) => Err(Error::damaged(
             &blobs,
-            "found values stored outside the log file, where they are never fsynced",
+            "sled has stored values outside the log file, where they are never fsynced",
         )),
         None => Ok(()),
     }

@@ -178,8 +178,8 @@ impl Merge<'_, '_> {
     fn missing(&self, ack: &Acknowledged, on: usize, bodies: &[Option<Bytes>]) -> Refuted {
         let Acknowledged { slot, line, place } = ack;
         let why = format!(
-            "the acknowledged write \"{line}\" (line {place} of the list) was found on {on} of {} \
-             members, which is not a majority",
+            "the acknowledged write \"{line}\" (line {place} of the acknowledgment list) was found \
+             on {on} of {} members, which is not a majority",
             self.configurations.holders(*slot).members
         );
         let shown = |(at, book): (usize, &Book<'_>)| {

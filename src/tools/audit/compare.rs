@@ -160,8 +160,8 @@ fn check_commitments(logs: &[&StoreLog<'_>]) -> Result<(), Refuted> {
             if reported > made {
                 let (store, by) = (log.name(), other.name());
                 let why = format!(
-                    "{store} has lost promises or votes: its count is {made}, but {by} recorded a \
-                     count of {reported} for it"
+                    "{store} has lost promises or votes: the store records only {made}, but \
+                     according to {by} it has made {reported}"
                 );
                 let report = |(_, record): &(u64, Record)| match record {
                     Record::Heard { pledges, .. } => *pledges == reported,
@@ -169,7 +169,7 @@ fn check_commitments(logs: &[&StoreLog<'_>]) -> Result<(), Refuted> {
                 };
                 let report = other.records().iter().position(report);
                 let mut exhibits =
-                    vec![log.remark(format!("the count of promises and votes is {made}"))];
+                    vec![log.remark(format!("promises and votes recorded in this store: {made}"))];
                 exhibits.extend(report.map(|at| other.exhibit(at, None)));
                 return Err(Refuted { invariant: Invariant::Pledges, why, exhibits });
             }

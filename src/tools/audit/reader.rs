@@ -133,12 +133,12 @@ impl<'a> Reader<'a> {
         let is_sound = !run.commands.is_empty() && after <= run.first;
         let is_known = self.knows_chain && self.knows_mark;
         if !is_sound || (!follows && is_known) {
-            let ended = chain.map_or("has no earlier run".to_owned(), |chain| {
-                format!("has runs up to slot {}", chain.end)
+            let ended = chain.map_or("has no earlier batch".to_owned(), |chain| {
+                format!("has accepted batches up to slot {}", chain.end)
             });
             let (ballot, mark) = (run.ballot, state.mark());
             let why = format!(
-                "an accepted run claims to continue from slot {after}, but ballot {ballot} \
+                "an accepted batch claims to continue from slot {after}, but ballot {ballot} \
                  {ended}, and only the slots below {mark} are decided"
             );
             let last = |record: &Record| record.has_run();
@@ -152,7 +152,8 @@ impl<'a> Reader<'a> {
     fn on_learned(&mut self, at: usize, first: Slot, end: Slot) -> Result<(), Refuted> {
         let mark = self.log.state.mark();
         if self.knows_mark && first > mark {
-            let why = format!("the learned decisions skip slots {mark}..{first}");
+            let why =
+                format!("the decided values that this store learned skip slots {mark}..{first}");
             let marked = |record: &Record| record.mark().is_some();
             return self.refute(Invariant::R2, why, self.earlier(at, marked), at);
         }
@@ -173,7 +174,7 @@ impl<'a> Reader<'a> {
         if mark <= to {
             return Ok(());
         }
-        let why = format!("the decided mark moved back from {mark} to {to}");
+        let why = format!("the first undecided slot moved back from {mark} to {to}");
         let made = |record: &Record| record.mark() == Some(mark);
         self.refute(Invariant::R4, why, self.earlier(at, made), at)
     }
@@ -211,7 +212,7 @@ impl<'a> Reader<'a> {
         if !self.restates(known, chain) {
             let words = |chain: Option<Chain>| chain.map_or("none".to_owned(), refuted::chain);
             let why = format!(
-                "log compaction recorded the accepted runs as {}, expected {}",
+                "log compaction recorded the range of accepted slots as {}, expected {}",
                 words(chain),
                 words(known)
             );
@@ -264,7 +265,7 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
         let why = format!(
-            "slot {next} has no value, although it is below the decided mark {}",
+            "slot {next} has no value, although all slots below {} are marked as decided",
             state.mark()
         );
         self.refute(Invariant::R2, why, None, at)

@@ -85,18 +85,18 @@ pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
             let known: Vec<String> =
                 incarnations.iter().map(|(node, it)| format!("{}:{}", node.0, it.0)).collect();
             format!(
-                "compacted the log below slot {below} (promised: {promised}, decided mark: {mark}, \
-                 accepted runs: {chain}, known stores: [{}])",
+                "compacted the log below slot {below} (promised: {promised}, first undecided slot: \
+                 {mark}, accepted slots: {chain}, known stores: [{}])",
                 known.join(" ")
             )
         }
         Record::Standing { pledges, votes } => {
             let votes = if *votes { "voting" } else { "not voting yet" };
-            format!("recorded its status: {votes}, with a promise and vote count of {pledges}")
+            format!("recorded its status: {votes} (promises and votes made so far: {pledges})")
         }
         Record::Heard { node, incarnation, pledges } => {
             format!(
-                "recorded a promise and vote count of {pledges} for store {} of node {}",
+                "recorded the number of promises and votes ({pledges}) made by store {} of node {}",
                 incarnation.0, node.0
             )
         }
@@ -108,7 +108,9 @@ pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
             format!("sent a recovery response to store {} of node {}", incarnation.0, node.0)
         }
         Record::Lost { below, .. } => {
-            format!("corrupted here; records for slots below {below} may be lost")
+            format!(
+                "the log is corrupted at this point; records for slots below {below} may be lost"
+            )
         }
         Record::Members { at, members } => {
             format!("changed the membership to {members}, starting at slot {at}")
@@ -135,7 +137,7 @@ fn imported(
         None => accepted.len().to_string(),
     };
     format!(
-        "recovered state from peers (promised: {promised}, accepted runs: {chain}, accepted \
+        "recovered state from peers (promised: {promised}, accepted slots: {chain}, accepted \
          values: {what})"
     )
 }

@@ -63,7 +63,8 @@ impl Reader<'_> {
         let earlier = Some(before.at).filter(|trim| *trim != at);
         if count < before.commitments || (before.was_whole && count != before.commitments) {
             let why = format!(
-                "the count of promises and votes was {}, but was then recorded as {count}",
+                "the store's total number of promises and votes was {}, but a later record gives \
+                 {count}",
                 before.commitments
             );
             return self.refute(Invariant::Pledges, why, earlier, at);
@@ -72,7 +73,7 @@ impl Reader<'_> {
         if before.was_whole && votes != before.is_fit && !is_birth && !has_joined {
             let words = |votes: bool| if votes { "voting" } else { "not voting" };
             let (is, is_report) = (words(before.is_fit), words(votes));
-            let why = format!("the store was {is}, but was then recorded as {is_report}");
+            let why = format!("the store was {is}, but a later record marks it as {is_report}");
             return self.refute(Invariant::Suffrage, why, earlier, at);
         }
         Ok(())

@@ -292,7 +292,9 @@ impl Reader {
         let begin = self.pieces.at;
         let piece: Bytes = self.pieces.next()?;
         if !(1..=self.state_left).contains(&(piece.len() as u64)) {
-            return Err(self.pieces.damaged(begin, "the state has the wrong length"));
+            return Err(self
+                .pieces
+                .damaged(begin, "the snapshot's length does not match the backup's header"));
         }
         self.state_left -= piece.len() as u64;
         Ok(Some(piece))

@@ -217,13 +217,13 @@ impl Logs {
         let Identity { node, incarnation, .. } = log.identity;
         let mut states = self.0.iter().map(|other| &other.state);
         if !voters.contains(&node) {
-            Some("its node is not a voting member")
+            Some("the node of that store is not a voting member")
         } else if !log.state.is_fit() || log.state.commitments() == 0 {
-            Some("it has never voted")
+            Some("that store has never voted")
         } else if states.clone().any(|other| other.incarnation(node) > Some(incarnation)) {
-            Some("a newer store has replaced it")
+            Some("that store was superseded by a newer one")
         } else if states.any(|other| other.heard(node, incarnation) > log.state.commitments()) {
-            Some("it is an outdated copy")
+            Some("that store is an outdated copy")
         } else {
             None
         }
@@ -320,11 +320,15 @@ mod tests {
         let heard = Record::Heard { node: NodeId(1), incarnation: Incarnation(1), pledges: 2 };
         let cases = [
             (vec![], log(0, [voted()]), "is not a majority"),
-            (vec![], log(3, [voted()]), "its node is not a voting member"),
-            (vec![], log(1, []), "it has never voted"),
-            (vec![], log(1, [Record::Standing { pledges: 1, votes: false }]), "it has never voted"),
-            (vec![met(1, 2)], log(1, [voted()]), "a newer store has replaced it"),
-            (vec![heard], log(1, [voted()]), "it is an outdated copy"),
+            (vec![], log(3, [voted()]), "the node of that store is not a voting member"),
+            (vec![], log(1, []), "that store has never voted"),
+            (
+                vec![],
+                log(1, [Record::Standing { pledges: 1, votes: false }]),
+                "that store has never voted",
+            ),
+            (vec![met(1, 2)], log(1, [voted()]), "that store was superseded by a newer one"),
+            (vec![heard], log(1, [voted()]), "that store is an outdated copy"),
         ];
         for (known, other, expected) in cases {
             let why = minority(known, other).expect(expected);

@@ -120,8 +120,8 @@ pub enum Error {
     Denied(String),
     /// The entries in the archive do not match the snapshot.
     #[error(
-        "the history of node {0} does not match its state. Run `indelible verify -f FILE` to \
-         compare the members"
+        "the history of node {0} does not match that node's snapshot. Run \
+         `indelible verify -f FILE` to compare the members"
     )]
     Differs(u16),
     /// The backup does not fit the new cluster.

@@ -465,7 +465,7 @@ fn apply<M: StateMachine>(
     executor.check_version(command).map_err(|error| Failed::Archive(error.into()))?;
     while executor.try_apply(executor.applied(), command).is_none() {
         if !executor.cut_lost(lost) {
-            let what = "cannot replay a history truncation, because it needs a corrupted entry";
+            let what = "cannot replay a history truncation that depends on a corrupted entry";
             return Err(Failed::Archive(ArchiveError::damaged(Path::new("archive"), what).into()));
         }
     }
@@ -510,7 +510,7 @@ fn copy(
         let page = archive.stored_page(copied.end, PAGE_BYTES);
         archive.check().map_err(Failed::Archive)?;
         if page.is_empty() {
-            let what = "its entries do not match the snapshot";
+            let what = "the archive's entries do not match the snapshot";
             return Err(Failed::Archive(ArchiveError::damaged(Path::new("archive"), what).into()));
         }
         copied = copied.and_all(&page);

@@ -105,7 +105,7 @@ impl LocalCluster {
             let (at, byte) = written.nth(nth as usize).ok_or(io::ErrorKind::UnexpectedEof)?;
             file.write_all_at(&[byte ^ 1 << bit], at)
         };
-        flip().map_err(|error| Error::System("cannot flip a bit in a store", error))
+        flip().map_err(|error| Error::System("cannot inject a bit flip into a store file", error))
     }
 
     fn copy_of(&self, node: NodeId) -> PathBuf {

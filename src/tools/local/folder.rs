@@ -79,7 +79,9 @@ impl RunFolder {
             }
         }
         let base = base.display();
-        Err(io::Error::other(format!("other runs kept removing the new directory in {base}")))
+        Err(io::Error::other(format!(
+            "cannot create a directory in {base}: concurrent runs repeatedly removed it"
+        )))
     }
 }
 

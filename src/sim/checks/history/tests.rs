@@ -284,7 +284,8 @@ fn a_refusal_names_both_operations() {
         panic!("it is stale")
     };
     assert!(why.starts_with(
-        "linearized 1 of 2 operations; none of these can come next: Read from client 2"
+        "linearized 1 of 2 operations; none of the following operations can come next: Read from \
+         client 2"
     ));
 }
 

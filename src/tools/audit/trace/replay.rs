@@ -197,7 +197,7 @@ impl NodeRun {
             let (one, other) = (before.node.0, run.node.0);
             return Err((
                 Rule::Restarts,
-                format!("node {other} started in the trace of node {one}"),
+                format!("the trace of node {one} contains a `started` line for node {other}"),
             ));
         }
         let is_same = before.incarnation == run.incarnation;
@@ -266,8 +266,8 @@ impl NodeRun {
                 let (to, kind, waiting) = (sent.to.0, &sent.kind, self.waiting.len());
                 let (claimed, held) = (describe(claim), self.disk.describe());
                 let why = format!(
-                    "the {kind} message to node {to} depends on ({claimed}), but the disk has only \
-                     ({held}); records awaiting fsync: {waiting}"
+                    "the {kind} message to node {to} requires the durable state ({claimed}), but \
+                     the disk has only ({held}); records awaiting fsync: {waiting}"
                 );
                 Err((Rule::PersistBeforeSend, why))
             }
@@ -372,7 +372,11 @@ impl DurableState {
             || voted_in(found) < voted_in(self)
             || self.stores.iter().any(is_older);
         is_less.then(|| {
-            format!("it had fsynced ({}), but recovered ({})", self.describe(), found.describe())
+            format!(
+                "the fsynced state was ({}), but the recovered state is ({})",
+                self.describe(),
+                found.describe()
+            )
         })
     }
 
@@ -417,7 +421,7 @@ fn describe(claim: &Claim) -> String {
         format!(", known store: {} of node {}", store.0, node.0)
     });
     format!(
-        "promised: {promised}, decided mark: {mark}, accepted runs: {voted}, promises and votes: \
-         {pledges}{met}"
+        "promised: {promised}, first undecided slot: {mark}, accepted slots: {voted}, promises and \
+         votes: {pledges}{met}"
     )
 }
