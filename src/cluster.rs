@@ -430,8 +430,8 @@ impl Cluster {
         if !Service::of_identity(&file.cluster).is_chat() || file.cluster.ends_with(ALL_SUFFIX) {
             let name = file.cluster;
             return Err(format!(
-                "the cluster name \"{name}\" ends with a suffix that is reserved for a service: \
-                 choose a different name"
+                "the cluster name \"{name}\" ends with a suffix that is reserved for a service, \
+                 such as /lock or /poll: choose a different name"
             ));
         }
         let service = file.service.service();

@@ -23,7 +23,7 @@ pub(super) fn add(error: &mut Error, program: &Command, line: &[OsString]) {
         _ if word.starts_with('-') => for_flag(command, word).map(str::to_owned),
         Some(command) if error.kind() == ErrorKind::UnknownArgument => for_argument(command, word),
         Some(command) if command.get_name() == "poll" => {
-            Some("to ask a question, run `indelible poll open -f FILE QUESTION`".to_owned())
+            Some("to open a poll, run `indelible poll open -f FILE QUESTION`".to_owned())
         }
         _ => for_command(word).map(str::to_owned),
     };

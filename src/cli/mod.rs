@@ -101,7 +101,7 @@ enum Command {
     Status(admin::status::StatusArgs),
     #[command(about = "Transfer leadership to another member")]
     Handover(admin::handover::HandoverArgs),
-    #[command(about = "Compare the members' clocks, or set the log's clock back")]
+    #[command(about = "Compare the members' clocks, or set the cluster's clock back")]
     Clock(admin::clock::ClockArgs),
     #[command(about = "Cut or heal the link between two members (fault injection)")]
     Link(admin::link::LinkArgs),

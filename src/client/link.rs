@@ -214,14 +214,18 @@ impl Link {
                     });
                 }
                 Greeting::Replaced(_) => {
-                    return Err(unreachable("it mistook this client for a node"));
+                    return Err(unreachable(
+                        "the node responded as if this client were a cluster member",
+                    ));
                 }
                 // Under `Mode::Prefer`, a handshake that was cut short has looked like a node
                 // without TLS. The client has a certificate, so the next attempt may succeed.
                 Greeting::Refused(why)
                     if tls.is_some() && Reason::parse(&why) == Some(Reason::TlsRequired) =>
                 {
-                    return Err(unreachable("it closed the connection during the TLS handshake"));
+                    return Err(unreachable(
+                        "the node closed the connection during the TLS handshake",
+                    ));
                 }
                 Greeting::Refused(why) => match speaks_only(&why) {
                     // Each round lowers the version, so the loop ends.

@@ -227,6 +227,6 @@ async fn run_connection(
         }
     };
     if let Err(error) = carried.await {
-        tracing::debug!(client = %client.get(), "failed to send through another node: {error}");
+        tracing::debug!(client = %client.get(), "failed to relay via another node: {error}");
     }
 }

@@ -307,10 +307,11 @@ impl From<Error> for Failure {
             Error::OtherCluster { .. } => Failure::new(
                 Status::Config,
                 format!(
-                    "{error}. If this cluster was restored from that one, set each member's \
-                     `tls_name` to the name in its certificate, and keep a copy of its directory \
-                     here. For an unrelated cluster, pass a different directory with --out: \
-                     `make` creates a new CA there, which no existing member or client trusts"
+                    "{error}. If this cluster was restored from the CA's cluster, set each \
+                     member's `tls_name` to the name in its certificate, and keep a copy of each \
+                     member's certificate directory under --out. For an unrelated cluster, pass a \
+                     different directory with --out: `certs make` creates a new CA there, which no \
+                     existing member or client trusts"
                 ),
             ),
         }

@@ -26,14 +26,16 @@ fn remedy(reason: Reason) -> Option<&'static str> {
         Reason::TooManyWitnesses => "Add a replica first, or remove a witness",
         Reason::Busy => "Try again in a moment",
         Reason::Rejoining => {
-            "It can vote with its new store once a majority of all members have responded to it"
+            "The node can vote with its new store once it has heard from a majority of all members"
         }
-        Reason::FetchingSnapshot => "Run `indelible status -f FILE` to see its progress",
-        Reason::Holes => "Run `indelible handover -f FILE` so that a new leader fills them",
+        Reason::FetchingSnapshot => "Run `indelible status -f FILE` to see the node's progress",
+        Reason::Holes => {
+            "Run `indelible handover -f FILE` so that a new leader fills the empty slots"
+        }
         Reason::LearnerSilent | Reason::MemberSilent => {
             "Start it first, or check its network connection"
         }
-        Reason::MembersSilent => "Start them first, or check their network connections",
+        Reason::MembersSilent => "Start those nodes first, or check their network connections",
         _ => return None,
     })
 }

@@ -44,7 +44,7 @@ pub enum Play {
     LostDisk(LostDiskArgs),
     #[command(about = "Kill the primary and a client while a poll is open")]
     Poll(PollPlayArgs),
-    #[command(about = "Walk through view changes step by step")]
+    #[command(about = "Walk through leader changes (view changes) step by step")]
     Views(ViewsArgs),
 }
 
@@ -106,7 +106,7 @@ pub struct LiveArgs {
     /// Flags for the run's directory
     #[command(flatten)]
     pub place: PlaceArgs,
-    /// Address on which to serve the live view
+    /// Address on which to serve the demo's web page
     #[arg(long, env = "INDELIBLE_DEMO_LISTEN", value_name = "IP:PORT")]
     #[arg(default_value = "127.0.0.1:7090")]
     pub listen: SocketAddr,

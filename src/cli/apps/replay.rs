@@ -66,7 +66,8 @@ pub(crate) struct ReplayArgs {
     #[arg(long, env = "INDELIBLE_REPLAY_TRACE", value_name = "FILE", num_args = 1..)]
     #[arg(value_delimiter = ',', conflicts_with_all = ["seed", "scene"])]
     trace: Vec<PathBuf>,
-    /// Play this script. docs/replay.md lists the commands
+    /// Replay the scenario that this script file describes. See docs/replay.md for the script
+    /// commands
     #[arg(long, env = "INDELIBLE_REPLAY_SCENE", value_name = "FILE", conflicts_with = "seed")]
     scene: Option<PathBuf>,
     /// Write the page to this file instead of standard output
@@ -111,7 +112,8 @@ impl RunPage {
 /// Adds to the page of a failed case its name, and the first line in which its output differs.
 pub(crate) fn add_failure(page: &Path, case: &str, expected: &[u8], got: &[u8]) -> io::Result<()> {
     let why = first_difference(expected, got).unwrap_or_else(|| {
-        "Its output is correct, but it took too long or wrote to standard error.".to_owned()
+        "The output is correct, but the test case took too long or wrote to standard error."
+            .to_owned()
     });
     let case = shortened(case.as_bytes(), OUTPUT_BYTES_MAX);
     let line = json!({ "failure": format!("The case \u{201c}{case}\u{201d} failed. {why}") });

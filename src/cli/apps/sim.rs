@@ -48,7 +48,8 @@ pub(crate) struct SimArgs {
     /// Number of threads for --count. Defaults to one per core
     #[arg(long, env = "INDELIBLE_SIM_JOBS")]
     jobs: Option<NonZeroUsize>,
-    /// With --count, also print how many runs had each pair of features and faults
+    /// With --count, also print a coverage report: for each pair of simulated features or faults,
+    /// the number of runs that included both
     #[arg(long, env = "INDELIBLE_SIM_PAIRS", requires = "count", conflicts_with = "wal")]
     pairs: bool,
     /// Write each node's trace to a file in this directory, for use with `indelible audit --trace`.

@@ -245,8 +245,8 @@ fn install(folder: &Path, cluster: &Cluster, file: &Path) -> Result<(), Failure>
     // A gateway holds locks under its own name, so a lock cluster asks for no admin rights.
     if cluster.service != Service::Lock && !tls.access().admins.contains(&name) {
         let line = format!(
-            "the gateway is not an admin, so it cannot write on behalf of web UI users and API \
-             clients; add \"{name}\" to `admins` in {}",
+            "the name in this gateway's certificate is not an admin, so the gateway cannot write \
+             on behalf of web UI users and API clients; add \"{name}\" to `admins` in {}",
             file.display()
         );
         return Err(Failure::new(Status::NotOwner, line));

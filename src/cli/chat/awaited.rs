@@ -246,7 +246,10 @@ impl Awaited {
     fn backlog(&self) -> String {
         let in_hand = usize::from(self.is_reading_paused);
         match (self.answers.len() + in_hand, self.sent + in_hand) {
-            (0, _) => format!("the log was printed up to slot {} of {}", self.seen, self.through),
+            (0, _) => format!(
+                "the chat log was printed only up to slot {} of {}",
+                self.seen, self.through
+            ),
             (_, 0) => "the log may contain more messages".to_owned(),
             (open, sent) => format!("{open} of {sent} messages undecided"),
         }

@@ -105,7 +105,7 @@ Example:
 pub(crate) struct BreakArgs {
     /// Name of the lock
     name: OsString,
-    /// Fencing token of the grant to break
+    /// Fencing token with which the lock is currently held
     #[arg(long, env = "INDELIBLE_TOKEN")]
     token: u64,
     /// Reason for breaking the lock, which is recorded in the log

@@ -245,7 +245,7 @@ impl Supervisor<'_> {
                 held = &mut check => {
                     check.set(next_check());
                     if !held {
-                        self.terminate("this session no longer holds it", Some(KILL_DELAY));
+                        self.terminate("this session no longer holds the lock", Some(KILL_DELAY));
                     }
                     self.check_front();
                 }

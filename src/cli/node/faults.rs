@@ -10,8 +10,8 @@ pub(super) struct FaultArgs {
     #[arg(long, env = "INDELIBLE_ALLOW_FAULTS", help_heading = FAULTS, hide_short_help = true)]
     pub(super) allow_faults: bool,
     /// Leave this slot empty if this member is the leader when the log reaches it; otherwise, log
-    /// why the slot was not left empty. Later slots are blocked until the next view fills the slot.
-    /// May be repeated
+    /// why the slot was not left empty. Later slots are blocked until a leader fills the slot after
+    /// the next election. May be repeated
     #[arg(long, alias = "skip-slot", env = "INDELIBLE_SKIP_SLOT", value_name = "SLOT")]
     #[arg(value_delimiter = ',', help_heading = FAULTS, hide_short_help = true)]
     pub(super) leave_slot_empty: Vec<u64>,

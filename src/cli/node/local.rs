@@ -175,7 +175,7 @@ pub(crate) fn run(args: &LocalArgs) -> Result<(), Failure> {
         let _ = timeout(STOP_TIMEOUT, revival::stop(&args.dir, &cluster)).await;
         for NodeId(id) in members_with_open_store(&args.dir, &cluster) {
             logging::print_warning(&format!(
-                "node {id} is still running: stop it from where it was started"
+                "node {id} is still running: stop it from the terminal or program that started it"
             ));
         }
         let written = page.map_or(Ok(()), |page| recording::finish(&page, journal));

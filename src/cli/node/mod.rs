@@ -138,8 +138,8 @@ pub(super) struct RunArgs {
     #[arg(default_value_t = Pace::default().snapshot_slots)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     snapshot_every: u64,
-    /// Number of slots that log compaction keeps before the older of the two snapshots. A member
-    /// that is at most this far behind catches up without a snapshot
+    /// Number of slots that log compaction keeps before the older of a node's two snapshots. A
+    /// member that is at most this far behind catches up without a snapshot
     #[arg(long, env = "INDELIBLE_MARGIN_SLOTS", value_name = "SLOTS")]
     #[arg(default_value_t = Pace::default().margin_slots)]
     margin_slots: u64,
@@ -171,7 +171,7 @@ pub(super) struct RunArgs {
     clients_per_address: usize,
     #[command(flatten)]
     faults: FaultArgs,
-    /// Flip a bit in the effect of this slot's command, in memory only
+    /// Simulate memory corruption: flip one bit when the command in this slot is applied
     #[arg(long, env = "INDELIBLE_CORRUPT_AT", value_name = "SLOT", hide = true)]
     #[arg(requires = "allow_faults")]
     corrupt_at: Option<u64>,

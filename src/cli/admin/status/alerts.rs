@@ -49,7 +49,7 @@ fn statuses(reports: &[MemberReport]) -> impl Iterator<Item = &NodeStatus> {
 }
 
 fn of_member(report: &MemberReport, reports: &[MemberReport]) -> Vec<Alert> {
-    const SEE_LOG: &str = "run it with --log info to see what it is waiting for";
+    const SEE_LOG: &str = "run the node with --log info to see what it is waiting for";
     let NodeId(node) = report.member.id;
     let status = match &report.status {
         Ok(status) => status,

@@ -45,7 +45,7 @@ pub(crate) struct PageArgs {
     #[arg(long, env = "INDELIBLE_JOIN_CODE_FILE", value_name = "FILE")]
     #[arg(conflicts_with = "join_code", help_heading = HEADING)]
     join_code_file: Option<PathBuf>,
-    /// Secret for moderators, who can hide messages, release and block names, and close polls.
+    /// Secret for moderators, who can hide messages, release and block user names, and close polls.
     /// Requires a cluster with the `all` service
     #[arg(long, env = "INDELIBLE_MODERATOR_SECRET", hide_env_values = true)]
     #[arg(value_name = "SECRET", allow_hyphen_values = true, help_heading = HEADING)]

@@ -58,8 +58,8 @@ fn check(path: &Path) -> Result<CheckedTrace, Failure> {
             let (replayed, torn) = (replay.replayed(), line.len());
             if replayed.lines == 0 && skipped > 0 {
                 let line = format!(
-                    "{name}: no usable trace: the file begins with a hole, and no node start is \
-                     recorded after it"
+                    "{name}: no usable trace: the beginning of the file is corrupted, and the rest \
+                     does not record a node startup"
                 );
                 return Err(Failure::new(Status::Disk, line));
             }
