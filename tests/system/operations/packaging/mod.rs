@@ -111,7 +111,8 @@ fn summary() -> Result<(), Failed> {
 }
 
 /// Fails if a packaged page links to a file that the package lacks, if the sample cluster file is
-/// missing or invalid, or if the changelog is that of another version.
+/// missing or invalid, or if the changelog is that of another version. Links to sources and tests
+/// are exempt, because they are meant for readers of the repository.
 fn documents() -> Result<(), Failed> {
     let (root, folder) =
         (Path::new(env!("CARGO_MANIFEST_DIR")), Path::new("usr/share/doc/indelible"));
@@ -144,8 +145,9 @@ fn documents() -> Result<(), Failed> {
                     target.push(part);
                 }
             }
+            let is_code = ["src", "tests"].iter().any(|it| target.starts_with(folder.join(it)));
             assert!(
-                sources.contains_key(&target),
+                is_code || sources.contains_key(&target),
                 "{page:?} links to {link}: add it to `assets` in Cargo.toml"
             );
         }
