@@ -1,4 +1,5 @@
-//! Runs `docs/demonstrations.md` as printed: each section in a shell and a folder of its own.
+//! Runs `docs/demonstrations.md` as printed: each section in a shell and a directory of its own.
+//! The first example of `docs/chat.md` runs in the same way.
 //!
 //! The output of each command must have the printed lines. `...` stands for any text. Numbers vary,
 //! except for one that begins a line, such as a slot or a count. Lines keep their order, except for
@@ -20,6 +21,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::support::{Child, PROGRAM, Run, command, data, entries, test, until};
 
 const PAGE: &str = include_str!("../../../docs/demonstrations.md");
+const CHAT_PAGE: &str = include_str!("../../../docs/chat.md");
 
 /// The end of a section, as the page gives it, except for the removal of the folder.
 const END: &str = "kill $(jobs -p); wait";
@@ -37,12 +39,14 @@ pub(crate) fn tests() -> Vec<Trial> {
         let name = text.lines().next().unwrap_or_default().to_lowercase().replace(' ', "_");
         test(&format!("cli::demonstrations::{name}"), async move || run(introduction, text).await)
     };
-    sections.map(section).collect()
+    let chat = CHAT_PAGE.trim_start_matches("# ").split("\n## ").take(1);
+    sections.chain(chat).map(section).collect()
 }
 
 fn steps(text: &'static str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
-    for line in text.split("```\n").skip(1).step_by(2).flat_map(str::lines) {
+    let blocks = text.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next());
+    for line in blocks.flat_map(str::lines) {
         match (line.strip_prefix("$ "), steps.last_mut()) {
             (Some(command), _) => steps.push((command, Vec::new())),
             (None, Some((_, output))) if line != "..." => output.push(line),
