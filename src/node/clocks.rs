@@ -160,7 +160,8 @@ impl Clocks {
         if !awaited.is_empty() {
             let nodes = if awaited.len() > 1 { "nodes" } else { "node" };
             return Err(format!(
-                "every member must support this command: upgrade, start or remove {nodes} {}",
+                "every member must support this command and be reachable: upgrade, start or remove \
+                 {nodes} {}",
                 list(&awaited)
             ));
         }

@@ -47,7 +47,8 @@ pub enum Error<E> {
     #[error(
         "slots {}..{} of the log are corrupted, and no other member has them. Keep this store \
          directory, and create a new cluster from a backup: `indelible restore BACKUP -f FILE --id \
-         ID --store DIR`. `indelible inspect --held STORE` prints the remaining messages",
+         ID --store DIR`. `indelible inspect --held STORE` prints the messages that are still in \
+         the store",
         .0.start, .0.end
     )]
     LostSlots(Range<Slot>),
@@ -116,14 +117,15 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
     // A peer that has found a fork reports no count.
     let evidence = if recorded > held {
         format!(
-            "this store's count of promises and votes is {held}, but node {by} has recorded \
-             {recorded}, so this node must not vote"
+            "this store is missing Paxos promises or votes: it has {held}, but node {by} has seen \
+             {recorded} from this node, so this node must not vote"
         )
     } else if held > 0 {
         format!(
             "this store has decided different commands than node {by}, which has a newer \
-             membership. Writes that only this store's side acknowledged are not in the other log \
-             (`indelible inspect --entries STORE` prints them). The store has forked"
+             membership. Writes that were acknowledged only on this store's side of the split are \
+             missing from the other node's log (`indelible inspect --entries STORE` prints them). \
+             The store has forked"
         )
     } else {
         return format!(
@@ -154,8 +156,8 @@ fn remedy(node: NodeId, members: u16) -> String {
     }
     if members == 1 {
         return format!(
-            "If it is lost, note that the cluster has grown, but this node's cluster file lists no \
-             other member. Update the file with `indelible members --write FILE`, and run \
+            "If it is lost, first update this node's cluster file, which lists no other member \
+             although the cluster has grown. Do so with `indelible members --write FILE`, and run \
              `indelible replace {} -f FILE --store DIR` with a new directory",
             node.0
         );

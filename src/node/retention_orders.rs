@@ -138,16 +138,16 @@ impl<M: StateMachine> Planner<'_, M> {
         // Without the majority time, nothing shows whether log time is ahead.
         if self.time_ms == 0 {
             return Err(NoChange {
-                why: "too few members have reported their clocks".into(),
+                why: "too few members have reported their current time".into(),
                 passes: true,
             });
         }
         let ahead_ms = self.executor.time_ms().saturating_sub(self.time_ms);
         if ahead_ms > WRONG_MS {
             return Err(refusal(format!(
-                "log time is {} ahead of the members' clocks, so the history would appear that \
-                 much older than it is. If the clocks are correct, run `indelible clock -f FILE \
-                 --set-back` first",
+                "log time is {} ahead of the members' clocks, so retention would overestimate the \
+                 age of the history by that much. If the clocks are correct, run `indelible clock \
+                 -f FILE --set-back` first",
                 span(ahead_ms)
             )));
         }

@@ -165,8 +165,8 @@ const SNAPSHOT: &str = "the snapshot";
 const CHECKSUM: &str = "the length and checksum of the snapshot";
 const STATE_HASH: &str = "the state hash";
 const EXTENT: &str = "the archive's extent";
-const VIEW_SIZE: &str = "the size of the frozen view";
-const ANSWER: &str = "the response to the command's bytes sent as a query";
+const VIEW_SIZE: &str = "the size of the `FrozenState`";
+const ANSWER: &str = "the result of passing the command's bytes to `query`";
 
 /// Generates the log, and applies it to the first replica.
 fn record<M: StateMachine>(
@@ -396,7 +396,7 @@ fn check_views<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckErr
         input.catch(|| replica.apply(input.slot, &input.command))?;
         // A node writes a view while it applies later commands, which must not show in the view.
         if let Some(earlier) = &last_view {
-            earlier.check(input, "an earlier frozen view has changed")?;
+            earlier.check(input, "a `FrozenState` changed when a later command was applied")?;
         }
         last_view = input.catch(|| {
             // Freezing must not panic after any command. A machine without views has none to check.
@@ -408,7 +408,7 @@ fn check_views<M: StateMachine>(machine: M, log: &[Step]) -> Result<(), CheckErr
             Some(ExpectedView { view, snapshot: replica.machine().snapshot() })
         })?;
         if let Some(current) = &last_view {
-            current.check(input, "the frozen view differs from the snapshot")?;
+            current.check(input, "the `FrozenState` output differs from the snapshot")?;
         }
     }
     Ok(())

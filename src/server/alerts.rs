@@ -152,7 +152,7 @@ impl AlertWatch {
             );
         }
         for (peer, _) in self.unlinked.iter().filter(|(_, at)| now > **at + RECONNECT_TIME_MAX) {
-            let remedy = "if both are running, check firewalls, addresses and certificates";
+            let remedy = "if both nodes are running, check firewalls, addresses and certificates";
             add("LinkDown", format!("node {node} cannot connect to node {}: {remedy}", peer.0));
         }
         let change = self.leader_changes.get(LEADER_CHANGES_MAX);
@@ -161,26 +161,25 @@ impl AlertWatch {
             add("LeaderUnstable", format!("elections are happening frequently: {remedy}"));
         }
         if self.differed_at.is_some_and(|at| now < at + EVENT_MEMORY) {
-            let remedy =
-                "see its log for the affected member, and docs/troubleshooting.md for what to do";
+            let remedy = "the node's log names the affected member; see docs/troubleshooting.md";
             add(
                 "StateDiffers",
                 format!("node {node} detected that a member's state has diverged: {remedy}"),
             );
         }
         if self.repaired_at.is_some_and(|at| now < at + EVENT_MEMORY) {
-            let remedy = "see its log for the file names, and check its disk";
+            let remedy = "see the node's log for the file names, and check its disk";
             add("FilesRepaired", format!("node {node} repaired corrupted files: {remedy}"));
         }
         if self.replaced_at.is_some_and(|at| at.elapsed().is_ok_and(|age| age < EVENT_MEMORY)) {
-            let remedy = "check that its data directory is on a persistent volume";
+            let remedy = "check that the node's data directory is on a persistent volume";
             add("StoreReplaced", format!("node {node} recently replaced a lost store: {remedy}"));
         }
         if self.folder.as_ref().is_some_and(|it| it.join(SET_ASIDE).symlink_metadata().is_ok()) {
             let state =
                 format!("node {node} still has a previous store in the subdirectory {SET_ASIDE}");
-            let remedy = "move it away once the node is voting; until then, --replace-lost cannot \
-                replace the store again";
+            let remedy = "move that subdirectory elsewhere once the node is voting; until then, \
+                 --replace-lost cannot replace the store again";
             add("StoreSetAside", format!("{state}: {remedy}"));
         }
         alerts
@@ -204,7 +203,7 @@ pub(super) fn of_node(node: &ServerNode) -> Vec<Alert> {
         );
     }
     if node.is_repairing() {
-        let remedy = "it is recovering them automatically, but check its disk";
+        let remedy = "the node is recovering the slots automatically, but check its disk";
         add("StoreDamaged", format!("node {id} lost slots because a file is corrupted: {remedy}"));
     }
     if node.executor().is_stalled() {
@@ -247,10 +246,10 @@ pub(super) fn of_connections(shared: &Shared) -> Vec<Alert> {
     }
     if shared.book.tls().and_then(Tls::reload_error).is_some() {
         let refusal = format!("node {node} failed to reload its certificate or permissions");
-        let remedy = "fix the file named in its log";
+        let remedy = "fix the file named in the node's log";
         add(
             "CertificateReloadFailed",
-            format!("{refusal} and is still using the previous version: {remedy}"),
+            format!("{refusal} and is still using the previous ones: {remedy}"),
         );
     }
     alerts

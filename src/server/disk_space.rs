@@ -110,8 +110,8 @@ impl SpaceWatch {
             if !std::mem::replace(&mut self.is_missing_logged, true) {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "ballast file {path} is missing, so the store has no reserve if the disk fills \
-                     up. The file will be recreated when {} MiB are free",
+                    "ballast file {path} is missing, so the store has no reserved space to release \
+                     if the disk fills up. The file will be recreated when {} MiB are free",
                     needed.div_ceil(1 << 20)
                 );
             }

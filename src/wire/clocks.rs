@@ -45,7 +45,7 @@ impl ClockStatus {
         Some(match reference.filter(|_| !self.is_agreed) {
             Some((other, _)) => format!(
                 "{clock} the clock of node {0}, and no majority of the clocks agree: check both \
-                 clocks. Log time follows node {0}",
+                 clocks. The cluster is using the time of node {0}",
                 other.0
             ),
             None => format!("{clock} the majority and is being ignored: correct the clock"),
@@ -56,8 +56,8 @@ impl ClockStatus {
     pub(crate) fn log_warning(&self) -> Option<String> {
         (self.log_ahead_ms > WRONG_MS).then(|| {
             format!(
-                "log time is {} ahead of the members' clocks, so polls and keys are not expiring. \
-                 If the clocks are correct, run `indelible clock -f FILE --set-back`",
+                "log time is {} ahead of the members' clocks, so polls and idempotency keys are \
+                 not expiring. If the clocks are correct, run `indelible clock -f FILE --set-back`",
                 span(self.log_ahead_ms)
             )
         })

@@ -64,7 +64,9 @@ impl RetentionHold {
             Some(slot) => {
                 format!("truncation of the history before slot {slot} is delayed for {left}")
             }
-            None => format!("retention is ignoring a jump in log time for another {left}"),
+            None => format!(
+                "retention is ignoring a jump in the cluster's clock (log time) for another {left}"
+            ),
         };
         format!(
             "{waits}: log time advanced by {step} more than the members' monotonic clocks. If the \

@@ -229,7 +229,10 @@ fn without_pair(folder: &Path) -> Error {
     let way = match good.len() {
         0 => "node.crt, client.crt or tls.crt is missing (see docs/security.md)".to_owned(),
         1..=SHOWN_MAX => format!("use {}", good.join(" or ")),
-        _ => format!("use {} or another directory next to them", good[..SHOWN_MAX].join(" or ")),
+        _ => format!(
+            "use {} or another certificate directory in the same place",
+            good[..SHOWN_MAX].join(" or ")
+        ),
     };
     Error::Missing(format!("{} {what}: {way}", folder.display()))
 }

@@ -158,7 +158,7 @@ fn describe(content: &[u8], blocks: &[Block<'_>], command: &str) -> String {
             format!("it is in an OpenSSL-specific format: {}", convert(""))
         }
         (Some(label), _) => {
-            format!("its PEM block has the label {:?}", &label[..label.len().min(40)])
+            format!("its PEM block has the label {:?} instead", &label[..label.len().min(40)])
         }
         (None, []) => "the file is empty".to_owned(),
         (None, [SEQUENCE, ..]) if !content.is_ascii() => format!(

@@ -123,7 +123,8 @@ async fn read_requests(mut stream: Stream, mut handler: RequestHandler) -> Resul
         let Some(message) = message else { continue };
         // The handshake has checked only the session of the hello against the certificate.
         if message.request().is_some_and(|request| request.client != handler.client) {
-            return Err("received a request with a different client's ID".to_owned());
+            return Err("received a request whose client ID differs from the one in the handshake"
+                .to_owned());
         }
         if handler.handle(message, bytes.len()).await.is_none() {
             return Ok(());

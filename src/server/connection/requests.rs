@@ -286,7 +286,9 @@ impl RequestHandler {
     async fn state_hashes(&self) -> Option<Result<Vec<Digest>, String>> {
         let state = self.shared.jobs.call(0, |node| node.state_hashes()).await?;
         let Some((mut hashes, current)) = state else {
-            return Some(Err("this node currently has no state to compare".to_owned()));
+            return Some(Err(
+                "this node currently has no state, so it cannot report a state hash".to_owned()
+            ));
         };
         // The state may be large, and hashing it here would stall the runtime's other connections.
         let hashing = tokio::task::spawn_blocking(move || {

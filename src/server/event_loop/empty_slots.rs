@@ -27,7 +27,8 @@ impl EmptySlots {
             for slot in self.0.extract_if(from..to, |_| true) {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "left slot {slot} empty; later slots will wait for the next view"
+                    "left slot {slot} empty (--leave-slot-empty); later slots are blocked until \
+                     the next leader election"
                 );
             }
         }

@@ -205,7 +205,7 @@ pub async fn join(
         tracing::error!(
             target: LOG_TARGET,
             "node {0} was added as a learner, but its store could not be created. Run the command \
-             again, or undo it with `indelible remove {0} -f FILE`",
+             again, or remove the learner with `indelible remove {0} -f FILE`",
             id.0
         );
     })?;

@@ -29,7 +29,7 @@ impl Reconfigurations {
         let present = node.replica().config().configuration();
         let members = match node.members_after(change) {
             _ if present != seen => Err(transient_error(format!(
-                "the request was based on configuration {seen}, but the current configuration is \
+                "the request was based on membership version {seen}, but the current version is \
                  {present}: check the members and try again"
             ))),
             Ok(_) if self.0.is_some() => Err(Unchanged::Busy.into()),

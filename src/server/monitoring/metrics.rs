@@ -94,7 +94,7 @@ impl Scrape {
         if let Some(stats) = &self.stats {
             page.gauge(
                 "indelible_event_loop_lag_seconds",
-                "Time since both the event loop and the network thread last ran.",
+                "Time since the event loop or the network thread last ran, whichever is longer.",
                 stats.at.elapsed().as_secs_f64(),
             )?;
             leading(page, stats)?;
@@ -138,7 +138,8 @@ fn leading(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     page.gauge("indelible_view", "Latest view (leadership term) known to this node.", view)?;
     page.gauge(
         "indelible_configuration",
-        "Sequence number of the latest membership change. View numbers restart after each change.",
+        "Sequence number of the latest membership change. `indelible_view` restarts after each \
+         change.",
         u64::from(configuration),
     )?;
     page.counter(
@@ -225,12 +226,12 @@ fn requests(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     let (requests, bytes) = stats.waiting;
     page.gauge(
         "indelible_queue_requests",
-        "Number of requests waiting for a free slot.",
+        "Number of requests waiting to be proposed.",
         requests as u64,
     )?;
     page.gauge(
         "indelible_queue_bytes",
-        "Size of the requests waiting for a free slot, in bytes.",
+        "Size of the requests waiting to be proposed, in bytes.",
         bytes as u64,
     )?;
     if let Some(versions) = stats.service_versions {
@@ -327,7 +328,7 @@ fn clocks(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     )?;
     page.gauge(
         "indelible_log_time_ahead_seconds",
-        "How far log time is ahead of the majority of the members' clocks.",
+        "How far the cluster's clock (log time) is ahead of the majority of the members' clocks.",
         clocks.map_or(0, |it| it.log_ahead_ms) as f64 / 1000.0,
     )?;
     let (is_suspended, step_ms) = match stats.retention_hold {
@@ -337,8 +338,8 @@ fn clocks(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     };
     page.gauge(
         "indelible_retention_waiting_step_seconds",
-        "Total size of the jumps in log time that retention does not yet count toward the age of \
-         the history.",
+        "Total forward jump of the cluster's clock (log time), in seconds, that retention still \
+         ignores when it computes the age of the history.",
         step_ms as f64 / 1000.0,
     )?;
     let help = "1 if the retention policy is suspended after a restore.";

@@ -37,7 +37,10 @@ impl ClockLog {
                 tracing::warn!(target: LOG_TARGET, "{warning}");
             }
         } else if status.log_ahead_ms < RIGHT_MS && std::mem::take(&mut self.is_log_ahead) {
-            tracing::info!(target: LOG_TARGET, "log time is back in sync with the members' clocks");
+            tracing::info!(
+                target: LOG_TARGET,
+                "the cluster's clock (log time) is back in sync with the members' clocks"
+            );
         }
     }
 }

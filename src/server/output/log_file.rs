@@ -322,7 +322,9 @@ impl LogFile {
         let failed = |error| Error::Io { path: self.path.clone(), error };
         let damaged = length(&self.file).map_err(failed)?.saturating_sub(from);
         let saved = match damaged_part::save_copy(&self.file, &self.path, from) {
-            Ok((copy, bytes)) => format!("saved {bytes} of the old bytes to {}", copy.display()),
+            Ok((copy, bytes)) => {
+                format!("copied {bytes} bytes of the previous contents to {}", copy.display())
+            }
             // The file might belong to somebody else, so never truncate it without a copy.
             Err(error) if self.lost_start == Some(LostStart::Fragment) => {
                 let why = format!(
@@ -331,7 +333,7 @@ impl LogFile {
                 );
                 return Err(failed(io::Error::other(why)));
             }
-            Err(error) => format!("could not save a copy of the old bytes: {error}"),
+            Err(error) => format!("could not save a copy of the previous contents: {error}"),
         };
         self.file.set_len(from).map_err(failed)?;
         tracing::warn!(

@@ -160,7 +160,8 @@ impl Writer {
             Ok(false) => {
                 tracing::info!(
                     target: LOG_TARGET,
-                    "the log file was not moved; continuing to append to it"
+                    "asked to reopen the log file, but it has not been rotated; continuing to \
+                     append to it"
                 )
             }
             Err(error) => tracing::warn!(

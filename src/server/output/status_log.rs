@@ -100,7 +100,8 @@ impl StatusLog {
             let view = name.number;
             tracing::info!(
                 target: LOG_TARGET,
-                view, primary, %ballot, "entered view {name}; the primary is node {primary}"
+                view, primary, %ballot,
+                "entered view (leadership term) {name}; the primary is node {primary}"
             );
         }
     }
@@ -122,7 +123,7 @@ impl StatusLog {
         } else if replica.is_campaigning() {
             tracing::info!(
                 target: LOG_TARGET,
-                "this node stepped down as leader: it is starting a new view"
+                "this node stepped down as leader: it is starting a new election"
             );
         } else if let Some(Tenure { ballot, .. }) = before {
             let reason = evidence.reason(ballot, replica);
@@ -190,8 +191,9 @@ pub(crate) fn log_difference(difference: &Difference) {
             from = difference.from.0,
             to = difference.to.0,
             "the state of node {node} differs from that of a majority, including this node \
-             ({difference}). Node {node} may return wrong results, and should shut down by itself. \
-             If it runs a different binary, the service may have changed without a new version"
+             ({difference}). Node {node} may return wrong results, and is expected to shut down \
+             automatically. If that node runs a different binary, the service may have changed \
+             without a new version"
         );
     }
 }

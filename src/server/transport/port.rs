@@ -81,7 +81,8 @@ impl Port {
             tracing::warn!(
                 target: LOG_TARGET,
                 "listening on {}, but {name} no longer resolves to an address that this node can \
-                 listen on. Fix the name's address; the node will pick up the change automatically",
+                 listen on. Fix the DNS or hosts entry; the node will pick up the change \
+                 automatically",
                 self.sockets[0].0
             );
         }

@@ -28,7 +28,7 @@ pub(crate) enum Refusal {
     #[error("a moderator has blocked this name or browser; only a moderator can lift the block")]
     NameBlocked,
     #[error(
-        "the name has not been claimed, or a moderator has freed it; join the chat room with this \
+        "the name is not registered, or a moderator has freed it; join the chat room with this \
          name again, if the room accepts new names"
     )]
     NotClaimed,

@@ -122,7 +122,7 @@ pub(crate) enum Refusal {
         "the topic's last event does not match `if_last`; read the latest event before you retry"
     )]
     NotLast { last: Option<Slot> },
-    #[error("the lock is not held with this token; stop the work that the lock protects")]
+    #[error("the lock is not held with this fencing token; stop the work that the lock protects")]
     NotHeld { last: Option<Slot> },
     /// `last` is 0 for a producer that is new or forgotten.
     #[error(

@@ -123,9 +123,9 @@ impl LogFile {
         };
         tracing::warn!(
             target: LOG_TARGET,
-            "log file {} has a hole or a torn line at offset {at}, possibly from a power failure. \
-             The lines cannot be rewritten because retention has removed them from the history. \
-             {place}",
+            "log file {} has corrupted bytes or a partially written line at offset {at}, possibly \
+             from a power failure. The lines cannot be rewritten because retention has removed \
+             them from the history. {place}",
             self.path.display()
         );
     }

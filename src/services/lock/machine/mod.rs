@@ -111,7 +111,7 @@ impl StateMachine for Locks {
 
     fn check_cut(&self) -> Result<(), String> {
         Err("the lock service does not support retention, because its archive holds only the \
-             record of broken locks"
+             record of forcibly released locks"
             .to_owned())
     }
 

@@ -103,7 +103,8 @@ impl Revival {
             let obstacle = match running {
                 Some(running) => Some(running),
                 None if launch.store.join(STOPPED).exists() => Some(
-                    "it was stopped deliberately. To bring it back, start it manually".to_owned(),
+                    "it was stopped deliberately. Start the node manually if you need it"
+                        .to_owned(),
                 ),
                 None => obstacle(cluster, me, *node, failed, &launch.store).await,
             };
@@ -177,14 +178,14 @@ async fn obstacle(
         let Some((_, silence)) = silence else { continue };
         if Duration::from_millis(*silence) < failure_timeout(cluster) {
             return Some(format!(
-                "node {} can still reach it, so only the link from this member is down",
+                "node {} can still reach that node, so only the link from this member is down",
                 other.id.0
             ));
         }
         is_missed = true;
     }
     if !is_missed {
-        return Some("no other member has confirmed that it is unreachable".to_owned());
+        return Some("no other member has confirmed that the node is unreachable".to_owned());
     }
     match Store::is_free(store, &cluster.identity(), node) {
         Ok(true) => None,
