@@ -181,7 +181,8 @@ pub trait StateMachine {
     /// Nodes then compare this hash at each checkpoint, and take no snapshot for it.
     ///
     /// The hash must depend only on the state, also after a restore. Nodes with different hash
-    /// functions differ, and stop: choose one before the cluster's first start.
+    /// functions differ, and stop. Choose one before the cluster's first start, or introduce it
+    /// with a new version of the service.
     fn state_hash(&self) -> Option<u64> {
         None
     }
