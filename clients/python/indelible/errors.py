@@ -73,5 +73,5 @@ def from_json(text: str) -> Error:
         case "gone":
             return Gap(code, "retention removed changes that this reader had not read yet")
         case "other_log" | "beyond_end":
-            return Gap(code, "the position is from before a restore, or from a different cluster")
+            return Gap(code, "the read position predates a restore or is from a different cluster")
     return Error(code, message)

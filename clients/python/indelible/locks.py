@@ -151,7 +151,7 @@ class HoldRequest:
                     raise
                 new_ids = None
                 if now() >= deadline:
-                    message = f"the lock {self._names} is still held after waiting {wait} s"
+                    message = f"the lock {self._names} is still busy after waiting {wait} s"
                     raise Busy("busy", message) from None
 
     def _request_locks(self, params: Params) -> Hold:

@@ -13,8 +13,8 @@ use crate::services::all::Refusal;
 const CHALLENGES: [&str; 2] = [r#"Bearer realm="indelible""#, r#"Basic realm="indelible""#];
 
 /// The advice after a refused position. Slot 0 may be cut, and a new stream begins at the end.
-pub(super) const BEGIN_AGAIN: &str =
-    "request a page without a start position, then continue from the `next` value in the response";
+pub(super) const BEGIN_AGAIN: &str = "to start over, request a page without a start position, \
+    then continue from the `next` value in the response";
 
 /// The error code. Only `unavailable` means that the outcome of the request is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]

@@ -200,10 +200,11 @@ pub(super) async fn hide(
             description = "Resumes a stream after the event with this ID. Overrides `from`."),
     ),
     responses(
-        (status = 200, description = "A page or stream that reflects all messages acknowledged \
-            before the request.",
+        (status = 200, description = "The messages, as a JSON page or an event stream. The read \
+            reflects every write that was acknowledged before the request.",
             content((Page = "application/json"), ("text/event-stream"))),
-        (status = 409, description = "The position belongs to a different log.", body = Error),
+        (status = 409, description = "The start position predates a restore, or comes from a \
+            different cluster.", body = Error),
         (status = 410, body = Error,
             description = "Retention has removed the history at this position."),
     )

@@ -152,10 +152,11 @@ pub(super) struct Locks {
 #[utoipa::path(
     put, path = "/v1/locks/{names}/holds/{id}", params(HoldPath, AcquireParams),
     responses(
-        (status = 200, description = "All requested locks are held.", body = Grant),
+        (status = 200, description = "The caller holds all requested locks.", body = Grant),
         (status = 409, description = "A lock is busy and `wait_ms` was not set.", body = Error),
-        (status = 410, description = "The hold has ended.", body = Error),
-        (status = 423, description = "The hold is still waiting in the queue.", body = Error),
+        (status = 410, description = "The hold (lock request) has ended.", body = Error),
+        (status = 423, description = "The hold (lock request) is still waiting in the \
+            queue.", body = Error),
     )
 )]
 pub(super) async fn acquire(
@@ -205,9 +206,11 @@ pub(super) async fn acquire(
 #[utoipa::path(
     post, path = "/v1/locks/{names}/holds/{id}", params(HoldPath),
     responses(
-        (status = 200, description = "All requested locks are held.", body = Grant),
-        (status = 410, description = "The hold has ended or never existed.", body = Error),
-        (status = 423, description = "The hold is still waiting in the queue.", body = Error),
+        (status = 200, description = "The caller holds all requested locks.", body = Grant),
+        (status = 410, description = "The hold (lock request) has ended or never \
+            existed.", body = Error),
+        (status = 423, description = "The hold (lock request) is still waiting in the \
+            queue.", body = Error),
     )
 )]
 pub(super) async fn renew(
@@ -234,7 +237,7 @@ pub(super) async fn renew(
 /// Release locks, or leave the queue
 #[utoipa::path(
     delete, path = "/v1/locks/{names}/holds/{id}", params(HoldPath),
-    responses((status = 204, description = "The hold has ended or never existed."))
+    responses((status = 204, description = "The hold (lock request) has ended or never existed."))
 )]
 pub(super) async fn release(
     State(gateway): State<Arc<Gateway>>,
@@ -361,7 +364,7 @@ pub(super) fn lock_names(list: &str) -> Result<Vec<Bytes>, Error> {
     let mut names = names::list(list.as_bytes());
     if names.len() > NAMES_MAX {
         return Err(Code::BadRequest
-            .with(format!("too many lock names; the limit is {NAMES_MAX} per hold")));
+            .with(format!("too many lock names; the limit is {NAMES_MAX} per request")));
     }
     for name in &names {
         check_text("the lock name", &lossy(name), NAME_BYTES_MAX, &[])?;

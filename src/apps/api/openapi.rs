@@ -15,11 +15,18 @@ use super::{Gateway, hook, lines, locks, polls, topics};
 const ERRORS: [(&str, &str); 8] = [
     ("400", "The request is invalid, or uses a feature that this cluster does not support."),
     ("401", "The token is missing or unknown."),
-    ("403", "The caller does not have permission, or its name belongs to someone else."),
+    (
+        "403",
+        "The caller does not have permission, or the requested name belongs to a different user.",
+    ),
     ("404", "No such route, message or poll, or the gateway does not provide the service."),
     ("408", "The request body was not received in time."),
     ("413", "The request body, a text field or a name is too long."),
-    ("429", "A limit was reached. Retry later."),
+    (
+        "429",
+        "The gateway or the cluster is at capacity, for example for concurrent requests, \
+         streams, locks or open polls. The error message has the details. Retry later.",
+    ),
     ("503", "The gateway could not reach a majority. The outcome of the request is unknown."),
 ];
 

@@ -85,7 +85,8 @@ pub(super) async fn open(
 #[utoipa::path(
     get, path = "/v1/polls/{id}", operation_id = "show_poll",
     params(("id" = u64, Path, example = 1)),
-    responses((status = 200, description = "The poll, open or closed.", body = Poll))
+    responses((status = 200, description = "The requested poll, which may be open or \
+        closed.", body = Poll))
 )]
 pub(super) async fn show(
     State(gateway): State<Arc<Gateway>>,

@@ -27,14 +27,16 @@ pub(super) fn check(log: &str, acknowledged: &[Acknowledgement]) -> Result<(), S
     let by_slot: BTreeMap<u64, String> =
         acknowledged.iter().map(|it| (it.slot, it.line())).collect();
     if by_slot.len() < acknowledged.len() {
-        return Err("two acknowledged messages share a slot".to_owned());
+        return Err("two messages were acknowledged for the same log slot".to_owned());
     }
     let mut executed = log.lines();
     for line in by_slot.values() {
         match executed.next() {
             Some(found) if found == line => (),
             Some(found) => {
-                return Err(format!("\"{found}\" was executed where \"{line}\" was acknowledged"));
+                return Err(format!(
+                    "expected the acknowledged message \"{line}\", but \"{found}\" was executed"
+                ));
             }
             None => return Err(format!("\"{line}\" was acknowledged but not executed")),
         }
@@ -64,15 +66,18 @@ mod tests {
         assert_eq!(check(log, &two), Ok(()));
         let cases = [
             ("0 0: message 0\n", "but not executed"),
-            ("0 0: message 0\n2 1: message 0\n", "executed where"),
+            ("0 0: message 0\n2 1: message 0\n", "expected the acknowledged"),
             ("0 0: message 0\n3 1: message 0\n4 1: message 0\n", "not acknowledged"),
-            ("0 0: message 0\n1 0: message 0\n3 1: message 0\n", "executed where"),
+            ("0 0: message 0\n1 0: message 0\n3 1: message 0\n", "expected the acknowledged"),
         ];
         for (log, why) in cases {
             assert!(check(log, &two).is_err_and(|output| output.contains(why)), "{log}");
         }
         let shared = [acknowledged(0, 0, 0), acknowledged(1, 0, 0)];
-        assert!(check("0 0: message 0\n", &shared).is_err_and(|output| output.contains("share")));
+        assert!(
+            check("0 0: message 0\n", &shared)
+                .is_err_and(|output| output.contains("same log slot"))
+        );
     }
 
     #[test]

@@ -90,7 +90,11 @@ fn print_table(
          the votes."
     )?;
     if is_any_behind {
-        writeln!(out, "  A message is safe on a majority of the disks, so the others may lag.")?;
+        writeln!(
+            out,
+            "  A message is durable once a majority of the disks has it, so the other \
+             disks may lag."
+        )?;
     }
     Ok(())
 }
@@ -102,8 +106,8 @@ fn print_audit(out: &mut dyn Write, audited: &proof::Audited) -> Result<(), Erro
     if !audited.verdict().starts_with("proved:") {
         writeln!(
             out,
-            "  The audit cannot recount votes that were erased or compacted, but it still checked \
-             that\n  every acknowledged message is stored."
+            "  The audit cannot verify Paxos votes that were erased or compacted, but it still \
+             checked that\n  every acknowledged message is stored."
         )?;
     }
     Ok(())

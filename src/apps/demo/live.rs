@@ -115,7 +115,7 @@ pub async fn play(
         let port = address.port();
         writeln!(
             out,
-            "The key in this link unlocks the buttons. Others can watch on port {port}."
+            "This link contains a key that enables the controls. Others can watch on port {port}."
         )?;
     }
     let file = live.cluster.cluster_file();
@@ -431,7 +431,9 @@ impl<'o> Live<'o> {
         let decided = self.recorder.decided();
         if moments.len() > MOMENTS_MAX {
             let rate = decided.since(decided_before) as f64 / before.elapsed().as_secs_f64();
-            let text = format!("{rate:.0} slots per second: too many to draw individually.");
+            let text = format!(
+                "{rate:.0} slots are decided per second, which is too many to draw individually."
+            );
             moments = self.recorder.sum_up(until_us, text);
         }
         self.last_refresh = (Instant::now(), decided);

@@ -40,7 +40,10 @@ pub async fn play(options: &Options, out: &mut impl Write) -> Result<(), Error> 
     damaged_disks::flip_bits(&mut harness, &options.program).await?;
     writeln!(harness.out, "\nStep 2: lose the leader's disk")?;
     let lost = lose_the_leaders_disk(&mut harness).await?;
-    writeln!(harness.out, "\nStep 3: kill another node, so that the quorum needs the replacement")?;
+    writeln!(
+        harness.out,
+        "\nStep 3: kill another node, so that the quorum depends on the replacement node"
+    )?;
     kill_original_member(&mut harness, lost).await?;
     writeln!(harness.out, "\nStep 4: restore a node from an outdated copy of its disk")?;
     restore_old_copy(&mut harness, lost).await?;

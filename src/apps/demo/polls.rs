@@ -138,8 +138,11 @@ impl<W: Write> PollDemo<'_, W> {
         self.show("open \"Continue alone?\" --for 1s --wait")?;
         let primary = self.primary()?;
         let is_logged = || Ok(self.cluster.log(primary).contains("not restarted"));
-        wait_until("the primary did not log that it left the paused backup alone", is_logged)
-            .await?;
+        wait_until(
+            "the primary did not log that it skipped restarting the paused backup",
+            is_logged,
+        )
+        .await?;
         writeln!(
             self.out,
             "  The paused backup still locks its store, so the primary does not start a second \

@@ -48,7 +48,7 @@ impl Checker {
                 self.started = Some((nodes.into(), clients));
                 None
             }
-            (None, _) => Some("no valid `start` command precedes it".to_owned()),
+            (None, _) => Some("no valid `start` command precedes this line".to_owned()),
             (Some(_), Command::Start { .. }) => Some("the cluster is already started".to_owned()),
             (Some((_, clients)), Command::Send { client, .. } | Command::Print(client)) => {
                 missing("client", client, clients)

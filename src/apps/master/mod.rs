@@ -105,7 +105,8 @@ pub(crate) async fn run_with(
 }
 
 /// The reason for the end of a run whose standard output is closed.
-const UNREAD: &str = "The master's output is closed (for example, by a grader that timed out)";
+const UNREAD: &str = "The master's standard output is closed (for example, because the program \
+     that reads it timed out)";
 
 /// The state of a run.
 struct Master<'a> {

@@ -108,7 +108,7 @@ impl<'j> Recorder<'j> {
 pub(super) fn intent(command: &Command) -> String {
     match command {
         Command::Start { nodes, clients } => format!(
-            "The master starts {} and {}. This page calls the servers nodes.",
+            "The master starts {} and {}. In this replay, servers are called nodes.",
             counted((*nodes).into(), "server"),
             counted(*clients as u64, "client")
         ),
@@ -119,9 +119,11 @@ pub(super) fn intent(command: &Command) -> String {
         Command::Restart(node) => {
             format!("The master restarts node {node} with its existing data.")
         }
-        Command::AllClear => "The master waits until everything that can be decided is decided. \
-                              If the log has gaps, it tells the leader to fill them."
-            .to_owned(),
+        Command::AllClear => {
+            "The master waits until the cluster has decided all the messages that it can. If the \
+             log has gaps, the master tells the leader to fill them."
+                .to_owned()
+        }
         Command::Bomb(fuse) => bomb("The leader", *fuse),
         Command::Skip(count) => skip("The leader", *count),
         Command::Print(client) => format!("Client {client} prints its log."),
@@ -130,7 +132,7 @@ pub(super) fn intent(command: &Command) -> String {
 
 fn bomb(leader: &str, fuse: u64) -> String {
     match fuse {
-        0 => format!("{leader} gets a time bomb that goes off immediately."),
+        0 => format!("{leader} gets a time bomb (a scheduled crash) that goes off immediately."),
         _ => format!(
             "{leader} gets a time bomb: it will crash after sending {}.",
             counted(fuse, "more Prepare or Accept message")
@@ -139,7 +141,7 @@ fn bomb(leader: &str, fuse: u64) -> String {
 }
 
 fn skip(leader: &str, count: u64) -> String {
-    format!("{leader} is told to leave {} empty.", counted(count, "slot"))
+    format!("{leader} is told to leave {} empty in the log.", counted(count, "slot"))
 }
 
 fn printed(client: usize, lines: &[u8]) -> String {

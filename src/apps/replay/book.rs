@@ -45,7 +45,7 @@ pub const BOOK: &[Chapter] = &[
         scenes: &[
             scene!("39_what_a_majority_is_for", "What is a majority for?"),
             scene!("40_what_a_ballot_is_for", "What is a ballot for?"),
-            scene!("41_a_vote_waits_for_the_disk", "Why does a vote wait for the disk?"),
+            scene!("41_a_vote_waits_for_the_disk", "Why must a vote be on disk before it is sent?"),
         ],
     },
     Chapter {
@@ -53,7 +53,10 @@ pub const BOOK: &[Chapter] = &[
         scenes: &[
             scene!("52_a_disk_forgets_a_vote", "A disk forgets a vote"),
             scene!("53_a_disk_forgets_a_promise", "A disk forgets a promise"),
-            scene!("54_a_leader_ignores_the_reports", "A leader ignores the reported votes"),
+            scene!(
+                "54_a_leader_ignores_the_reports",
+                "A new leader ignores the votes from earlier ballots"
+            ),
         ],
     },
     Chapter {
@@ -92,10 +95,13 @@ pub const BOOK: &[Chapter] = &[
     Chapter {
         title: "What a new leader finds",
         scenes: &[
-            scene!("09_phase_1_adopts", "A command that may be decided must be kept"),
+            scene!(
+                "09_phase_1_adopts",
+                "A new leader keeps any command that may have been decided"
+            ),
             scene!(
                 "11_leftovers_of_older_ballots",
-                "Old votes: where Indelible differs from the papers"
+                "Votes from older ballots: how Indelible differs from classic Paxos"
             ),
             scene!("10_holes_become_noops", "Gaps are filled with no-ops"),
             scene!("12_a_promise_lists_from_the_mark", "What a promise reports"),
@@ -125,15 +131,27 @@ pub const BOOK: &[Chapter] = &[
         scenes: &[
             scene!("43_members_join", "A node joins"),
             scene!("44_the_leader_is_removed", "The leader is removed"),
-            scene!("45_closed_and_the_leader_dies", "The leader crashes during a change"),
+            scene!(
+                "45_closed_and_the_leader_dies",
+                "The leader crashes during a membership change"
+            ),
             scene!("46_a_member_that_was_away", "A member misses a change"),
-            scene!("47_only_a_decided_change_counts", "Two changes for one slot"),
-            scene!("48_no_promise_without_the_past", "A member catches up before it promises"),
-            scene!("49_nothing_behind_a_change", "No proposals after a pending change"),
-            scene!("50_the_only_one_who_knows", "Only the removed member knows of the change"),
+            scene!(
+                "47_only_a_decided_change_counts",
+                "Two membership changes compete for one slot"
+            ),
+            scene!(
+                "48_no_promise_without_the_past",
+                "A member catches up before it promises a ballot"
+            ),
+            scene!(
+                "49_nothing_behind_a_change",
+                "A pending membership change blocks new proposals"
+            ),
+            scene!("50_the_only_one_who_knows", "Only the removed member knows of its removal"),
             scene!(
                 "51_the_second_member_wakes_the_first",
-                "The only member crashes while adding a second"
+                "A one-node cluster crashes while adding a second member"
             ),
         ],
     },
@@ -145,8 +163,11 @@ pub const BOOK: &[Chapter] = &[
             scene!("30_slots_left_out_side_by_side", "Three empty slots"),
             scene!("31_a_slot_left_out_at_the_end", "A skipped slot at the end of the log"),
             scene!("32_the_primary_dies_behind_a_hole", "The leader crashes and leaves a gap"),
-            scene!("33_a_run_goes_missing_above_a_hole", "A message is lost after a gap"),
-            scene!("34_a_window_behind_a_hole", "A gap eventually blocks the leader"),
+            scene!(
+                "33_a_run_goes_missing_above_a_hole",
+                "A message is lost while the log has a gap"
+            ),
+            scene!("34_a_window_behind_a_hole", "A gap in the log eventually blocks new proposals"),
             scene!("35_a_leader_heals_too_late", "Another leader has already filled the gap"),
         ],
     },

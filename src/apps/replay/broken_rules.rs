@@ -39,7 +39,8 @@ impl Commitment {
                 records.extend(later);
                 if promised(records) == before {
                     return Err(
-                        "cannot forget the promise while a vote implies it; forget the vote first"
+                        "cannot forget the promise because a stored vote implies the same promise; \
+                         forget the vote first"
                             .into(),
                     );
                 }

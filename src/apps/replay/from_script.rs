@@ -119,7 +119,10 @@ mod tests {
             ("cluster 3\n\ntick \u{e4}\n", "line 3 column 6: invalid command: tick \u{e4}"),
             ("cluster 3 4\n", "line 1: `cluster` expects the number of nodes"),
             ("cluster 3 window=1 window=2\n", "line 1: `window=` is specified more than once"),
-            ("cluster 3 joiners=7\n", "line 1: too many joiners: a scene can have at most 9 nodes"),
+            (
+                "cluster 3 joiners=7\n",
+                "line 1: too many joiners (future members): a scene can have at most 9 nodes",
+            ),
             ("settle\n", "line 1: no cluster has been created"),
             (
                 "cluster 3\nsettle n1\n",
@@ -137,7 +140,7 @@ mod tests {
             ("cluster 3\ncrash n1\nforget n1 vote\n", "line 3: this node's disk has no vote"),
             (
                 "cluster 3\ntick n0 20\nsettle\npropose n0 a1\nsettle\ncrash n1\nforget n1 promise",
-                "line 7: cannot forget the promise while a vote implies it",
+                "line 7: cannot forget the promise because a stored vote implies the same promise",
             ),
             ("cluster 3\nn1: settle\n", "line 2: `NAME:` and `[TAG]` are not supported"),
             ("cluster 3\n!crash n9\n", "line 2: `!` is not supported"),

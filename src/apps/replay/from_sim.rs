@@ -296,10 +296,11 @@ impl SimRecorder {
 fn end(line: &Line) -> Option<&'static str> {
     match (line.what, &*line.note) {
         ("ends for good", _) => Some(
-            "It stays down because the other nodes know of votes that are missing from its disk.",
+            "The node stays down because the other nodes know of votes that are missing from its \
+             disk.",
         ),
-        ("has left", _) => Some("It has been removed from the cluster."),
-        (_, "is rolled back") => Some("Its disk is replaced with an older copy."),
+        ("has left", _) => Some("The node has been removed from the cluster."),
+        (_, "is rolled back") => Some("The node's disk is replaced with an older copy."),
         _ => None,
     }
 }

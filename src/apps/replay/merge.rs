@@ -262,7 +262,7 @@ impl Merge {
 fn exit_sentence(NodeId(node): NodeId, process: &Process) -> String {
     match process.cause {
         None => format!("Node {node} exits."),
-        Some(Cause::Crash { .. }) => format!("The master kills node {node}."),
+        Some(Cause::Crash { .. }) => format!("Node {node} goes down because of crashServer."),
         Some(Cause::Bomb { .. }) => {
             format!("The time bomb kills node {node}.{}", unsent(&process.unsent))
         }

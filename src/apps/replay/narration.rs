@@ -541,7 +541,9 @@ pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Phrase> {
 
 fn because(node: NodeId, why: &Rejection) -> String {
     match why {
-        Rejection::NotLeader(Some(leader)) if *leader == node => " because it is not ready".into(),
+        Rejection::NotLeader(Some(leader)) if *leader == node => {
+            " because it is not ready to act as the leader".into()
+        }
         Rejection::NotLeader(Some(leader)) => {
             format!(" because {} is the leader", nodes(&[*leader]))
         }

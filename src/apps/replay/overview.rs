@@ -182,7 +182,8 @@ impl Overview {
         match &mut term.end {
             Some(end) => {
                 end.sentence = format!(
-                    "{} Node {} does not know this, and still acts as the leader. {sentence}",
+                    "{} Node {} is unaware of the new leader, and still acts as the leader. \
+                     {sentence}",
                     end.sentence, node.0
                 )
             }

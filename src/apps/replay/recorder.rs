@@ -157,7 +157,10 @@ impl Recorder {
             }
             Line::Sent(own) if own.kind == "Promise" && !values.is_empty() => {
                 let slots: Vec<Slot> = values.iter().map(|vote| vote.slot).collect();
-                let rest = format!("its vote for {} in its own promise", narration::slots(&slots));
+                let rest = format!(
+                    "its own earlier vote for {} in the promise to itself",
+                    narration::slots(&slots)
+                );
                 self.act(us, node, Action::Does(Phrase("report", rest)));
             }
             Line::Sent(_) | Line::Applied(_) | Line::At(_) => {}
@@ -171,7 +174,7 @@ impl Recorder {
         self.steps.add_sentence(sentence);
     }
 
-    /// Records that these nodes are killed together. `what` begins the sentence: `You kill`.
+    /// Records that these nodes are killed together. `what` begins the sentence: `You killed`.
     pub fn kill(&mut self, us: u64, nodes: &[NodeId], what: &str) {
         self.end(us, nodes, format!("{what} {}.", narration::nodes(nodes)));
     }

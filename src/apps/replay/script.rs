@@ -83,7 +83,7 @@ impl Runner for Script {
         self.words += 1 + command.args.len();
         if self.words > WORDS_MAX {
             return Err(format!(
-                "the scene is too long: the limit is {WORDS_MAX} words of commands"
+                "the scene is too long: its commands can have at most {WORDS_MAX} words in total"
             )
             .into());
         }
@@ -278,7 +278,8 @@ impl Script {
                     let joiners: usize = value.parse()?;
                     if joiners > MEMBERS_MAX - members {
                         return Err(format!(
-                            "too many joiners: a scene can have at most {MEMBERS_MAX} nodes"
+                            "too many joiners (future members): a scene can have at most \
+                             {MEMBERS_MAX} nodes"
                         )
                         .into());
                     }

@@ -187,8 +187,10 @@ fn notice(notice: &Notice) -> String {
         Notice::Rejected(client, number, why) => {
             format!("rejected {}{number}: {}", letter(*client), rejection(why))
         }
-        Notice::ReadReady(read, index) => format!("read {} may see all below {index}", read.0),
-        Notice::Stranded(peer) => format!("stranded: {peer} has trimmed what is missing"),
+        Notice::ReadReady(read, index) => {
+            format!("read {} can be served from the slots below {index}", read.0)
+        }
+        Notice::Stranded(peer) => format!("needs a snapshot: {peer} has trimmed the missing slots"),
         Notice::Transfer(peer, body) => format!("{peer} says {} bytes", body.len()),
         Notice::Moved(peer, _) => format!("{peer} has moved"),
         Notice::Rejoined => "votes from now on".to_owned(),
@@ -196,7 +198,7 @@ fn notice(notice: &Notice) -> String {
         Notice::Removed(since) => format!("no member from {since} on"),
         Notice::Replaced(by) => format!("replaced by store {}", by.0),
         Notice::Forgot { by, told, held } => {
-            format!("{by} was told of {told} commitments, not {held}")
+            format!("{by} knows of {told} promises and votes by this node, but the disk has {held}")
         }
         Notice::Unadmitted { by, earlier } => format!("{by} knows the earlier store {}", earlier.0),
         Notice::ReadRejected(read, why) => format!("read {} rejected: {}", read.0, rejection(why)),

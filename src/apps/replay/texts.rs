@@ -63,7 +63,7 @@ fn of_poll(command: &[u8]) -> Option<String> {
         }
         poll::Ask::Close { poll } => format!("close poll {poll}"),
         poll::Ask::Confirm { name, up_to } => {
-            format!("{} confirms the results up to poll {up_to}", short(&name))
+            format!("{} acknowledges the results up to poll {up_to}", short(&name))
         }
         poll::Ask::Preside { server, .. } => format!("node {} becomes the primary", server.id),
         poll::Ask::Attend { server, .. } => format!("node {} joins as a backup", server.id),

@@ -120,7 +120,10 @@ impl TraceFile {
             Entry::Annotation(Annotation::Takeover(it))
                 if it.end.since(it.first) > TAKEOVER_SLOTS_MAX || !it.noops.is_sorted() =>
             {
-                return Some("invalid slots in a leader takeover record".to_owned());
+                return Some(
+                    "a leader takeover record has too many slots or an unsorted no-op list"
+                        .to_owned(),
+                );
             }
             Entry::Annotation(Annotation::Fault(Fault::EmptySlots(slots)))
                 if !slots.is_sorted() =>

@@ -49,8 +49,8 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     let mut traces = Vec::new();
     for path in paths {
         let file = File::open(path).map_err(|error| Error::Io { path: path.clone(), error })?;
-        let why = "not a trace, or the node's startup is missing from it; run a node with --trace \
-                   FILE to record a trace";
+        let why = "not a trace, or a trace that does not include the node's startup; run a node \
+                   with --trace FILE to record a trace";
         let empty = || Error::Wrong { path: path.clone(), why: why.to_owned() };
         traces.push(TraceFile::new(path, file)?.ok_or_else(empty)?);
     }
@@ -58,7 +58,7 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     let run = merge::run(traces, Journal::default())?;
     let begin = text::date(Duration::from_micros(run.begin_us));
     let first = run.steps.recording.first();
-    let part = if first > 1 { " It shows only the end of the run." } else { "" };
+    let part = if first > 1 { " Only the end of the run is shown." } else { "" };
     let lacks = if run.has_estimates { ESTIMATES } else { "" };
     let comment = format!(
         "This page replays the traces of {names}.{part} Times are relative to {begin}. Heartbeats \

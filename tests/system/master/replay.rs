@@ -47,12 +47,12 @@ fn interrupted() -> Result<(), Failed> {
     assert_eq!(entries(folder.path())?, std::slice::from_ref(&page));
     let texts = [
         "line 2: crashServer 2",
+        "The master kills node 2.",
+        "Node 2 goes down because of crashServer.",
         "there is no server 7",
         r#""value":"0: \u003c/script>""#,
         "The master is interrupted",
     ];
-    // The command's step and the node's exit have the same sentence.
-    assert!(fs::read_to_string(&page)?.matches("The master kills node 2.").count() >= 2);
     check_page(&page, &texts)
 }
 

@@ -133,10 +133,11 @@ struct Topics {
                 position in the query."),
     ),
     responses(
-        (status = 200, description = "A page or stream that reflects all events acknowledged \
-            before the request.",
+        (status = 200, description = "The events, as a JSON page or an event stream. The read \
+            reflects every write that was acknowledged before the request.",
             content((Events = "application/json"), ("text/event-stream"))),
-        (status = 409, description = "The position belongs to a different log.", body = Error),
+        (status = 409, description = "The start position predates a restore, or comes from a \
+            different cluster.", body = Error),
         (status = 410, body = Error,
             description = "Retention has removed changes that the consumer has not read."),
     )

@@ -96,7 +96,8 @@ pub(in super::super) struct Conditions {
             description = "The event is stored on disk on a majority of the members."),
         (status = 409, body = Error,
             description = "`seq` is not the producer's next sequence number."),
-        (status = 412, description = "The `if_last` or `token` condition failed.", body = Error),
+        (status = 412, description = "A precondition failed: `if_last` does not match the topic's \
+            latest event, or the fencing token in `token` is not current.", body = Error),
         (status = 422, body = Error,
             description = "The idempotency key or `seq` was already used for a different event."),
     )
@@ -139,10 +140,12 @@ pub(in super::super) async fn append(
     ),
     responses(
         (status = 204, description = "The topic was deleted, or did not exist.",
-            headers(("Indelible-Slot" = u64, description = "The slot of the deletion."))),
+            headers(("Indelible-Slot" = u64, description = "The log position (slot) at which the \
+                deletion was recorded."))),
         (status = 409, body = Error,
             description = "`seq` is not the producer's next sequence number."),
-        (status = 412, description = "The `if_last` or `token` condition failed.", body = Error),
+        (status = 412, description = "A precondition failed: `if_last` does not match the topic's \
+            latest event, or the fencing token in `token` is not current.", body = Error),
         (status = 422, body = Error,
             description = "The idempotency key or `seq` was already used for a different write."),
     )

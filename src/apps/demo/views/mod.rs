@@ -92,7 +92,10 @@ impl Step {
                 "The primary is killed while clients write. The next node starts a new view, and \
                  no acknowledged message is lost."
             }
-            Step::InARow => "f primaries are killed in turn, each right after it takes over.",
+            Step::InARow => {
+                "The primary is killed f times in a row (f is the number of tolerated \
+                 failures). Each new primary is killed right after it takes over."
+            }
             Step::AtOnce => {
                 "The primary and its f-1 successors are killed at once, and the next node in line \
                  takes over."

@@ -129,8 +129,10 @@ impl<'a> StepCluster<'a> {
         let members = self.harness.cluster.cluster().members();
         let turn = succession::turn(view.primary, next.primary, members, self.election);
         if led < turn {
-            let line =
-                format!("node {primary} took over after {led:.0?}, before its turn at {turn:.0?}");
+            let line = format!(
+                "node {primary} became the primary after {led:.0?}, but should have waited \
+                 {turn:.0?}"
+            );
             return Err(refuted(line));
         }
         writeln!(

@@ -87,7 +87,9 @@ async fn skipped_slot(context: &mut StepContext<'_>) -> Result<(), Error> {
     let finished = step.end().await?;
     let has = |slot| finished.acknowledged.iter().any(|it| it.slot == slot);
     if has(SKIPPED) || !BLOCKED_SLOTS.into_iter().all(has) {
-        return Err(refuted(format!("slot {SKIPPED} is not a no-op, or later messages moved")));
+        return Err(refuted(format!(
+            "slot {SKIPPED} is not a no-op, or later messages changed slots"
+        )));
     }
     let hole = format!("slot {SKIPPED} holds a no-op, and the blocked messages kept their slots");
     finished.prove(&format!("{hole};\n  {}", claim(view))).await
@@ -106,7 +108,7 @@ async fn watch_hole(step: &mut StepCluster<'_>) -> Result<(), Error> {
     step.wait_for("a gap on every node", all_have).await?;
     tokio::time::sleep(HOLE_CHECK_DELAY).await;
     // One later check is enough, because a slot that was filled never becomes empty again.
-    step.wait_for("every node to still report the gap", all_have).await?;
+    step.wait_for("every node to confirm that the log still has a gap", all_have).await?;
     let answered = step.harness.storm.acknowledged() as u64;
     if answered != SKIPPED {
         return Err(refuted(format!(
@@ -152,12 +154,17 @@ async fn recovery(context: &mut StepContext<'_>) -> Result<(), Error> {
     for (node, before) in all.iter().zip(&before) {
         if !step.executed(*node)?.starts_with(before) {
             let node = names(&[*node]);
-            return Err(refuted(format!("{node} did not continue its executed log")));
+            return Err(refuted(format!(
+                "{node} lost or changed executed log entries after the restart"
+            )));
         }
     }
     step.harness.wait_for_acks(MESSAGES).await?;
     step.print_status()?;
-    step.end().await?.prove("all nodes recovered and continued their executed logs").await
+    step.end()
+        .await?
+        .prove("all nodes recovered and kept the log entries that they had executed")
+        .await
 }
 
 /// The first view of every cluster.

@@ -81,7 +81,7 @@ impl Overview {
                 "In ballot {ballot}, node {node} left this slot empty because of {order}."
             ));
             if first.is_none() {
-                lines.push("No later slot can be executed until it is filled.".to_owned());
+                lines.push("No later slot can be executed until this slot is filled.".to_owned());
             }
         } else if first.is_none() {
             lines.push("The recording contains no proposal for this slot.".to_owned());
@@ -166,14 +166,17 @@ impl Overview {
         let is_majority = voters.len() >= self.quorum();
         match decided_in {
             Some(it) if it == ballot && is_majority => {
-                format!("{} voted for it, which is a majority, so it was decided.", capital(&names))
+                format!(
+                    "{} voted for this value. That is a majority, so it was decided.",
+                    capital(&names)
+                )
             }
             Some(it) if it == ballot => {
-                "It was decided, but some of the votes were not recorded.".to_owned()
+                "This value was decided, but some of the votes were not recorded.".to_owned()
             }
-            _ if voters.is_empty() => "No node voted for it.".to_owned(),
-            Some(it) if it < ballot => format!("{} voted for it.", capital(&names)),
-            _ => format!("Only {names} voted for it, which is not a majority."),
+            _ if voters.is_empty() => "No node voted for this value.".to_owned(),
+            Some(it) if it < ballot => format!("{} voted for this value.", capital(&names)),
+            _ => format!("Only {names} voted for this value, which is not a majority."),
         }
     }
 }
@@ -188,11 +191,13 @@ impl Term {
     fn row(&self) -> TermRow {
         let takeover = &self.takeover;
         let mut sentences =
-            vec![format!("It is elected with {}.", promises(&takeover.promised_by))];
+            vec![format!("The leader is elected with {}.", promises(&takeover.promised_by))];
         let kept = takeover.kept();
         if !kept.is_empty() {
-            sentences
-                .push(format!("It adopts the reported votes for {}.", narration::slots(&kept)));
+            sentences.push(format!(
+                "The leader adopts the reported votes for {}.",
+                narration::slots(&kept)
+            ));
         }
         if !takeover.noops.is_empty() {
             sentences

@@ -85,10 +85,16 @@ impl Overview {
         };
         let is_minority = running.len() < self.quorum();
         let verdict = match leader {
-            _ if is_minority => "That is not a majority, so nothing can be decided".to_owned(),
-            Some(leader) => format!("That is a majority, and node {} is the leader", leader.0),
+            _ if is_minority => {
+                "That is not a majority of the cluster, so nothing can be decided".to_owned()
+            }
+            Some(leader) => {
+                format!("That is a majority of the cluster, and node {} is the leader", leader.0)
+            }
             None => {
-                "That is a majority, but there is no leader, so requests have to wait".to_owned()
+                "That is a majority of the cluster, but there is no leader, so requests have to \
+                 wait"
+                    .to_owned()
             }
         };
         let text = format!("At the end, {who} ({} of {}). {verdict}.", running.len(), self.members);

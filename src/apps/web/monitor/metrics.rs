@@ -38,14 +38,14 @@ pub(super) fn write(page: &mut MetricsPage<'_>, monitor: &GatewayMonitor) -> fmt
     for (_, tls) in &certificates {
         *reloads.entry("certificate").or_default() |= tls.reload_error().is_some();
     }
-    let help = "1 if the last attempt to reload the file failed, otherwise 0.";
+    let help = "1 if the last reload of the file named by the `file` label failed, otherwise 0.";
     page.group("indelible_gateway_reload_failed", help, Gauge)?
         .values("file", reloads.into_iter().map(|(file, failed)| (file, u64::from(failed))))?;
     let help = "Current usage of each limited resource: browser tabs, API requests, lock waits, \
                 streams, and bytes of unsent responses.";
     page.group("indelible_gateway_in_use", help, Gauge)?
         .values("kind", stats.limits.iter().map(|(kind, it)| (kind, (it.in_use)() as u64)))?;
-    let help = "Maximum allowed usage of each limited resource.";
+    let help = "Limit for each resource that indelible_gateway_in_use reports.";
     page.group("indelible_gateway_limit", help, Gauge)?
         .values("kind", stats.limits.iter().map(|(kind, it)| (kind, it.max as u64)))?;
     let help = "Number of HTTP API responses, by status code.";

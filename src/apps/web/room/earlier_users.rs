@@ -74,7 +74,7 @@ impl Person {
         let Some(name) = &self.restrictions.blocked else { return Ok(()) };
         Err(format!(
             "This browser is blocked because it was used by “{name}”, who is blocked. Ask a \
-             moderator to free that name."
+             moderator to free that name (remove its registration)."
         ))
     }
 
@@ -87,7 +87,7 @@ impl Person {
         }
         Err(format!(
             "This browser has already voted in this poll as “{name}”. It can vote again if a \
-             moderator frees that name."
+             moderator frees that name (removes its registration)."
         ))
     }
 }

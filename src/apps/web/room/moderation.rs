@@ -165,7 +165,7 @@ async fn measure(room: &RoomClient, action: Action) -> Result<Measure, String> {
             Measure::Pin(notice.trim().to_owned())
         }
         Action::Vote(..) | Action::Ask { .. } | Action::Close(_) | Action::Hide(_) => {
-            return Err("This is not a moderator action.".to_owned());
+            return Err("The request is not a valid moderation action.".to_owned());
         }
     })
 }

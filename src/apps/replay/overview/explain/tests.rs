@@ -51,7 +51,10 @@ fn each_slot_has_its_history() {
     elect(&mut overview, old, 0, &[]);
     vote(&mut overview, &[2], &details(old, &[(2, "a")]));
     let rows = [0, 2].map(|slot| overview.slot_row(Slot(slot)));
-    assert!(rows[0].why.ends_with("until it is filled.") && rows[1].value.is_none(), "{rows:?}");
+    assert!(
+        rows[0].why.ends_with("until this slot is filled.") && rows[1].value.is_none(),
+        "{rows:?}"
+    );
 
     write(&mut overview, 0, &details(old, &[(3, "b")]));
     overview.record_exit(WHEN, NodeId(0), "Node 0 exits.".to_owned());
@@ -71,14 +74,15 @@ fn each_slot_has_its_history() {
         "In ballot 0.0, node 0 left this slot empty because of --leave-slot-empty.\nIn ballot 0.1, \
          node 1 filled the slot with a no-op: the promises from nodes 1 and 2 reported no vote for \
          this slot, and an empty slot blocks all later slots.",
-        "In ballot 0.0, node 0 proposed 'a'. Only node 2 voted for it, which is not a \
+        "In ballot 0.0, node 0 proposed 'a'. Only node 2 voted for this value, which is not a \
          majority.\nIn ballot 0.1, node 1 had to propose 'a' again: the promise from node 2 \
          reported a vote for it, so it might already have been decided.",
-        "In ballot 0.0, node 0 proposed 'b'. No node voted for it.\nIn ballot 0.1, node 1 was free \
-         to propose 'c', because the promises from nodes 1 and 2 reported no vote for this slot.",
+        "In ballot 0.0, node 0 proposed 'b'. No node voted for this value.\nIn ballot 0.1, node 1 \
+         was free to propose 'c', because the promises from nodes 1 and 2 reported no vote for \
+         this slot.",
     ];
     for (row, expected) in rows.iter().zip(expected) {
-        let decided = "Nodes 1 and 2 voted for it, which is a majority, so it was decided.";
+        let decided = "Nodes 1 and 2 voted for this value. That is a majority, so it was decided.";
         assert_eq!(row.why.replace(['\u{201c}', '\u{201d}'], "'"), format!("{expected} {decided}"));
     }
     assert!(overview.terms[0].row().why.ends_with("Node 0 exits."));
@@ -134,8 +138,8 @@ fn the_outcome_names_what_is_undecided() {
     vote(&mut overview, &[0], &details(ballot(0, 0), &[(1, "a")]));
     overview.explain_all();
     let texts = [
-        "At the end, node 0 is running (1 of 3). That is not a majority, so nothing can be \
-         decided.",
+        "At the end, node 0 is running (1 of 3). That is not a majority of the cluster, so nothing \
+         can be decided.",
         "Slot 1 is not decided, so execution is blocked at slot 1.",
         "Sent, but not decided: \u{201c}a\u{201d} (line 4).",
     ];
