@@ -72,7 +72,10 @@ pub enum Contradiction {
         second: String,
     },
     /// An answer differs from the result of a replay in the order of the slots.
-    #[error("{operation} returned {told}, but the correct result after {after} is {computed}")]
+    #[error(
+        "{operation} returned {told}, but a replay in slot order returns {computed} when the \
+         operation runs after {after}"
+    )]
     Replay {
         /// The operation with the wrong answer.
         operation: String,

@@ -96,7 +96,8 @@ impl Votes {
         let decided = self.decided.get(&slot).map(|(_, decided)| decided);
         let detail = || {
             format!(
-                "{command} is treated as decided in slot {slot}, but a quorum accepted {decided:?}"
+                "{command} is treated as decided in slot {slot}, but the value that a quorum \
+                 accepted in that slot is {decided:?}"
             )
         };
         hold(decided == Some(command), "R1", detail)
@@ -115,8 +116,8 @@ impl Votes {
         let due = membership.configuration_of(slot);
         let detail = || {
             format!(
-                "ballot {ballot} decided {command} in slot {slot}, but that slot belongs to \
-                 configuration {due}"
+                "ballot {ballot} decided {command} in slot {slot}, but that slot must be \
+                 decided by membership configuration {due}"
             )
         };
         hold(ballot.configuration() == due, "members", detail)

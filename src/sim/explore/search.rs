@@ -183,8 +183,12 @@ impl Search {
         let known = &self.decisions.all[state.decided as usize];
         let learned = &self.interner.facts(state.nodes[node]).decided;
         for (slot, (known, learned)) in known.iter().zip(learned).enumerate() {
-            let detail =
-                || format!("n{node} has {learned} in slot {slot}, where {known} was decided");
+            let detail = || {
+                format!(
+                    "node {node} learned {learned} for slot {slot}, but {known} was already \
+                     decided in that slot"
+                )
+            };
             invariants::hold(known == learned, "R1", detail)?;
         }
         if learned.len() <= known.len() {

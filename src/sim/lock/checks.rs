@@ -273,8 +273,8 @@ impl LockChecker {
     fn check_cycle(&self, slot: Slot, session: ClientId, names: &[Bytes], cycle: &[Edge]) {
         let invariant = || {
             format!(
-                "no false deadlock: at slot {slot}, session {session} was told of a deadlock, but \
-                 the cycle {cycle:?} is invalid"
+                "invariant `no false deadlock` violated: at slot {slot}, a deadlock was \
+                 reported to session {session}, but the cycle {cycle:?} is invalid"
             )
         };
         let mut next = session;

@@ -138,11 +138,14 @@ impl Locks {
         let lock_checker = &self.checker;
         let mut lines: Vec<String> = (self.holders.iter())
             .filter(|holder| !holder.is_done())
-            .map(|holder| format!("no lost waiter: this client has not finished: {holder:?}"))
+            .map(|holder| {
+                format!("a lock client has not finished and may be waiting forever: {holder:?}")
+            })
             .collect();
         if !self.are_settled() {
             lines.push(format!(
-                "no lost waiter: the lock sessions have not settled (open: {:?}, waiting: {:?})",
+                "some lock sessions are still waiting, or are open without a live client (open: \
+                 {:?}, waiting: {:?})",
                 lock_checker.open(),
                 lock_checker.waiting()
             ));

@@ -167,9 +167,18 @@ impl Polls {
             return Vec::new();
         }
         let late = self.living_voters().filter(|voter| !self.is_up_to_date(voter));
-        let mut lines: Vec<String> =
-            late.map(|voter| format!("results: this voter is not up to date: {voter:?}")).collect();
-        lines.push(format!("deadlines: the state of the polls is {:?}", self.checker));
+        let mut lines: Vec<String> = late
+            .map(|voter| {
+                format!(
+                    "a voter has not finished joining or has not received all poll results: \
+                     {voter:?}"
+                )
+            })
+            .collect();
+        lines.push(format!(
+            "the polls or their voters have not finished; poll state: {:?}",
+            self.checker
+        ));
         lines
     }
 

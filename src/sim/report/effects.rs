@@ -84,19 +84,23 @@ const EXCLUDED: &[(Effect, Effect, &str)] = &[
     (
         Effect::Rollback,
         Effect::EmptiedVolume,
-        "a rollback could keep the emptied volume from being detected",
+        "after a store rollback, the cluster may fail to detect that a volume was emptied",
     ),
     (
         Effect::Reformat,
         Effect::EmptiedVolume,
-        "a simulation run uses only one way of creating stores",
+        "both effects control how a lost store is recreated, and a run can use only one of them",
     ),
     (
         Effect::BareMajority,
         Effect::LastingFaults,
-        "a simulation run ends with only one of these two scenarios",
+        "both effects are scenarios for the end of a run, and a run can use only one of them",
     ),
-    (Effect::Divergence, Effect::LastingFaults, "a diverged leader cannot serve its clients"),
+    (
+        Effect::Divergence,
+        Effect::LastingFaults,
+        "a leader whose state has diverged from the other replicas cannot serve clients",
+    ),
 ];
 
 /// The effects of one run.

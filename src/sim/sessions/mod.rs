@@ -200,16 +200,16 @@ impl Sessions {
         may_evict: impl FnOnce() -> bool,
     ) -> Option<String> {
         if !self.users.first()?.connection.has_lease(clock) {
-            return Some("sessions: user 0 has not obtained a lease".to_owned());
+            return Some("simulated client 0 has not obtained a session lease".to_owned());
         }
         if let Some(index) = self.users.iter().position(|user| !user.awaited.is_empty()) {
             return Some(format!(
-                "sessions: user {index} is waiting for {:?}",
+                "simulated client {index} is still waiting for responses to {:?}",
                 self.users[index].awaited
             ));
         }
         let surplus = self.surplus(reference);
         (!surplus.is_empty() && may_evict())
-            .then(|| format!("sessions: {surplus:?} have not been evicted"))
+            .then(|| format!("the surplus client sessions {surplus:?} have not been evicted"))
     }
 }

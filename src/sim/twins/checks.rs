@@ -225,7 +225,7 @@ impl Twins {
         if !replica.may_vote() {
             Some("is not voting")
         } else if replica.decided() <= self.clusters[place.side as usize].decided_in_storm {
-            Some("has learned no new decision")
+            Some("has not learned any newly decided slot")
         } else if machine.id_file.id.settled().is_none() {
             Some("has not settled on a cluster ID")
         } else {

@@ -97,7 +97,7 @@ impl Twins {
                 // A node of an earlier release may show too little to be refused.
                 let is_excluded = !has_met_majority || answer.evidence.is_incomplete;
                 assert!(is_excluded, "a write from the client of {side:?} reached {place}");
-                self.log(place, "gets a write of the twin's client", "");
+                self.log(place, "accepts a write from the other cluster's client", "");
             }
             return self.write_at(place);
         }

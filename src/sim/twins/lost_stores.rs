@@ -35,7 +35,7 @@ impl Twins {
         }
         assert!(!self.sites[&place].holds_anything(), "{place} overwrote a store that is in use");
         if self.replace(place) {
-            self.log(place, "has replaced its store by itself", "");
+            self.log(place, "has replaced its store automatically", "");
         }
     }
 

@@ -257,7 +257,7 @@ mod tests {
             "is removed",
             "is emptied",
             "is disowned",
-            "has replaced its store by itself",
+            "has replaced its store automatically",
             "yields to a majority",
         ];
         for what in expected {

@@ -395,8 +395,8 @@ impl ArchiveStore for DiskArchive {
         self.write(|| self.snapshots().drop_all())?;
         tracing::warn!(
             target: LOG_TARGET,
-            "the cluster has truncated history that this node still holds; dropping that history \
-             and the local snapshots before fetching newer ones. The write-ahead log is kept"
+            "the cluster has truncated history that this node still stores; dropping that history \
+             and this node's snapshots, then fetching a newer snapshot. The write-ahead log is kept"
         );
         Ok(true)
     }

@@ -145,8 +145,7 @@ impl Segment {
     }
 
     fn extent_mismatch(&self, found: Extent, to: Extent) -> ArchiveError {
-        let what =
-            format!("the snapshot requires an archive with {to}, but the archive has {found}");
+        let what = format!("the archive does not match the snapshot: expected {to}; found {found}");
         ArchiveError::damaged(&self.path, what)
     }
 

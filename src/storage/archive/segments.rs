@@ -277,7 +277,8 @@ impl Segments {
             None => {
                 // A snapshot is stored only after its entries are synced, so no crash explains it.
                 let what = format!(
-                    "the snapshot requires an archive with {to}, but there is no segment file"
+                    "the archive has no segment file, but according to the snapshot it should \
+                     contain {to}"
                 );
                 return Err(ArchiveError::damaged(&self.folder, what));
             }

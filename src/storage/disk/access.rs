@@ -57,7 +57,8 @@ fn denied(path: &Path) -> Option<String> {
     // systemd mounts an empty folder without any permission over what it hides.
     if file.mode() & 0o777 == 0 && HOMES.iter().any(|home| blocking == Path::new(home)) {
         return Some(format!(
-            "The systemd sandbox hides {shown} (ProtectHome=). Use a directory outside it"
+            "{shown} is hidden from this process by the systemd setting ProtectHome=. Use a \
+             directory outside {shown}"
         ));
     }
     Some(format!(

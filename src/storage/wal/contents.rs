@@ -137,8 +137,8 @@ fn no_room(original: &Path) -> Error {
     let temporary = std::env::temp_dir();
     let bytes = fs::metadata(original).map_or(0, |metadata| metadata.len());
     let why = format!(
-        "not enough free space in {} for a temporary copy ({} MB); set TMPDIR to a directory with \
-         more space",
+        "not enough free space in {} for a temporary copy of a store file ({} MB); set TMPDIR to a \
+         directory with more space",
         temporary.display(),
         bytes.div_ceil(1_000_000)
     );

@@ -350,8 +350,9 @@ impl Drop for Journal {
         if !self.has_room() {
             tracing::info!(
                 target: LOG_TARGET,
-                "{path}: not enough free space to move recent commits from this file to sled; \
-                 release 0.1.0 will not be able to open this store"
+                "{path}: not enough free space to move recent commits from this file into the sled \
+                 database. The commits are still durable, but release 0.1.0 will not be able to \
+                 open this store"
             );
         } else if let Err(error) = self.drain_tail(Vec::new()) {
             tracing::warn!(target: LOG_TARGET, "{error}");

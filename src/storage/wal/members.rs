@@ -61,8 +61,12 @@ fn contradiction(config: &Config, state: &AcceptorState) -> Option<String> {
     }
     // Slots that one node has decided alone are on no majority of a larger cluster.
     let is_alone = met.is_empty() && state.mark() > Slot(0);
-    (is_alone && config.members > 1)
-        .then(|| format!("decided the log up to slot {} as the only member", state.mark()))
+    (is_alone && config.members > 1).then(|| {
+        format!(
+            "belonged to a single-member cluster, which decided the log up to slot {}",
+            state.mark()
+        )
+    })
 }
 
 #[cfg(test)]

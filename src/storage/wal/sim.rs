@@ -200,7 +200,7 @@ impl World {
             if self.rng.u8(..4) == 0 {
                 self.machine.schedule();
                 journal.check()?;
-                self.check_failure("the idle log reported no error")?;
+                self.check_failure("the idle write-ahead log reported no error")?;
             }
         }
         Ok(())

@@ -250,8 +250,9 @@ fn external_cause(message: &str) -> Option<io::Error> {
     }
     if message.contains("IO thread unexpectedly panicked") {
         let why = format!(
-            "sled cannot read this log after an earlier failure on a different log in the same \
-             process ({sound}); check this store separately"
+            "the sled storage engine cannot read this write-ahead log, because sled failed \
+             earlier on a different store in this process ({sound}); check this store \
+             separately"
         );
         return Some(io::Error::other(why));
     }
@@ -323,7 +324,8 @@ fn refuse_blobs(folder: &Path) -> Result<(), Error> {
     match entries.next() {
         Some(_) => Err(Error::damaged(
             &blobs,
-            "sled has stored values outside the log file, where they are never fsynced",
+            "the sled storage engine has written values to blob files outside the log file; blob \
+             files are never fsynced",
         )),
         None => Ok(()),
     }

@@ -129,22 +129,22 @@ impl Invariant {
     #[must_use]
     pub fn sentence(self) -> &'static str {
         match self {
-            Invariant::A1 => "promises only grow, also across log compaction",
+            Invariant::A1 => "the promised ballot never decreases",
             Invariant::A2 => "no value is accepted below the promised ballot",
             Invariant::A3 => "log compaction drops only decided slots",
-            Invariant::A4 => "one value per ballot and slot",
+            Invariant::A4 => "a ballot proposes at most one value for each slot",
             Invariant::A5 => "no later ballot changes a decided value",
-            Invariant::R1 => "one decided value per slot",
+            Invariant::R1 => "at most one value is decided in each slot",
             Invariant::R2 => "the decided prefix of the log has no gaps",
             Invariant::R3 => "states and snapshots at the same slot are identical",
             Invariant::R4 => "the decided prefix of the log never shrinks",
-            Invariant::Runs => "each accepted batch follows a batch or decided slot",
+            Invariant::Runs => "a ballot's accepted batches leave no undecided gap",
             Invariant::Incarnations => "messages from a replaced store are rejected",
             Invariant::Suffrage => "a replacement store votes only after recovery",
-            Invariant::Pledges => "no store has lost a promise or vote that peers saw",
-            Invariant::Majority => "a majority accepted each decision, in one ballot",
+            Invariant::Pledges => "no store lost a promise or vote that a peer recorded",
+            Invariant::Majority => "a majority accepted each decided value in one ballot",
             Invariant::Once => "no request is decided twice",
-            Invariant::Acknowledged => "each acknowledged write is in its slot on a majority",
+            Invariant::Acknowledged => "a majority has each acknowledged write in its slot",
         }
     }
 }

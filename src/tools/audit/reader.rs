@@ -138,8 +138,8 @@ impl<'a> Reader<'a> {
             });
             let (ballot, mark) = (run.ballot, state.mark());
             let why = format!(
-                "an accepted batch claims to continue from slot {after}, but ballot {ballot} \
-                 {ended}, and only the slots below {mark} are decided"
+                "a batch of accepted values is recorded as continuing from slot {after}, but \
+                 ballot {ballot} {ended}, and only the slots below {mark} are decided"
             );
             let last = |record: &Record| record.has_run();
             return self.refute(Invariant::Runs, why, self.earlier(at, last), at);
@@ -152,8 +152,9 @@ impl<'a> Reader<'a> {
     fn on_learned(&mut self, at: usize, first: Slot, end: Slot) -> Result<(), Refuted> {
         let mark = self.log.state.mark();
         if self.knows_mark && first > mark {
-            let why =
-                format!("the decided values that this store learned skip slots {mark}..{first}");
+            let why = format!(
+                "this store recorded decided values with a gap: slots {mark}..{first} are missing"
+            );
             let marked = |record: &Record| record.mark().is_some();
             return self.refute(Invariant::R2, why, self.earlier(at, marked), at);
         }
@@ -191,7 +192,8 @@ impl<'a> Reader<'a> {
         };
         let (id, older, newer) = (node.0, incarnation.0, known.0);
         let why = format!(
-            "{what} store {older} of node {id}, although the newer store {newer} was already known"
+            "{what} an outdated store for node {id} (store ID {older}), although a newer \
+             store (store ID {newer}) was already known"
         );
         let met = |record: &Record| record.names_store((node, known));
         self.refute(Invariant::Incarnations, why, self.earlier(at, met), at)

@@ -77,7 +77,7 @@ pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
         }
         Record::Decided(mark) => format!("marked all slots below {mark} as decided"),
         Record::Incarnation { node, incarnation } => {
-            format!("received a message from store {} of node {}", incarnation.0, node.0)
+            format!("received a message from a peer (store ID {}, node {})", incarnation.0, node.0)
         }
         Record::Trimmed { below, mark, promised, chain, incarnations, first_record: _ } => {
             let promised = promised.map_or("nothing".to_owned(), |ballot| ballot.to_string());
@@ -92,20 +92,30 @@ pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
         }
         Record::Standing { pledges, votes } => {
             let votes = if *votes { "voting" } else { "not voting yet" };
-            format!("recorded its status: {votes} (promises and votes made so far: {pledges})")
+            format!(
+                "recorded that this store is {votes} (promises and votes made so far: \
+                 {pledges})"
+            )
         }
         Record::Heard { node, incarnation, pledges } => {
             format!(
-                "recorded the number of promises and votes ({pledges}) made by store {} of node {}",
+                "recorded how many promises and votes a peer has made (total: {pledges}, store ID \
+                 {}, node {})",
                 incarnation.0, node.0
             )
         }
         Record::Moved { node, incarnation, address } => {
             let address = String::from_utf8_lossy(address);
-            format!("found store {} of node {} at {address:?}", incarnation.0, node.0)
+            format!(
+                "recorded the address {address:?} for a peer (store ID {}, node {})",
+                incarnation.0, node.0
+            )
         }
         Record::Testified { node, incarnation } => {
-            format!("sent a recovery response to store {} of node {}", incarnation.0, node.0)
+            format!(
+                "responded to a recovery request from a peer (store ID {}, node {})",
+                incarnation.0, node.0
+            )
         }
         Record::Lost { below, .. } => {
             format!(
@@ -162,7 +172,9 @@ pub(super) fn value(slot: Slot, command: &Command) -> String {
         Command::Noop => "a no-op".to_owned(),
         Command::End(client) => format!("the end of session {client}"),
         Command::Wake(time_ms) => format!("a wake-up at {time_ms} ms"),
-        Command::SetTime(time_ms) => format!("a change of log time to {time_ms} ms"),
+        Command::SetTime(time_ms) => {
+            format!("a command that sets the cluster's log time to {time_ms} ms")
+        }
         Command::Members(members) => format!("a membership change to {members}"),
         Command::Activate(version) => format!("the activation of version {version}"),
         Command::Retain(_) | Command::TimeCheck(_) => format!("the command `{command}`"),

@@ -69,7 +69,7 @@ impl CombinedArchive {
             );
             tracing::warn!(
                 target: LOG_TARGET,
-                "{}. The other stores cannot supply all of the entries in slots {}",
+                "{}. Some entries in slots {} could not be recovered from the other stores either",
                 damage.what, holes.join(", ")
             );
             return None;

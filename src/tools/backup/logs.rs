@@ -188,8 +188,9 @@ impl Logs {
     pub(super) fn older_than_snapshot(&self, snapshot: Slot) -> Option<String> {
         self.0.iter().all(|log| log.state.end() < snapshot).then(|| {
             format!(
-                "all of these logs end before the snapshot at slot {snapshot}, so they are \
-                 probably old copies, and do not contain the writes after that snapshot"
+                "the write-ahead logs end before the snapshot at slot {snapshot} in all of \
+                 these stores, so the logs are probably old copies that lack the writes made \
+                 after that snapshot"
             )
         })
     }
@@ -217,7 +218,7 @@ impl Logs {
         let Identity { node, incarnation, .. } = log.identity;
         let mut states = self.0.iter().map(|other| &other.state);
         if !voters.contains(&node) {
-            Some("the node of that store is not a voting member")
+            Some("its node is not a voting member")
         } else if !log.state.is_fit() || log.state.commitments() == 0 {
             Some("that store has never voted")
         } else if states.clone().any(|other| other.incarnation(node) > Some(incarnation)) {
@@ -320,7 +321,7 @@ mod tests {
         let heard = Record::Heard { node: NodeId(1), incarnation: Incarnation(1), pledges: 2 };
         let cases = [
             (vec![], log(0, [voted()]), "is not a majority"),
-            (vec![], log(3, [voted()]), "the node of that store is not a voting member"),
+            (vec![], log(3, [voted()]), "its node is not a voting member"),
             (vec![], log(1, []), "that store has never voted"),
             (
                 vec![],

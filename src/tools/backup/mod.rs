@@ -120,7 +120,7 @@ pub enum Error {
     Denied(String),
     /// The entries in the archive do not match the snapshot.
     #[error(
-        "the history of node {0} does not match that node's snapshot. Run \
+        "the history sent by node {0} does not match the snapshot from the same node. Run \
          `indelible verify -f FILE` to compare the members"
     )]
     Differs(u16),

@@ -244,7 +244,7 @@ impl Stores {
     pub(crate) fn spec(&self) -> Result<&'static ServiceSpec, StoresError> {
         table::of_store(self.logs.cluster(), self.recorded_service()).map_err(|unknown| {
             StoresError::Mismatch(format!(
-                "{unknown}. Only that service's own binary can create the backup; see \
+                "{unknown}. Create the backup with the binary that implements that service; see \
                  docs/service.md"
             ))
         })
@@ -465,7 +465,8 @@ fn apply<M: StateMachine>(
     executor.check_version(command).map_err(|error| Failed::Archive(error.into()))?;
     while executor.try_apply(executor.applied(), command).is_none() {
         if !executor.cut_lost(lost) {
-            let what = "cannot replay a history truncation that depends on a corrupted entry";
+            let what = "cannot replay a command that truncates the history, because an archive \
+                        entry that the command needs is corrupted";
             return Err(Failed::Archive(ArchiveError::damaged(Path::new("archive"), what).into()));
         }
     }

@@ -80,7 +80,8 @@ impl RunFolder {
         }
         let base = base.display();
         Err(io::Error::other(format!(
-            "cannot create a directory in {base}: concurrent runs repeatedly removed it"
+            "cannot create a working directory in {base}: on every attempt, a concurrent run \
+             removed or locked the new directory"
         )))
     }
 }

@@ -59,13 +59,13 @@ pub(crate) enum Error {
     #[error("{answered} of {members} members responded")]
     NoQuorum { answered: usize, members: usize, errors: Vec<LinkError> },
     #[error(
-        "cannot compare the replicas, because they reported no state hash for a common slot; try \
-         again when they have caught up"
+        "cannot compare the replicas, because they did not report state hashes for the same \
+         slot; try again when all replicas have caught up"
     )]
     NoCommonSlot,
     #[error(
-        "cannot compare log files with a cluster that runs a custom service; omit the files to \
-         compare the replicas' state hashes"
+        "the cluster runs a custom service, so it cannot be compared with log files; omit the \
+         files to compare only the replicas' state hashes"
     )]
     FilesBesideStates,
     /// The addresses leave in doubt which cluster is meant.

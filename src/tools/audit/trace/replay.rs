@@ -249,8 +249,8 @@ impl NodeRun {
         if records < self.synced || records > self.recorded {
             let (recorded, synced) = (self.recorded, self.synced);
             let why = format!(
-                "the count of fsynced records is {records}, expected at least {synced} (already \
-                 fsynced) and at most {recorded} (written)"
+                "the trace gives {records} as the number of fsynced records, but that number must \
+                 be between {synced} (already fsynced) and {recorded} (written so far)"
             );
             return Err((Rule::Numbers, why));
         }
@@ -266,8 +266,9 @@ impl NodeRun {
                 let (to, kind, waiting) = (sent.to.0, &sent.kind, self.waiting.len());
                 let (claimed, held) = (describe(claim), self.disk.describe());
                 let why = format!(
-                    "the {kind} message to node {to} requires the durable state ({claimed}), but \
-                     the disk has only ({held}); records awaiting fsync: {waiting}"
+                    "the {kind} message to node {to} was sent before the state that it depends on \
+                     was durable. Required: ({claimed}); on disk: ({held}); records awaiting \
+                     fsync: {waiting}"
                 );
                 Err((Rule::PersistBeforeSend, why))
             }
