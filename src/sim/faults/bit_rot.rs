@@ -37,12 +37,16 @@ pub(crate) fn damage(
         1 => {
             let moved = values.get(&other)?.clone();
             values.insert(victim, moved);
-            ("a log value was overwritten with a different one", victim, false)
+            ("a log value was overwritten with a different value from the same log", victim, false)
         }
         2 => {
             let moved = foreign.get(&victim)?.clone();
             values.insert(victim, moved);
-            ("a log value was overwritten with another node's", victim, is_last && may_be_torn)
+            (
+                "a log value was overwritten with a value from another node's log",
+                victim,
+                is_last && may_be_torn,
+            )
         }
         3 => {
             values.remove(&victim);
