@@ -403,7 +403,10 @@ impl Cluster {
         let file = File::parse(text)?;
         file.tls.check()?;
         if file.cluster_id.as_ref().is_some_and(|id| uuid::Uuid::try_parse(id.trim()).is_err()) {
-            return Err("cluster_id: expected 32 hexadecimal digits, as printed by `status`".into());
+            return Err(
+                "cluster_id: expected 32 hexadecimal digits, as printed by `indelible status`"
+                    .into(),
+            );
         }
         Cluster::check(file)
     }

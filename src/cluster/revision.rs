@@ -40,8 +40,8 @@ pub fn revise(text: &str, cluster: &Cluster, configuration: u32) -> Result<Strin
     if is_right {
         Ok(edited)
     } else {
-        Err("cannot update the member list in this file: rewrite each member as a separate \
-             [[node]] table first"
+        Err("cannot update the member list in this file automatically: rewrite each member as a \
+             separate [[node]] table first"
             .to_owned())
     }
 }

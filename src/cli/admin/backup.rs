@@ -62,8 +62,8 @@ pub(crate) struct BackupArgs {
     /// cluster restored from the backup has no copy of them. See docs/erasing.md
     #[arg(long, env = "INDELIBLE_ERASE_HIDDEN", conflicts_with = "check")]
     erase_hidden: bool,
-    /// Verify an existing backup, and report its contents or where it is corrupted. Pass `-` to
-    /// read standard input. No cluster is needed
+    /// Verify an existing backup, and print a summary of its contents. If it is corrupted, report
+    /// where. Pass `-` to read standard input. No cluster is needed
     #[arg(long, env = "INDELIBLE_CHECK", value_name = "FILE", conflicts_with = "to")]
     check: Option<PathBuf>,
 }
@@ -97,7 +97,7 @@ pub(crate) struct RestoreArgs {
     backup: PathBuf,
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Node ID of the member in the new cluster file
+    /// Node ID of the member, as listed in the new cluster file
     #[arg(long, env = "INDELIBLE_ID")]
     id: u16,
     /// Store directory to create. It must not exist yet
@@ -219,8 +219,8 @@ fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
         logging::print_warning(&format!("acknowledged writes may be missing: {why}"));
         if args.erase_hidden {
             logging::print_warning(
-                "if a missing write hid a message or deleted a topic, that content is still in \
-                 this backup. Pass the stores of a majority of the members",
+                "if one of the missing writes hid a message or deleted a topic, that content is \
+                 still in this backup. To avoid this, pass the stores of a majority of the members",
             );
         }
     }

@@ -99,7 +99,7 @@ struct NodeArgs {
     /// Node IDs of the members
     #[arg(required = true)]
     ids: Vec<u16>,
-    /// Cluster file that determines the names in the certificates
+    /// Cluster file from which to take the members' certificate names
     #[arg(long, short = 'f', env = "INDELIBLE_CLUSTER_FILE", value_name = "FILE")]
     cluster_file: Option<PathBuf>,
     #[command(flatten)]
@@ -121,7 +121,7 @@ struct ShowArgs {
 
 #[derive(clap::Args)]
 struct OutArgs {
-    /// Output directory for the certificates. The CA is in its subdirectory `ca`
+    /// Output directory for the certificates. The certificate authority (CA) is stored in DIR/ca
     #[arg(long, env = "INDELIBLE_OUT", value_name = "DIR", default_value = "certs")]
     out: PathBuf,
 }
@@ -162,7 +162,8 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
     if authority.expiry.at <= SystemTime::now() + RENEW_WITHIN {
         let ends = date(authority.expiry.at);
         tracing::warn!(
-            "the CA's expiry date is {ends}: replace the CA as described in docs/security.md"
+            "the CA certificate has expired or expires soon ({ends}): replace the CA as described \
+             in docs/security.md"
         );
     }
     let outdated = folder.outdated_clients();
@@ -235,7 +236,8 @@ fn names_by_file(folder: &Folder<'_>, file: &Path, ids: &[u16]) -> Result<Vec<St
 /// Returns the default names of these nodes in the cluster for which the authority was created.
 fn names_by_authority(folder: &Folder<'_>, ids: &[u16]) -> Result<Vec<String>, Failure> {
     let cluster = folder.cluster().ok_or_else(|| {
-        let line = "cannot determine the cluster name from the CA: pass the cluster file with -f";
+        let line = "cannot determine the cluster name from the CA certificate: pass the cluster \
+                    file with -f";
         Failure::new(Status::Config, line)
     })?;
     Ok(ids.iter().map(|id| format!("node-{id}.{cluster}")).collect())
@@ -300,18 +302,18 @@ impl From<Error> for Failure {
             Error::OnlyKey(_) => Failure::new(
                 Status::Missing,
                 format!(
-                    "{error}: copy ca.crt from a member's certificate directory. To create a new \
-                     CA, pass a different directory with --out"
+                    "{error}: restore ca.crt by copying it from any member's certificate \
+                     directory. To create a new CA, pass a different directory with --out"
                 ),
             ),
             Error::OtherCluster { .. } => Failure::new(
                 Status::Config,
                 format!(
-                    "{error}. If this cluster was restored from the CA's cluster, set each \
-                     member's `tls_name` to the name in its certificate, and keep a copy of each \
-                     member's certificate directory under --out. For an unrelated cluster, pass a \
-                     different directory with --out: `certs make` creates a new CA there, which no \
-                     existing member or client trusts"
+                    "{error}. If this cluster was restored from a backup of that cluster, set each \
+                     member's `tls_name` to the name in its certificate, and copy each member's \
+                     certificate directory into the --out directory. For an unrelated cluster, \
+                     pass a different directory with --out: `certs make` creates a new CA there, \
+                     and existing members and clients will not trust the new CA"
                 ),
             ),
         }

@@ -38,8 +38,8 @@ Examples:
 pub(crate) struct ClockArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// If the cluster's clock (log time) is ahead of the members' system clocks, set it back to
-    /// match them
+    /// Reset the cluster's clock (log time) to the members' system time, if the cluster's clock is
+    /// ahead
     #[arg(long, env = "INDELIBLE_SET_BACK")]
     set_back: bool,
 }

@@ -25,10 +25,10 @@ Examples:
 pub(crate) struct LinkArgs {
     /// What to do with the link
     action: Action,
-    /// Node ID of the first member
+    /// Node ID of the member at one end of the link
     #[arg(value_name = "ID")]
     one: u16,
-    /// Node ID of the second member
+    /// Node ID of the member at the other end of the link
     #[arg(value_name = "OTHER")]
     other: u16,
     #[command(flatten)]

@@ -44,8 +44,8 @@ pub(crate) struct MembersArgs {
     /// Cluster file to update or create
     #[arg(long, env = "INDELIBLE_WRITE", value_name = "FILE", conflicts_with = "json")]
     write: Option<PathBuf>,
-    /// Also write the cluster ID to the file, so that nodes and clients that use it reject any
-    /// other cluster. Releases before 0.6.0 cannot read such a file
+    /// Also write the cluster ID to the file, so that nodes and clients that use the file reject
+    /// any other cluster. Releases before 0.6.0 cannot read such a file
     #[arg(long, env = "INDELIBLE_WITH_ID", requires = "write")]
     with_id: bool,
     /// Print the result as one JSON object
@@ -91,7 +91,8 @@ fn expect_id_of(path: &Path, args: &RemoteArgs, cluster: &Cluster) -> Result<(),
     let (_, Some(listed)) = given_id::read_file(path)? else { return Ok(()) };
     if let Some(given) = args.given_id().filter(|given| *given != listed) {
         let line = format!(
-            "{} has cluster ID {listed}, not {given}: choose a different file",
+            "{} has cluster ID {listed}, not {given} as expected: choose a different file for \
+             --write",
             path.display()
         );
         return Err(Failure::new(Status::Config, line));
@@ -105,7 +106,7 @@ async fn settled_id(Present { cluster, .. }: &Present) -> Result<ClusterId, Fail
     let answers = admin::ask_all(cluster, &cluster.nodes, ID_TIMEOUT, admin::status).await;
     let id = answers.iter().flatten().find_map(|(probe, _)| probe.affiliation().id.settled());
     let line = "the cluster has no ID yet, so nothing was written. An ID is assigned once all \
-                members are running 0.5.0 or later at the same time";
+                members are running release 0.5.0 or later at the same time";
     id.ok_or_else(|| Failure::new(Status::Unavailable, line))
 }
 

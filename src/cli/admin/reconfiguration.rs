@@ -19,21 +19,26 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 fn remedy(reason: Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::AlreadyMember => {
-            "If its disk is lost, recover it with `indelible replace ID -f FILE --store DIR`"
+            "If that member has lost its disk, recover the member with `indelible replace ID -f \
+             FILE --store DIR`"
         }
         Reason::OtherId => "Node IDs are never reused",
         Reason::LastReplica => "Add another replica first",
-        Reason::TooManyWitnesses => "Add a replica first, or remove a witness",
+        Reason::TooManyWitnesses => {
+            "Add a replica (a member that is not a witness) first, or remove a witness"
+        }
         Reason::Busy => "Try again in a moment",
         Reason::Rejoining => {
-            "The node can vote with its new store once it has heard from a majority of all members"
+            "The node has a new store, and can vote only after a majority of all members have \
+             responded to it"
         }
         Reason::FetchingSnapshot => "Run `indelible status -f FILE` to see the node's progress",
         Reason::Holes => {
-            "Run `indelible handover -f FILE` so that a new leader fills the empty slots"
+            "Run `indelible handover -f FILE` to elect a new leader, which will fill the empty log \
+             slots"
         }
         Reason::LearnerSilent | Reason::MemberSilent => {
-            "Start it first, or check its network connection"
+            "Start that node first, or check its network connection"
         }
         Reason::MembersSilent => "Start those nodes first, or check their network connections",
         _ => return None,
@@ -57,7 +62,8 @@ pub(crate) fn no_answer(cluster: &Cluster) -> Failure {
     let all = cluster.nodes.iter().map(|member| member.address.as_str());
     let all = all.collect::<Vec<_>>().join(", ");
     unanswered::no_quorum(&format!(
-        "cannot get the member list from any of {all} (release 0.1.0 does not report it)"
+        "cannot get the member list from any of {all} (nodes that run release 0.1.0 do not report \
+         a member list)"
     ))
 }
 
@@ -126,8 +132,8 @@ pub(crate) fn check_voter(present: &Present, id: u16) -> Result<NodeId, Failure>
         }
         Some(_) if present.learners.iter().any(|learner| learner.id == NodeId(id)) => {
             usage(format!(
-                "node {id} is not a voting member yet: create a new store for it with `indelible \
-                 join {id} -f FILE --store DIR`"
+                "node {id} is not a voting member yet, so it cannot be replaced: create a new \
+                 store for it with `indelible join {id} -f FILE --store DIR`"
             ))
         }
         Some(_) | None => member(&present.cluster, id),

@@ -38,8 +38,8 @@ Example:
 pub(crate) struct RemoveArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Node ID of the member, as shown by `indelible members`. If the ID comes from the
-    /// environment, the command asks for confirmation when run in a terminal
+    /// Node ID of the member, as shown by `indelible members`. If the ID is taken from
+    /// INDELIBLE_ID, the command asks for confirmation when run in a terminal
     #[arg(env = "INDELIBLE_ID")]
     id: u16,
 }
@@ -48,7 +48,7 @@ pub(crate) fn run(args: &RemoveArgs, matches: &ArgMatches) -> Result<(), Failure
     let cluster = args.cluster.cluster()?;
     // On a member's machine, INDELIBLE_ID may be set only for `indelible node`, so confirm first.
     let source = matches.subcommand().and_then(|(_, own)| own.value_source("id"));
-    let question = format!("INDELIBLE_ID is {0}. Remove node {0} permanently?", args.id);
+    let question = format!("INDELIBLE_ID is set to {0}. Remove node {0} permanently?", args.id);
     if source == Some(ValueSource::EnvVariable) && !confirm::ask(&question) {
         let line = "canceled; nothing was changed. To specify a member, run `indelible remove ID`";
         return Err(Failure::new(Status::Failed, line));
@@ -83,9 +83,9 @@ async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
             write_line(&format!("{leads}. Machine {} may be switched off", node.0))?;
             // Scripts read the last line of stdout.
             crate::cli::common::logging::print(&format!(
-                "Wipe the store of node {} and never start the node again: together with an old \
-                 disk image of another member, it could form a majority of the previous \
-                 configuration",
+                "Wipe the store of node {} and never start the node again. If this node and a \
+                 member restored from an old disk image were both started, they could form a \
+                 majority of the previous configuration",
                 node.0
             ));
             Ok(())

@@ -46,17 +46,18 @@ pub(crate) struct RetentionArgs {
     /// Truncate history older than this age, such as 90d or 12h
     #[arg(long, env = "INDELIBLE_MAX_AGE", value_name = "DUR", value_parser = parse_age)]
     max_age: Option<u64>,
-    /// Truncate the oldest history when the total exceeds this size, such as 500MB or 10GiB
+    /// Truncate the oldest history when the history grows beyond this size, such as 500MB or 10GiB
     #[arg(long, env = "INDELIBLE_MAX_BYTES", value_name = "SIZE", value_parser = parse_size)]
     max_bytes: Option<u64>,
-    /// Truncate the history before this slot, once
+    /// Truncate the history before this slot now, without changing the retention policy
     #[arg(long, env = "INDELIBLE_BEFORE", value_name = "SLOT")]
     #[arg(conflicts_with_all = ["max_age", "max_bytes", "off"])]
     before: Option<u64>,
-    /// Disable the policy, and keep everything from now on
+    /// Disable the retention policy, and keep all history from now on
     #[arg(long, env = "INDELIBLE_OFF", conflicts_with_all = ["max_age", "max_bytes"])]
     off: bool,
-    /// Resume truncation that was paused by a restore or a jump in log time
+    /// Resume automatic truncation, which is paused after a restore from a backup or after the
+    /// cluster's clock jumps forward
     #[arg(long, env = "INDELIBLE_RESUME")]
     #[arg(conflicts_with_all = ["max_age", "max_bytes", "off", "before"])]
     resume: bool,
@@ -136,7 +137,7 @@ async fn retain(cluster: &Cluster, order: Option<Retain>) -> Result<Kept, Failur
     let is_off = matches!(order, Retain::Policy(policy, _) if policy.is_off());
     let name = harmless(leader.cluster.short_name().as_bytes());
     let question =
-        format!("History truncated from cluster \"{name}\" cannot be recovered. Continue?");
+        format!("Truncating the history of cluster \"{name}\" cannot be undone. Continue?");
     if cuts && !is_off && !confirm::ask(&question) {
         return Err(Failure::new(Status::Failed, "canceled; nothing was changed"));
     }
@@ -278,7 +279,7 @@ fn size(bytes: u64) -> String {
 fn parse_age(text: &str) -> Result<u64, String> {
     match humantime::parse_duration(text.trim()) {
         Ok(age) if age < AGE_MIN => {
-            Err("the minimum age is 1s. To keep everything, pass --off".to_owned())
+            Err("the minimum age is 1s. To keep all history, pass --off".to_owned())
         }
         Ok(age) => Ok(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
         Err(error) => Err(format!("{error}; expected an age such as 90d or 12h")),

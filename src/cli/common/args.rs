@@ -51,14 +51,14 @@ pub(crate) struct ClusterArgs {
     #[arg(long, env = "INDELIBLE_CLUSTER_NAME", value_name = "NAME")]
     #[arg(help_heading = HEADING)]
     cluster_name: Option<String>,
-    /// Legacy flag from release 0.1.0: the cluster file, or the cluster name if another flag
-    /// specifies the cluster
+    /// Legacy flag from release 0.1.0: the path of the cluster file. If combined with -f,
+    /// --replicas or --peer, the value is the cluster name instead
     #[arg(long, env = "INDELIBLE_CLUSTER", value_name = "FILE|NAME", value_parser = file_or_name)]
     #[arg(hide = true)]
     cluster: Option<String>,
     #[arg(help = format!(
-        "Service that the cluster runs, if there is no cluster file: {}. Defaults to the service \
-         that the command uses",
+        "Service that the cluster runs ({}), for use without a cluster file. Defaults to the \
+         service that this command requires",
         table::names()
     ))]
     #[arg(long, env = "INDELIBLE_SERVICE", value_name = "SERVICE", value_parser = service)]
@@ -183,7 +183,8 @@ impl ClusterArgs {
             Some(faults) if u32::from(cluster.members()) != 2 * u32::from(faults) + 1 => {
                 let (members, needed) = (cluster.members(), 2 * u32::from(faults) + 1);
                 let line = format!(
-                    "--f {faults} requires a cluster size of {needed}, but \"{}\" has {members}",
+                    "--f {faults} requires a cluster size of {needed}, but the size of cluster \
+                     \"{}\" is {members}",
                     cluster.short_name()
                 );
                 Err(Failure::new(Status::Config, line))
@@ -277,7 +278,8 @@ fn is_file(word: &str) -> bool {
 
 /// Parses the value of `--f`, which is easily confused with `-f`.
 pub(crate) fn failures(text: &str) -> Result<u16, &'static str> {
-    text.parse().map_err(|_| "expected a number of failures. For a cluster file, pass -f FILE")
+    text.parse()
+        .map_err(|_| "expected a number of tolerated failures. For a cluster file, pass -f FILE")
 }
 
 /// Parses the name of a service.

@@ -89,8 +89,8 @@ pub(crate) fn warn_of_ignored_file(cluster: &Cluster, id: Option<ClusterId>) {
     let drops_denials = Access::read(&file).is_ok_and(|access| !access.denied.is_empty());
     if listed.identity() == cluster.identity() && (drops_id || drops_denials) {
         tracing::warn!(
-            "INDELIBLE_CLUSTER_FILE={} is ignored because the command line has addresses, so its \
-             `cluster_id` and `[tls]` settings do not apply",
+            "INDELIBLE_CLUSTER_FILE={} is ignored because member addresses were passed on the \
+             command line. The file's `cluster_id` and `[tls]` settings do not apply",
             file.display()
         );
     }

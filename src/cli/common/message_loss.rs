@@ -13,7 +13,8 @@ pub(crate) struct LossArgs {
     #[arg(long, alias = "drop", env = "INDELIBLE_DROP", default_value = "0", value_name = "SHARE")]
     #[arg(value_parser = share, help_heading = FAULTS, hide_short_help = true)]
     drop_messages: f64,
-    /// Random seed for choosing which messages to drop. It is combined with the ID of this process
+    /// Random seed for choosing which messages to drop. The seed is combined with the node or
+    /// client ID
     #[arg(long, env = "INDELIBLE_DROP_SEED", default_value_t = 0, value_name = "SEED")]
     #[arg(help_heading = FAULTS, hide_short_help = true)]
     drop_seed: u64,

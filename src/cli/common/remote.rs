@@ -20,16 +20,16 @@ use crate::wire::introduction::Stores;
 pub(crate) struct RemoteArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Expected cluster ID, as shown by `indelible status`. Any other cluster with the same name is
-    /// rejected, and a node never bootstraps a new cluster
+    /// Expected cluster ID, as shown by `indelible status`. A cluster with the same name but a
+    /// different ID is rejected. A node started with this flag never bootstraps a new cluster
     #[arg(long, env = "INDELIBLE_CLUSTER_ID", value_name = "ID", help_heading = "Cluster")]
     cluster_id: Option<ClusterId>,
     /// Directory with the certificate of this member or client, created by `indelible certs`. All
     /// connections then use mutual TLS
     #[arg(long, env = "INDELIBLE_CERTS", value_name = "DIR", help_heading = HEADING)]
     certs: Option<PathBuf>,
-    /// Which connections to allow: encrypted only (require, the default with --certs), both kinds
-    /// while the cluster migrates to TLS (prefer), or unencrypted only (off)
+    /// TLS mode: `require` allows only encrypted connections (the default with --certs), `prefer`
+    /// also allows unencrypted ones while the cluster migrates to TLS, and `off` disables TLS
     #[arg(long, env = "INDELIBLE_TLS", value_name = "off|prefer|require", help_heading = HEADING)]
     #[arg(value_enum, hide_possible_values = true)]
     tls: Option<Allowed>,

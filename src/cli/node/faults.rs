@@ -9,9 +9,9 @@ pub(super) struct FaultArgs {
     /// master`
     #[arg(long, env = "INDELIBLE_ALLOW_FAULTS", help_heading = FAULTS, hide_short_help = true)]
     pub(super) allow_faults: bool,
-    /// Leave this slot empty if this member is the leader when the log reaches it; otherwise, log
-    /// why the slot was not left empty. Later slots are blocked until a leader fills the slot after
-    /// the next election. May be repeated
+    /// Create a gap in the log by skipping this slot. Later slots cannot be executed until the next
+    /// elected leader fills the gap. If this member is not the leader when the log reaches the
+    /// slot, it only logs why the slot was not skipped. May be repeated
     #[arg(long, alias = "skip-slot", env = "INDELIBLE_SKIP_SLOT", value_name = "SLOT")]
     #[arg(value_delimiter = ',', help_heading = FAULTS, hide_short_help = true)]
     pub(super) leave_slot_empty: Vec<u64>,

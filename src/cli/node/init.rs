@@ -13,13 +13,13 @@ use crate::storage::wal::{Identity, Store};
 #[derive(clap::Args, Debug)]
 pub(super) struct InitArgs {
     /// Create the store if the directory does not contain one. Safe to pass at every start: a node
-    /// with a new store votes only after ALL other members have confirmed that they know of no
-    /// earlier store for this member
+    /// with a new store votes only after ALL other members have confirmed that they have no record
+    /// of this member using an earlier store
     #[arg(long, env = "INDELIBLE_INIT")]
     pub(super) init: bool,
     /// If this member had a store but the directory no longer contains it, replace the lost store
-    /// as `indelible replace` does. An unmounted volume also counts as a lost store. A corrupted or
-    /// superseded store is first moved to DIR/set-aside, and is never deleted
+    /// as `indelible replace` does. An unmounted volume also counts as a lost store. A store that
+    /// is corrupted or was already replaced is first moved to DIR/set-aside, and is never deleted
     #[arg(long, env = "INDELIBLE_REPLACE_LOST", requires = "init")]
     pub(super) replace_lost: bool,
     #[command(flatten)]
@@ -70,7 +70,7 @@ pub(super) fn check_founds_nothing(own: &Own<'_>, store: &Store) -> Result<(), F
     if store.restored().is_some() {
         let line = format!(
             "{}: this store was just restored, and a restored cluster gets a new cluster ID. \
-             Remove {}, and pin the new ID once the cluster is running",
+             Remove {}, and set it to the new ID once the cluster is running",
             own.store.display(),
             own.named.id_source()
         );
@@ -83,7 +83,7 @@ fn refuse_to_found(own: &Own<'_>, cause: &str) -> Failure {
     let line = format!(
         "{}: {cause}, but {} indicates that the cluster already exists. Check the path and mount \
          the volume. If the store is lost, run `indelible replace {} -f FILE --store DIR`. A new \
-         or restored cluster gets a new cluster ID, so start it without that setting",
+         or restored cluster gets a new cluster ID, so start such a cluster without that setting",
         own.store.display(),
         own.named.id_source(),
         own.node.0

@@ -61,7 +61,7 @@ Examples:
   indelible local hall --service poll --witness
   indelible local vault --service lock --port 7200")]
 pub(crate) struct LocalArgs {
-    /// Cluster directory. A new cluster is named after it
+    /// Cluster directory. A new cluster takes the name of this directory
     #[arg(value_name = "DIR")]
     dir: PathBuf,
     /// Number of members in a new cluster, 3 by default
@@ -77,10 +77,11 @@ pub(crate) struct LocalArgs {
     #[arg(long, env = "INDELIBLE_ELECTION", value_name = "DUR")]
     election: Option<humantime::Duration>,
     /// For a poll service with a witness: how long the primary waits before it restarts a failed
-    /// replica. Defaults to 30s; the delay is at least two election timeouts
+    /// replica. Defaults to 30s. A delay shorter than two election timeouts is raised to that
+    /// minimum
     #[arg(long, env = "INDELIBLE_RESTART_DELAY", value_name = "DUR")]
     restart_delay: Option<humantime::Duration>,
-    /// Port of node 0 in a new cluster, 7100 by default. The other nodes use the following ports
+    /// Port of node 0 in a new cluster, 7100 by default. Node N uses this port plus N
     #[arg(long, env = "INDELIBLE_PORT")]
     port: Option<u16>,
     #[arg(help = format!(
@@ -88,14 +89,14 @@ pub(crate) struct LocalArgs {
     ))]
     #[arg(long, env = "INDELIBLE_SERVICE", value_parser = service)]
     service: Option<&'static ServiceSpec>,
-    /// Serve metrics and health checks, as `node --http` does: node 0 at this address, and the
-    /// other nodes on the following ports
+    /// Serve metrics and health checks, as `node --http` does. Node 0 listens on this address, and
+    /// node N on this port plus N
     #[arg(long, env = "INDELIBLE_HTTP", value_name = "[HOST:]PORT")]
     #[arg(value_parser = address::monitoring)]
     http: Option<String>,
-    /// On exit, write a web page that explains this run: which node was leader when, why each slot
-    /// has its value, and the last steps. The page includes the contents of the commands. Recording
-    /// slows the nodes down, and uses disk space in DIR until the run ends
+    /// On exit, write a web page that explains this run: the leader changes, how the value of each
+    /// slot was chosen, and the last protocol steps. The page includes the contents of the
+    /// commands. Recording slows the nodes down, and uses disk space in DIR until the run ends
     #[arg(long, env = "INDELIBLE_REPLAY", value_name = "FILE")]
     replay: Option<PathBuf>,
     #[command(flatten)]
@@ -268,7 +269,10 @@ fn reserve_ports(
 ) -> Result<Vec<TcpListener>, Failure> {
     let advice = match is_new {
         true => "choose different ports with --port",
-        false => "stop the process that is listening on it, which may be a member of this cluster",
+        false => {
+            "stop the process that is listening on that address. That process may be a member \
+             of this cluster"
+        }
     };
     let listen = |address: &str, advice: &str| match listener::listen(address) {
         Err(listener::Error::Taken(address)) => {
@@ -335,7 +339,10 @@ impl LocalArgs {
         let too_high = || {
             Failure::new(
                 Status::Usage,
-                format!("--http {first}: too high to assign consecutive ports to all members"),
+                format!(
+                    "--http {first}: the port is too high to assign consecutive ports to all \
+                     members"
+                ),
             )
         };
         port.ok_or_else(too_high).map(Some)
@@ -350,7 +357,9 @@ fn describe(args: &LocalArgs) -> Result<Cluster, Failure> {
         (args.port.unwrap_or(PORT_DEFAULT), args.service.unwrap_or(table::DEFAULT));
     let last = port.checked_add(members - 1);
     let last = last.ok_or_else(|| {
-        usage(format!("--port {port}: too high to assign consecutive ports to all members"))
+        usage(format!(
+            "--port {port}: the port is too high to assign consecutive ports to all members"
+        ))
     })?;
     let addresses: Vec<_> = (port..=last).map(|port| format!("127.0.0.1:{port}")).collect();
     let name = std::path::absolute(&args.dir).map_err(|error| Failure::system(&error))?;
@@ -455,7 +464,7 @@ fn report(
     let flags = args.flags_of(cluster, id)?;
     let flags = flags.iter().fold(String::new(), |all, flag| all + " " + &quote_os(flag));
     let start = match revival::replicas(cluster).any(|node| node.0 == id) {
-        true => "If it crashed, the primary will restart it. To start it yourself",
+        true => "If the node crashed, the primary will restart it. To start it yourself",
         false => "To start it again",
     };
     let dir = &args.dir;

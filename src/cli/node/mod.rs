@@ -48,7 +48,7 @@ Example:
 pub(super) struct FormatArgs {
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Node ID of the member in the cluster file
+    /// Node ID of the member, as listed in the cluster file
     #[arg(long, env = "INDELIBLE_ID")]
     id: u16,
     /// Store directory to create. It must not exist yet
@@ -86,7 +86,7 @@ Examples:
 pub(super) struct NodeArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Node ID of the member in the cluster file
+    /// Node ID of the member, as listed in the cluster file
     #[arg(long, env = "INDELIBLE_ID")]
     id: u16,
     /// Store directory, created by `indelible format` or --init
@@ -101,9 +101,9 @@ pub(super) struct NodeArgs {
 /// Flags for a running member.
 #[derive(clap::Args, Debug)]
 pub(super) struct RunArgs {
-    /// Address of this member, if it differs from the one in the cluster file. The other members
-    /// learn the address from this member, so pass it at every start until the cluster files are
-    /// updated
+    /// Address of this member, if it differs from the one in the cluster file. This member
+    /// announces the address to the other members, so pass this flag at every start until the
+    /// cluster files are updated
     #[arg(long, env = "INDELIBLE_ADDRESS", value_name = "HOST:PORT", value_parser = host_and_port)]
     pub(super) address: Option<String>,
     /// Local address to listen on, if the other members reach this one at a different address, for
@@ -114,14 +114,15 @@ pub(super) struct RunArgs {
     /// probes. The port has no authentication, so bind it to 127.0.0.1 or to a trusted network
     #[arg(long, env = "INDELIBLE_HTTP", value_name = "[HOST:]PORT", value_parser = monitoring)]
     http: Option<String>,
-    /// Append each executed command to this file, as `SLOT SENDER: text`. A restarted member
-    /// continues the file, repairs it after a power failure, and rejects a file that is not its
-    /// own. To rotate the file, move it and send SIGHUP
+    /// Append each executed command to this file, as `SLOT SENDER: text`. After a restart, the
+    /// member appends to the same file, and first repairs it if there was a power failure. A file
+    /// whose contents do not match the commands that this member executed is rejected. To rotate
+    /// the file, move it and send SIGHUP
     #[arg(long, env = "INDELIBLE_LOG_FILE", value_name = "FILE")]
     log_file: Option<PathBuf>,
     /// Append a trace of this member to this file, for `indelible audit --trace` and `indelible
-    /// replay --trace`: one JSON line per record, fsync, message and decision. If the process is
-    /// killed, the last 100 ms may be lost
+    /// replay --trace`: one JSON line for each log record, fsync, message and decision. If the
+    /// process is killed, the last 100 ms of the trace may be lost
     #[arg(long, env = "INDELIBLE_TRACE", value_name = "FILE")]
     trace: Option<PathBuf>,
     /// Write each trace line immediately, so that none is lost if the process is killed
@@ -138,8 +139,9 @@ pub(super) struct RunArgs {
     #[arg(default_value_t = Pace::default().snapshot_slots)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     snapshot_every: u64,
-    /// Number of slots that log compaction keeps before the older of a node's two snapshots. A
-    /// member that is at most this far behind catches up without a snapshot
+    /// Number of extra slots to keep when compacting the log, so that a member that lags by up to
+    /// this many slots can catch up without a snapshot. The slots are counted back from the node's
+    /// second-newest snapshot
     #[arg(long, env = "INDELIBLE_MARGIN_SLOTS", value_name = "SLOTS")]
     #[arg(default_value_t = Pace::default().margin_slots)]
     margin_slots: u64,
@@ -155,14 +157,14 @@ pub(super) struct RunArgs {
     /// the disk (at most 256 MiB) plus the size of the next snapshot
     #[arg(long, env = "INDELIBLE_MIN_FREE", value_name = "BYTES")]
     min_free: Option<u64>,
-    /// For a witness: maximum number of slots in its log. A longer log (or one larger than
-    /// --log-bytes) means that a replica is down; the witness then copies a snapshot from another
-    /// replica and compacts its log
+    /// Maximum number of slots in the log of a witness. The log grows while a replica is down. When
+    /// it exceeds this limit or --log-bytes, the witness copies a snapshot from another replica and
+    /// compacts its log
     #[arg(long, alias = "witness-log-slots", value_name = "SLOTS")]
     #[arg(env = "INDELIBLE_WITNESS_LOG_SLOTS", default_value_t = Pace::default().witness_log_slots)]
     witness_log_limit: u64,
-    /// Where each group commit is fsynced before replying. The mode can be changed at any restart,
-    /// and may differ between members
+    /// Storage to which the node writes and fsyncs each batch of log records before replying. This
+    /// setting can be changed at any restart, and may differ between members
     #[arg(long, env = "INDELIBLE_COMMIT", value_name = "PLACE", default_value = "tail")]
     commit: Commit,
     /// Maximum number of concurrent clients from one IP address. 127.0.0.1 and ::1 have no limit
@@ -177,8 +179,8 @@ pub(super) struct RunArgs {
     corrupt_at: Option<u64>,
     #[command(flatten)]
     revive: ReviveArgs,
-    /// Exit immediately when the process with this PID exits. It must hold the other end of
-    /// standard input
+    /// Exit immediately when the process with this PID exits. Standard input must be a pipe that
+    /// the same process keeps open
     #[arg(long, env = "INDELIBLE_TIED", value_name = "PID", hide = true)]
     tied: Option<u32>,
 }
@@ -186,9 +188,11 @@ pub(super) struct RunArgs {
 /// The values of `--commit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Commit {
-    /// In the preallocated file `tail`; checkpoints move the live records to sled later
+    /// Write to the preallocated file `tail`. Records that are still needed are later moved to the
+    /// sled database
     Tail,
-    /// In sled, which then always holds the whole log; slower
+    /// Write directly to the sled database, so that it always contains the whole log. Slower than
+    /// `tail`
     Sled,
 }
 
@@ -293,7 +297,7 @@ fn warn_of_ignored_variables(args: &NodeArgs) {
         if !is_same && !set.trim().is_empty() {
             tracing::warn!(
                 "INDELIBLE_{name}={set} is ignored because the command line has --{flag} {}. To \
-                 move the store of a systemd unit, see docs/running.md",
+                 change the store directory of a node that runs under systemd, see docs/running.md",
                 used.display()
             );
         }

@@ -45,8 +45,9 @@ pub(super) fn check_service(cluster: &Cluster, replica: &Probe) -> Result<(), Fa
         Some(_) | None => return Ok(()),
     };
     let line = format!(
-        "node {} of cluster {:?} runs {other}, but this member would run {own:?}. Use that \
-         service's binary to add or replace a replica (see docs/service.md). Nothing was changed",
+        "node {} of cluster {:?} runs {other}, but this member would run {own:?}. To add or \
+         replace a replica, use the binary for the cluster's service (see docs/service.md). \
+         Nothing was changed",
         replica.node().0,
         cluster.short_name()
     );

@@ -51,11 +51,11 @@ Example:
 pub(crate) struct ReplaceArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Node ID of the member in the cluster file
+    /// Node ID of the member, as listed in the cluster file
     #[arg(env = "INDELIBLE_ID")]
     id: u16,
-    /// Directory for the new store. It must not contain a store, except one from an earlier
-    /// `replace` or an empty one from `node --init`
+    /// Directory for the new store. It must not already contain a store, unless that store was
+    /// created by an earlier `replace`, or was created by `node --init` and is still empty
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
     #[command(flatten)]
@@ -70,8 +70,8 @@ pub(crate) fn run(args: &ReplaceArgs) -> Result<(), Failure> {
     let own = Own { cluster: &cluster, named: &args.cluster, node, store: &args.store };
     if Store::is_replacement(&args.store) {
         tracing::warn!(
-            "resuming with the store in {}, which an earlier `replace` created. To replace that \
-             store as well, use a different directory",
+            "resuming with the store in {}, which an earlier `replace` created. To start over with \
+             a new store, pass a different directory with --store",
             args.store.display()
         );
         return serve(&own, None, &args.run);

@@ -144,15 +144,15 @@ async fn wait_for_members(
                     break true;
                 }
                 format!(
-                    "the other members cannot reach this process at the address of node {id}. \
-                     Check --id, --listen and the firewall. If the member has moved, run \
-                     `indelible replace {id} -f FILE --store DIR --address HOST:PORT`",
+                    "the other members cannot reach this process at the address that they have for \
+                     node {id}. Check --id, --listen and the firewall. If the member has moved, \
+                     run `indelible replace {id} -f FILE --store DIR --address HOST:PORT`",
                     id = node.0
                 )
             }
             Step::RunFoundingStore => {
-                let line = "not replacing the store: no reachable member knows of an earlier store \
-                            for this node";
+                let line = "not replacing the store: no reachable member has a record of this node \
+                            using an earlier store";
                 tracing::warn!(target: LOG_TARGET, "{line}");
                 // The founding store may be refused again at once.
                 tokio::time::sleep(RETRY_DELAY).await;

@@ -19,13 +19,13 @@ const LOG_TARGET: &str = "indelible::cli::revive";
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ReviveArgs {
     /// While this member is the primary, restart member ID on this machine if it fails, using its
-    /// existing store. Its log is written to STORE.log. A member that was stopped deliberately is
-    /// not restarted
+    /// existing store. The restarted member logs to STORE.log. A member that was stopped
+    /// deliberately is not restarted
     #[arg(long, env = "INDELIBLE_REVIVE", value_name = "ID=STORE", value_delimiter = ',')]
     #[arg(value_parser = member_store, help_heading = POLLS)]
     revive: Vec<(u16, PathBuf)>,
-    /// How long a member must be unresponsive before it is restarted. The delay is at least two
-    /// election timeouts
+    /// How long a member must be unresponsive before it is restarted. A delay shorter than two
+    /// election timeouts is raised to that minimum
     #[arg(long, env = "INDELIBLE_RESTART_DELAY", default_value = "30s", value_name = "DUR")]
     #[arg(help_heading = POLLS)]
     restart_delay: humantime::Duration,
@@ -81,8 +81,8 @@ impl ReviveArgs {
         if host(&other.address) != host(&me.address) {
             let (there, here) = (&other.address, &me.address);
             return Err(usage(format!(
-                "cannot restart a member on a different host (it is at {there}, and this member is \
-                 at {here})"
+                "cannot restart a member on a different host (that member is at {there}, and this \
+                 member is at {here})"
             )));
         }
         Ok(())

@@ -55,7 +55,8 @@ fn of_member(report: &MemberReport, reports: &[MemberReport]) -> Vec<Alert> {
         Ok(status) => status,
         Err(error) if error.is_silence() => {
             let state = format!("node {node} is down or unreachable");
-            let remedy = "check its log and the network, and start it if it has exited";
+            let remedy =
+                "check the node's log and the network, and start the node if it has exited";
             return vec![Alert::new("NodeDown", format!("{state}: {remedy}"))];
         }
         Err(error) => {

@@ -4,8 +4,8 @@ use crate::cli::node::Commit;
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct CommitArgs {
-    /// Where the nodes fsync each group commit before replying [default: sled for `master` and
-    /// `demo kill`, otherwise tail]
+    /// Storage to which the nodes write and fsync each batch of log records before replying
+    /// [default: `sled` for `indelible master` and `indelible demo kill`, otherwise `tail`]
     #[arg(long, global = true, env = "INDELIBLE_COMMIT", value_name = "PLACE")]
     commit: Option<Commit>,
 }

@@ -104,13 +104,13 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Loss::Missing => {
-                write!(f, "contains no store that has ever voted, but the cluster already exists")
+                write!(f, "contains no store with a voting history, but the cluster already exists")
             }
             Loss::Refused { by, .. } => {
                 write!(
                     f,
-                    "contains no store that has ever voted, but node {} knows of an earlier store \
-                     for this member",
+                    "contains no store with a voting history, but node {} has a record of this \
+                     member using an earlier store",
                     by.0
                 )
             }
@@ -120,7 +120,11 @@ impl fmt::Display for Loss {
                 write!(f, "has an unusable store ({})", line.split(". ").next().unwrap_or(&line))
             }
             Loss::PartlySetAside => {
-                write!(f, "has an unusable store that was only partly moved aside")
+                write!(
+                    f,
+                    "has an unusable store, and an earlier attempt to move that store aside \
+                     was interrupted"
+                )
             }
         }
     }
