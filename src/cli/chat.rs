@@ -73,8 +73,9 @@ pub(super) struct ChatArgs {
     /// admins may use a different name
     #[arg(long, env = "INDELIBLE_NAME", default_value = ANONYMOUS)]
     name: String,
-    /// First slot to print. If retention has already removed this slot, `chat` reports the gap. In
-    /// non-interactive use with a slot above 0, it also exits with status 66
+    /// Log position (slot) at which to start printing. If the retention policy has already removed
+    /// this slot, `chat` reports the gap. In non-interactive use, `chat` then also exits with
+    /// status 66, unless SLOT is 0
     #[arg(long, env = "INDELIBLE_FROM", default_value_t = 0, value_name = "SLOT")]
     from: u64,
     /// Print only the last LINES messages of the existing log, followed by new messages
@@ -84,13 +85,14 @@ pub(super) struct ChatArgs {
     /// `service = "all"` records timestamps
     #[arg(long, env = "INDELIBLE_TIMES")]
     times: bool,
-    /// Exit after this long without a response
+    /// Exit if the cluster does not respond for this long
     #[arg(long, env = "INDELIBLE_WAIT", default_value = "30s", value_name = "DUR")]
     wait: humantime::Duration,
     /// Keep printing new messages after the end of the input, without a timeout
     #[arg(long, env = "INDELIBLE_FOLLOW")]
     follow: bool,
-    /// Report each message's number in this session, and the slot in which it was decided
+    /// For each message sent, report its sequence number in this session and the log slot in which
+    /// it was decided
     #[arg(long, short = 'v', env = "INDELIBLE_VERBOSE")]
     verbose: bool,
     #[command(flatten)]

@@ -54,8 +54,8 @@ fn for_flag(command: Option<&Command>, flag: &str) -> Option<&'static str> {
             "flags go after the command, as in `indelible poll ls -f FILE`"
         }
         (Some("local"), "-f") => {
-            "pass the cluster directory without a flag. To set the number of tolerated failures, \
-             use --f N"
+            "pass the cluster directory as a positional argument. To set the number of tolerated \
+             failures, use --f N"
         }
         (_, "-f") => "this command does not take a cluster file (-f FILE)",
         (Some("local"), "--nodes" | "--replicas" | "-n") => {
@@ -90,8 +90,8 @@ fn for_argument(command: &Command, word: &str) -> Option<String> {
              DIR`"
         }
         "master" => {
-            "`master` runs a single script, such as a file containing `start 3 2`. Use `grade` to \
-             run several"
+            "`master` runs a single script, such as a file containing `start 3 2`. To run several \
+             scripts, use `indelible grade`"
         }
         "sim" => "use --seed N to run a single seed",
         "replay" => {

@@ -114,8 +114,8 @@ impl Diagnosis {
         }
         let cause = match self.leader {
             Some(Leader { node: NodeId(node), hole: Some(slot) }) => format!(
-                "node {node} left slot {slot} empty. Later slots are blocked until a leader fills \
-                 that slot after the next election"
+                "node {node} left slot {slot} empty. Later log entries cannot be applied until the \
+                 next election, when the new leader fills that slot"
             ),
             Some(Leader { node: NodeId(node), hole: None }) => match &self.slow_name {
                 Some(address) => {
@@ -124,9 +124,9 @@ impl Diagnosis {
                 None => format!("the leader, node {node}, is slow or has only just taken over"),
             },
             None if self.voters < quorum => format!(
-                "only {} of them can vote. A node with a new store can vote once all other members \
-                 have responded, and a node that replaces a lost store can vote once it has caught \
-                 up. Each node logs what it is waiting for",
+                "only {} of them can vote. A node with a new data directory can vote only after \
+                 all other members have responded to it. A node whose data was lost can vote only \
+                 after it has caught up. Each node logs what it is waiting for",
                 self.voters
             ),
             None => match obstacle(self.failed.iter().map(|(_, error)| error)) {

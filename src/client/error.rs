@@ -166,7 +166,7 @@ fn too_long(number: usize) -> String {
         LONG_REPLY => {
             "the request was applied, but its response exceeds the limit of 1 MiB".to_owned()
         }
-        GONE => "the requested history was removed by retention".to_owned(),
+        GONE => "the requested history was removed by the retention policy".to_owned(),
         LOST => "the requested history is corrupted; see `indelible status`".to_owned(),
         bytes => {
             format!("a request of {bytes} bytes is too long: the limit is {BODY_BYTES_MAX} bytes")

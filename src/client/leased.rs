@@ -28,7 +28,7 @@ pub enum Error {
     #[error("the session expired; another client may now hold its locks")]
     Over,
     /// The answer cannot be decoded as a message of this service.
-    #[error("this cluster runs a different service")]
+    #[error("this cluster runs a different service than the one this client requires")]
     Foreign,
     /// The session cannot be used.
     #[error(transparent)]

@@ -29,8 +29,8 @@ pub(super) const EMPTY_STORE: &str = "its store is empty, so it cannot vote";
 
 /// The ends of the errors for a host name that resolves too late, or not at all.
 pub(super) const SLOW_LOOKUP: &str = "the DNS lookup is slow; check the name servers";
-const FAILED_LOOKUP: &str =
-    "check the host name and the name servers. A stopped container has no DNS entry";
+const FAILED_LOOKUP: &str = "check the host name and the name servers. If the host is a container, \
+    its name resolves only while it is running";
 
 /// The reason why a connection could not be opened, or has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -215,7 +215,8 @@ impl Link {
                 }
                 Greeting::Replaced(_) => {
                     return Err(unreachable(
-                        "the node responded as if this client were a cluster member",
+                        "the node sent a handshake response that is meant for cluster members, not \
+                         for clients",
                     ));
                 }
                 // Under `Mode::Prefer`, a handshake that was cut short has looked like a node

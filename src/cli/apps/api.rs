@@ -25,9 +25,10 @@ pub(crate) struct ApiArgs {
     #[arg(long, env = "INDELIBLE_API", value_name = "[HOST:]PORT", value_parser = address::http)]
     #[arg(num_args = 0..=1, default_missing_value = "127.0.0.1:7081")]
     api: Option<String>,
-    /// File of API tokens, one `NAME SECRET` per line. Additional words on a line restrict the
-    /// token: read or write, room, locks, polls, topics, topic:NAME. The file is reloaded when it
-    /// changes, and on SIGHUP. With tokens, the API accepts requests for any host name
+    /// File of API tokens, one `NAME SECRET` per line. To restrict a token, add permissions after
+    /// its secret: an access level (`read` or `write`) and the resources that it may use (`room`,
+    /// `locks`, `polls`, `topics`, `topic:NAME`). The file is reloaded when it changes, and on
+    /// SIGHUP. With tokens, the API accepts requests for any host name
     #[arg(long, env = "INDELIBLE_TOKENS", value_name = "FILE", requires = "api")]
     tokens: Option<PathBuf>,
     /// Comma-separated API tokens, in the same format as the lines of the --tokens file. Command
@@ -36,8 +37,9 @@ pub(crate) struct ApiArgs {
     #[arg(long, env = "INDELIBLE_API_TOKENS", hide_env_values = true, value_name = "LIST")]
     #[arg(requires = "api", conflicts_with = "tokens")]
     api_tokens: Option<String>,
-    /// Maximum number of open API streams. Each stream uses a connection, and the API's connections
-    /// are limited to half of `ulimit -Hn`. Defaults to 256, or fewer if `ulimit -Hn` is below 1024
+    /// Maximum number of concurrent streaming API requests. Each uses one connection, and the API
+    /// allows at most half as many connections as the open file limit (`ulimit -Hn`). Defaults to
+    /// 256, or fewer if that limit is below 1024
     #[arg(long, env = "INDELIBLE_API_STREAMS", value_name = "COUNT", requires = "api")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     api_streams: Option<u16>,
@@ -88,9 +90,9 @@ impl ApiArgs {
         })?;
         let address = listener.local_addr().map_err(|error| Failure::system(&error))?;
         let danger = if address.ip().to_canonical().is_loopback() {
-            has_entry_rules.then_some("bypass the web UI's join code or login")
+            has_entry_rules.then_some("let clients bypass the web UI's join code or login")
         } else {
-            Some("let other machines write under any name")
+            Some("let other machines write as any user without authentication")
         };
         if let (Some(danger), None) = (danger, &tokens) {
             let line = format!(
@@ -122,7 +124,10 @@ impl ApiArgs {
 impl Api {
     /// Returns the startup message with the API's URL.
     pub(crate) fn line(&self) -> String {
-        format!("The API is open: {}/v1/openapi.json lists its routes", http::url(self.address))
+        format!(
+            "The API is running; see {}/v1/openapi.json for its routes",
+            http::url(self.address)
+        )
     }
 
     /// Serves these clusters until `ending` is cancelled. `hosts` are the allowed DNS names.

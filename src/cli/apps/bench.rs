@@ -32,8 +32,8 @@ Examples:
 pub(crate) struct BenchArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Start and measure a temporary cluster of NODES nodes on this machine. With --service all,
-    /// the nodes run all services
+    /// Start a temporary cluster with this many nodes on this machine, and benchmark it. With
+    /// --service all, the nodes run all services
     #[arg(long, env = "INDELIBLE_LOCAL", value_name = "NODES")]
     local: Option<u16>,
     /// Directory for the stores of the --local cluster. If it is not writable, a temporary

@@ -34,7 +34,7 @@ pub struct DemoArgs {
 #[derive(Subcommand, Clone, Debug)]
 #[allow(missing_docs, reason = "a doc comment would hide the help that stands at the arguments")]
 pub enum Play {
-    #[command(about = "Kill the leader, a majority and all nodes while clients write")]
+    #[command(about = "Kill the leader, then a majority, then all nodes while clients write")]
     Kill(KillArgs),
     #[command(about = "Watch five nodes in a browser and inject faults")]
     Live(LiveArgs),
@@ -42,7 +42,7 @@ pub enum Play {
     Lock(LockPlayArgs),
     #[command(about = "Corrupt every disk, erase the leader's disk, and recover")]
     LostDisk(LostDiskArgs),
-    #[command(about = "Kill the primary and a client while a poll is open")]
+    #[command(about = "Kill the primary server and a client while a poll is open")]
     Poll(PollPlayArgs),
     #[command(about = "Walk through leader changes (view changes) step by step")]
     Views(ViewsArgs),
@@ -51,16 +51,17 @@ pub enum Play {
 /// Flags for the directory of a demo.
 #[derive(clap::Args, Clone, Debug)]
 pub struct PlaceArgs {
-    /// Directory in which to create the run's directory. If it is not writable, the system's
+    /// Parent directory for this run's working directory. If it is not writable, the system's
     /// temporary directory is used
     #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
     pub data: PathBuf,
-    /// Keep the run's directory, with its stores and logs, instead of removing it on exit
+    /// Keep the working directory, which contains the nodes' data and logs, instead of removing it
+    /// on exit
     #[arg(long, env = "INDELIBLE_KEEP")]
     pub keep: bool,
 }
 
-/// Kill the leader, a majority and all nodes while clients write.
+/// Kill the leader, then a majority, then all nodes while clients write.
 ///
 /// Clients send messages to a cluster of five nodes, while the demo kills nodes with SIGKILL and
 /// restarts them. At the end, it reads every disk and checks that each acknowledged message is
@@ -73,7 +74,7 @@ pub struct KillArgs {
     /// Seed for choosing which nodes to kill [default: random]
     #[arg(long, env = "INDELIBLE_SEED")]
     pub seed: Option<u64>,
-    /// Number of random kills to run after the scripted ones
+    /// Number of additional rounds that kill random nodes, after the scripted failures
     #[arg(long, env = "INDELIBLE_KILLS", default_value_t = 5)]
     pub kills: u32,
 }
@@ -129,7 +130,7 @@ pub struct LostDiskArgs {
     pub place: PlaceArgs,
 }
 
-/// Kill the primary and a client while a poll is open.
+/// Kill the primary server and a client while a poll is open.
 ///
 /// The backup takes over, closes the poll and restarts the old primary, which becomes the backup.
 /// That backup is then suspended, and the primary continues without it. A client is killed while

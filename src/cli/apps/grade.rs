@@ -58,10 +58,12 @@ Examples:
   indelible grade tests/cases --replay failed.html
   indelible grade tests/cases --only bomb --times 10 --busy 1 --keep /tmp/answers")]
 pub(crate) struct GradeArgs {
-    /// NAME.test files, directories of test cases, or the parent of tests/ and solutions/
+    /// Test cases to run: NAME.test files, directories that contain them, or a directory with
+    /// tests/ and solutions/ subdirectories
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<PathBuf>,
-    /// Directory that contains the file COMMAND, and in which the command runs [default: .]
+    /// Working directory for the program under test. A file named COMMAND in this directory
+    /// contains the command line that starts the program [default: .]
     #[arg(long, env = "INDELIBLE_ROOT", value_name = "DIR")]
     root: Option<PathBuf>,
     /// Run only the cases whose names contain this text
@@ -80,8 +82,8 @@ pub(crate) struct GradeArgs {
     /// Save each case's output in this directory
     #[arg(long, env = "INDELIBLE_ANSWERS", value_name = "DIR")]
     keep: Option<PathBuf>,
-    /// Write an HTML replay of the first failed case, like `master --replay`. If all cases pass,
-    /// the file is removed
+    /// Write an HTML page that replays the first failed test case, as `indelible master --replay`
+    /// does. If all cases pass, the file is removed
     #[arg(long, env = REPLAY_VARIABLE, value_name = "FILE")]
     replay: Option<PathBuf>,
 }
@@ -148,7 +150,7 @@ fn command(args: &GradeArgs) -> Result<String, Failure> {
         return text::decode(&read(&file)?).map_err(|error| unreadable(&file, &error));
     }
     if args.root.is_some() {
-        let advice = "It must contain the command line that starts the master";
+        let advice = "This file must contain the command line that starts the program under test";
         let line = format!("{}: no such file. {advice}", file.display());
         return Err(Failure::new(Status::Missing, line));
     }
@@ -315,7 +317,10 @@ fn run_all(
                 }
                 let line = match page.exists() {
                     true => format!("replay written to {}", page.display()),
-                    false => "no replay was written; only `indelible master` writes one".to_owned(),
+                    false => {
+                        "no replay was written; only `indelible master` can generate a replay page"
+                            .to_owned()
+                    }
                 };
                 writeln!(io::stdout(), "      {line}")?;
             }

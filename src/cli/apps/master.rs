@@ -49,8 +49,9 @@ pub(crate) struct MasterCommand {
     pub(crate) args: MasterArgs,
     #[command(flatten)]
     commit: CommitArgs,
-    /// Write an HTML replay of this run, even after Ctrl-C. The replay shows each leader, why each
-    /// slot has its value, and every step. It includes the text of the messages
+    /// Write an HTML page that replays this run step by step, even if the run is interrupted with
+    /// Ctrl-C. The page shows each leader and how the value of each log slot was chosen. It
+    /// includes the text of the chat messages
     #[arg(long, env = "INDELIBLE_REPLAY", value_name = "FILE")]
     replay: Option<PathBuf>,
 }
@@ -58,11 +59,12 @@ pub(crate) struct MasterCommand {
 /// The flags of `master` for the directory of its run.
 #[derive(clap::Args, Clone, Debug)]
 pub struct MasterArgs {
-    /// Directory in which to create the run's directory. If it is not writable, the system's
+    /// Parent directory for this run's working directory. If it is not writable, the system's
     /// temporary directory is used
     #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
     pub data: PathBuf,
-    /// Keep the run's directory, with its stores and logs, instead of removing it on exit
+    /// Keep the working directory, which contains the nodes' data and logs, instead of removing it
+    /// on exit
     #[arg(long, env = "INDELIBLE_KEEP")]
     pub keep: bool,
 }
@@ -72,7 +74,8 @@ fn open_script(path: Option<&Path>) -> Result<Script, Failure> {
         return Ok(Script::stdin());
     };
     if path.is_dir() {
-        let advice = "pass a script file, or run its test cases with `indelible grade DIR`";
+        let advice =
+            "pass a script file, or run the test cases in the directory with `indelible grade DIR`";
         let line = format!("{} is a directory: {advice}", path.display());
         return Err(Failure::new(Status::Usage, line));
     }

@@ -58,11 +58,11 @@ pub(crate) struct ReplayArgs {
     /// Replay the simulator run with this seed
     #[arg(long, env = "INDELIBLE_REPLAY_SEED")]
     seed: Option<u64>,
-    /// Number of nodes in this run, from 1 to 9. By default the seed determines it
+    /// Number of nodes to simulate, from 1 to 9. By default, the number is derived from the seed
     #[arg(long, env = "INDELIBLE_REPLAY_NODES", requires = "seed")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: Option<u16>,
-    /// Replay a real cluster from its members' trace files
+    /// Replay a run of a real cluster from the trace files that its members wrote
     #[arg(long, env = "INDELIBLE_REPLAY_TRACE", value_name = "FILE", num_args = 1..)]
     #[arg(value_delimiter = ',', conflicts_with_all = ["seed", "scene"])]
     trace: Vec<PathBuf>,
@@ -70,7 +70,7 @@ pub(crate) struct ReplayArgs {
     /// commands
     #[arg(long, env = "INDELIBLE_REPLAY_SCENE", value_name = "FILE", conflicts_with = "seed")]
     scene: Option<PathBuf>,
-    /// Write the page to this file instead of standard output
+    /// Write the HTML page to this file instead of standard output
     #[arg(long, env = "INDELIBLE_REPLAY_TO", value_name = "FILE")]
     to: Option<PathBuf>,
 }

@@ -36,13 +36,13 @@ Examples:
   indelible sim --count 20000 --pairs
   indelible sim --wal --count 20000")]
 pub(crate) struct SimArgs {
-    /// Seed of the run, or the first seed with --count
+    /// Random seed for the simulation. With --count, this is the first seed to run
     #[arg(long, env = "INDELIBLE_SIM_SEED", default_value_t = 0)]
     seed: u64,
     /// Number of seeds to run
     #[arg(long, env = "INDELIBLE_SIM_COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Number of nodes, from 1 to 9. By default the seed determines it
+    /// Number of nodes to simulate, from 1 to 9. By default, the number is derived from the seed
     #[arg(long, env = "INDELIBLE_SIM_NODES", value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: Option<u16>,
     /// Number of threads for --count. Defaults to one per core
@@ -53,12 +53,13 @@ pub(crate) struct SimArgs {
     #[arg(long, env = "INDELIBLE_SIM_PAIRS", requires = "count", conflicts_with = "wal")]
     pairs: bool,
     /// Write each node's trace to a file in this directory, for use with `indelible audit --trace`.
-    /// The files are named `N.trace`, or `N-2.trace` for the second store of node N
+    /// The file for node N is named `N.trace`. If the node's data directory is replaced, its next
+    /// trace is `N-2.trace`
     #[arg(long, env = "INDELIBLE_SIM_TRACE", value_name = "FOLDER")]
     #[arg(conflicts_with_all = ["count", "explore"])]
     trace: Option<PathBuf>,
-    /// Explore every order of events in this scenario. `small` and `leaving` take seconds; the
-    /// others take minutes and 6 GB of memory
+    /// Check every possible ordering of events in this scenario. The `small` and `leaving`
+    /// scenarios take seconds; the others take minutes and use 6 GB of memory
     #[arg(long, env = "INDELIBLE_SIM_EXPLORE", value_name = "WORLD")]
     #[arg(conflicts_with_all = ["seed", "count", "nodes", "jobs"])]
     explore: Option<SmallWorld>,

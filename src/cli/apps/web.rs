@@ -56,11 +56,12 @@ Examples:
   indelible web room.toml hall.toml vault.toml
   indelible web room.toml --listen 10.0.0.1:7080 --others 10.0.0.2:7080,10.0.0.3:7080")]
 pub(crate) struct WebArgs {
-    /// Cluster files: either one `all` cluster, or one chat cluster plus at most one poll cluster
-    /// and one lock cluster
+    /// Configuration files of the clusters to serve. Pass either one cluster that runs all
+    /// services, or one chat cluster plus at most one poll cluster and one lock cluster
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Cluster files, as an alternative to the positional arguments
+    /// Cluster configuration files. This flag is an alternative to passing them as positional
+    /// arguments
     #[arg(long, short = 'f', env = "INDELIBLE_CLUSTER_FILE", value_name = "FILE")]
     #[arg(num_args = 1.., conflicts_with = "files")]
     cluster_file: Vec<PathBuf>,
@@ -68,10 +69,10 @@ pub(crate) struct WebArgs {
     #[arg(long, env = "INDELIBLE_REPLICAS", value_name = "HOST:PORT,HOST:PORT..")]
     #[arg(value_delimiter = ',', conflicts_with_all = ["files", "cluster_file"])]
     replicas: Vec<String>,
-    /// With --replicas: name of the cluster [default: room]
+    /// Name of the cluster, for use with --replicas [default: room]
     #[arg(long, env = "INDELIBLE_CLUSTER_NAME", value_name = "NAME")]
     cluster_name: Option<String>,
-    /// With --replicas: service that the cluster runs [default: chat]
+    /// Service that the cluster runs, for use with --replicas [default: chat]
     #[arg(long, env = "INDELIBLE_SERVICE", value_name = "SERVICE", value_parser = service)]
     service: Option<&'static ServiceSpec>,
     /// Expected cluster ID, as shown by `indelible status`: one per cluster file, in the same
@@ -79,7 +80,7 @@ pub(crate) struct WebArgs {
     #[arg(long, env = "INDELIBLE_CLUSTER_ID", value_name = "ID", value_delimiter = ',')]
     cluster_id: Vec<ClusterId>,
     /// Address of the web UI. Use 0.0.0.0:7080 to accept connections from other machines [default:
-    /// 127.0.0.1:7080; with --api, no web UI]
+    /// 127.0.0.1:7080, or disabled if --api is set]
     #[arg(long, env = "INDELIBLE_WEB_LISTEN", value_name = "[HOST:]PORT")]
     #[arg(value_parser = address::http)]
     listen: Option<String>,
@@ -213,7 +214,10 @@ fn id_in_flag(args: &WebArgs, at: usize, count: usize) -> Result<Option<ClusterI
     match args.cluster_id.len() {
         0 => Ok(None),
         given if given == count => Ok(Some(args.cluster_id[at])),
-        _ => Err(usage(format!("{}: expected one ID per cluster", given_id::FLAG))),
+        _ => Err(usage(format!(
+            "{}: expected one ID per cluster, in the same order as the cluster files",
+            given_id::FLAG
+        ))),
     }
 }
 
@@ -232,8 +236,12 @@ fn expect_id(
 /// Returns the clusters that back the web page. Fails if none of them runs the chat service.
 pub(crate) fn for_page(clusters: &[Cluster]) -> Result<Clusters, Failure> {
     let of = |service| clusters.iter().find(|it| table::of(it).service == service).cloned();
-    let none =
-        || usage("the web UI requires a chat cluster or an `all` cluster, but none was specified");
+    let none = || {
+        usage(
+            "the web UI requires a chat cluster or a cluster that runs all services, but none was \
+             specified",
+        )
+    };
     let chat = of(Service::Chat).ok_or_else(none)?;
     Ok(Clusters { chat, polls: of(Service::Poll), locks: of(Service::Lock) })
 }
@@ -245,8 +253,8 @@ fn install(folder: &Path, cluster: &Cluster, file: &Path) -> Result<(), Failure>
     // A gateway holds locks under its own name, so a lock cluster asks for no admin rights.
     if cluster.service != Service::Lock && !tls.access().admins.contains(&name) {
         let line = format!(
-            "the name in this gateway's certificate is not an admin, so the gateway cannot write \
-             on behalf of web UI users and API clients; add \"{name}\" to `admins` in {}",
+            "this gateway's certificate does not have admin permissions, so the gateway cannot \
+             write on behalf of web UI users and API clients; add \"{name}\" to `admins` in {}",
             file.display()
         );
         return Err(Failure::new(Status::NotOwner, line));

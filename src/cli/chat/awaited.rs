@@ -247,7 +247,7 @@ impl Awaited {
         let in_hand = usize::from(self.is_reading_paused);
         match (self.answers.len() + in_hand, self.sent + in_hand) {
             (0, _) => format!(
-                "the chat log was printed only up to slot {} of {}",
+                "the chat log was printed only up to slot {}, but continues to slot {}",
                 self.seen, self.through
             ),
             (_, 0) => "the log may contain more messages".to_owned(),

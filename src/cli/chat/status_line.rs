@@ -59,7 +59,9 @@ impl ChatStatus {
     pub(super) fn line(&self) -> String {
         let mut line = match self.replica {
             Some(replica) => format!("-- replica {}", replica.0),
-            None if self.refusal.is_some() => "-- no replica accepts this client".to_owned(),
+            None if self.refusal.is_some() => {
+                "-- no replica accepts connections from this client".to_owned()
+            }
             None => "-- no replica is responding".to_owned(),
         };
         line += &match (self.primary, self.view) {
@@ -253,7 +255,7 @@ mod tests {
         }
         let refusal = Some("a:1 refuses: it is full".to_owned());
         let refused = ChatStatus { refusal, no_quorum_since: noon, ..ChatStatus::default() };
-        let line = "-- no replica accepts this client; a:1 refuses: it is full";
+        let line = "-- no replica accepts connections from this client; a:1 refuses: it is full";
         assert_eq!(refused.line(), line);
     }
 

@@ -61,8 +61,9 @@ pub(crate) struct AuditArgs {
     /// them (`SLOT SENDER: text`). An incomplete last line is ignored
     #[arg(long, env = "INDELIBLE_ACKS", value_name = "FILE")]
     acks: Option<PathBuf>,
-    /// Do not apply commands, for example if this binary does not include the stores' service. Logs
-    /// are checked in full, but archives and states only up to each store's latest snapshot
+    /// Do not replay the logged commands, for example because this binary does not include the
+    /// service that the cluster runs. Logs are still checked in full, but archives and service
+    /// state are checked only up to each store's latest snapshot
     #[arg(long, env = "INDELIBLE_NO_REPLAY")]
     no_replay: bool,
     /// Print the result as one JSON object
@@ -175,7 +176,8 @@ fn service(opened: &[Opened]) -> Result<&'static ServiceSpec, Failure> {
     let recording = opened.iter().find(|it| it.storage.wal.service().is_some());
     let Opened { name, storage, .. } = recording.unwrap_or(&opened[0]);
     table::of_store(&storage.wal.identity().cluster, storage.wal.service()).map_err(|unknown| {
-        let advice = "Pass --no-replay to check the logs and snapshots without the service";
+        let advice = "Pass --no-replay to check the logs and snapshots without running the \
+            service's state machine";
         Failure::new(Status::Config, format!("{name}: {unknown}. {advice}"))
     })
 }

@@ -29,10 +29,12 @@ pub(crate) struct InspectArgs {
     /// Store directory
     #[arg(value_name = "STORE")]
     store: PathBuf,
-    /// Print only the decided chat messages, including hidden ones, as `SLOT SENDER: text`
+    /// Print only the decided chat messages, including those hidden by a moderator, as `SLOT
+    /// SENDER: text`
     #[arg(long, env = "INDELIBLE_ENTRIES")]
     entries: bool,
-    /// Print only the chat messages in the store, both decided and accepted
+    /// Print only the chat messages in the store, including those that were accepted but are not
+    /// known to be decided
     #[arg(long, env = "INDELIBLE_HELD", conflicts_with = "entries")]
     held: bool,
     /// Print the result as one JSON object. Has no effect with --entries or --held
@@ -49,7 +51,8 @@ pub(crate) fn run(args: &InspectArgs) -> Result<(), Failure> {
     let service = service.map_err(|unknown| {
         let store = args.store.display();
         let advice = format!(
-            "Run `indelible audit --no-replay {store}` to see the store's promise and slots"
+            "Run `indelible audit --no-replay {store}` to see the promised ballot and the log \
+             slots in this store"
         );
         Failure::new(Status::Config, format!("{store}: {unknown}. {advice}"))
     })?;

@@ -31,7 +31,7 @@ pub(crate) struct UnlockArgs {
     name: OsString,
     /// Fencing token that `lock` printed
     token: u64,
-    /// Session ID that `lock` printed (32 hexadecimal digits)
+    /// Session ID that `indelible lock` printed when it acquired the lock (32 hexadecimal digits)
     #[arg(long, env = "INDELIBLE_SESSION", value_name = "ID", value_parser = session)]
     session: ClientId,
     #[command(flatten)]
@@ -66,14 +66,15 @@ pub(crate) struct LsArgs {
     /// List only the locks whose names begin with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     prefix: OsString,
-    /// List broken locks instead, showing when, by whom and why each was broken
+    /// List the locks that were revoked with `lock break` instead, showing when, by whom and why
+    /// each was revoked
     #[arg(long, env = "INDELIBLE_BREAKS")]
     breaks: bool,
     #[command(flatten)]
     pub(crate) common: SessionArgs,
 }
 
-/// Check whether a fencing token is a lock's current token.
+/// Check whether a fencing token is still valid for a lock.
 ///
 /// Exits with status 0 if the token is current, and 77 if it is not. A service that is protected by
 /// a lock can run this check for each request. However, it is safer for the service to remember the
@@ -105,7 +106,7 @@ Example:
 pub(crate) struct BreakArgs {
     /// Name of the lock
     name: OsString,
-    /// Fencing token with which the lock is currently held
+    /// Fencing token of the lock's current holder
     #[arg(long, env = "INDELIBLE_TOKEN")]
     token: u64,
     /// Reason for breaking the lock, which is recorded in the log

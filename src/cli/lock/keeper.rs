@@ -323,7 +323,8 @@ impl Supervisor<'_> {
             (Lease::Until(until), _) => {
                 let left = until.saturating_duration_since(now);
                 let ttl = self.client.terms().ttl;
-                let why = || format!("no quorum has renewed the lease for {:.1?}", ttl - left);
+                let why =
+                    || format!("no quorum has renewed the lease in the last {:.1?}", ttl - left);
                 if left <= ttl * TENTHS_LEFT.1 / 10 {
                     self.kill(&why());
                 } else if left <= ttl * TENTHS_LEFT.0 / 10 {

@@ -112,21 +112,21 @@ pub(super) struct LockArgs {
     /// whitespace is ignored
     #[arg(required_unless_present = "script", value_name = "NAME[,NAME..]")]
     names: Option<OsString>,
-    /// Treat the argument as a single name, which may contain commas
+    /// Treat the argument as a single lock name instead of splitting it at commas
     #[arg(long, env = "INDELIBLE_ONE", overrides_with = "one")]
     one: bool,
     /// Do not wait: exit with status 75 if a lock is busy
     #[arg(long, short = 'n', env = "INDELIBLE_NOWAIT", conflicts_with = "wait")]
     nowait: bool,
-    /// Wait in the queue for at most this long
+    /// Maximum time to wait for a lock that is busy
     #[arg(long, short = 'w', env = "INDELIBLE_LOCK_WAIT", value_name = "DUR")]
     wait: Option<humantime::Duration>,
     /// Exit status to use instead of 75 if the locks cannot be acquired
     #[arg(long, short = 'E', env = "INDELIBLE_CONFLICT_EXIT_CODE", value_name = "N")]
     conflict_exit_code: Option<u8>,
-    /// Run the `lock NAME`, `unlock NAME` and `list [PREFIX]` commands in this file in a single
-    /// session, and print each response. Pass `-` to run each line of standard input as it arrives,
-    /// with a prompt on a terminal. All locks are released on exit
+    /// Read `lock NAME`, `unlock NAME` and `list [PREFIX]` commands from this file, run them in a
+    /// single session, and print each response. Pass `-` to run each line of standard input as it
+    /// arrives. A prompt is shown if standard input is a terminal. All locks are released on exit
     #[arg(long, env = "INDELIBLE_SCRIPT", value_name = "FILE")]
     #[arg(conflicts_with_all = ["names", "command", "wait"])]
     script: Option<PathBuf>,
@@ -144,7 +144,7 @@ enum LockCommand {
     Ls(LsArgs),
     #[command(about = "Show who holds a lock and who is waiting for it")]
     Show(ShowArgs),
-    #[command(about = "Check whether a fencing token is a lock's current token")]
+    #[command(about = "Check whether a fencing token is still valid for a lock")]
     Check(CheckArgs),
     #[command(about = "Revoke a lock from its holder")]
     Break(BreakArgs),
@@ -158,8 +158,8 @@ pub(crate) struct SessionArgs {
     json: bool,
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Session lease. After this long without contact, the session expires and its locks are
-    /// released
+    /// Duration of the session's lease. If the cluster does not hear from this client for this
+    /// long, the session expires and its locks are released
     #[arg(long, env = "INDELIBLE_TTL", default_value = "10s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
     ttl: humantime::Duration,
@@ -167,13 +167,13 @@ pub(crate) struct SessionArgs {
     #[arg(long, env = "INDELIBLE_CONNECT_TIMEOUT", default_value = "5s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
     connect_timeout: humantime::Duration,
-    /// Replica to send each request to first: `leader`, `random`, `hash` (requests for the same
-    /// locks always go to the same replica), or a node ID
+    /// How to choose the replica that first receives each request: `leader`, `random`, `hash`
+    /// (requests for the same locks always go to the same replica), or a node ID
     #[arg(long, env = "INDELIBLE_ROUTE", default_value = "leader", value_parser = way)]
     #[arg(help_heading = SESSION)]
     route: Way,
-    /// Print on stderr which replica each request is sent to first. Retries and reads go to the
-    /// leader
+    /// For each request, print the replica that first receives it to stderr. Retries and reads go
+    /// to the leader
     #[arg(long, short = 'v', env = "INDELIBLE_VERBOSE", help_heading = SESSION)]
     verbose: bool,
     /// Label that identifies this lock holder to other clients. Defaults to `user@host pid N`

@@ -198,8 +198,8 @@ impl Output {
             holder_label: hold.label.clone(),
         };
         let line = format!(
-            "deadlock: \"{}\" is {}. This command is running under that lock, so it would wait for \
-             itself",
+            "deadlock: \"{}\" is {}. That lock is held on behalf of this command, so the command \
+             would wait for itself",
             harmless(name),
             hold_line(hold, None)
         );
@@ -396,7 +396,7 @@ fn waits_line(cycle: &[WaitEdge], left_out: u64) -> String {
         line.push_str(&format!("{who} waits for \"{name}\", {how} {holder}"));
     }
     if previous_holder != cycle.first().map(|first| first.edge.session) {
-        line.push_str(", under which this command runs");
+        line.push_str(", the session that runs this command");
     }
     line
 }

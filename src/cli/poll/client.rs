@@ -56,7 +56,7 @@ pub(super) struct ClientArgs {
     /// Name to join under
     #[arg(long, env = "INDELIBLE_NAME")]
     name: String,
-    /// File for the results. The client creates it if it does not exist
+    /// File in which to save poll results. It is created if it does not exist
     #[arg(long, env = "INDELIBLE_RESULTS", value_name = "FILE")]
     results: PathBuf,
     /// How to answer each poll
@@ -362,7 +362,8 @@ impl Voter {
                 Vote::Late => {
                     self.open.remove(&poll);
                     self.is_stale = true;
-                    self.screen.print(&format!("poll {poll}: closed before your vote came"))?;
+                    self.screen
+                        .print(&format!("poll {poll}: closed before your vote was received"))?;
                 }
                 Vote::NotJoined => return Err(self.taken_over().into()),
             }
@@ -402,7 +403,8 @@ impl Voter {
     }
 
     fn taken_over(&self) -> Failure {
-        let line = format!("another client has joined as \"{}\"", harmless(&self.name));
+        let line =
+            format!("another client has joined with the same name, \"{}\"", harmless(&self.name));
         Failure::new(Status::Busy, line)
     }
 }

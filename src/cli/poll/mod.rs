@@ -43,7 +43,7 @@ pub(super) struct PollArgs {
 
 #[derive(Subcommand)]
 enum PollCommand {
-    #[command(about = "Ask all joined clients a question")]
+    #[command(about = "Open a poll for all clients that have joined")]
     Open(commands::OpenArgs),
     #[command(about = "Close a poll now")]
     Close(commands::CloseArgs),
@@ -51,9 +51,9 @@ enum PollCommand {
     Show(commands::ShowArgs),
     #[command(about = "List all polls, or the clients that have joined")]
     Ls(commands::LsArgs),
-    #[command(about = "Show the primary, the backup, and the clients of each")]
+    #[command(about = "Show the primary and backup servers and their connected clients")]
     Status(status::StatusArgs),
-    #[command(about = "Join, answer polls, and save the results to a file")]
+    #[command(about = "Join as a client, answer polls, and save the results to a file")]
     Client(client::ClientArgs),
 }
 
@@ -62,8 +62,8 @@ enum PollCommand {
 struct SessionArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Session lease. After this long without contact, the session expires and the client is
-    /// considered to have left
+    /// Duration of the session's lease. If the cluster does not hear from this client for this
+    /// long, the session expires and the client is considered to have left
     #[arg(long, env = "INDELIBLE_TTL", default_value = "10s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
     ttl: humantime::Duration,

@@ -163,8 +163,8 @@ impl ClusterIdentity {
             return Err(self.refusal(&doubt.address, &Objection::OtherCluster(difference)));
         }
         tracing::warn!(
-            "the cluster's identity was not confirmed by a majority of the addresses, so this \
-             admin command may reach a different cluster with the same name. Correct the \
+            "fewer than a majority of the configured nodes confirmed the cluster's identity, so \
+             this admin command may reach a different cluster with the same name. Correct the \
              addresses, or pass --cluster-id"
         );
         Ok(())
@@ -351,8 +351,8 @@ fn describe_doubt(Answer { address, evidence, .. }: &Answer) -> String {
         None => "Check the other addresses",
     };
     format!(
-        "most addresses are not responding, so the cluster {} at {address} may be a different \
-         cluster with the same name. {remedy}",
+        "most addresses are not responding, so the cluster {} at {address} cannot be verified and \
+         may be a different cluster with the same name. {remedy}",
         by_id(evidence)
     )
 }

@@ -24,14 +24,15 @@ const HEADING: &str = "Web UI";
 
 #[derive(clap::Args)]
 pub(crate) struct PageArgs {
-    /// Addresses of other gateways that serve the web UI, or their URLs behind a proxy. Browsers
-    /// fail over to them when this gateway stops
+    /// Addresses of other gateways (`indelible web` processes) that serve the web UI. For a gateway
+    /// behind a proxy, pass its URL. Browsers fail over to these gateways when this one stops
     #[arg(long, env = "INDELIBLE_WEB_OTHERS", value_name = "HOST:PORT,HOST:PORT..")]
     #[arg(value_delimiter = ',', value_parser = gateway, help_heading = HEADING)]
     others: Vec<String>,
     /// DNS name that browsers may use to open the web UI, in addition to IP addresses and
     /// localhost. Include the name or address of any proxy, and the names of the other gateways.
-    /// NAME:PORT allows only that port. The API needs this flag only if it has no tokens
+    /// NAME:PORT allows only that port. The API checks the host name only if no API tokens are
+    /// configured
     #[arg(long, env = "INDELIBLE_WEB_HOST", value_name = "NAME", value_delimiter = ',')]
     #[arg(help_heading = HEADING)]
     pub(crate) host: Vec<String>,
@@ -45,8 +46,8 @@ pub(crate) struct PageArgs {
     #[arg(long, env = "INDELIBLE_JOIN_CODE_FILE", value_name = "FILE")]
     #[arg(conflicts_with = "join_code", help_heading = HEADING)]
     join_code_file: Option<PathBuf>,
-    /// Secret for moderators, who can hide messages, release and block user names, and close polls.
-    /// Requires a cluster with the `all` service
+    /// Secret that grants moderator access. Moderators can hide messages, block user names or free
+    /// them for reuse, and close polls. Requires a cluster that runs all services
     #[arg(long, env = "INDELIBLE_MODERATOR_SECRET", hide_env_values = true)]
     #[arg(value_name = "SECRET", allow_hyphen_values = true, help_heading = HEADING)]
     moderator_secret: Option<String>,
@@ -59,7 +60,8 @@ pub(crate) struct PageArgs {
     #[arg(long, env = "INDELIBLE_USER_HEADER", value_name = "HEADER")]
     #[arg(requires = "trusted_proxy", help_heading = HEADING)]
     user_header: Option<HeaderName>,
-    /// Address or network of a proxy whose --user-header and X-Forwarded-For headers are trusted
+    /// IP address or network of a trusted proxy. Only a trusted proxy may set X-Forwarded-For and
+    /// the header named by --user-header
     #[arg(long, env = "INDELIBLE_TRUSTED_PROXY", value_name = "IP[/BITS]")]
     #[arg(value_delimiter = ',', value_parser = network, help_heading = HEADING)]
     trusted_proxy: Vec<IpNet>,

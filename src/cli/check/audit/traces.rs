@@ -101,8 +101,9 @@ fn text(traces: &[CheckedTrace]) -> String {
     let rows = traces.iter().map(|CheckedTrace { name, replayed, torn, skipped, .. }| {
         let Replayed { lines, starts, records, sends, claims, decided, applied } = replayed;
         let numbers = [starts, lines, records, sends, claims, decided, applied];
-        let holes = (*skipped > 0).then(|| format!("{skipped} lines after holes not checked"));
-        let torn = (*torn > 0).then(|| format!("torn last line of {torn} bytes not counted"));
+        let holes = (*skipped > 0)
+            .then(|| format!("skipped {skipped} lines in or after corrupted regions"));
+        let torn = (*torn > 0).then(|| format!("ignored an incomplete last line of {torn} bytes"));
         let note = holes.into_iter().chain(torn).collect::<Vec<_>>().join("; ");
         let cells = numbers.map(ToString::to_string);
         [harmless(name.as_bytes())].into_iter().chain(cells).chain([note])

@@ -133,7 +133,7 @@ fn notes(found: &Comparison, log: &Log) -> String {
         notes.push(late(found, log));
     }
     if log.torn > 0 {
-        notes.push(format!("unfinished line of {} bytes at the end not counted", log.torn));
+        notes.push(format!("ignored an incomplete last line of {} bytes", log.torn));
     }
     notes.join("; ")
 }
