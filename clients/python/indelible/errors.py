@@ -55,7 +55,7 @@ def from_json(text: str) -> Error:
     answer = json.loads(text)
     code, message = answer["error"], answer["message"]
     if not re.fullmatch("[a-z_]+", code):
-        raise ValueError("the error response is not from a gateway")
+        raise ValueError("the error response is not from an Indelible gateway")
     match code:
         case "bad_request" | "too_long":
             return Invalid(code, message)
@@ -71,7 +71,10 @@ def from_json(text: str) -> Error:
             return LockLost(code, message)
         # Older gateways advise a position at which a reader would skip kept events.
         case "gone":
-            return Gap(code, "retention removed changes that this reader had not read yet")
+            return Gap(code, "the retention policy removed changes before this reader read them")
         case "other_log" | "beyond_end":
-            return Gap(code, "the read position predates a restore or is from a different cluster")
+            return Gap(
+                code,
+                "the read position is from a different cluster or predates a restore from backup",
+            )
     return Error(code, message)

@@ -215,7 +215,7 @@ def _parse_grant(answer: httpx.Response) -> Grant:
 
 def _check_released(answer: httpx.Response) -> None:
     if answer.status_code != 204:
-        raise ValueError("the response is not from a gateway")
+        raise ValueError("the response is not from an Indelible gateway")
 
 
 def parse_holder(answer: httpx.Response) -> Holder | None:

@@ -134,5 +134,8 @@ class Worker:
                 # Between the two reads, another worker may have done the jobs that are cut.
                 current = self.reader.last(name)
                 if saved and current and current.slot == saved.slot:
-                    advice = f"{gap.message}; delete the topic {name} to resume processing {topic}"
+                    advice = (
+                        f"{gap.message}; to resume processing {topic}, delete the topic {name}, "
+                        "which stores the saved position"
+                    )
                     raise Gap(gap.code, advice) from None

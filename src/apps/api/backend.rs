@@ -211,7 +211,7 @@ impl Backend for SingleBackend {
     }
 
     fn hide(&self, _: Actor, _: Slot) -> Call<'_, ()> {
-        let why = "hiding messages requires a cluster with service = \"all\"";
+        let why = "hiding messages requires a cluster with service = \"all\" in its cluster file";
         Box::pin(async move { Err(Code::Unsupported.with(why)) })
     }
 
@@ -229,7 +229,8 @@ impl Backend for SingleBackend {
             refuse_key(key)?;
             let poll = new_poll(&body)?;
             if !poll.choices.is_empty() {
-                let message = "a `poll` cluster supports only yes/no polls; omit `choices`";
+                let message = "a cluster with service = \"poll\" supports only yes/no polls; omit \
+                               `choices`";
                 return Err(Code::Unsupported.with(message));
             }
             let ask = Ask::Open { question: poll.question.into(), for_ms: poll.for_ms };

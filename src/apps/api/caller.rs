@@ -96,7 +96,8 @@ impl Caller {
             Code::Unauthorized.with("invalid token: the secret is not in the gateway's tokens file")
         })?;
         if given.is_some_and(|given| given.trim() != name) {
-            let message = format!("`name` does not match the token's name {name:?}; omit `name`");
+            let message =
+                format!("`name` does not match the token, which belongs to {name:?}; omit `name`");
             return Err(Code::Forbidden.with(message));
         }
         Ok(Caller { name, rights, secret: Some(secret) })
@@ -109,7 +110,7 @@ impl Caller {
         }
         Err(Code::Forbidden.with(format!(
             "this token does not have the `{access} {area}` permission; use a different token, or \
-             edit its permissions in the tokens file"
+             add the permission in the tokens file"
         )))
     }
 

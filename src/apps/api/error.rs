@@ -103,8 +103,8 @@ impl Error {
     /// Returns the error for a read of lines that retention has cut below this slot.
     pub(super) fn gone(first: Slot) -> Error {
         let message = format!(
-            "retention has removed the history before slot {first}; continue with from={first} and \
-             expect a gap"
+            "the retention policy has removed the history before slot {first}; use from={first} to \
+             skip the removed history"
         );
         Error { first: Some(first.0), ..Code::Gone.with(message) }
     }
@@ -112,8 +112,9 @@ impl Error {
     /// Like [`gone`](Error::gone), for topics. These may have kept events below that slot.
     pub(super) fn events_gone(first: Slot) -> Error {
         let message = format!(
-            "retention has removed changes that this consumer has not read; {BEGIN_AGAIN} (that \
-             page also includes events written with keep=true)"
+            "the retention policy has removed changes that this consumer has not read; \
+             {BEGIN_AGAIN} (the response also includes older events that were written with \
+             keep=true)"
         );
         Error { message, ..Error::gone(first) }
     }

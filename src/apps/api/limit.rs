@@ -108,7 +108,7 @@ impl TrackedLimit {
             tracing::warn!(
                 target: LOG_TARGET,
                 "rejecting requests because there are too many {what}: the limit is {count}, and \
-                 the top caller is {name:?} with {held}"
+                 the top caller is {name:?} with {held} of them"
             );
         }
         self.limit.error()

@@ -170,8 +170,8 @@ pub(super) async fn hide(
     caller.may(Access::Write, Area::Room)?;
     let by = caller.actor();
     if by.proof != Proof::Token {
-        let why = "hiding a message requires a token to prove authorship; start the gateway with \
-                   --tokens";
+        let why = "hiding a message requires a token that identifies the caller; start the gateway \
+                   with --tokens";
         return Err(Code::Forbidden.with(why));
     }
     gateway.lines()?.hide(by, Slot(slot)).await?;
@@ -203,10 +203,11 @@ pub(super) async fn hide(
         (status = 200, description = "The messages, as a JSON page or an event stream. The read \
             reflects every write that was acknowledged before the request.",
             content((Page = "application/json"), ("text/event-stream"))),
-        (status = 409, description = "The start position predates a restore, or comes from a \
-            different cluster.", body = Error),
+        (status = 409, description = "The start position comes from a different cluster, or was \
+            saved before this cluster was restored from a backup.", body = Error),
         (status = 410, body = Error,
-            description = "Retention has removed the history at this position."),
+            description = "The retention policy has removed the history at the requested \
+                           position."),
     )
 )]
 pub(super) async fn read(

@@ -154,7 +154,7 @@ pub(super) struct Locks {
     responses(
         (status = 200, description = "The caller holds all requested locks.", body = Grant),
         (status = 409, description = "A lock is busy and `wait_ms` was not set.", body = Error),
-        (status = 410, description = "The hold (lock request) has ended.", body = Error),
+        (status = 410, description = "The hold (lock request) is no longer active.", body = Error),
         (status = 423, description = "The hold (lock request) is still waiting in the \
             queue.", body = Error),
     )
@@ -207,7 +207,7 @@ pub(super) async fn acquire(
     post, path = "/v1/locks/{names}/holds/{id}", params(HoldPath),
     responses(
         (status = 200, description = "The caller holds all requested locks.", body = Grant),
-        (status = 410, description = "The hold (lock request) has ended or never \
+        (status = 410, description = "The hold (lock request) is no longer active, or never \
             existed.", body = Error),
         (status = 423, description = "The hold (lock request) is still waiting in the \
             queue.", body = Error),
@@ -237,7 +237,8 @@ pub(super) async fn renew(
 /// Release locks, or leave the queue
 #[utoipa::path(
     delete, path = "/v1/locks/{names}/holds/{id}", params(HoldPath),
-    responses((status = 204, description = "The hold (lock request) has ended or never existed."))
+    responses((status = 204, description = "The hold (lock request) is no longer active, or never \
+        existed."))
 )]
 pub(super) async fn release(
     State(gateway): State<Arc<Gateway>>,
@@ -446,8 +447,8 @@ impl<'a> Hold<'a> {
         match confirm(self.session.id(), &self.names, keep_alive, ask).await? {
             Confirmed::Held(hold) => Ok(Json(Grant { token: hold.token.0, ttl_ms: hold.ttl_ms })),
             Confirmed::Waiting(wait) => Err(Code::Waiting.with(format!(
-                "the hold is waiting at position {} in the queue; repeat the request to keep this \
-                 position, or DELETE the hold to leave the queue",
+                "the lock request is waiting at position {} in the queue; repeat the request to \
+                 keep this position, or DELETE the hold to leave the queue",
                 wait.ahead + 1
             ))),
             Confirmed::Lost => Err(over()),
@@ -476,7 +477,7 @@ fn busy(name: &str, by: By) -> Error {
 
 fn over() -> Error {
     Code::HoldOver.with(
-        "this hold is not active (it expired, was released, broken or rejected, or never existed); \
-         stop any work that relies on it, and PUT a hold with a new ID",
+        "this hold (lock request) is not active: it expired, was released, was revoked, was \
+         rejected, or never existed; stop any work that relies on it, and PUT a hold with a new ID",
     )
 }

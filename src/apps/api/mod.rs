@@ -250,8 +250,8 @@ impl Gateway {
     }
 
     fn topics(&self) -> Result<&ServiceClient, Error> {
-        let why = "topics require a cluster with service = \"all\"; start the gateway with that \
-                   cluster's file";
+        let why = "topics require a cluster with service = \"all\"; start the gateway with a \
+                   cluster file that has this setting";
         self.topics.as_ref().ok_or_else(|| Code::NoService.with(why))
     }
 
@@ -263,8 +263,8 @@ impl Gateway {
 
 fn no_service(service: &str) -> Error {
     Code::NoService.with(format!(
-        "this gateway does not provide the {service} service; start it with a cluster file whose \
-         service is \"all\" or \"{service}\""
+        "this gateway does not provide the {service} service; start the gateway with a cluster \
+         file that sets `service` to \"all\" or \"{service}\""
     ))
 }
 

@@ -19,13 +19,17 @@ const ERRORS: [(&str, &str); 8] = [
         "403",
         "The caller does not have permission, or the requested name belongs to a different user.",
     ),
-    ("404", "No such route, message or poll, or the gateway does not provide the service."),
+    (
+        "404",
+        "The route, message or poll does not exist, or the gateway does not provide the requested \
+         service.",
+    ),
     ("408", "The request body was not received in time."),
     ("413", "The request body, a text field or a name is too long."),
     (
         "429",
-        "The gateway or the cluster is at capacity, for example for concurrent requests, \
-         streams, locks or open polls. The error message has the details. Retry later.",
+        "The gateway or the cluster has too many concurrent requests, streams, locks or open \
+         polls, or has reached a similar limit. The error message names the limit. Retry later.",
     ),
     ("503", "The gateway could not reach a majority. The outcome of the request is unknown."),
 ];
@@ -33,7 +37,7 @@ const ERRORS: [(&str, &str); 8] = [
 /// The additional error responses of routes that take a body.
 const BODY_ERRORS: [(&str, &str); 2] = [
     ("415", "The content type or charset is not supported."),
-    ("507", "The cluster has no space left for history. The request had no effect."),
+    ("507", "The cluster has no storage space left for new writes. The request had no effect."),
 ];
 
 #[derive(OpenApi)]

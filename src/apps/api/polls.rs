@@ -107,8 +107,8 @@ pub(super) async fn show(
     params(("id" = u64, Path, example = 1)),
     responses(
         (status = 200, description = "The poll is now closed, or was already closed.", body = Poll),
-        (status = 204, description = "The poll is closed, but the token does not have permission \
-            to read it."),
+        (status = 204, description = "The poll is closed. The response has no body because the \
+            token does not have permission to read polls."),
     )
 )]
 pub(super) async fn close(

@@ -244,8 +244,10 @@ async fn call_shared<T>(
             if slots.is_empty() {
                 Code::Unavailable.with(why)
             } else {
-                Code::Unavailable
-                    .with(format!("{why}; to read the later history, use from={}", slots.end))
+                Code::Unavailable.with(format!(
+                    "{why}; to continue reading after the lost slots, use from={}",
+                    slots.end
+                ))
             }
         }
         ErrorKind::DiskFull | ErrorKind::HistoryIndexFull => {

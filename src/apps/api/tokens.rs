@@ -132,7 +132,7 @@ pub(super) async fn reserve_names(mut tokens: watch::Receiver<Tokens>, lines: &d
             while let Err(error) = lines.claim(Actor::new(&name, Proof::Token)).await {
                 if error.error != Code::Unavailable {
                     tracing::warn!(
-                        "the token {name:?} cannot post chat messages: {}",
+                        "the token named {name:?} cannot be used to post chat messages: {}",
                         error.message
                     );
                     break;

@@ -74,7 +74,10 @@ fn print_table(
     acknowledged: &BTreeSet<String>,
 ) -> Result<(), Error> {
     let count = acknowledged.len();
-    writeln!(out, "  The cluster acknowledged {count} messages. Of these, each disk holds:\n")?;
+    writeln!(
+        out,
+        "  The cluster acknowledged {count} messages. The table shows how many are on each disk:\n"
+    )?;
     writeln!(out, "    STORE   DECIDED  VOTE ONLY  TOTAL")?;
     let mut is_any_behind = false;
     for Disk { store, decided, held } in disks {

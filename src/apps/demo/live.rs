@@ -268,7 +268,7 @@ impl<'o> Live<'o> {
             Press::Skip => {
                 if let Some(leader) = self.order_leader(Order::Skip(1)).await {
                     let name = leader.0;
-                    self.caption(format!("You told node {name} to leave the next slot empty."));
+                    self.caption(format!("You told node {name} to leave the next log slot empty."));
                 }
             }
             Press::Lose(is_lossy) => {
@@ -356,8 +356,8 @@ impl<'o> Live<'o> {
             Ok(audited) => {
                 let text = format!(
                     "Nothing was lost: found {count} on a majority of the disks. The LINES column \
-                     can be lower, because it omits messages that are stored as votes but not yet \
-                     marked as decided."
+                     of the audit can show a lower count, because it omits messages that are \
+                     stored as votes but not yet marked as decided."
                 );
                 let details = format!("$ indelible {}\n{}", audited.command, audited.said);
                 self.feed.prove(&text, &details);
@@ -378,7 +378,7 @@ impl<'o> Live<'o> {
             if let Err(error) = trace.read() {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "cannot read the rest of the trace of node {}: {error}", node.0
+                    "stopped reading node {}'s trace file: {error}", node.0
                 );
                 *trace = TraceReader::new(trace.path().with_extension("ended"), false);
             }

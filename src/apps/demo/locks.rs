@@ -86,8 +86,8 @@ impl<W: Write> LockDemo<'_, W> {
         }
         writeln!(
             self.out,
-            "  The counter reached {number}, {} ms after the kill, so no increment was lost.\n  \
-             Each grant came with a higher fencing token; the last token was {}.",
+            "  The counter reached {number} as expected ({} ms after the kill), so no increment \
+             was lost.\n  Each grant came with a higher fencing token; the last token was {}.",
             started.elapsed().as_millis(),
             token.unwrap_or_default()
         )?;
@@ -188,7 +188,7 @@ impl<W: Write> LockDemo<'_, W> {
         let Outcome::Deadlock { cycle, .. } = outcome else {
             return Err(refuted(format!("expected a deadlock error, but got {outcome:?}")));
         };
-        writeln!(self.out, "  eve's request would complete the cycle, so it is rejected:")?;
+        writeln!(self.out, "  eve's request would cause a deadlock, so it is rejected:")?;
         for edge in &cycle {
             let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
             let (who, what) = (text(&edge.label), text(&edge.name));
@@ -229,13 +229,13 @@ impl<W: Write> LockDemo<'_, W> {
     /// Waits until a session is in the queue of a lock.
     async fn wait_for_waiter(&self, name: &str) -> Result<(), Error> {
         let has_waiter = || Ok(self.show(name)?["waiting"].get(0).is_some());
-        wait_until("no session joined the lock's queue", has_waiter).await
+        wait_until("no client started waiting for the lock", has_waiter).await
     }
 
     /// Returns the token of a lock's holder.
     async fn token(&self, name: &str) -> Result<u64, Error> {
         let token = self.show(name)?["holder"]["token"].as_u64();
-        token.ok_or_else(|| refuted("`show` reported no token for a held lock"))
+        token.ok_or_else(|| refuted("`show` reported no fencing token for a lock that is held"))
     }
 
     /// Returns the state of a lock, or `null` if the command has printed none.
@@ -275,7 +275,7 @@ async fn count(
         let (number, before) = *counter.lock().map_err(|_| panicked())?;
         if Some(token) <= before {
             return Err(refuted(format!(
-                "token {token} is not higher than the previous one, {before:?}"
+                "fencing token {token} is not higher than the previous token, {before:?}"
             )));
         }
         sleep(Duration::from_millis(1)).await;

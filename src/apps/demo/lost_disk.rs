@@ -61,8 +61,8 @@ async fn lose_the_leaders_disk(harness: &mut DemoHarness<'_>) -> Result<NodeId, 
     writeln!(
         harness.out,
         "  Starting node {id} with an empty store on a new port: `indelible replace {id} -f FILE \
-         --store DIR`.\n  The node has forgotten its votes, so it must not vote until both peers \
-         have reported theirs."
+         --store DIR`.\n  The node has forgotten its votes, so it must not vote until it has \
+         recovered from both peers."
     )?;
     replace(harness, lost).await?;
     Ok(lost)
@@ -103,7 +103,8 @@ async fn kill_original_member(harness: &mut DemoHarness<'_>, lost: NodeId) -> Re
     harness.announce_leader().await?;
     writeln!(
         harness.out,
-        "  A write succeeded {took} ms after the kill, so the replaced node {} is voting.",
+        "  A write succeeded {took} ms after the kill, so the replaced node {} must be voting \
+         again.",
         lost.0
     )?;
     harness.restart(&[old]).await

@@ -139,14 +139,14 @@ impl<W: Write> PollDemo<'_, W> {
         let primary = self.primary()?;
         let is_logged = || Ok(self.cluster.log(primary).contains("not restarted"));
         wait_until(
-            "the primary did not log that it skipped restarting the paused backup",
+            "expected the primary to log that the paused backup was not restarted",
             is_logged,
         )
         .await?;
         writeln!(
             self.out,
-            "  The paused backup still locks its store, so the primary does not start a second \
-             process.\n  After SIGCONT, the backup rejoins:"
+            "  The paused backup still holds the lock on its data directory, so the primary does \
+             not start a second process.\n  After SIGCONT, the backup rejoins:"
         )?;
         kill_process(backup, Signal::CONT).map_err(std::io::Error::from)?;
         self.wait_for_status("the backup to rejoin", has_backup).await?;

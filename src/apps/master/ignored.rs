@@ -37,7 +37,10 @@ impl Checker {
         let Some(command) = Command::parse(line) else { return syntax_error(line) };
         let missing = |kind: &str, index: usize, count: usize| {
             (index >= count).then(|| {
-                format!("there is no {kind} {index}; `start` created {count}, numbered from 0")
+                format!(
+                    "there is no {kind} {index}; the `start` command created {count}, numbered \
+                     from 0"
+                )
             })
         };
         match (self.started, command) {

@@ -113,14 +113,14 @@ pub(super) fn intent(command: &Command) -> String {
             counted(*clients as u64, "client")
         ),
         Command::Send { client, .. } => {
-            format!("Client {client} sends the message, and retries until a leader responds.")
+            format!("Client {client} sends a chat message, and retries until a leader responds.")
         }
         Command::Crash(node) => format!("The master kills node {node}."),
         Command::Restart(node) => {
             format!("The master restarts node {node} with its existing data.")
         }
         Command::AllClear => {
-            "The master waits until the cluster has decided all the messages that it can. If the \
+            "The master waits until the cluster has decided as many messages as possible. If the \
              log has gaps, the master tells the leader to fill them."
                 .to_owned()
         }
@@ -132,9 +132,9 @@ pub(super) fn intent(command: &Command) -> String {
 
 fn bomb(leader: &str, fuse: u64) -> String {
     match fuse {
-        0 => format!("{leader} gets a time bomb (a scheduled crash) that goes off immediately."),
+        0 => format!("{leader} is told to crash immediately (a time bomb with no delay)."),
         _ => format!(
-            "{leader} gets a time bomb: it will crash after sending {}.",
+            "{leader} is told to crash after sending {} (a time bomb).",
             counted(fuse, "more Prepare or Accept message")
         ),
     }

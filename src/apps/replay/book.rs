@@ -63,10 +63,10 @@ pub const BOOK: &[Chapter] = &[
         title: "Normal operation",
         scenes: &[
             scene!("01_first_election", "The first election"),
-            scene!("02_pipelined_runs", "Pipelining: the next command does not wait"),
+            scene!("02_pipelined_runs", "Pipelining: several proposals in flight"),
             scene!("03_group_commit", "Group commit: many commands share one fsync"),
             scene!("04_a_run_goes_missing", "A message is lost"),
-            scene!("28_a_window_that_is_full", "Too many commands at once"),
+            scene!("28_a_window_that_is_full", "The leader limits proposals in flight"),
         ],
     },
     Chapter {
@@ -148,7 +148,10 @@ pub const BOOK: &[Chapter] = &[
                 "49_nothing_behind_a_change",
                 "A pending membership change blocks new proposals"
             ),
-            scene!("50_the_only_one_who_knows", "Only the removed member knows of its removal"),
+            scene!(
+                "50_the_only_one_who_knows",
+                "Only the removed member knows that it was removed"
+            ),
             scene!(
                 "51_the_second_member_wakes_the_first",
                 "A one-node cluster crashes while adding a second member"

@@ -31,8 +31,9 @@ impl Commitment {
             Commitment::Promise => matches!(record, Record::Promised(_)),
             Commitment::Vote => matches!(record, Record::Accepted(_)),
         });
-        let last =
-            last.ok_or_else(|| format!("this node's disk has no {} to forget", self.name()))?;
+        let last = last.ok_or_else(|| {
+            format!("this node's disk has no {} for the `forget` command to erase", self.name())
+        })?;
         let later = records.split_off(last).into_iter().skip(1);
         match self {
             Commitment::Promise => {
@@ -40,7 +41,7 @@ impl Commitment {
                 if promised(records) == before {
                     return Err(
                         "cannot forget the promise because a stored vote implies the same promise; \
-                         forget the vote first"
+                         run `forget NODE vote` first"
                             .into(),
                     );
                 }

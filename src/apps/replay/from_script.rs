@@ -20,7 +20,7 @@ pub fn lines(title: &str, file: &[u8]) -> Result<String, String> {
     let commands = commands(&text)?;
     if commands.lines().all(|line| line.trim().is_empty() || line.starts_with('#')) {
         return Err(
-            "the scene has no commands; start with a command such as `cluster 3`".to_owned()
+            "the scene script has no commands; start with a command such as `cluster 3`".to_owned()
         );
     }
     let mut script = Script::default();
@@ -56,7 +56,7 @@ fn commands(text: &str) -> Result<String, String> {
         // The runner of golden tests would drop the error of such a command.
         if line.split(['#', '/']).next().is_some_and(|command| command.contains('!')) && !is_output
         {
-            return Err(format!("line {number}: `!` is not supported in a scene"));
+            return Err(format!("line {number}: `!` is not supported in a scene script"));
         }
         is_output = (is_output || line == "---") && !line.is_empty();
         match line.strip_prefix("//") {

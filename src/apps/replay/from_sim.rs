@@ -296,8 +296,8 @@ impl SimRecorder {
 fn end(line: &Line) -> Option<&'static str> {
     match (line.what, &*line.note) {
         ("ends for good", _) => Some(
-            "The node stays down because the other nodes know of votes that are missing from its \
-             disk.",
+            "The node stays down because its disk is missing votes that it had sent to other \
+             nodes.",
         ),
         ("has left", _) => Some("The node has been removed from the cluster."),
         (_, "is rolled back") => Some("The node's disk is replaced with an older copy."),
@@ -310,14 +310,17 @@ fn fault(node: NodeId, Line { what, note, .. }: &Line) -> Option<String> {
     let name = narration::nodes(&[node]);
     Some(match *what {
         "cut" => format!("Network fault: {note}."),
-        "clog" => format!("A link delays all its messages {note}."),
+        "clog" => format!("All messages on one network link are delayed {note}."),
         "deposed" => format!("The leader, {name}, is {note}."),
         "pauses" => format!("{} is paused {note}.", narration::capital(&name)),
         "clock jumps" => format!("The clock on {name} jumps ahead {note}."),
         "clock stops" => format!("The clock on {name} stops {note}."),
         "rot" => format!("Disk corruption on {name}: {note}."),
         "stays away" => format!("{} fails to start: {note}.", narration::capital(&name)),
-        "stops" => format!("{} has diverged from the other nodes.", narration::capital(&name)),
+        "stops" => format!(
+            "{} stops because its state differs from that of the other nodes.",
+            narration::capital(&name)
+        ),
         _ => return None,
     })
 }

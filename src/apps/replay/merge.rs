@@ -117,7 +117,9 @@ fn initial_roles(traces: &[TraceFile]) -> Result<Vec<&'static str>, Error> {
                 *role = DOWN;
                 continue;
             }
-            Some(_) => "another file contains a trace of the same node; pass one per node",
+            Some(_) => {
+                "another file contains a trace of the same node; pass only one trace file per node"
+            }
             None => "this trace is from a larger cluster than the other traces",
         };
         return Err(trace.wrong(why));
@@ -262,7 +264,7 @@ impl Merge {
 fn exit_sentence(NodeId(node): NodeId, process: &Process) -> String {
     match process.cause {
         None => format!("Node {node} exits."),
-        Some(Cause::Crash { .. }) => format!("Node {node} goes down because of crashServer."),
+        Some(Cause::Crash { .. }) => format!("Node {node} is killed by the crashServer command."),
         Some(Cause::Bomb { .. }) => {
             format!("The time bomb kills node {node}.{}", unsent(&process.unsent))
         }

@@ -530,9 +530,10 @@ pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Phrase> {
             Notice::Removed(_) => {
                 Phrase("shut", "down after being removed from the cluster".to_owned())
             }
-            Notice::Stop(_) => {
-                Phrase("have", "to shut down because a majority has a different state".to_owned())
-            }
+            Notice::Stop(_) => Phrase(
+                "have",
+                "to shut down because its state is not confirmed by a majority".to_owned(),
+            ),
             _ => continue,
         });
     }

@@ -83,12 +83,14 @@ impl Runner for Script {
         self.words += 1 + command.args.len();
         if self.words > WORDS_MAX {
             return Err(format!(
-                "the scene is too long: its commands can have at most {WORDS_MAX} words in total"
+                "the scene script is too long: the limit is {WORDS_MAX} words across all commands"
             )
             .into());
         }
         if context.prefix.is_some() || !context.tags.is_empty() {
-            return Err("`NAME:` and `[TAG]` are not supported in a scene".into());
+            return Err(
+                "`NAME:` and `[TAG]` are not supported on commands in a scene script".into()
+            );
         }
         self.cluster.timeline.begin_command(context.silent);
         let mut args = command.consume_args();
@@ -389,7 +391,7 @@ impl Script {
         input: impl Fn(&Script, &str) -> Result<Input, Box<dyn Error>>,
     ) -> Outcome {
         let [at, word] = words else {
-            return Err("expected a node and exactly one more argument".into());
+            return Err("expected a node name followed by exactly one argument".into());
         };
         let (nodes, input) = (self.running(at)?, input(self, word)?);
         Ok(nodes.into_iter().map(|node| self.cluster.turn(node, vec![input.clone()])).collect())

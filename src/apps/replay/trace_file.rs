@@ -121,7 +121,8 @@ impl TraceFile {
                 if it.end.since(it.first) > TAKEOVER_SLOTS_MAX || !it.noops.is_sorted() =>
             {
                 return Some(
-                    "a leader takeover record has too many slots or an unsorted no-op list"
+                    "invalid leader change record: it covers too many slots, or its no-op slots \
+                     are not sorted"
                         .to_owned(),
                 );
             }
@@ -136,8 +137,12 @@ impl TraceFile {
             _ => {}
         }
         let is_past = self.simultaneous.max(self.unsynced) > PENDING_MAX;
-        is_past
-            .then(|| format!("more than {PENDING_MAX} lines without a new timestamp or an fsync"))
+        is_past.then(|| {
+            format!(
+                "the trace has more than {PENDING_MAX} lines without a new timestamp, or that many \
+                 records without an fsync"
+            )
+        })
     }
 
     /// Returns the next line; `None` at the end, which may be torn.

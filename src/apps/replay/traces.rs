@@ -49,8 +49,8 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     let mut traces = Vec::new();
     for path in paths {
         let file = File::open(path).map_err(|error| Error::Io { path: path.clone(), error })?;
-        let why = "not a trace, or a trace that does not include the node's startup; run a node \
-                   with --trace FILE to record a trace";
+        let why = "this file is not a trace, or the trace does not include the node's startup; run \
+                   a node with --trace FILE to record a trace";
         let empty = || Error::Wrong { path: path.clone(), why: why.to_owned() };
         traces.push(TraceFile::new(path, file)?.ok_or_else(empty)?);
     }

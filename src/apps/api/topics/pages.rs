@@ -97,8 +97,10 @@ pub(super) async fn fill(
         }
         cursor = page.cursor();
     }
-    Err(Code::Unavailable
-        .with("retention repeatedly removed history while it was being read; retry the request"))
+    Err(Code::Unavailable.with(
+        "the read was repeatedly interrupted because the retention policy removed old events; \
+         retry the request",
+    ))
 }
 
 /// Sends one query for changes, in the form that the node knows.

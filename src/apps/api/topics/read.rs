@@ -136,10 +136,11 @@ struct Topics {
         (status = 200, description = "The events, as a JSON page or an event stream. The read \
             reflects every write that was acknowledged before the request.",
             content((Events = "application/json"), ("text/event-stream"))),
-        (status = 409, description = "The start position predates a restore, or comes from a \
-            different cluster.", body = Error),
+        (status = 409, description = "The start position comes from a different cluster, or was \
+            saved before this cluster was restored from a backup.", body = Error),
         (status = 410, body = Error,
-            description = "Retention has removed changes that the consumer has not read."),
+            description = "The retention policy has removed changes that the consumer has not \
+                           read."),
     )
 )]
 pub(in super::super) async fn events(

@@ -97,7 +97,8 @@ pub(in super::super) struct Conditions {
         (status = 409, body = Error,
             description = "`seq` is not the producer's next sequence number."),
         (status = 412, description = "A precondition failed: `if_last` does not match the topic's \
-            latest event, or the fencing token in `token` is not current.", body = Error),
+            latest event, or the fencing token in `token` does not belong to the current lock \
+            holder.", body = Error),
         (status = 422, body = Error,
             description = "The idempotency key or `seq` was already used for a different event."),
     )
@@ -145,7 +146,8 @@ pub(in super::super) async fn append(
         (status = 409, body = Error,
             description = "`seq` is not the producer's next sequence number."),
         (status = 412, description = "A precondition failed: `if_last` does not match the topic's \
-            latest event, or the fencing token in `token` is not current.", body = Error),
+            latest event, or the fencing token in `token` does not belong to the current lock \
+            holder.", body = Error),
         (status = 422, body = Error,
             description = "The idempotency key or `seq` was already used for a different write."),
     )

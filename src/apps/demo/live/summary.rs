@@ -26,10 +26,12 @@ pub(super) fn of(
              permanently; restart the demo.",
             wiped.len()
         ),
-        _ if running < majority => format!("{up}. Writes are blocked until {majority} are up."),
+        _ if running < majority => {
+            format!("{up}. Writes are blocked until {majority} nodes are up.")
+        }
         _ if is_bad && connected().count() >= majority => format!(
-            "{up}, but a wiped node cannot vote yet. Writes are blocked until {majority} nodes \
-             with intact disks are connected."
+            "{up}, but a wiped node cannot vote until it has recovered. Writes are blocked until \
+             {majority} nodes with intact disks are connected."
         ),
         _ if is_bad => "No majority of the nodes is connected, so writes are blocked.".to_owned(),
         Some(leader) => format!("Node {} is the leader. {up}.", leader.0),
@@ -56,7 +58,7 @@ mod tests {
             ([up, cut, cut], "No majority of the nodes is connected, so writes are blocked.", true),
             (
                 [up, paused, NodeState::default()],
-                "1 of 3 nodes is up. Writes are blocked until 2 are up.",
+                "1 of 3 nodes is up. Writes are blocked until 2 nodes are up.",
                 true,
             ),
         ];

@@ -85,7 +85,7 @@ impl Step {
     pub fn sentence(self) -> &'static str {
         match self {
             Step::Normal => {
-                "The primary of view 0 assigns a slot to each message, and all nodes execute the \
+                "The first primary assigns a log slot to each message, and all nodes execute the \
                  messages in slot order."
             }
             Step::PrimaryDies => {
@@ -97,8 +97,8 @@ impl Step {
                  failures). Each new primary is killed right after it takes over."
             }
             Step::AtOnce => {
-                "The primary and its f-1 successors are killed at once, and the next node in line \
-                 takes over."
+                "The primary and its f-1 successors are killed at once (f is the number of \
+                 tolerated failures), and the next node in line takes over."
             }
             Step::SkippedSlot => {
                 "The primary skips a slot. Later slots are decided, but cannot be executed until \

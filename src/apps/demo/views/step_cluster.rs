@@ -130,8 +130,8 @@ impl<'a> StepCluster<'a> {
         let turn = succession::turn(view.primary, next.primary, members, self.election);
         if led < turn {
             let line = format!(
-                "node {primary} became the primary after {led:.0?}, but should have waited \
-                 {turn:.0?}"
+                "node {primary} became the primary after {led:.0?}, but should have waited at \
+                 least {turn:.0?}"
             );
             return Err(refuted(line));
         }
@@ -186,7 +186,7 @@ impl FinishedStep<'_> {
             let output = executed::verify(self.program, &folder, &logs_of_alive)?;
             Ok(output.lines().last() == Some(&verdict))
         };
-        let failure = format!("the executed logs did not converge to the same {count} messages");
+        let failure = format!("the nodes did not all execute the same {count} messages");
         harness::wait_until(&failure, are_complete).await?;
         let output = executed::verify(self.program, &folder, &logs_of_all)?;
         print_command(self.out, &format!("verify {}", logs_of_all.join(" ")), &output)?;

@@ -88,7 +88,7 @@ async fn skipped_slot(context: &mut StepContext<'_>) -> Result<(), Error> {
     let has = |slot| finished.acknowledged.iter().any(|it| it.slot == slot);
     if has(SKIPPED) || !BLOCKED_SLOTS.into_iter().all(has) {
         return Err(refuted(format!(
-            "slot {SKIPPED} is not a no-op, or later messages changed slots"
+            "expected a no-op in slot {SKIPPED}, and the later messages in their original slots"
         )));
     }
     let hole = format!("slot {SKIPPED} holds a no-op, and the blocked messages kept their slots");
@@ -136,9 +136,11 @@ async fn loss(context: &mut StepContext<'_>) -> Result<(), Error> {
             "  With {percent:.0}% message loss (seed {seed}), the clients retried {retries}."
         )?;
         if retried == 0 {
-            return Err(refuted("the clients never had to retry, so the loss had no effect"));
+            return Err(refuted(
+                "the clients never had to retry, so the simulated message loss had no effect",
+            ));
         }
-        let claim = format!("retries made up for {percent:.0}% message loss");
+        let claim = format!("retries compensated for {percent:.0}% message loss");
         step.end().await?.prove(&claim).await?;
     }
     Ok(())

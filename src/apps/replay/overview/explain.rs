@@ -138,7 +138,7 @@ impl Overview {
         let all = promises(&term.takeover.promised_by);
         let nothing = match term.reporters(|vote| vote.slot == slot).is_empty() {
             true => format!("{all} reported no vote for this slot"),
-            false => format!("{all} reported only a vote that a later ballot had made obsolete"),
+            false => format!("{all} reported only an obsolete vote, superseded by a later ballot"),
         };
         let is_free = slot >= term.takeover.end;
         if is_free && is_later {

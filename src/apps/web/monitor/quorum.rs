@@ -87,7 +87,8 @@ impl<P: Fn(Quorum)> Reporter<P> {
             let (name, seconds) = (&self.name, outage.since.elapsed().as_secs());
             tracing::warn!(
                 target: LOG_TARGET,
-                "{name} is responding again after {seconds} s; the gateway is ready"
+                "{name} is responding again after {seconds} s without a response; the gateway is \
+                 ready"
             );
         }
         if !self.quorum.is_ready {

@@ -97,7 +97,7 @@ export class Attention {
       const cause = isSecureContext
         ? "This browser does not support notifications"
         : "Notifications require HTTPS";
-      notify(`${cause}. The tab title still shows mentions and polls.`, options);
+      notify(`${cause}. The tab title still alerts you to mentions and polls.`, options);
     } else if (await Notification.requestPermission() === "granted") {
       browser.set("notify", true);
       succeed("You will get notifications while this tab is open.");

@@ -86,7 +86,9 @@ class Card {
       button.ariaDisabled = String(!this.canVote);
       button.ariaPressed = at === choice ? "true" : null;
     });
-    const voted = waiting === undefined ? "You have voted." : "Your vote is queued in this tab.";
+    const voted = waiting === undefined
+      ? "You have voted."
+      : "Your vote is queued in this tab until it can be sent.";
     const why = isAsked ? "" : poll.why ?? "";
     this.own.textContent = hasVoted ? voted : why;
     const of = ofVotes(poll);
@@ -229,7 +231,7 @@ export class Polls {
     if (name !== this.name) this.cards.forEach(card => delete card.counted);
     Object.assign(this, { name, actions });
     const waiting = ({ ask }) => make("article", { className: "poll" },
-      question(ask), make("p", {}, "Your question is queued in this tab."));
+      question(ask), make("p", {}, "Your question is queued in this tab until it can be sent."));
     $("asked").replaceChildren(...actions.filter(it => it.ask).map(waiting));
     this.draw();
   }

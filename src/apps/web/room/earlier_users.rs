@@ -74,7 +74,7 @@ impl Person {
         let Some(name) = &self.restrictions.blocked else { return Ok(()) };
         Err(format!(
             "This browser is blocked because it was used by “{name}”, who is blocked. Ask a \
-             moderator to free that name (remove its registration)."
+             moderator to free that name by removing its registration."
         ))
     }
 
@@ -86,8 +86,8 @@ impl Person {
             return Ok(());
         }
         Err(format!(
-            "This browser has already voted in this poll as “{name}”. It can vote again if a \
-             moderator frees that name (removes its registration)."
+            "This browser has already voted in this poll as “{name}”. To vote again from this \
+             browser, ask a moderator to free that name by removing its registration."
         ))
     }
 }

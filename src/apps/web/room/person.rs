@@ -31,7 +31,8 @@ use crate::services::poll::PollId;
 /// The rate limit per tab for name changes, and separately for new polls.
 const RATE_MAX: (u32, Duration) = (10, Duration::from_secs(60));
 
-const NEEDS_ALL: &str = "This feature requires a cluster with service = \"all\".";
+const NEEDS_ALL: &str = "This feature requires a cluster with service = \"all\" in its cluster \
+    file.";
 
 const OLD_PAGE: &str =
     "This page is out of date and cannot post in a moderated room. Reload the page.";

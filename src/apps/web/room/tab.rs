@@ -414,7 +414,8 @@ impl Reader<'_> {
 
     async fn ask(&self, query: HistoryQuery) -> Result<(), End> {
         if self.queries.try_send(query).is_err() {
-            let why = "Earlier history requests are still in progress. Try again in a moment.";
+            let why = "Previous requests for chat history are still in progress. Try again in a \
+                       moment.";
             self.out.send(&ToPage::Sorry(why.to_owned())).await;
         }
         Ok(())

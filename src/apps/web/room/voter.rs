@@ -29,7 +29,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 const WAITING_MAX: usize = 64;
 
 pub(super) const HAS_VOTED: &str =
-    "This name or browser has already voted. Only the first vote counts.";
+    "Someone has already voted with this name or from this browser. Only the first vote counts.";
 
 /// A user's request to the poll service.
 #[derive(Debug)]
