@@ -155,9 +155,10 @@ fn start_lookup(
     thread.spawn(move || {
         let start = Instant::now();
         let found = match system(&of_thread) {
-            Ok(found) if found.is_empty() => {
-                Err((io::ErrorKind::NotFound, "the host name has no addresses".to_owned()))
-            }
+            Ok(found) if found.is_empty() => Err((
+                io::ErrorKind::NotFound,
+                "the host name does not resolve to any IP address".to_owned(),
+            )),
             Ok(found) => Ok(found),
             Err(error) => Err((error.kind(), error.to_string())),
         };

@@ -117,31 +117,32 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
     // A peer that has found a fork reports no count.
     let evidence = if recorded > held {
         format!(
-            "this store is missing Paxos promises or votes: it has {held}, but node {by} has seen \
-             {recorded} from this node, so this node must not vote"
+            "this store is missing Paxos promises or votes: it contains {held} of them, but node \
+             {by} has recorded that this node made {recorded}, so this node must not vote"
         )
     } else if held > 0 {
         format!(
-            "this store has decided different commands than node {by}, which has a newer \
-             membership. Writes that were acknowledged only on this store's side of the split are \
-             missing from the other node's log (`indelible inspect --entries STORE` prints them). \
+            "this store contains different decided commands than node {by}, which has a newer \
+             membership. Writes that were acknowledged only in this store's version of the log are \
+             missing from the log of node {by} (`indelible inspect --entries STORE` prints them). \
              The store has forked"
         )
     } else {
         return format!(
-            "this store and the store of node {by} have forked, and the members cannot tell which \
-             side is correct. One side is running on old copies or clones. Keep all store \
-             directories, and compare them with `indelible audit STORE..`. Stop the nodes that are \
-             running on copies, and then restart the members on their original stores"
+            "this store and the store of node {by} have forked (their logs conflict), and the \
+             members cannot determine which log is correct. Some nodes are running on old copies \
+             or clones of their stores. Keep all store directories, and compare them with \
+             `indelible audit STORE..`. Stop the nodes that are running on copies, and then \
+             restart the members on their original stores"
         );
     };
     // A clone that has run elsewhere may have seen more votes or changes than the real members.
     format!(
-        "{evidence}. Either this store is an old copy, or node {by} is running on a clone; the \
-         nodes cannot tell which. Keep both directories, and compare them with `indelible audit \
-         STORE..`. If node {by} is the clone, stop it and restart this node. If this store is the \
-         copy, start the node on its current store, or run `indelible replace {node} -f FILE \
-         --store DIR` with a new directory if that store is lost"
+        "{evidence}. Either this store is an old copy, or node {by} is running on a clone of its \
+         store; the nodes cannot tell which. Keep both directories, and compare them with \
+         `indelible audit STORE..`. If node {by} is the clone, stop it and restart this node. If \
+         this store is the copy, start the node on its current store, or run `indelible replace \
+         {node} -f FILE --store DIR` with a new directory if that store is lost"
     )
 }
 
@@ -150,22 +151,24 @@ fn remedy(node: NodeId, members: u16) -> String {
     // A replacement needs a majority without the lost store, which two members do not have.
     if members > 2 {
         return format!(
-            "If it is lost, run `indelible replace {} -f FILE --store DIR`. {LOST_MAJORITY}",
+            "If the previous store is lost, run `indelible replace {} -f FILE --store DIR`. \
+             {LOST_MAJORITY}",
             node.0
         );
     }
     if members == 1 {
         return format!(
-            "If it is lost, first update this node's cluster file, which lists no other member \
-             although the cluster has grown. Do so with `indelible members --write FILE`, and run \
-             `indelible replace {} -f FILE --store DIR` with a new directory",
+            "If the previous store is lost, first update this node's cluster file with `indelible \
+             members --write FILE`, because the file lists no other member although the cluster \
+             has grown. Then run `indelible replace {} -f FILE --store DIR` with a new directory",
             node.0
         );
     }
     format!(
-        "If it is lost, the member cannot be replaced, because the cluster has only two members. \
-         Keep the other member's store, and back it up for a new cluster with `indelible backup \
-         --from-store DIR --to BACKUP`. {LOST_MAJORITY}"
+        "If the previous store is lost, the member cannot be replaced, because the cluster has \
+         only two members. Keep the other member's store, and create a backup from which to \
+         restore a new cluster, with `indelible backup --from-store DIR --to BACKUP`. \
+         {LOST_MAJORITY}"
     )
 }
 

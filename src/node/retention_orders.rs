@@ -145,9 +145,9 @@ impl<M: StateMachine> Planner<'_, M> {
         let ahead_ms = self.executor.time_ms().saturating_sub(self.time_ms);
         if ahead_ms > WRONG_MS {
             return Err(refusal(format!(
-                "log time is {} ahead of the members' clocks, so retention would overestimate the \
-                 age of the history by that much. If the clocks are correct, run `indelible clock \
-                 -f FILE --set-back` first",
+                "the cluster's clock (log time) is {} ahead of the members' clocks, so retention \
+                 would overestimate the age of the history by that much. If the clocks are \
+                 correct, run `indelible clock -f FILE --set-back` first",
                 span(ahead_ms)
             )));
         }

@@ -285,7 +285,11 @@ impl StateCheck {
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Difference { node, from, to, own, alike, others } = self;
-        write!(f, "slots {from}..{to}: at slot {to}, node {} has hash {own:016x}", node.0)?;
+        write!(
+            f,
+            "the states diverged in slots {from}..{to}: at slot {to}, node {} has hash {own:016x}",
+            node.0
+        )?;
         for node in alike {
             write!(f, ", node {} has the same hash", node.0)?;
         }
@@ -430,8 +434,8 @@ mod tests {
         assert_eq!(after(&mut checked, 0), [Notice::Differs(difference.clone())]);
         assert_eq!(
             difference.to_string(),
-            "slots 20..40: at slot 40, node 0 has hash 0000000000000001, node 2 has the same hash, \
-             node 1 has hash 0000000000000002"
+            "the states diverged in slots 20..40: at slot 40, node 0 has hash 0000000000000001, \
+             node 2 has the same hash, node 1 has hash 0000000000000002"
         );
         checked.on_peer_digest(NodeId(1), Some(digest((50, 2))));
         checked.on_peer_digest(NodeId(2), Some(digest((50, 1))));

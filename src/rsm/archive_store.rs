@@ -222,7 +222,8 @@ pub trait ArchiveStore: std::fmt::Debug + Send {
     /// If the disk fails; such an error is final. The default always fails.
     fn skip_to(&mut self, base: Extent) -> Result<(), ArchiveError> {
         let why = format!(
-            "this archive store does not support truncated history that starts at slot {}",
+            "this archive store does not support truncation, so its history cannot start at slot \
+             {}",
             base.end
         );
         Err(ArchiveError::io(Path::new("archive"), io::Error::new(io::ErrorKind::Unsupported, why)))
@@ -428,7 +429,8 @@ fn explain(error: &io::Error, has_remedy: bool) -> String {
         return error.to_string();
     }
     format!(
-        "the archive is no longer usable ({error}). Free some space or check the disk, then restart"
+        "the archive is no longer usable ({error}). Free up disk space or check the disk, then \
+         restart the node"
     )
 }
 

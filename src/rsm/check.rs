@@ -166,7 +166,7 @@ const CHECKSUM: &str = "the length and checksum of the snapshot";
 const STATE_HASH: &str = "the state hash";
 const EXTENT: &str = "the archive's extent";
 const VIEW_SIZE: &str = "the size of the `FrozenState`";
-const ANSWER: &str = "the result of passing the command's bytes to `query`";
+const ANSWER: &str = "the result of `query` (called with the command as input)";
 
 /// Generates the log, and applies it to the first replica.
 fn record<M: StateMachine>(

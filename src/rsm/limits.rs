@@ -43,8 +43,8 @@ impl TableUsage {
 pub enum Shortage {
     /// The members with free disk space are no majority.
     #[error(
-        "the cluster's disks are almost full, so it is not storing new data; an admin must free \
-         disk space or truncate the history with `indelible retention`"
+        "the cluster's disks are almost full, so the cluster is not storing new data; an admin \
+         must free disk space or truncate the history with `indelible retention`"
     )]
     Disk = 1,
     /// The indexes of the history have reached their limit.
@@ -61,8 +61,8 @@ pub enum Shortage {
     Locks = 3,
     /// The sessions have reached their limit.
     #[error(
-        "the cluster's session table is full; close unused sessions and holds, or wait for them to \
-         expire"
+        "the cluster's session table is full; close unused sessions and holds (lock requests made \
+         over HTTP), or wait for them to expire"
     )]
     Sessions = 4,
 }

@@ -145,7 +145,8 @@ impl AlertWatch {
             );
         }
         if self.deciding_at.is_some_and(|(_, since)| now > since + STANDSTILL_MAX) {
-            let remedy = "restart the node, and check that the network delivers large packets";
+            let remedy =
+                "restart the node, and check that the network is not dropping large packets (MTU)";
             add(
                 "WritesStuck",
                 format!("node {node} is leading, but no requests are being decided: {remedy}"),
@@ -161,7 +162,7 @@ impl AlertWatch {
             add("LeaderUnstable", format!("elections are happening frequently: {remedy}"));
         }
         if self.differed_at.is_some_and(|at| now < at + EVENT_MEMORY) {
-            let remedy = "the node's log names the affected member; see docs/troubleshooting.md";
+            let remedy = "find the member in the node's log, and see docs/troubleshooting.md";
             add(
                 "StateDiffers",
                 format!("node {node} detected that a member's state has diverged: {remedy}"),
@@ -173,13 +174,19 @@ impl AlertWatch {
         }
         if self.replaced_at.is_some_and(|at| at.elapsed().is_ok_and(|age| age < EVENT_MEMORY)) {
             let remedy = "check that the node's data directory is on a persistent volume";
-            add("StoreReplaced", format!("node {node} recently replaced a lost store: {remedy}"));
+            add(
+                "StoreReplaced",
+                format!(
+                    "node {node} recently lost its store and replaced it with a new one: {remedy}"
+                ),
+            );
         }
         if self.folder.as_ref().is_some_and(|it| it.join(SET_ASIDE).symlink_metadata().is_ok()) {
             let state =
                 format!("node {node} still has a previous store in the subdirectory {SET_ASIDE}");
-            let remedy = "move that subdirectory elsewhere once the node is voting; until then, \
-                 --replace-lost cannot replace the store again";
+            let remedy = "move that subdirectory elsewhere once the node is voting; \
+                          --replace-lost cannot replace the store again while the subdirectory \
+                          exists";
             add("StoreSetAside", format!("{state}: {remedy}"));
         }
         alerts
@@ -203,12 +210,14 @@ pub(super) fn of_node(node: &ServerNode) -> Vec<Alert> {
         );
     }
     if node.is_repairing() {
-        let remedy = "the node is recovering the slots automatically, but check its disk";
+        let remedy = "the node is recovering the lost log slots automatically, but check its disk";
         add("StoreDamaged", format!("node {id} lost slots because a file is corrupted: {remedy}"));
     }
     if node.executor().is_stalled() {
-        let cause =
-            format!("the truncation in slot {} depends on corrupted history", node.applied());
+        let cause = format!(
+            "the truncation command in slot {} needs to read history that is corrupted",
+            node.applied()
+        );
         let remedy = "see \"Corrupted history\" in docs/troubleshooting.md";
         add(
             "ApplyStalled",
@@ -249,7 +258,9 @@ pub(super) fn of_connections(shared: &Shared) -> Vec<Alert> {
         let remedy = "fix the file named in the node's log";
         add(
             "CertificateReloadFailed",
-            format!("{refusal} and is still using the previous ones: {remedy}"),
+            format!(
+                "{refusal} and is still using the previous certificate and permissions: {remedy}"
+            ),
         );
     }
     alerts

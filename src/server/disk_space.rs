@@ -121,13 +121,13 @@ impl SpaceWatch {
         match ballast.restore() {
             Ok(()) => tracing::warn!(
                 target: LOG_TARGET,
-                "recreated the missing ballast file {path}"
+                "recreated the missing ballast file {path}, which reserves disk space for the store"
             ),
             Err(error) => {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "ballast file {path} is missing and cannot be recreated until the node \
-                     restarts: {error}"
+                    "ballast file {path} is missing, so the store has no reserved disk space. The \
+                     file cannot be recreated until the node restarts: {error}"
                 );
                 self.ballast = None;
             }

@@ -194,7 +194,9 @@ impl StateMachine for Chat {
     fn try_restore(&mut self, snapshot: &[u8]) -> Result<(), String> {
         match snapshot.len() {
             0 => Ok(()),
-            bytes => Err(format!("found a {bytes}-byte state, but the chat service is stateless")),
+            bytes => Err(format!(
+                "the snapshot contains {bytes} bytes of state, but the chat service is stateless"
+            )),
         }
     }
 }

@@ -48,7 +48,10 @@ impl ClockStatus {
                  clocks. The cluster is using the time of node {0}",
                 other.0
             ),
-            None => format!("{clock} the majority and is being ignored: correct the clock"),
+            None => format!(
+                "{clock} the majority of the members' clocks and is being ignored: correct the \
+                 clock"
+            ),
         })
     }
 
@@ -56,8 +59,9 @@ impl ClockStatus {
     pub(crate) fn log_warning(&self) -> Option<String> {
         (self.log_ahead_ms > WRONG_MS).then(|| {
             format!(
-                "log time is {} ahead of the members' clocks, so polls and idempotency keys are \
-                 not expiring. If the clocks are correct, run `indelible clock -f FILE --set-back`",
+                "the cluster's clock (log time) is {} ahead of the members' clocks, so polls and \
+                 idempotency keys are not expiring. If the clocks are correct, run `indelible \
+                 clock -f FILE --set-back`",
                 span(self.log_ahead_ms)
             )
         })

@@ -174,11 +174,11 @@ impl Introduction {
     pub fn conflict(&self, mine: &Introduction) -> Option<String> {
         if self.restored != mine.restored {
             return Some(format!(
-                "it {}, but this node {}, so they would decide the same slots twice. Keep all \
-                 stores. If a majority of the members is working, recover the remaining member \
-                 with `indelible replace ID -f FILE --store DIR`. Only if the cluster has never \
-                 run, recreate that member's store from the same backup and first slot as the \
-                 others",
+                "the other node {}, but this node {}, so they would decide the same slots twice. \
+                 Keep all stores. If a majority of the members is working, recover the remaining \
+                 member with `indelible replace ID -f FILE --store DIR`. If the cluster has never \
+                 run (and only then), recreate that member's store from the same backup and first \
+                 slot as the others",
                 beginning(self.restored),
                 beginning(mine.restored)
             ));
@@ -186,9 +186,9 @@ impl Introduction {
         let (theirs, ours) = (self.members.as_ref()?, mine.members.as_ref()?);
         (theirs != ours).then(|| {
             format!(
-                "its initial members are {theirs}, but this node's are {ours}; all nodes must \
-                 start with the same list. Use the cluster's original cluster file on both nodes, \
-                 and restart the node that had a different file"
+                "the other node's initial members are {theirs}, but this node's are {ours}; all \
+                 nodes must start with the same list. Use the cluster's original cluster file on \
+                 both nodes, and restart the node that had a different file"
             )
         })
     }
@@ -371,7 +371,11 @@ mod tests {
             assert!(other.conflict(&ours).is_some() && ours.conflict(other).is_some(), "{other:?}");
         }
         let reason = formatted.conflict(&ours).expect("another beginning");
-        assert!(reason.starts_with("it started with an empty log, but this node was restored"));
+        assert!(
+            reason.starts_with(
+                "the other node started with an empty log, but this node was restored"
+            )
+        );
         let read = frame::open::<Introduction>(&frame::seal(&ours));
         assert_eq!(read.expect("read"), ours);
     }

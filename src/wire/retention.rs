@@ -55,8 +55,8 @@ impl RetentionHold {
         const RESUME: &str = "`indelible retention -f FILE --resume`";
         let RetentionHold::Step { step_ms, grace_left_ms, cuts_before } = self else {
             return format!(
-                "the retention policy has been suspended since the restore, so no history is being \
-                 removed. Run {RESUME} to resume it"
+                "the retention policy has been suspended since the restore from a backup, so no \
+                 history is being removed. Run {RESUME} to resume it"
             );
         };
         let (step, left) = (span(step_ms), span(grace_left_ms));
@@ -69,9 +69,10 @@ impl RetentionHold {
             ),
         };
         format!(
-            "{waits}: log time advanced by {step} more than the members' monotonic clocks. If the \
-             system clocks were wrong, correct them and run `indelible clock -f FILE --set-back`. \
-             If that much time really passed, run {RESUME} to end the delay"
+            "{waits}: the cluster's clock jumped forward (log time advanced by {step} more than \
+             the members' monotonic clocks). If the system clocks were wrong, correct them and run \
+             `indelible clock -f FILE --set-back`. If that much time really passed, run {RESUME} \
+             to end the delay"
         )
     }
 }

@@ -158,7 +158,10 @@ impl Authority {
         let refused = |why| Error::Wrong(format!("the CA cannot issue certificates: {why}"));
         let (ends, now) = (self.chain.ends(), SystemTime::now());
         if ends <= now {
-            return Err(refused(format!("it expired on {} and must be replaced", date(ends))));
+            return Err(refused(format!(
+                "the CA certificate expired on {} and must be replaced",
+                date(ends)
+            )));
         }
         let chain = pem::parse_certificates(pair.certificate.as_bytes()).map_err(refused)?;
         let authorities = Authorities::of(self.chain.clone()).map_err(refused)?;
@@ -208,7 +211,7 @@ impl Authority {
     /// Returns the error for a subject that rcgen cannot copy into a certificate.
     fn unsupported_subject(&self) -> Error {
         Error::Wrong(format!(
-            "the name of the CA {:?} has repeated or multi-valued attributes, which are not \
+            "the CA's subject name {:?} has repeated or multi-valued attributes, which are not \
              supported: issue the certificates with openssl",
             self.chain.subject()
         ))

@@ -48,7 +48,7 @@ impl Expiry {
     pub(crate) fn describe(&self) -> String {
         let date = certificate::date(self.at);
         match &self.issuer {
-            Some(issuer) => format!("{date} (the expiry date of its CA {issuer:?})"),
+            Some(issuer) => format!("{date} (the expiry date of the issuing CA {issuer:?})"),
             None => date,
         }
     }

@@ -230,7 +230,7 @@ fn without_pair(folder: &Path) -> Error {
         0 => "node.crt, client.crt or tls.crt is missing (see docs/security.md)".to_owned(),
         1..=SHOWN_MAX => format!("use {}", good.join(" or ")),
         _ => format!(
-            "use {} or another certificate directory in the same place",
+            "use a directory that contains a certificate, such as {}",
             good[..SHOWN_MAX].join(" or ")
         ),
     };

@@ -15,8 +15,8 @@ use crate::wire::reason::{Reason, readable};
 
 const KEYS: &str = "use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
-const SIGNATURES: &str =
-    "have it signed with ECDSA (SHA-256 or SHA-384), Ed25519, or RSA (SHA-256 or stronger)";
+const SIGNATURES: &str = "have the certificate signed with ECDSA (SHA-256 or SHA-384), Ed25519, or \
+                          RSA (SHA-256 or stronger)";
 
 /// Describes what is wrong with the certificate of either end.
 pub(super) fn fault(error: &Error) -> String {
@@ -44,15 +44,15 @@ pub(super) fn fault(error: &Error) -> String {
             ..
         } => {
             let name = Oid::from_der(id).map_or("unknown".to_owned(), |(_, oid)| name_of(&oid));
-            invalid(&format!("its signature algorithm ({name}) is not supported: {SIGNATURES}"))
+            invalid(&format!("the signature algorithm ({name}) is not supported: {SIGNATURES}"))
         }
         CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            invalid(&format!("the key algorithm of its CA is not supported: {KEYS}"))
+            invalid(&format!("the issuing CA uses a key algorithm that is not supported: {KEYS}"))
         }
         CertificateError::BadEncoding => invalid("it is not valid X.509"),
-        CertificateError::Other(rule) => {
-            invalid(&format!("it violates an X.509 rule ({rule}): check it with `openssl verify`"))
-        }
+        CertificateError::Other(rule) => invalid(&format!(
+            "X.509 validation failed ({rule}): check the certificate with `openssl verify`"
+        )),
         fault => invalid(&fault.to_string()),
     }
 }

@@ -67,7 +67,8 @@ const HANDSHAKES_MAX: usize = 64;
 pub const NOTICE: Duration = Duration::from_hours(30 * 24);
 
 /// The remedy for that expiry. On any other machine, `certs make` would create a new authority.
-pub(crate) const RENEW: &str = "renew it on the machine that has the CA key (see docs/security.md)";
+pub(crate) const RENEW: &str =
+    "renew the certificate on the machine that has the CA key (see docs/security.md)";
 
 /// Whether connections without TLS are allowed, for a process that has a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -149,22 +149,23 @@ fn blocks(text: &str) -> Vec<Block<'_>> {
 fn describe(content: &[u8], blocks: &[Block<'_>], command: &str) -> String {
     /// The first byte of every structure in DER.
     const SEQUENCE: u8 = 0x30;
-    let convert = |flags| format!("convert it with `openssl {command}{flags} -in FILE -out NEW`");
+    let convert =
+        |flags| format!("convert the file with `openssl {command}{flags} -in FILE -out NEW`");
     match (blocks.first().map(|block| block.label), content) {
         (Some("PKCS7"), _) => {
-            "it is a PKCS #7 bundle: unpack it with `openssl pkcs7 -print_certs`".to_owned()
+            "the file is a PKCS #7 bundle: unpack it with `openssl pkcs7 -print_certs`".to_owned()
         }
         (Some("TRUSTED CERTIFICATE" | "X509 CERTIFICATE"), _) if command == "x509" => {
-            format!("it is in an OpenSSL-specific format: {}", convert(""))
+            format!("the file is in an OpenSSL-specific format: {}", convert(""))
         }
         (Some(label), _) => {
-            format!("its PEM block has the label {:?} instead", &label[..label.len().min(40)])
+            format!("the file's first PEM block has the label {:?}", &label[..label.len().min(40)])
         }
         (None, []) => "the file is empty".to_owned(),
         (None, [SEQUENCE, ..]) if !content.is_ascii() => format!(
-            "it is binary, not PEM: {} (for a .pfx file, use `openssl pkcs12`)",
+            "the file is binary, not PEM: {} (for a .pfx file, use `openssl pkcs12`)",
             convert(" -inform der")
         ),
-        (None, _) => format!("it is not a PEM file (no line starts with {})", BEGIN.trim_end()),
+        (None, _) => format!("this is not a PEM file (no line starts with {})", BEGIN.trim_end()),
     }
 }

@@ -195,7 +195,7 @@ impl Tls {
         let expiry = &state.credentials.expiry;
         let ends = if expiry.at <= now { "expired" } else { "expires" };
         let remedy = match expiry.issuer {
-            Some(_) => "renew or replace that CA (see docs/security.md)",
+            Some(_) => "renew or replace the issuing CA's certificate (see docs/security.md)",
             None => RENEW,
         };
         (expiry.at <= now + NOTICE).then(|| {

@@ -264,7 +264,7 @@ fn the_earliest_expiry_in_the_chain_counts() {
         let tls = read(root, middle).expect("a certificate");
         assert!(tls.ends() > after(days - 1) && tls.ends() <= after(days), "{whose}");
         let warning = tls.warning(SystemTime::now()).expect("a warning");
-        assert!(warning.contains(&format!("of its CA \"CN={whose}\"")), "{warning}");
+        assert!(warning.contains(&format!("of the issuing CA \"CN={whose}\"")), "{warning}");
     }
     assert!(read(200, 200).expect("a certificate").ends() > after(99));
     for (root, middle, whose) in [(200, -2, "CN=Middle"), (-2, 200, "CN=Root")] {

@@ -287,7 +287,9 @@ impl RequestHandler {
         let state = self.shared.jobs.call(0, |node| node.state_hashes()).await?;
         let Some((mut hashes, current)) = state else {
             return Some(Err(
-                "this node currently has no state, so it cannot report a state hash".to_owned()
+                "this node currently has no copy of the replicated state, so it cannot report a \
+                 state hash"
+                    .to_owned(),
             ));
         };
         // The state may be large, and hashing it here would stall the runtime's other connections.

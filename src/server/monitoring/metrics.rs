@@ -74,7 +74,7 @@ impl Scrape {
     fn write(&self, page: &mut MetricsPage<'_>) -> fmt::Result {
         page.group(
             "indelible_info",
-            "Information about the binary and the node, as labels.",
+            "Information about the binary and the node, reported in the labels.",
             MetricType::Gauge,
         )?
         .value(&self.labels, 1u64)?;
@@ -138,7 +138,7 @@ fn leading(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     page.gauge("indelible_view", "Latest view (leadership term) known to this node.", view)?;
     page.gauge(
         "indelible_configuration",
-        "Sequence number of the latest membership change. `indelible_view` restarts after each \
+        "Sequence number of the latest membership change. `indelible_view` is reset by each \
          change.",
         u64::from(configuration),
     )?;
@@ -170,7 +170,8 @@ fn log(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     let damage = stats.damage;
     page.gauge(
         "indelible_history_damaged",
-        "Number of corrupted parts of the history that are waiting for an intact copy.",
+        "Number of corrupted parts of the history that this node will repair when it obtains an \
+         intact copy.",
         damage.waiting,
     )?;
     page.gauge(
@@ -313,7 +314,8 @@ fn limits(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     let help =
         "1 if this node is the leader and is rejecting new messages because disks are almost full.";
     page.gauge("indelible_refuses_history", help, u64::from(stats.refuses_history))?;
-    let help = "Fraction of a replicated state table's capacity that is in use (1 means full).";
+    let help =
+        "How full each size-limited table in the replicated state is, from 0 (empty) to 1 (full).";
     page.group("indelible_table_fill_ratio", help, MetricType::Gauge)?
         .values("table", stats.tables.iter().map(|table| (table.name, table.ratio())))
 }
@@ -338,8 +340,8 @@ fn clocks(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     };
     page.gauge(
         "indelible_retention_waiting_step_seconds",
-        "Total forward jump of the cluster's clock (log time), in seconds, that retention still \
-         ignores when it computes the age of the history.",
+        "Seconds by which the cluster's clock (log time) has jumped forward. Retention does not \
+         yet count this time toward the age of the history.",
         step_ms as f64 / 1000.0,
     )?;
     let help = "1 if the retention policy is suspended after a restore.";

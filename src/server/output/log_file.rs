@@ -246,7 +246,9 @@ impl LogFile {
         }
         let file = open_to_append(&path)?;
         if length(&file).map_err(failed)? > 0 {
-            return Err(failed(io::Error::other("the new file at this path is not empty")));
+            return Err(failed(io::Error::other(
+                "the log file was replaced by a file that is not empty",
+            )));
         }
         self.file = file;
         (self.torn, self.lost_start, self.begun) = (None, None, None);
@@ -323,7 +325,10 @@ impl LogFile {
         let damaged = length(&self.file).map_err(failed)?.saturating_sub(from);
         let saved = match damaged_part::save_copy(&self.file, &self.path, from) {
             Ok((copy, bytes)) => {
-                format!("copied {bytes} bytes of the previous contents to {}", copy.display())
+                format!(
+                    "copied {bytes} bytes of the file's previous contents to {}",
+                    copy.display()
+                )
             }
             // The file might belong to somebody else, so never truncate it without a copy.
             Err(error) if self.lost_start == Some(LostStart::Fragment) => {
@@ -333,13 +338,13 @@ impl LogFile {
                 );
                 return Err(failed(io::Error::other(why)));
             }
-            Err(error) => format!("could not save a copy of the previous contents: {error}"),
+            Err(error) => format!("could not save a copy of the file's previous contents: {error}"),
         };
         self.file.set_len(from).map_err(failed)?;
         tracing::warn!(
             target: LOG_TARGET,
             "log file {} is corrupted, possibly by a power failure or a bit flip. Rewriting \
-             {damaged} bytes at offset {from} from the store; {saved}",
+             {damaged} bytes, starting at offset {from}, with data from the store; {saved}",
             self.path.display()
         );
         (self.held, self.torn, self.lost_start) = (None, None, None);

@@ -160,8 +160,8 @@ impl Writer {
             Ok(false) => {
                 tracing::info!(
                     target: LOG_TARGET,
-                    "asked to reopen the log file, but it has not been rotated; continuing to \
-                     append to it"
+                    "received a request to reopen the log file, but the file has not been rotated; \
+                     continuing to append to it"
                 )
             }
             Err(error) => tracing::warn!(

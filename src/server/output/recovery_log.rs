@@ -106,7 +106,7 @@ impl RecoveryLog {
             if self.repair_logged.take().is_some() {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "recovered the slots that were lost with a corrupted file"
+                    "recovered the slots that were lost because a file was corrupted"
                 );
             }
             return;
@@ -115,8 +115,8 @@ impl RecoveryLog {
             self.repair_logged = Some(Instant::now());
             tracing::warn!(
                 target: LOG_TARGET,
-                "slots {}..{} were lost with a corrupted file. This node can vote, but cannot \
-                 become the leader until it has recovered them from another member; {}",
+                "slots {}..{} were lost because a file was corrupted. This node can vote, but \
+                 cannot become the leader until it has recovered them from another member; {}",
                 node.applied().0,
                 node.replica().state().trimmed().0,
                 fetching(node)
@@ -128,7 +128,10 @@ impl RecoveryLog {
         let replica = node.replica();
         if !replica.ends_before_snapshot() {
             if self.short_log_logged.take().is_some() {
-                tracing::warn!(target: LOG_TARGET, "the log caught up with the snapshot");
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "the log caught up with the snapshot; no longer waiting for missing slots"
+                );
             }
             return;
         }
@@ -187,7 +190,7 @@ impl RecoveryLog {
             );
         }
         let needed = config.recovery_quorum();
-        let no_vote = "this store replaces a lost store and cannot vote yet";
+        let no_vote = "this store replaces a lost store, so this node cannot vote yet";
         let has = match self.responders.len() {
             0 => "none has responded yet".to_owned(),
             1 => format!("{} has responded", names(&self.responders)),
@@ -207,8 +210,8 @@ impl RecoveryLog {
                 false => String::new(),
             };
             return format!(
-                "{no_vote}: it needs responses from {needed} voting members, and {has}; waiting \
-                 for {any}{rest}{cause}"
+                "{no_vote}: the node needs responses from {needed} voting members, and {has}; \
+                 waiting for {any}{rest}{cause}"
             );
         }
         let (decided, comes) = (node.replica().decided(), fetching(node));

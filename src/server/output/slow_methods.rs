@@ -77,8 +77,8 @@ impl Timer {
                 method,
                 millis,
                 "`StateMachine::{method}` blocked this node for {millis} ms (the election timeout \
-                 is {election} ms). A node sends no heartbeats during a call. Split the work into \
-                 shorter calls, or raise the timeout"
+                 is {election} ms). A node sends no heartbeats while a state machine method is \
+                 running. Split the work into shorter calls, or raise the timeout"
             );
         }
         result

@@ -80,8 +80,9 @@ impl StatusLog {
             self.disputes.insert(peer, Instant::now());
             tracing::warn!(
                 target: LOG_TARGET,
-                "a process running as node {} contradicts this node's store: check whether either \
-                 node is running from a clone or an old disk image",
+                "a process running as node {} reported votes or decisions that conflict with this \
+                 node's store: check whether either node is running from a clone or an old disk \
+                 image",
                 peer.0
             );
         }
@@ -138,10 +139,10 @@ impl StatusLog {
             tracing::warn!(
                 target: LOG_TARGET,
                 count,
-                "this node needs another snapshot: the sender trimmed the slots that follow the \
-                 previous snapshot before this node could fetch them. If this keeps happening, \
-                 raise --log-bytes on all members, upgrade the sender if it runs 0.4.0 or earlier, \
-                 or reduce the write rate"
+                "this node needs another snapshot: it received one, but the sender removed the \
+                 subsequent slots from its log before this node could fetch them. If this keeps \
+                 happening, raise --log-bytes on all members, upgrade the sender if it runs 0.4.0 \
+                 or earlier, or reduce the write rate"
             );
         }
     }
@@ -159,9 +160,9 @@ impl StatusLog {
                     target: LOG_TARGET,
                     from,
                     held,
-                    "this witness's log has grown to {held} slots because too few replicas have \
-                     included them in a snapshot; check whether a replica is down. Copying the \
-                     snapshot and archive from node {from}"
+                    "this witness's log has grown to {held} slots because slots cannot be removed \
+                     until enough replicas have saved them in a snapshot; check whether a replica \
+                     is down. Copying the snapshot and archive from node {from}"
                 );
             }
             Some(NodeId(from)) => tracing::info!(
@@ -190,10 +191,10 @@ pub(crate) fn log_difference(difference: &Difference) {
             peer = node,
             from = difference.from.0,
             to = difference.to.0,
-            "the state of node {node} differs from that of a majority, including this node \
-             ({difference}). Node {node} may return wrong results, and is expected to shut down \
-             automatically. If that node runs a different binary, the service may have changed \
-             without a new version"
+            "the state of node {node} differs from that of a majority of the members \
+             ({difference}). This node is in the majority. Node {node} may return wrong results, \
+             and is expected to shut down automatically. If that node runs a different binary, the \
+             service may have changed without a new version"
         );
     }
 }

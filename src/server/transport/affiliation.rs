@@ -98,8 +98,8 @@ pub(super) fn describe_stranger(theirs: &Introduction, mine: &Introduction) -> S
     // A different backup or list of members is the more exact cause, and has its own remedy.
     theirs.conflict(mine).unwrap_or_else(|| {
         format!(
-            "it belongs to {}, but this node belongs to {}. Either an address points to a \
-             different cluster with the same name, or one of the two stores was wiped",
+            "the other node belongs to {}, but this node belongs to {}. Either an address points \
+             to a different cluster with the same name, or one of the two stores was wiped",
             theirs.evidence().describe(),
             mine.evidence().describe()
         )

@@ -354,7 +354,8 @@ async fn read_messages(
         if envelope.from != from || envelope.to != me.node {
             let (one, two) = (envelope.from, envelope.to);
             return Err(format!(
-                "received a message from {one} to {two} on the connection from {from}"
+                "received a misrouted message (sender {one}, recipient {two}) on the connection \
+                 from {from}"
             ));
         }
         if !sink.take(Event::Message(envelope), bytes.len()).await {

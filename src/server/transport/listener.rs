@@ -59,14 +59,15 @@ pub async fn listen_to_others(address: &str, are_others: bool) -> Result<TcpList
     if !are_others {
         tracing::warn!(
             target: LOG_TARGET,
-            "{address} resolves to {candidate} on this machine, which other machines cannot reach. \
-             Pass --listen 0.0.0.0:{port} to accept their connections"
+            "{address} resolves to {candidate}, a loopback address that other machines cannot \
+             reach. Pass --listen 0.0.0.0:{port} to accept their connections"
         );
         return bind_first(address, resolved);
     }
     tracing::info!(
         target: LOG_TARGET,
-        "{address} resolves to {candidate} on this machine; listening on all addresses instead"
+        "{address} resolves to {candidate}, a loopback address that other machines cannot reach; \
+         listening on all addresses instead"
     );
     let all = [(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()];
     bind_first(address, all)

@@ -268,7 +268,9 @@ impl Dialler {
                     }
                 }
                 Some(Ok(Answer::Replaced(by))) => {
-                    self.log_failure(format!("{BY_PEER}a newer store of this node exists"));
+                    self.log_failure(format!(
+                        "{BY_PEER}this node's store has been replaced by a newer one"
+                    ));
                     if by > self.me.incarnation {
                         self.book.record_other_store(self.peer.id);
                         self.book.record_replaced(by);

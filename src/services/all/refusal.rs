@@ -28,8 +28,8 @@ pub(crate) enum Refusal {
     #[error("a moderator has blocked this name or browser; only a moderator can lift the block")]
     NameBlocked,
     #[error(
-        "the name is not registered, or a moderator has freed it; join the chat room with this \
-         name again, if the room accepts new names"
+        "the name is not registered, or a moderator has removed its registration; join the chat \
+         room with this name again, if the room accepts new names"
     )]
     NotClaimed,
     #[error(
@@ -49,8 +49,8 @@ pub(crate) enum Refusal {
     )]
     HiddenQuota,
     #[error(
-        "the chat room has reached its limit of messages hidden by their authors; ask a moderator \
-         to hide this message"
+        "the chat room has reached its limit on how many messages authors can hide; ask a \
+         moderator to hide this message"
     )]
     TooManyHidden,
     #[error(
@@ -64,7 +64,7 @@ pub(crate) enum Refusal {
     )]
     KeyReused,
     #[error(
-        "this name has reached its limit of {KEYS_PER_NAME_MAX} idempotency keys in \
+        "this user has reached the limit of {KEYS_PER_NAME_MAX} idempotency keys in \
          {KEY_TTL_MINUTES} minutes; retry later, or omit the key"
     )]
     KeyQuota,
@@ -85,7 +85,7 @@ pub(crate) enum Refusal {
         "the poll duration must be between 1 millisecond and 30 days; omit it for no time limit"
     )]
     BadDuration,
-    #[error("this name already has {OPEN_POLLS_PER_NAME_MAX} open polls; close one first")]
+    #[error("this user already has {OPEN_POLLS_PER_NAME_MAX} open polls; close one first")]
     PollQuota,
     #[error(
         "the chat room has reached its limit of {OPEN_POLLS_MAX} open polls; a poll must close \
@@ -98,7 +98,7 @@ pub(crate) enum Refusal {
     PollClosed,
     #[error("the poll has no such choice")]
     NoSuchChoice,
-    #[error("this name has already voted in this poll")]
+    #[error("this user has already voted in this poll")]
     NameHasVoted,
     #[error(
         "the open polls have reached their combined limit of {VOTES_MAX} votes; a poll must close \
@@ -107,11 +107,14 @@ pub(crate) enum Refusal {
     TooManyVotes,
     #[error("only the poll's creator or a moderator may close it")]
     NotAsker,
-    #[error("a moderator has closed the chat room to new names; ask a moderator to reopen it")]
+    #[error(
+        "a moderator has closed the chat room to new names; ask a moderator to allow new users to \
+         join"
+    )]
     ClosedToNewNames,
     #[error(
-        "this browser already has {NAMES_PER_BROWSER_MAX} names; use one of them, or ask a \
-         moderator to free one"
+        "this browser already has {NAMES_PER_BROWSER_MAX} names registered; use one of them, or \
+         ask a moderator to free one"
     )]
     BrowserQuota,
     #[error("this name is not in use; check the list of names")]
@@ -119,8 +122,8 @@ pub(crate) enum Refusal {
     #[error("the author of this message no longer holds that name, so there is no one to block")]
     AuthorLeft,
     #[error(
-        "the chat room has reached its limit of {HIDDEN_AUTHORS_MAX} hidden authors; truncate old \
-         history with `indelible retention`"
+        "the chat room has reached its limit of {HIDDEN_AUTHORS_MAX} authors whose messages are \
+         all hidden; truncate old history with `indelible retention`"
     )]
     TooManyHiddenAuthors,
     #[error("the notice is longer than {NOTICE_BYTES_MAX} bytes; shorten it")]

@@ -51,7 +51,7 @@ const TEXTS: &[(&str, &str)] = &[
         Reason::TooManyWitnesses.text(),
         "{some} of {all} members would be {noun..}, but every majority must include a replica",
     ),
-    (Reason::Busy.text(), "another change is in progress"),
+    (Reason::Busy.text(), "another membership change or leadership transfer is in progress"),
     (Reason::Rejoining.text(), "node {node} is still rejoining: wait for it to finish"),
     (
         Reason::FetchingSnapshot.text(),
@@ -71,12 +71,18 @@ const TEXTS: &[(&str, &str)] = &[
     ),
     // The texts of `rsm::Caller`, `Impossible`, `Unchanged` and `NoSuccessor`.
     (
+        "only admins may speak under another name, such as {name..} is none (admins: {admins..})",
+        "only admins may act on behalf of another user, such as {name..} is not an admin (admins: \
+         {admins..})",
+    ),
+    (
         "only admins may {what..} is none (admins: {admins..})",
         "only admins may {what..} is not an admin (admins: {admins..})",
     ),
     (
         "node {node} joins as a {kind}: go on {with} --witness, or remove it first",
-        "node {node} is already joining as a {kind}: continue {with} --witness, or remove it first",
+        "node {node} is already joining as a {kind}: run the command again {with} --witness, or \
+         remove the node first",
     ),
     (
         "node {node} is no member: members {all..}",

@@ -225,7 +225,10 @@ impl Check {
                 Contact::Failed(why) => Reason::parse(why),
                 Contact::Awaited | Contact::Reached => None,
             });
-            let cause = format!("this node cannot connect to a majority ({})", failures.join("; "));
+            let cause = format!(
+                "this node cannot connect to a majority of the members ({})",
+                failures.join("; ")
+            );
             return (cause, reasons.min_by_key(|reason| reason.kind()));
         };
         let dialled = Probe::dial(address, &self.me.cluster, ANSWER_TIMEOUT).await;
@@ -233,8 +236,9 @@ impl Check {
         let here = match dialled {
             Ok(probe) => format!("that address reaches node {}", probe.node().0),
             Err(_) if reason == Some(Reason::NotJoined) => {
-                "the address is reachable, so either a firewall is blocking the other members, or \
-                 the address is a loopback address or resolves to a different machine for them"
+                "the address is reachable. A firewall may be blocking the other members, the \
+                 address may be a loopback address, or the other members may resolve it to a \
+                 different machine"
                     .to_owned()
             }
             Err(error) => error.to_string(),

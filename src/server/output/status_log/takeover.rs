@@ -44,7 +44,8 @@ fn findings(takeover: &Takeover) -> Vec<String> {
     }
     if !takeover.noops.is_empty() {
         lines.push(format!(
-            "the new leader filled {} with a no-op: the promises contained no command to preserve",
+            "the new leader filled {} with a no-op: the promises reported no previously accepted \
+             command to preserve",
             slots(&takeover.noops)
         ));
     }

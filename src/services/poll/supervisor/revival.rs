@@ -103,7 +103,7 @@ impl Revival {
             let obstacle = match running {
                 Some(running) => Some(running),
                 None if launch.store.join(STOPPED).exists() => Some(
-                    "it was stopped deliberately. Start the node manually if you need it"
+                    "the node was stopped deliberately. Start it manually if you need it"
                         .to_owned(),
                 ),
                 None => obstacle(cluster, me, *node, failed, &launch.store).await,
@@ -178,7 +178,8 @@ async fn obstacle(
         let Some((_, silence)) = silence else { continue };
         if Duration::from_millis(*silence) < failure_timeout(cluster) {
             return Some(format!(
-                "node {} can still reach that node, so only the link from this member is down",
+                "node {} can still reach the backup, so only the network link between this member \
+                 and the backup is down",
                 other.id.0
             ));
         }
@@ -192,8 +193,8 @@ async fn obstacle(
         Ok(false) => {
             let store = store.display();
             Some(format!(
-                "its store {store} is in use, so its process still exists; either the network link \
-                 is down or the process is suspended"
+                "the backup's store {store} is in use, so its process still exists; either the \
+                 network link is down or the process is suspended"
             ))
         }
         Err(error) => Some(error.to_string()),
