@@ -24,6 +24,10 @@
 //! | all | `actions` | describes a message with the values that the source has |
 //! | | `narration` | makes the sentences |
 //! | | `moment` | defines the format that the page reads |
+//!
+//! The outcome of a real run lists a request that no leader has proposed only if the master sent
+//! it. `local` records each member in `DIR/node-N.replay`, until the run ends or the next one
+//! starts.
 
 mod actions;
 pub mod book;

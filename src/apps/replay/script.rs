@@ -1,4 +1,7 @@
 //! The language of the scenes: commands that drive a cluster by hand.
+//!
+//! In the `cluster` command, `window`, `slots` and `chunk` set the leader's limits, and `skip`
+//! lists the slots that the first leader leaves empty.
 
 use std::collections::VecDeque;
 use std::error::Error;

@@ -118,7 +118,7 @@ async fn statuses() -> Result<(), Failed> {
     fails(&node, MISSING, "no store here")?;
     fails("inspect new", MISSING, "no store here")?;
     fails("status -fcluster.toml", UNAVAILABLE, "no quorum")?;
-    let too_few = "--f 1 requires a cluster size of 3, but \"room\" has 1";
+    let too_few = "--f 1 requires a cluster size of 3, but the size of cluster \"room\" is 1";
     fails("status --cluster=cluster.toml --f=1", CONFIG, too_few)?;
     fails(&format!("{format} --ballast=4000000"), USAGE, "at least 16777216 bytes, or 0 for none")?;
     cluster.offline(&format!("{format} --ballast=0")).run()?.success()?;

@@ -355,7 +355,7 @@ async fn ending_certificate() -> Result<(), Failed> {
         lock.args(["--", "true"]);
         for mut command in [cluster.command("status --certs=own"), lock] {
             let err = command.run_async().await?.err;
-            let found = err.matches("renew it on the machine that has the CA key").count();
+            let found = err.matches("certificate on the machine that has the CA key").count();
             assert_eq!(found, warnings, "{err}");
         }
     }

@@ -48,7 +48,7 @@ fn interrupted() -> Result<(), Failed> {
     let texts = [
         "line 2: crashServer 2",
         "The master kills node 2.",
-        "Node 2 goes down because of crashServer.",
+        "Node 2 is killed by the crashServer command.",
         "there is no server 7",
         r#""value":"0: \u003c/script>""#,
         "The master is interrupted",

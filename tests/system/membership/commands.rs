@@ -109,7 +109,7 @@ async fn join() -> Result<(), Failed> {
     let (address, taken) = (isolation::address(ports.port(0)), cluster.address(NodeId(1)));
     let cases = [
         (4, &*address, USAGE, "the next node ID is 3, not 4. Node IDs are never reused"),
-        (1, &*address, USAGE, "node 1 is already a member. If its disk is lost, "),
+        (1, &*address, USAGE, "node 1 is already a member. If that member has lost its disk, "),
         (3, taken, UNAVAILABLE, "is in use"),
     ];
     for (id, address, status, expected) in cases {
@@ -159,7 +159,7 @@ async fn refusals() -> Result<(), Failed> {
     cluster.kill(NodeId(dead));
     sleep(Duration::from_secs(1)).await;
     let why = refused(&cluster, &format!("remove {other}"), UNAVAILABLE).await?;
-    let expected = format!("node {dead} is not responding. Start it first, or check its network");
+    let expected = format!("node {dead} is not responding. Start that node first, or check its");
     assert!(why.contains(&expected), "{why}");
     cluster.kill(NodeId(other));
     sleep(Duration::from_secs(1)).await;

@@ -182,7 +182,7 @@ async fn old_images() -> Result<(), Failed> {
     cluster.start(two)?;
     for node in [zero, one] {
         let (status, line) = cluster.wait_for_exit(node).await?;
-        assert!(cluster.log(node).contains("running as node 2 contradicts this node's store"));
+        assert!(cluster.log(node).contains("running as node 2 reported votes or decisions that"));
         let is_neutral = line.contains("`indelible audit ") && !line.contains("replace");
         assert!(status == DISK && is_neutral, "{status}: {line}");
     }

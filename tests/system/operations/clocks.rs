@@ -118,7 +118,7 @@ async fn set_back() -> Result<(), Failed> {
     let _voter = silent_voter(&leaping.cluster).await?;
     leaping.set_ahead(false)?;
     output(&leaping.cluster, "poll open Lunch? --for 1s")?;
-    leaping.reports("log time is 365 days ahead", "log_time_ahead").await?;
+    leaping.reports("(log time) is 365 days ahead", "log_time_ahead").await?;
 
     let cluster = &mut leaping.cluster;
     cluster.shut_down(FIRST).await?;

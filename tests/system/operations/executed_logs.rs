@@ -115,7 +115,7 @@ fn files() -> Result<(), Failed> {
     for (logs, status, words) in [
         ("whole same", 0, "identical: 3 lines"),
         ("whole short same", 0, "short is 1 line behind (2 lines in common, hash "),
-        ("whole torn", 0, "unfinished line of 3 bytes at the end not counted"),
+        ("whole torn", 0, "ignored an incomplete last line of 3 bytes"),
         ("whole other", 1, "differ: the first line that is not the same is line 2"),
         ("short other whole", 1, "other: 2 b: y"),
         ("whole double", 1, "is line 3"),
@@ -291,7 +291,7 @@ async fn holes() -> Result<(), Failed> {
         cluster.wait_for_log(node, &saved).await?;
     }
     cluster.shut_down(node).await?;
-    cluster.offline("audit --trace trace").run()?.prints(0, "lines after holes not checked")?;
+    cluster.offline("audit --trace trace").run()?.prints(0, "lines in or after corrupted")?;
     Ok(())
 }
 

@@ -270,7 +270,7 @@ async fn close_cycle(file: &Path, how: &str) -> Result<(), Failed> {
     assert_eq!(held.lines().count(), 4, "markers are not listed: {held}");
     let refused = c.end()?;
     let cycle = "deadlock: in-c waits for \"a\", held by a, whose command waits for \"b\", held \
-                 by b, whose command waits for \"c\", held by c, under which this command runs";
+                 by b, whose command waits for \"c\", held by c, the session that runs this";
     assert!(String::from_utf8_lossy(&refused.stderr).contains(cycle), "{refused:?}");
     assert_eq!(refused.status.code(), Some(exit::BUSY));
     assert!(b.end()?.status.success() && a.end()?.status.success());

@@ -220,7 +220,7 @@ async fn stopped() -> Result<(), Failed> {
     pair.cluster.stop(SECOND);
     pair.announced(&Roles::new(1, FIRST.0, &[])).await?;
     let store = pair.cluster.store(SECOND);
-    pair.cluster.wait_for_log(FIRST, &format!("its store {} is in use", store.display())).await?;
+    pair.cluster.wait_for_log(FIRST, &format!("'s store {} is in use", store.display())).await?;
     stream.more(3).await?;
     sleep(ELECTION_TIMEOUT * 2).await;
     assert_eq!(pair.holder(SECOND), Some(process), "it is the one that was stopped");
@@ -240,7 +240,7 @@ async fn on_purpose() -> Result<(), Failed> {
     process.signal(Signal::TERM);
     pair.announced(&Roles::new(1, FIRST.0, &[])).await?;
     pair.cluster
-        .wait_for_log(FIRST, "node 1 was not restarted: it was stopped deliberately")
+        .wait_for_log(FIRST, "node 1 was not restarted: the node was stopped deliberately")
         .await?;
     assert_eq!(pair.running(SECOND), None);
     // The kill only removes the harness's record of the old process.

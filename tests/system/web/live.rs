@@ -127,7 +127,7 @@ async fn breaks() -> Result<(), Failed> {
     browser.command("Emulation.clearDeviceMetricsOverride", &json!({}))?;
 
     click(&browser, "Kill all")?;
-    browser.wait_for(&banner("0 of 5 nodes are up. Writes are blocked until 3 are up."))?;
+    browser.wait_for(&banner("0 of 5 nodes are up. Writes are blocked until 3 nodes are up."))?;
     browser.wait_for("document.querySelectorAll('#grid tr.down').length === 5")?;
     let shown = browser.run(include_str!("live.js"))?;
     for node in 0..5 {

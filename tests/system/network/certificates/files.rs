@@ -126,7 +126,7 @@ async fn authorities() -> Result<(), Failed> {
         shell(&folder.join("certs"), &format!("{verify} sslserver node-*/node.crt"))?;
         shell(&folder.join("certs"), &format!("{verify} sslclient */node.crt */client.crt"))?;
         if script == intermediate {
-            let line = "(the expiry date of its CA \"CN=Middle\") (199 days left)";
+            let line = "(the expiry date of the issuing CA \"CN=Middle\") (199 days left)";
             run(folder, "certs show certs/node-0")?.prints(0, line)?;
         }
     }
@@ -173,9 +173,9 @@ async fn unsupported() -> Result<(), Failed> {
     let cases = [
         (
             "sign -extfile ext -sha512",
-            "tls.crt: the certificate is invalid: its signature algorithm",
+            "tls.crt: the certificate is invalid: the signature algorithm",
         ),
-        ("sign -extfile ext -sha1", "is not supported: have it signed with"),
+        ("sign -extfile ext -sha1", "is not supported: have the certificate signed with"),
         ("echo keyUsage=digitalSignature >ext; sign -extfile ext", "DNS name in subjectAltName"),
         ("sign", "subjectAltName"),
         ("echo 1.2.3=critical,DER:0500 >>ext; sign -extfile ext", "critical extension 1.2.3 is"),
@@ -189,8 +189,8 @@ async fn unsupported() -> Result<(), Failed> {
         ),
         (&format!("{encrypt}; mv key tls.key"), "tls.key: the key is encrypted with a passphrase"),
         (&format!("{encrypt} -traditional; mv key tls.key"), "encrypted with a passphrase"),
-        ("openssl x509 -in ca.crt -outform der -out der; mv der ca.crt", "it is binary, not PEM"),
-        ("cp csr tls.crt", "tls.crt: not a certificate: its PEM block has the label"),
+        ("openssl x509 -in ca.crt -outform der -out der; mv der ca.crt", "is binary, not PEM"),
+        ("cp csr tls.crt", "tls.crt: not a certificate: the file's first PEM block has the label"),
     ];
     let data = data()?;
     for (script, why) in cases {

@@ -204,7 +204,7 @@ async fn renew(
 fn rights(cluster: &TestCluster) -> Result<(), Failed> {
     let as_ann = |line| cluster.command(line).arg("--certs=certs/client-ann").run();
     chat(cluster, "--certs=certs/client-ann")?.success()?;
-    let why = "only admins may speak under another name, such as \"bob\"";
+    let why = "only admins may act on behalf of another user, such as \"bob\"";
     chat(cluster, "--certs=certs/client-ann --name=bob")?.fails(FORBIDDEN, why)?;
     as_ann("retention --before=1")?.fails(FORBIDDEN, "only admins may view or change")?;
     as_ann("handover")?.fails(FORBIDDEN, "only admins may transfer leadership")?;
