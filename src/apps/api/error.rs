@@ -113,7 +113,7 @@ impl Error {
     pub(super) fn events_gone(first: Slot) -> Error {
         let message = format!(
             "the retention policy has removed changes that this consumer has not read; \
-             {BEGIN_AGAIN} (the response also includes older events that were written with \
+             {BEGIN_AGAIN} (starting over also returns older events that were written with \
              keep=true)"
         );
         Error { message, ..Error::gone(first) }

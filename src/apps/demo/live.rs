@@ -115,7 +115,8 @@ pub async fn play(
         let port = address.port();
         writeln!(
             out,
-            "This link contains a key that enables the controls. Others can watch on port {port}."
+            "This link contains a key that enables the controls. Anyone who can reach port {port} \
+             can watch without the key."
         )?;
     }
     let file = live.cluster.cluster_file();

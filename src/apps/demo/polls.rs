@@ -116,8 +116,8 @@ impl<W: Write> PollDemo<'_, W> {
         self.revived = Some(Revived::on(&self.cluster, primary)?);
         writeln!(
             self.out,
-            "  Both nodes run on the same host, so the new primary restarted the old one.\n  The \
-             old primary caught up and rejoined as the backup, without a view change:"
+            "  A primary can restart a failed peer on its own host, and the new one did so.\n  \
+             The old primary caught up and rejoined as the backup, without a view change:"
         )?;
         self.show("status")?;
         Ok(())
@@ -145,8 +145,8 @@ impl<W: Write> PollDemo<'_, W> {
         .await?;
         writeln!(
             self.out,
-            "  The paused backup still holds the lock on its data directory, so the primary does \
-             not start a second process.\n  After SIGCONT, the backup rejoins:"
+            "  The backup's data directory is still locked, so the primary does not start a second \
+             process for it.\n  After SIGCONT, the backup rejoins:"
         )?;
         kill_process(backup, Signal::CONT).map_err(std::io::Error::from)?;
         self.wait_for_status("the backup to rejoin", has_backup).await?;

@@ -47,7 +47,7 @@ fn commands(text: &str) -> Result<String, String> {
         if is_output && (word.starts_with(['#', '(']) || COMMANDS.contains(&word)) {
             return Err(format!(
                 "line {number}: the lines after `---` are treated as recorded output and are not \
-                 run; remove the `---`, or add an empty line after it"
+                 run; remove the `---`, or end the output with an empty line"
             ));
         }
         // A script from a web page may have no-break spaces.

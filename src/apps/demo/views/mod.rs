@@ -153,8 +153,8 @@ pub async fn play(
     let (f, replicas) = (options.f, step_cluster::replicas(options));
     writeln!(
         out,
-        "Each step starts a new cluster of {replicas} nodes, of which f = {f} may fail, and {} \
-         clients that keep\nsending messages. A view is the period during which one node is the \
+        "Each step starts a new cluster of {replicas} nodes, of which f = {f} may fail. {} \
+         clients keep\nsending messages. A view is the period during which one node is the \
          primary (the leader).",
         super::harness::CLIENTS
     )?;

@@ -73,8 +73,8 @@ impl Person {
     pub(super) fn check_browser(&self) -> Result<(), String> {
         let Some(name) = &self.restrictions.blocked else { return Ok(()) };
         Err(format!(
-            "This browser is blocked because it was used by “{name}”, who is blocked. Ask a \
-             moderator to free that name by removing its registration."
+            "This browser is blocked because it was used by “{name}”, who is blocked. To unblock \
+             the browser, ask a moderator to free that name."
         ))
     }
 
@@ -87,7 +87,7 @@ impl Person {
         }
         Err(format!(
             "This browser has already voted in this poll as “{name}”. To vote again from this \
-             browser, ask a moderator to free that name by removing its registration."
+             browser, ask a moderator to free that name."
         ))
     }
 }
