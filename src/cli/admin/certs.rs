@@ -309,7 +309,7 @@ impl From<Error> for Failure {
             Error::OtherCluster { .. } => Failure::new(
                 Status::Config,
                 format!(
-                    "{error}. If this cluster was restored from a backup of that cluster, set each \
+                    "{error}. If you restored your cluster from that cluster's backup, set each \
                      member's `tls_name` to the name in its certificate, and copy each member's \
                      certificate directory into the --out directory. For an unrelated cluster, \
                      pass a different directory with --out: `certs make` creates a new CA there, \

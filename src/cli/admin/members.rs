@@ -91,8 +91,8 @@ fn expect_id_of(path: &Path, args: &RemoteArgs, cluster: &Cluster) -> Result<(),
     let (_, Some(listed)) = given_id::read_file(path)? else { return Ok(()) };
     if let Some(given) = args.given_id().filter(|given| *given != listed) {
         let line = format!(
-            "{} has cluster ID {listed}, not {given} as expected: choose a different file for \
-             --write",
+            "{} has cluster ID {listed}, but the expected ID is {given}: choose a different file \
+             for --write",
             path.display()
         );
         return Err(Failure::new(Status::Config, line));

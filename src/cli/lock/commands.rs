@@ -66,8 +66,8 @@ pub(crate) struct LsArgs {
     /// List only the locks whose names begin with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     prefix: OsString,
-    /// List the locks that were revoked with `lock break` instead, showing when, by whom and why
-    /// each was revoked
+    /// List past uses of `lock break` rather than held locks: which lock was revoked, when, by whom
+    /// and why
     #[arg(long, env = "INDELIBLE_BREAKS")]
     breaks: bool,
     #[command(flatten)]

@@ -198,7 +198,7 @@ impl Output {
             holder_label: hold.label.clone(),
         };
         let line = format!(
-            "deadlock: \"{}\" is {}. That lock is held on behalf of this command, so the command \
+            "deadlock: \"{}\" is {}. The holder is an enclosing `lock` command, so this command \
              would wait for itself",
             harmless(name),
             hold_line(hold, None)

@@ -13,13 +13,13 @@ use crate::storage::wal::{Identity, Store};
 #[derive(clap::Args, Debug)]
 pub(super) struct InitArgs {
     /// Create the store if the directory does not contain one. Safe to pass at every start: a node
-    /// with a new store votes only after ALL other members have confirmed that they have no record
-    /// of this member using an earlier store
+    /// with a new store votes only after ALL other members have confirmed that they know of no
+    /// earlier store for this member
     #[arg(long, env = "INDELIBLE_INIT")]
     pub(super) init: bool,
-    /// If this member had a store but the directory no longer contains it, replace the lost store
-    /// as `indelible replace` does. An unmounted volume also counts as a lost store. A store that
-    /// is corrupted or was already replaced is first moved to DIR/set-aside, and is never deleted
+    /// Replace this member's store if it is lost, as `indelible replace` does. A store on an
+    /// unmounted volume also counts as lost. A store that is corrupted or was already replaced is
+    /// first moved to DIR/set-aside, and is never deleted
     #[arg(long, env = "INDELIBLE_REPLACE_LOST", requires = "init")]
     pub(super) replace_lost: bool,
     #[command(flatten)]

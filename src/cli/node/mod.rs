@@ -101,9 +101,8 @@ pub(super) struct NodeArgs {
 /// Flags for a running member.
 #[derive(clap::Args, Debug)]
 pub(super) struct RunArgs {
-    /// Address of this member, if it differs from the one in the cluster file. This member
-    /// announces the address to the other members, so pass this flag at every start until the
-    /// cluster files are updated
+    /// Address that this member announces to the other members, overriding the one in the cluster
+    /// file. Pass this flag at every start until the cluster files are updated
     #[arg(long, env = "INDELIBLE_ADDRESS", value_name = "HOST:PORT", value_parser = host_and_port)]
     pub(super) address: Option<String>,
     /// Local address to listen on, if the other members reach this one at a different address, for
@@ -139,9 +138,8 @@ pub(super) struct RunArgs {
     #[arg(default_value_t = Pace::default().snapshot_slots)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     snapshot_every: u64,
-    /// Number of extra slots to keep when compacting the log, so that a member that lags by up to
-    /// this many slots can catch up without a snapshot. The slots are counted back from the node's
-    /// second-newest snapshot
+    /// When compacting the log, keep this many slots before the node's second-newest snapshot. A
+    /// member that lags by up to this many slots can catch up without a snapshot
     #[arg(long, env = "INDELIBLE_MARGIN_SLOTS", value_name = "SLOTS")]
     #[arg(default_value_t = Pace::default().margin_slots)]
     margin_slots: u64,

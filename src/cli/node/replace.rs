@@ -54,8 +54,8 @@ pub(crate) struct ReplaceArgs {
     /// Node ID of the member, as listed in the cluster file
     #[arg(env = "INDELIBLE_ID")]
     id: u16,
-    /// Directory for the new store. It must not already contain a store, unless that store was
-    /// created by an earlier `replace`, or was created by `node --init` and is still empty
+    /// Directory for the new store. An existing store is accepted in only two cases: an earlier
+    /// `replace` created it, or `node --init` created it and it is still empty
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
     #[command(flatten)]

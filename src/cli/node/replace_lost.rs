@@ -151,8 +151,8 @@ async fn wait_for_members(
                 )
             }
             Step::RunFoundingStore => {
-                let line = "not replacing the store: no reachable member has a record of this node \
-                            using an earlier store";
+                let line = "not replacing the store: no reachable member knows of an earlier store \
+                            for this node";
                 tracing::warn!(target: LOG_TARGET, "{line}");
                 // The founding store may be refused again at once.
                 tokio::time::sleep(RETRY_DELAY).await;

@@ -114,7 +114,7 @@ fn extent(invariant: Invariant, proof: &Proof) -> String {
         Invariant::Majority => majority(proof),
         Invariant::Once => count(slots.requests, "request"),
         Invariant::Acknowledged if proof.acknowledged == 0 => {
-            "no messages provided with --acks".to_owned()
+            "no acknowledged messages to check (see --acks)".to_owned()
         }
         Invariant::Acknowledged => count(proof.acknowledged, "line"),
     }

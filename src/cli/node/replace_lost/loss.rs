@@ -109,8 +109,8 @@ impl fmt::Display for Loss {
             Loss::Refused { by, .. } => {
                 write!(
                     f,
-                    "contains no store with a voting history, but node {} has a record of this \
-                     member using an earlier store",
+                    "contains no store with a voting history, but node {} knows of an earlier \
+                     store for this member",
                     by.0
                 )
             }
