@@ -121,8 +121,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
             "has stopped applying commands because it cannot truncate the history while part of \
              that history is lost"
         } else if has_loss && order.is_some_and(starts_cuts) {
-            "has lost part of its history, so a retention policy would block all writes when it \
-             tries to remove the lost part"
+            "has lost part of its history, so a retention policy would block all writes once \
+             truncation reaches the lost part"
         } else {
             return Ok(());
         };

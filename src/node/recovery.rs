@@ -117,15 +117,14 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
     // A peer that has found a fork reports no count.
     let evidence = if recorded > held {
         format!(
-            "this store is missing Paxos promises or votes: it contains {held} of them, but node \
-             {by} has recorded that this node made {recorded}, so this node must not vote"
+            "this store is missing Paxos promises or votes: it contains {held}, but node {by} has \
+             recorded {recorded} from this node, so this node must not vote"
         )
     } else if held > 0 {
         format!(
-            "this store contains different decided commands than node {by}, which has a newer \
-             membership. Writes that were acknowledged only in this store's version of the log are \
-             missing from the log of node {by} (`indelible inspect --entries STORE` prints them). \
-             The store has forked"
+            "the decided commands in this store differ from those of node {by}, which has a newer \
+             membership. This store may contain acknowledged writes that are missing from the log \
+             of node {by} (`indelible inspect --entries STORE` prints them). The store has forked"
         )
     } else {
         return format!(
@@ -159,16 +158,15 @@ fn remedy(node: NodeId, members: u16) -> String {
     if members == 1 {
         return format!(
             "If the previous store is lost, first update this node's cluster file with `indelible \
-             members --write FILE`, because the file lists no other member although the cluster \
-             has grown. Then run `indelible replace {} -f FILE --store DIR` with a new directory",
+             members --write FILE`, because the cluster has grown but the file still lists only \
+             one member. Then run `indelible replace {} -f FILE --store DIR` with a new directory",
             node.0
         );
     }
     format!(
         "If the previous store is lost, the member cannot be replaced, because the cluster has \
-         only two members. Keep the other member's store, and create a backup from which to \
-         restore a new cluster, with `indelible backup --from-store DIR --to BACKUP`. \
-         {LOST_MAJORITY}"
+         only two members. Keep the other member's store, back it up with `indelible backup \
+         --from-store DIR --to BACKUP`, and restore the backup as a new cluster. {LOST_MAJORITY}"
     )
 }
 

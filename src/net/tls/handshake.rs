@@ -219,7 +219,7 @@ fn failed(error: io::Error, folder: &Path) -> Failed {
         None if is_closed(&error) => Failed::Io(io::Error::new(
             error.kind(),
             "the node closed the connection during the TLS handshake (it is busy, has stopped, or \
-             runs an older release without a certificate)",
+             runs an older release and has no certificate)",
         )),
         None => Failed::Io(error),
     }

@@ -81,7 +81,7 @@ fn content(path: &Path) -> Result<Vec<u8>, Error> {
         match error.kind() {
             ErrorKind::NotFound => Error::Missing(line),
             ErrorKind::PermissionDenied => Error::Wrong(format!(
-                "{line}. Use a copy of the directory that is owned by this user: see \
+                "{line}. Copy the directory, and make this user the owner of the copy: see \
                  docs/security.md"
             )),
             _ => Error::Wrong(line),

@@ -94,7 +94,8 @@ impl Scrape {
         if let Some(stats) = &self.stats {
             page.gauge(
                 "indelible_event_loop_lag_seconds",
-                "Time since the event loop or the network thread last ran, whichever is longer.",
+                "Time since the event loop last ran, or since the network thread last ran if that \
+                 is longer.",
                 stats.at.elapsed().as_secs_f64(),
             )?;
             leading(page, stats)?;

@@ -139,10 +139,10 @@ impl StatusLog {
             tracing::warn!(
                 target: LOG_TARGET,
                 count,
-                "this node needs another snapshot: it received one, but the sender removed the \
-                 subsequent slots from its log before this node could fetch them. If this keeps \
-                 happening, raise --log-bytes on all members, upgrade the sender if it runs 0.4.0 \
-                 or earlier, or reduce the write rate"
+                "this node needs another snapshot: the sender of the last one removed the slots \
+                 that follow it before this node could fetch them. If this keeps happening, raise \
+                 --log-bytes on all members, upgrade the sender if it runs 0.4.0 or earlier, or \
+                 reduce the write rate"
             );
         }
     }

@@ -54,8 +54,9 @@ pub(crate) enum Refusal {
     )]
     TooManyHidden,
     #[error(
-        "the chat room has reached its limit of hidden messages, even for moderators; hide all of \
-         an author's messages instead, or remove old messages with `indelible retention`"
+        "the chat room has reached its limit of individually hidden messages, even for moderators; \
+         hide all of an author's messages at once, or remove old messages with `indelible \
+         retention`"
     )]
     HiddenReserveUsed,
     #[error(

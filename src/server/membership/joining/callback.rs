@@ -236,9 +236,8 @@ impl Check {
         let here = match dialled {
             Ok(probe) => format!("that address reaches node {}", probe.node().0),
             Err(_) if reason == Some(Reason::NotJoined) => {
-                "the address is reachable. A firewall may be blocking the other members, the \
-                 address may be a loopback address, or the other members may resolve it to a \
-                 different machine"
+                "the address is reachable. It may be a loopback address, resolve to a different \
+                 machine for the other members, or be blocked for them by a firewall"
                     .to_owned()
             }
             Err(error) => error.to_string(),
