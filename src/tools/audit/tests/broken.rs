@@ -240,8 +240,8 @@ b (node 1), value 1, record 0: marked all slots below 1 as decided
     one_commit.records.iter_mut().for_each(|(number, _)| *number = 4);
     let forgotten = "A1: the store promised nothing after it had promised ballot 1.0
 a (node 0), value 4, record 1: accepted slots 0..1 with ballot 1.0, continuing from slot 0
-a (node 0), value 4, record 3: compacted the log below slot 1 (promised: nothing, decided mark: \
-1, accepted runs: 0..1 in ballot 1.0, known stores: [1:7])
+a (node 0), value 4, record 3: compacted the log below slot 1 (promised: nothing, first undecided \
+slot: 1, accepted slots: 0..1 in ballot 1.0, known stores: [1:7])
 ";
     assert_eq!(report(&[one_commit]), forgotten);
     let taken = imported(Some(ballot(2, 0)), &[(1, 0, 2)]);
@@ -249,8 +249,8 @@ a (node 0), value 4, record 3: compacted the log below slot 1 (promised: nothing
     let mut new = Store::of(0, &[]);
     new.records = stores.to_vec();
     let again = "suffrage: a store recovered state from its peers although it was already voting
-a (node 0), value 0, record 2: recovered state from peers (promised: 2.0, accepted runs: 0..1 in \
-ballot 1.0, accepted values: 1)
+a (node 0), value 0, record 2: recovered state from peers (promised: 2.0, accepted slots: 0..1 \
+in ballot 1.0, accepted values: 1)
 ";
     assert_eq!(report(&[new]), again);
 }
