@@ -12,7 +12,7 @@ pub(super) fn fresh_ballot(
 ) -> Verdict {
     let is_fresh = after.is_none() || after == before || after > promised;
     hold(is_fresh, "fresh ballot", || {
-        format!("a node chose ballot {after:?} after promising {promised:?}")
+        format!("a node chose ballot {after:?}, which is not above its promise {promised:?}")
     })
 }
 

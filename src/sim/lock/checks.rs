@@ -273,8 +273,8 @@ impl LockChecker {
     fn check_cycle(&self, slot: Slot, session: ClientId, names: &[Bytes], cycle: &[Edge]) {
         let invariant = || {
             format!(
-                "invariant `no false deadlock` violated: at slot {slot}, a deadlock was \
-                 reported to session {session}, but the cycle {cycle:?} is invalid"
+                "invariant `no false deadlock` violated: at slot {slot}, a deadlock was reported \
+                 to session {session}, but {cycle:?} is not a real wait-for cycle"
             )
         };
         let mut next = session;

@@ -313,8 +313,8 @@ fn read_group<V: AsRef<[u8]>>(
             }
             Ok(part) => {
                 let what = format!(
-                    "log value {expected} is out of order (its header gives the wrong position, \
-                     {}, within its commit)",
+                    "log value {expected} is out of order (its header wrongly marks it as part {} \
+                     of a commit)",
                     part.index
                 );
                 return Err(Fault::Damaged(what));

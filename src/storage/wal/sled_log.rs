@@ -324,8 +324,8 @@ fn refuse_blobs(folder: &Path) -> Result<(), Error> {
     match entries.next() {
         Some(_) => Err(Error::damaged(
             &blobs,
-            "the sled storage engine has written values to blob files outside the log file; blob \
-             files are never fsynced",
+            "the sled storage engine has written values to blob files outside the log file; those \
+             files are never fsynced, so the values may not be durable",
         )),
         None => Ok(()),
     }

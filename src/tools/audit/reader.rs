@@ -138,8 +138,8 @@ impl<'a> Reader<'a> {
             });
             let (ballot, mark) = (run.ballot, state.mark());
             let why = format!(
-                "a batch of accepted values is recorded as continuing from slot {after}, but \
-                 ballot {ballot} {ended}, and only the slots below {mark} are decided"
+                "an accepted batch leaves a gap or is malformed: it continues from slot {after}, \
+                 but ballot {ballot} {ended} (first undecided slot: {mark})"
             );
             let last = |record: &Record| record.has_run();
             return self.refute(Invariant::Runs, why, self.earlier(at, last), at);

@@ -99,8 +99,8 @@ pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
         }
         Record::Heard { node, incarnation, pledges } => {
             format!(
-                "recorded how many promises and votes a peer has made (total: {pledges}, store ID \
-                 {}, node {})",
+                "recorded that the count of promises and votes made by a peer (store ID {}, node \
+                 {}) is {pledges}",
                 incarnation.0, node.0
             )
         }

@@ -288,9 +288,9 @@ impl<'l> Sweep<'l, '_> {
         }
         let best = votes.iter().map(|voters| voters.count_ones()).max().unwrap_or(0);
         let why = format!(
-            "slot {slot} is marked as decided, but only {best} of {members} members \
-             accepted its value in the same ballot. That is not a majority, even if every \
-             member with missing records also accepted the value"
+            "slot {slot} is marked as decided, but only {best} of {members} members accepted its \
+             value in the same ballot. Even counting the members whose records are missing, that \
+             is not a majority"
         );
         let claims = self.logs.iter().find(|it| it.mark() > slot).map(|it| it.decision(slot));
         let accepted = here.iter().filter(|span| span.ballot.is_some());

@@ -63,8 +63,8 @@ impl Reader<'_> {
         let earlier = Some(before.at).filter(|trim| *trim != at);
         if count < before.commitments || (before.was_whole && count != before.commitments) {
             let why = format!(
-                "the store's total number of promises and votes was {}, but a later record changes \
-                 that total to {count}",
+                "the store's count of promises and votes was {}, but a later record changes it to \
+                 {count}",
                 before.commitments
             );
             return self.refute(Invariant::Pledges, why, earlier, at);
@@ -88,8 +88,7 @@ impl Reader<'_> {
             None => Ok(()),
             Some(before) => {
                 let why = format!(
-                    "log compaction lost the record of how many promises and votes this store has \
-                     made ({})",
+                    "log compaction did not preserve this store's count of promises and votes ({})",
                     before.commitments
                 );
                 self.refute(Invariant::Pledges, why, None, before.at)
@@ -113,8 +112,8 @@ impl Reader<'_> {
             let response = Record::Testified { node, incarnation };
             if state.has_testified(node, incarnation) && !commit.contains(&&response) {
                 let why = format!(
-                    "log compaction lost the record that this node responded to a peer's recovery \
-                     request (store ID {}, node {})",
+                    "this node responded to a recovery request from a peer (store ID {}, node {}), \
+                     but log compaction did not preserve that fact",
                     incarnation.0, node.0
                 );
                 let gave = |record: &Record| *record == response;
@@ -129,8 +128,8 @@ impl Reader<'_> {
             };
             if reported > 0 && !commit.iter().any(is_restated) {
                 let why = format!(
-                    "log compaction lost the record of how many promises and votes node {} had \
-                     reported ({reported})",
+                    "log compaction did not preserve the count of promises and votes reported by \
+                     node {} ({reported})",
                     node.0
                 );
                 let is_report = |record: &Record| is_restated(&record);

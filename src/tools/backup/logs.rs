@@ -188,9 +188,9 @@ impl Logs {
     pub(super) fn older_than_snapshot(&self, snapshot: Slot) -> Option<String> {
         self.0.iter().all(|log| log.state.end() < snapshot).then(|| {
             format!(
-                "the write-ahead logs end before the snapshot at slot {snapshot} in all of \
-                 these stores, so the logs are probably old copies that lack the writes made \
-                 after that snapshot"
+                "in all of these stores, the write-ahead logs end before the snapshot at slot \
+                 {snapshot}, so they are probably old copies that lack the writes made after that \
+                 snapshot"
             )
         })
     }

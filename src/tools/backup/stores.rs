@@ -465,8 +465,8 @@ fn apply<M: StateMachine>(
     executor.check_version(command).map_err(|error| Failed::Archive(error.into()))?;
     while executor.try_apply(executor.applied(), command).is_none() {
         if !executor.cut_lost(lost) {
-            let what = "cannot replay a command that truncates the history, because an archive \
-                        entry that the command needs is corrupted";
+            let what = "cannot replay a history truncation, because it depends on an archive entry \
+                        that is corrupted";
             return Err(Failed::Archive(ArchiveError::damaged(Path::new("archive"), what).into()));
         }
     }

@@ -64,8 +64,8 @@ pub(crate) enum Error {
     )]
     NoCommonSlot,
     #[error(
-        "the cluster runs a custom service, so it cannot be compared with log files; omit the \
-         files to compare only the replicas' state hashes"
+        "log files cannot be checked for a cluster that runs a custom service; omit the files to \
+         compare only the replicas' state hashes"
     )]
     FilesBesideStates,
     /// The addresses leave in doubt which cluster is meant.

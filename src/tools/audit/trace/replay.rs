@@ -249,8 +249,8 @@ impl NodeRun {
         if records < self.synced || records > self.recorded {
             let (recorded, synced) = (self.recorded, self.synced);
             let why = format!(
-                "the trace gives {records} as the number of fsynced records, but that number must \
-                 be between {synced} (already fsynced) and {recorded} (written so far)"
+                "the count of fsynced records went from {synced} to {records}, but it can never \
+                 decrease or exceed the count of written records ({recorded})"
             );
             return Err((Rule::Numbers, why));
         }
@@ -290,8 +290,8 @@ impl NodeRun {
         let (next, decided) = (self.applied, self.decided);
         if slot != next || slot >= decided {
             let why = format!(
-                "slot {slot} was applied, but the next slot to apply is {next} and the first \
-                 undecided slot is {decided}"
+                "slot {slot} was applied out of order or before it was decided (next slot to \
+                 apply: {next}, first undecided slot: {decided})"
             );
             return Err((Rule::Applications, why));
         }
