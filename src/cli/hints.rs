@@ -91,7 +91,7 @@ fn for_argument(command: &Command, word: &str) -> Option<String> {
         }
         "master" => {
             "`master` runs a single script, such as a file containing `start 3 2`. To run several \
-             scripts, use `indelible grade`"
+             scripts, use `indelible grade DIR`"
         }
         "sim" => "use --seed N to run a single seed",
         "replay" => {

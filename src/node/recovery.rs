@@ -129,7 +129,7 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
     } else {
         return format!(
             "this store and the store of node {by} have forked (their logs conflict), and the \
-             members cannot determine which log is correct. Some nodes are running on old copies \
+             members cannot tell which log is correct. Some nodes are running on old copies \
              or clones of their stores. Keep all store directories, and compare them with \
              `indelible audit STORE..`. Stop the nodes that are running on copies, and then \
              restart the members on their original stores"

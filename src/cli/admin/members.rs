@@ -260,7 +260,10 @@ mod tests {
         fs::write(&hall, "cluster = \"hall\"\n[[node]]\nid = 0\naddress = \"a:1\"\n")
             .expect("a file");
         let refused = write(&hall, Some(&file), &present, None).expect_err("refused");
-        assert!(refused.is(Status::Config) && refused.to_string().contains("describes \"hall\""));
+        assert!(
+            refused.is(Status::Config)
+                && refused.to_string().contains("describes cluster \"hall\"")
+        );
         fs::write(&hall, "dear diary").expect("a file");
         assert!(write(&hall, Some(&file), &present, None).is_err());
         assert_eq!(fs::read(&hall).expect("read"), b"dear diary");

@@ -105,7 +105,7 @@ fn a_restore_drops_a_late_hash() {
 #[test]
 fn check_finds_wrong_views() {
     assert_eq!(check(|| machine(View::Right), [&b"x"[..]], 1), Ok(()));
-    for (view, words) in [(View::Shared, "has changed"), (View::Short, "differs from")] {
+    for (view, words) in [(View::Shared, "changed when"), (View::Short, "differs from")] {
         let error = check(|| machine(view), [&b"x"[..]], 1).expect_err("a flaw");
         assert!(error.flaw == Flaw::Snapshot && error.to_string().contains(words), "{error}");
     }
