@@ -116,8 +116,8 @@ impl Votes {
         let due = membership.configuration_of(slot);
         let detail = || {
             format!(
-                "ballot {ballot} decided {command} in slot {slot}, but the ballot is not from that \
-                 slot's membership configuration ({due})"
+                "ballot {ballot} decided {command} in slot {slot}, but only ballots of membership \
+                 configuration {due} may decide that slot"
             )
         };
         hold(ballot.configuration() == due, "members", detail)

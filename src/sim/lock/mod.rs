@@ -99,7 +99,7 @@ impl Locks {
             }
             Change::Ended(session) => {
                 for holder in self.holders.iter().filter(|it| it.session() == *session) {
-                    let invariant = "was ended before its TTL expired";
+                    let invariant = "was terminated before its TTL expired";
                     assert!(!holder.is_promised(clock), "lease: {session} {invariant}");
                 }
             }

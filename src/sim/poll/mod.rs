@@ -175,10 +175,7 @@ impl Polls {
                 )
             })
             .collect();
-        lines.push(format!(
-            "the polls or their voters have not finished; poll state: {:?}",
-            self.checker
-        ));
+        lines.push(format!("the poll workload has not finished; poll state: {:?}", self.checker));
         lines
     }
 

@@ -89,12 +89,12 @@ const EXCLUDED: &[(Effect, Effect, &str)] = &[
     (
         Effect::Reformat,
         Effect::EmptiedVolume,
-        "both effects control how a lost store is recreated, and a run can use only one of them",
+        "each run recreates lost stores in only one of these two ways",
     ),
     (
         Effect::BareMajority,
         Effect::LastingFaults,
-        "both effects are scenarios for the end of a run, and a run can use only one of them",
+        "a run can end with only one of these two scenarios",
     ),
     (
         Effect::Divergence,

@@ -395,8 +395,9 @@ impl ArchiveStore for DiskArchive {
         self.write(|| self.snapshots().drop_all())?;
         tracing::warn!(
             target: LOG_TARGET,
-            "the cluster has truncated history that this node still stores; dropping that history \
-             and this node's snapshots, then fetching a newer snapshot. The write-ahead log is kept"
+            "this node still stores history that the cluster has truncated; dropping that history \
+             and this node's snapshots, then fetching a newer snapshot. The write-ahead log is \
+             kept"
         );
         Ok(true)
     }

@@ -277,7 +277,7 @@ impl Segments {
             None => {
                 // A snapshot is stored only after its entries are synced, so no crash explains it.
                 let what = format!(
-                    "the archive has no segment file, but the snapshot expects the archive to \
+                    "the archive has no segment file, but according to the snapshot it should \
                      contain {to}"
                 );
                 return Err(ArchiveError::damaged(&self.folder, what));

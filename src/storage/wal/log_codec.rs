@@ -313,8 +313,8 @@ fn read_group<V: AsRef<[u8]>>(
             }
             Ok(part) => {
                 let what = format!(
-                    "log value {expected} is out of order (its header wrongly marks it as part {} \
-                     of a commit)",
+                    "log value {expected} is out of order within its commit (unexpected part \
+                     number {} in its header)",
                     part.index
                 );
                 return Err(Fault::Damaged(what));

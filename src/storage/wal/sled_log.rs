@@ -250,9 +250,8 @@ fn external_cause(message: &str) -> Option<io::Error> {
     }
     if message.contains("IO thread unexpectedly panicked") {
         let why = format!(
-            "the sled storage engine cannot read this write-ahead log, because sled failed \
-             earlier on a different store in this process ({sound}); check this store \
-             separately"
+            "cannot read this write-ahead log ({sound}): an earlier failure on a different store \
+             disabled the sled storage engine in this process; check this store separately"
         );
         return Some(io::Error::other(why));
     }

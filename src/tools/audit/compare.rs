@@ -160,8 +160,8 @@ fn check_commitments(logs: &[&StoreLog<'_>]) -> Result<(), Refuted> {
             if reported > made {
                 let (store, by) = (log.name(), other.name());
                 let why = format!(
-                    "{store} has lost promises or votes: its own count is {made}, but according to \
-                     {by}, the count had already reached {reported}"
+                    "{store} has lost promises or votes: it records {made}, but according to {by}, \
+                     it had already made {reported}"
                 );
                 let report = |(_, record): &(u64, Record)| match record {
                     Record::Heard { pledges, .. } => *pledges == reported,

@@ -214,7 +214,7 @@ impl<'a> Reader<'a> {
         if !self.restates(known, chain) {
             let words = |chain: Option<Chain>| chain.map_or("none".to_owned(), refuted::chain);
             let why = format!(
-                "log compaction recorded the range of accepted slots as {}, expected {}",
+                "log compaction recorded the wrong range of accepted slots: found {}; expected {}",
                 words(chain),
                 words(known)
             );

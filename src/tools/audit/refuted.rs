@@ -99,8 +99,8 @@ pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
         }
         Record::Heard { node, incarnation, pledges } => {
             format!(
-                "recorded that the count of promises and votes made by a peer (store ID {}, node \
-                 {}) is {pledges}",
+                "recorded how many promises and votes a peer (store ID {}, node {}) has made: \
+                 {pledges}",
                 incarnation.0, node.0
             )
         }

@@ -63,8 +63,7 @@ impl Reader<'_> {
         let earlier = Some(before.at).filter(|trim| *trim != at);
         if count < before.commitments || (before.was_whole && count != before.commitments) {
             let why = format!(
-                "the store's count of promises and votes was {}, but a later record changes it to \
-                 {count}",
+                "the store's count of promises and votes unexpectedly changed from {} to {count}",
                 before.commitments
             );
             return self.refute(Invariant::Pledges, why, earlier, at);
@@ -73,7 +72,7 @@ impl Reader<'_> {
         if before.was_whole && votes != before.is_fit && !is_birth && !has_joined {
             let words = |votes: bool| if votes { "voting" } else { "not voting" };
             let (is, is_report) = (words(before.is_fit), words(votes));
-            let why = format!("the store was {is}, but a later record marks it as {is_report}");
+            let why = format!("the store's status unexpectedly changed from {is} to {is_report}");
             return self.refute(Invariant::Suffrage, why, earlier, at);
         }
         Ok(())
@@ -128,8 +127,8 @@ impl Reader<'_> {
             };
             if reported > 0 && !commit.iter().any(is_restated) {
                 let why = format!(
-                    "log compaction did not preserve the count of promises and votes reported by \
-                     node {} ({reported})",
+                    "log compaction did not preserve the count of promises and votes that node {} \
+                     had reported (count: {reported})",
                     node.0
                 );
                 let is_report = |record: &Record| is_restated(&record);

@@ -56,7 +56,7 @@ impl Conversion {
 
 /// The error for a custom service's backup, which release 0.2.0 labels as `chat`.
 fn foreign() -> Error {
-    let why = "the backup contains data other than chat messages, so it belongs to a custom \
-               service; remove `service` from the cluster file";
+    let why = "the backup is from a custom service (it contains data other than chat messages); \
+               remove `service` from the cluster file";
     Error::Misfit(why.to_owned())
 }

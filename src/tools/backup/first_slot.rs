@@ -45,8 +45,8 @@ fn ask_for_first_slot(header: &Header) -> String {
     match suggestion(header, log_time::now_ms()) {
         Some(first) => format!("{why}. Add --first-slot {first} for each member"),
         None => format!(
-            "{why}. No slot can be suggested, because this machine's clock is set to a date before \
-             2025; correct the clock, or pass --first-slot"
+            "{why}. Choose a value for --first-slot yourself, or correct this machine's clock (it \
+             shows a date before 2025) and retry to get a suggested value"
         ),
     }
 }

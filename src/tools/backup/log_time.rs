@@ -41,8 +41,7 @@ pub(super) fn warn_if_ahead(header: &Header) {
     }
     let remedy = match is_ahead(header) {
         true => {
-            "The new cluster will set its log time to the correct time automatically, provided \
-             that the clocks of its members agree"
+            "The new cluster will correct its log time automatically if its members' clocks agree"
         }
         false => {
             "If this machine's clock is correct, run `indelible clock -f FILE --set-back` once the \

@@ -188,9 +188,8 @@ impl Logs {
     pub(super) fn older_than_snapshot(&self, snapshot: Slot) -> Option<String> {
         self.0.iter().all(|log| log.state.end() < snapshot).then(|| {
             format!(
-                "in all of these stores, the write-ahead logs end before the snapshot at slot \
-                 {snapshot}, so they are probably old copies that lack the writes made after that \
-                 snapshot"
+                "all write-ahead logs end before the snapshot at slot {snapshot}, so these stores \
+                 are probably old copies that lack the writes made after that snapshot"
             )
         })
     }

@@ -448,8 +448,8 @@ impl Stores {
         match members.map(|it| it.voters().collect()).or_else(|| self.first_voters.clone()) {
             Some(voters) => self.logs.minority(&voters),
             None => Some(
-                "the stores do not record the cluster's membership, so the cluster file is needed \
-                 to check whether they form a majority"
+                "the stores do not record the cluster's membership, so checking for a majority \
+                 requires the cluster file"
                     .to_owned(),
             ),
         }

@@ -249,8 +249,8 @@ impl NodeRun {
         if records < self.synced || records > self.recorded {
             let (recorded, synced) = (self.recorded, self.synced);
             let why = format!(
-                "the count of fsynced records went from {synced} to {records}, but it can never \
-                 decrease or exceed the count of written records ({recorded})"
+                "invalid count of fsynced records: {records}; expected at least {synced} (the \
+                 previous count) and at most {recorded} (the records written)"
             );
             return Err((Rule::Numbers, why));
         }
