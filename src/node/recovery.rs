@@ -117,8 +117,8 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
     // A peer that has found a fork reports no count.
     let evidence = if recorded > held {
         format!(
-            "this store is missing Paxos promises or votes: it contains {held}, but node {by} has \
-             recorded {recorded} from this node, so this node must not vote"
+            "this store is missing Paxos promises or votes: it contains {held} of them, but node \
+             {by} has recorded {recorded} from this node, so this node must not vote"
         )
     } else if held > 0 {
         format!(
@@ -158,8 +158,8 @@ fn remedy(node: NodeId, members: u16) -> String {
     if members == 1 {
         return format!(
             "If the previous store is lost, first update this node's cluster file with `indelible \
-             members --write FILE`, because the cluster has grown but the file still lists only \
-             one member. Then run `indelible replace {} -f FILE --store DIR` with a new directory",
+             members --write FILE` (the file lists one member, but the cluster has grown). Then \
+             run `indelible replace {} -f FILE --store DIR` with a new directory",
             node.0
         );
     }

@@ -162,7 +162,8 @@ impl AlertWatch {
             add("LeaderUnstable", format!("elections are happening frequently: {remedy}"));
         }
         if self.differed_at.is_some_and(|at| now < at + EVENT_MEMORY) {
-            let remedy = "find the member in the node's log, and see docs/troubleshooting.md";
+            let remedy = "check the node's log to find out which member, and see \
+                          docs/troubleshooting.md";
             add(
                 "StateDiffers",
                 format!("node {node} detected that a member's state has diverged: {remedy}"),
@@ -215,7 +216,7 @@ pub(super) fn of_node(node: &ServerNode) -> Vec<Alert> {
     }
     if node.executor().is_stalled() {
         let cause = format!(
-            "the truncation command in slot {} needs to read history that is corrupted",
+            "the truncation command in slot {} depends on a corrupted part of the history",
             node.applied()
         );
         let remedy = "see \"Corrupted history\" in docs/troubleshooting.md";

@@ -175,7 +175,7 @@ impl Introduction {
         if self.restored != mine.restored {
             return Some(format!(
                 "the other node {}, but this node {}, so they would decide the same slots twice. \
-                 Keep all stores. If a majority of the members is working, recover the remaining \
+                 Keep all stores. If a majority of the members is working, recover the mismatched \
                  member with `indelible replace ID -f FILE --store DIR`. If the cluster has never \
                  run (and only then), recreate that member's store from the same backup and first \
                  slot as the others",

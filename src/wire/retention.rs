@@ -64,9 +64,7 @@ impl RetentionHold {
             Some(slot) => {
                 format!("truncation of the history before slot {slot} is delayed for {left}")
             }
-            None => format!(
-                "retention is ignoring a jump in the cluster's clock (log time) for another {left}"
-            ),
+            None => format!("retention will ignore a clock jump for another {left}"),
         };
         format!(
             "{waits}: the cluster's clock jumped forward (log time advanced by {step} more than \

@@ -94,8 +94,7 @@ impl Scrape {
         if let Some(stats) = &self.stats {
             page.gauge(
                 "indelible_event_loop_lag_seconds",
-                "Time since the event loop last ran, or since the network thread last ran if that \
-                 is longer.",
+                "Seconds since the event loop or the network thread last ran, whichever is longer.",
                 stats.at.elapsed().as_secs_f64(),
             )?;
             leading(page, stats)?;
@@ -139,8 +138,8 @@ fn leading(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     page.gauge("indelible_view", "Latest view (leadership term) known to this node.", view)?;
     page.gauge(
         "indelible_configuration",
-        "Sequence number of the latest membership change. `indelible_view` is reset by each \
-         change.",
+        "Sequence number of the latest membership change. Each membership change resets \
+         `indelible_view`.",
         u64::from(configuration),
     )?;
     page.counter(
@@ -258,7 +257,7 @@ fn peers(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
         let bytes = stats.counts.received.get(peer).copied().unwrap_or_default();
         (peer.0.to_string(), bytes)
     });
-    let help = "Time since the last message from the peer.";
+    let help = "Seconds since the last message from the peer.";
     // Clock reports do not count as messages. Followers send each other nothing else, so only the
     // leader's values show a fault.
     page.group("indelible_peer_silence_seconds", help, MetricType::Gauge)?
@@ -326,12 +325,13 @@ fn clocks(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     let offset_ms = clocks.and_then(|it| it.offset_ms(stats.status.node)).unwrap_or(0);
     page.gauge(
         "indelible_clock_offset_seconds",
-        "How far this node's clock is ahead of the majority of the members' clocks.",
+        "Seconds by which this node's clock is ahead of the majority of the members' clocks.",
         offset_ms as f64 / 1000.0,
     )?;
     page.gauge(
         "indelible_log_time_ahead_seconds",
-        "How far the cluster's clock (log time) is ahead of the majority of the members' clocks.",
+        "Seconds by which the cluster's clock (log time) is ahead of the majority of the members' \
+         clocks.",
         clocks.map_or(0, |it| it.log_ahead_ms) as f64 / 1000.0,
     )?;
     let (is_suspended, step_ms) = match stats.retention_hold {

@@ -139,10 +139,10 @@ impl StatusLog {
             tracing::warn!(
                 target: LOG_TARGET,
                 count,
-                "this node needs another snapshot: the sender of the last one removed the slots \
-                 that follow it before this node could fetch them. If this keeps happening, raise \
-                 --log-bytes on all members, upgrade the sender if it runs 0.4.0 or earlier, or \
-                 reduce the write rate"
+                "this node needs another snapshot: the slots after the previous snapshot were \
+                 removed from the sender's log before this node could fetch them. If this keeps \
+                 happening, raise --log-bytes on all members, upgrade the sender if it runs 0.4.0 \
+                 or earlier, or reduce the write rate"
             );
         }
     }
@@ -160,9 +160,9 @@ impl StatusLog {
                     target: LOG_TARGET,
                     from,
                     held,
-                    "this witness's log has grown to {held} slots because slots cannot be removed \
-                     until enough replicas have saved them in a snapshot; check whether a replica \
-                     is down. Copying the snapshot and archive from node {from}"
+                    "this witness's log has grown to {held} slots. A witness keeps each slot until \
+                     enough replicas have saved it in a snapshot, so check whether a replica is \
+                     down. Copying the snapshot and archive from node {from}"
                 );
             }
             Some(NodeId(from)) => tracing::info!(

@@ -124,8 +124,8 @@ impl LogFile {
         tracing::warn!(
             target: LOG_TARGET,
             "log file {} has corrupted bytes or a partially written line at offset {at}, possibly \
-             from a power failure. The lines cannot be rewritten because retention has removed \
-             them from the history. {place}",
+             from a power failure. The affected lines cannot be rewritten because retention has \
+             removed their slots from the history. {place}",
             self.path.display()
         );
     }
@@ -140,8 +140,9 @@ impl LogFile {
             fs::rename(&self.path, &old)?;
             tracing::warn!(
                 target: LOG_TARGET,
-                "the log file ends before slot {from}, but retention has removed the history \
-                 before slot {first}: renamed the file to {} and started a new one",
+                "the log file ends before slot {from} and cannot be continued because retention \
+                 has removed the history before slot {first}: renamed the file to {} and started a \
+                 new one",
                 old.display()
             );
             self.reopen().map_err(io::Error::other)?;

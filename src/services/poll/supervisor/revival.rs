@@ -193,8 +193,8 @@ async fn obstacle(
         Ok(false) => {
             let store = store.display();
             Some(format!(
-                "the backup's store {store} is in use, so its process still exists; either the \
-                 network link is down or the process is suspended"
+                "the backup node's store {store} is in use, so its process still exists; either \
+                 the network link is down or the process is suspended"
             ))
         }
         Err(error) => Some(error.to_string()),
