@@ -28,8 +28,8 @@ const ERRORS: [(&str, &str); 8] = [
     ("413", "The request body, a text field or a name is too long."),
     (
         "429",
-        "The gateway or the cluster has too many concurrent requests, streams, locks or open \
-         polls, or has reached a similar limit. The error message names the limit. Retry later.",
+        "The gateway or the cluster has reached a limit, such as the number of concurrent \
+         requests, streams, locks or open polls. The error message names the limit. Retry later.",
     ),
     ("503", "The gateway could not reach a majority. The outcome of the request is unknown."),
 ];

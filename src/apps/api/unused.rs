@@ -115,8 +115,8 @@ impl<S: Send + Sync> FromRequestParts<S> for NoConditions {
 
 fn unchecked_condition() -> Error {
     Code::BadRequest.with(
-        "this conditional `If-*` header is not supported; for a conditional write, use a lock or, \
-         on a topic, the `if_last` parameter",
+        "this conditional `If-*` header is not supported; for a conditional write, use a lock or \
+         a topic's `if_last` parameter",
     )
 }
 

@@ -95,8 +95,8 @@ fn print_table(
     if is_any_behind {
         writeln!(
             out,
-            "  A message is durable once a majority of the disks has it, so the other \
-             disks may lag."
+            "  A message is durable once a majority of the disks has it, so it is safe for the \
+             others to lag."
         )?;
     }
     Ok(())

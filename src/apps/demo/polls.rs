@@ -116,7 +116,7 @@ impl<W: Write> PollDemo<'_, W> {
         self.revived = Some(Revived::on(&self.cluster, primary)?);
         writeln!(
             self.out,
-            "  A primary can restart a failed peer on its own host, and the new one did so.\n  \
+            "  The new primary restarted the old one (possible because they share a host).\n  \
              The old primary caught up and rejoined as the backup, without a view change:"
         )?;
         self.show("status")?;

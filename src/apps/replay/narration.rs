@@ -398,7 +398,7 @@ fn sends(message: &MessageSummary, to: &str) -> Vec<Phrase> {
         ("CatchUp", Some(below)) if is_empty => {
             ("inform", format!("{to} that the slots below {below} have been trimmed"))
         }
-        ("CatchUp", None) if is_empty => ("respond", format!("to {to} with no decided commands")),
+        ("CatchUp", None) if is_empty => ("send", format!("an empty catch-up response to {to}")),
         ("CatchUp", _) => {
             let values = commands.map_or(slots, list);
             ("send", format!("decided commands to {to}: {values}"))
@@ -530,10 +530,9 @@ pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Phrase> {
             Notice::Removed(_) => {
                 Phrase("shut", "down after being removed from the cluster".to_owned())
             }
-            Notice::Stop(_) => Phrase(
-                "have",
-                "to shut down because its state is not confirmed by a majority".to_owned(),
-            ),
+            Notice::Stop(_) => {
+                Phrase("have", "to shut down because no majority has the same state".to_owned())
+            }
             _ => continue,
         });
     }

@@ -33,7 +33,7 @@ pub(super) fn of(
             "{up}, but a wiped node cannot vote until it has recovered. Writes are blocked until \
              {majority} nodes with intact disks are connected."
         ),
-        _ if is_bad => "No majority of the nodes is connected, so writes are blocked.".to_owned(),
+        _ if is_bad => "Too few nodes can reach each other, so writes are blocked.".to_owned(),
         Some(leader) => format!("Node {} is the leader. {up}.", leader.0),
         None => format!("There is no leader yet. {up}."),
     };
@@ -55,7 +55,7 @@ mod tests {
             ([up; 3], "Node 0 is the leader. 3 of 3 nodes are up.", false),
             ([cut, up, up], "There is no leader yet. 3 of 3 nodes are up.", false),
             ([paused, up, up], "There is no leader yet. 2 of 3 nodes are up.", false),
-            ([up, cut, cut], "No majority of the nodes is connected, so writes are blocked.", true),
+            ([up, cut, cut], "Too few nodes can reach each other, so writes are blocked.", true),
             (
                 [up, paused, NodeState::default()],
                 "1 of 3 nodes is up. Writes are blocked until 2 nodes are up.",

@@ -97,8 +97,8 @@ impl Step {
                  failures). Each new primary is killed right after it takes over."
             }
             Step::AtOnce => {
-                "The primary and its f-1 successors are killed at once (f is the number of \
-                 tolerated failures), and the next node in line takes over."
+                "The primary and the next f-1 nodes in line are killed at once (f is the number \
+                 of tolerated failures). The node after them takes over."
             }
             Step::SkippedSlot => {
                 "The primary skips a slot. Later slots are decided, but cannot be executed until \

@@ -117,8 +117,8 @@ async fn watch_hole(step: &mut StepCluster<'_>) -> Result<(), Error> {
     }
     writeln!(
         step.harness.out,
-        "  Slot {SKIPPED} is empty on all nodes. A second later, the {CLIENTS} messages after it \
-         are still blocked."
+        "  Slot {SKIPPED} is empty on all nodes. One second later, the {CLIENTS} messages in \
+         higher slots are still blocked."
     )?;
     Ok(())
 }

@@ -196,7 +196,7 @@ fn a_leader_that_steps_down_says_why() {
 #[test]
 fn an_empty_answer_names_no_slot() {
     for (end, text) in
-        [(0, "node 1 with no decided commands"), (1, "decided commands to node 1: slot 0")]
+        [(0, "an empty catch-up response to node 1"), (1, "decided commands to node 1: slot 0")]
     {
         let mut nodes = TestRecorder::new();
         nodes.sends(10_000, 0, 1, &format!(r#""CatchUp","slots":[0,{end}]"#));

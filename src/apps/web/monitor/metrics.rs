@@ -38,7 +38,7 @@ pub(super) fn write(page: &mut MetricsPage<'_>, monitor: &GatewayMonitor) -> fmt
     for (_, tls) in &certificates {
         *reloads.entry("certificate").or_default() |= tls.reload_error().is_some();
     }
-    let help = "1 if the last reload of the file named by the `file` label failed, otherwise 0.";
+    let help = "1 if the last reload of a file (see the `file` label) failed, otherwise 0.";
     page.group("indelible_gateway_reload_failed", help, Gauge)?
         .values("file", reloads.into_iter().map(|(file, failed)| (file, u64::from(failed))))?;
     let help = "Current usage of each limited resource: browser tabs, API requests, lock waits, \
