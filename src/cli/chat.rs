@@ -74,8 +74,8 @@ pub(super) struct ChatArgs {
     #[arg(long, env = "INDELIBLE_NAME", default_value = ANONYMOUS)]
     name: String,
     /// Log position (slot) at which to start printing. If the retention policy has already removed
-    /// this slot, `chat` reports the gap. Unless SLOT is 0, a non-interactive `chat` also exits
-    /// with status 66 in that case
+    /// this slot, `chat` reports the gap. A non-interactive `chat` then exits with status 66,
+    /// unless SLOT is 0
     #[arg(long, env = "INDELIBLE_FROM", default_value_t = 0, value_name = "SLOT")]
     from: u64,
     /// Print only the last LINES messages of the existing log, followed by new messages

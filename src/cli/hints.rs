@@ -54,7 +54,7 @@ fn for_flag(command: Option<&Command>, flag: &str) -> Option<&'static str> {
             "flags go after the command, as in `indelible poll ls -f FILE`"
         }
         (Some("local"), "-f") => {
-            "pass the cluster directory as a positional argument. To set the number of tolerated \
+            "`local` takes a cluster directory, not -f FILE. To set the number of tolerated \
              failures, use --f N"
         }
         (_, "-f") => "this command does not take a cluster file (-f FILE)",

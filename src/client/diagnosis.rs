@@ -106,7 +106,7 @@ impl Diagnosis {
         // A part of the members shows neither that a majority is missing, nor that nobody leads.
         if self.lacks_addresses && (self.leader.is_none() || !self.has_majority()) {
             return format!(
-                "The cluster has more members than the {members} specified; {LIST_ALL}"
+                "The cluster has more members than the {members} that you specified; {LIST_ALL}"
             );
         }
         if !self.has_majority() {

@@ -103,8 +103,8 @@ pub(crate) struct RestoreArgs {
     /// Store directory to create. It must not exist yet
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
-    /// First slot of the new log, which must be the same for all members. Defaults to the first
-    /// slot after the backup
+    /// Slot number at which the new log starts. Use the same value on all members. Defaults to the
+    /// first slot after the backup
     #[arg(long, env = "INDELIBLE_FIRST_SLOT", value_name = "SLOT")]
     #[arg(value_parser = clap::value_parser!(u64).range(..SLOT_MAX))]
     first_slot: Option<u64>,

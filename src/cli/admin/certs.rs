@@ -182,9 +182,9 @@ fn check_member_name(name: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let line = format!(
-        "{name:?} is not a valid certificate name: the cluster name may contain only lowercase \
-         letters, digits, hyphens and dots. Alternatively, set a tls_name such as \
-         \"db1.example.com\" for each [[node]] in the cluster file"
+        "{name:?} is not a valid certificate name: use a cluster name with only lowercase letters, \
+         digits, hyphens and dots, or set a tls_name such as \"db1.example.com\" for each [[node]] \
+         in the cluster file"
     );
     Err(Failure::new(Status::Config, line))
 }
@@ -309,11 +309,11 @@ impl From<Error> for Failure {
             Error::OtherCluster { .. } => Failure::new(
                 Status::Config,
                 format!(
-                    "{error}. If you restored your cluster from that cluster's backup, set each \
-                     member's `tls_name` to the name in its certificate, and copy each member's \
-                     certificate directory into the --out directory. For an unrelated cluster, \
-                     pass a different directory with --out: `certs make` creates a new CA there, \
-                     and existing members and clients will not trust the new CA"
+                    "{error}. If your cluster was restored from a backup of the other cluster, set \
+                     each member's `tls_name` to the name in its certificate, and copy each \
+                     member's certificate directory into the --out directory. For an unrelated \
+                     cluster, pass a different directory with --out: `certs make` creates a new CA \
+                     there, and existing members and clients will not trust the new CA"
                 ),
             ),
         }

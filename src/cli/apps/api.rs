@@ -37,9 +37,9 @@ pub(crate) struct ApiArgs {
     #[arg(long, env = "INDELIBLE_API_TOKENS", hide_env_values = true, value_name = "LIST")]
     #[arg(requires = "api", conflicts_with = "tokens")]
     api_tokens: Option<String>,
-    /// Maximum number of concurrent streaming API requests. Each uses one connection, and the API
-    /// allows at most half as many connections as the open file limit (`ulimit -Hn`). Defaults to
-    /// 256, or fewer if that limit is below 1024
+    /// Maximum number of concurrent streaming API requests. Defaults to 256, or fewer if the open
+    /// file limit (`ulimit -Hn`) is below 1024. Each stream uses one connection, and API
+    /// connections are capped at half of that limit
     #[arg(long, env = "INDELIBLE_API_STREAMS", value_name = "COUNT", requires = "api")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     api_streams: Option<u16>,

@@ -57,8 +57,8 @@ pub(crate) struct AuditArgs {
     trace: Vec<PathBuf>,
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// File of messages that were acknowledged to clients, in any order, formatted as `chat` prints
-    /// them (`SLOT SENDER: text`). An incomplete last line is ignored
+    /// File that lists the messages acknowledged to clients, one `SLOT SENDER: text` per line, as
+    /// `chat` prints them. The order does not matter. An incomplete last line is ignored
     #[arg(long, env = "INDELIBLE_ACKS", value_name = "FILE")]
     acks: Option<PathBuf>,
     /// Do not replay the logged commands, for example because this binary does not include the

@@ -33,8 +33,8 @@ pub(crate) struct InspectArgs {
     /// SENDER: text`
     #[arg(long, env = "INDELIBLE_ENTRIES")]
     entries: bool,
-    /// Like --entries, but also print the messages that were accepted and are not known to be
-    /// decided
+    /// Like --entries, but also print the messages that this member has accepted but does not know
+    /// to be decided
     #[arg(long, env = "INDELIBLE_HELD", conflicts_with = "entries")]
     held: bool,
     /// Print the result as one JSON object. Has no effect with --entries or --held

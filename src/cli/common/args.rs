@@ -64,8 +64,8 @@ pub(crate) struct ClusterArgs {
     #[arg(long, env = "INDELIBLE_SERVICE", value_name = "SERVICE", value_parser = service)]
     #[arg(help_heading = HEADING)]
     service: Option<&'static ServiceSpec>,
-    /// Number of simultaneous member failures to tolerate. The command fails unless the cluster has
-    /// exactly 2N+1 members
+    /// Check that the cluster has exactly 2N+1 members, the size that tolerates N simultaneous
+    /// failures
     #[arg(long = "f", env = "INDELIBLE_F", value_name = "N", value_parser = failures)]
     #[arg(help_heading = HEADING)]
     faults: Option<u16>,

@@ -263,8 +263,8 @@ pub(super) fn explain_lease(
     let flags: Vec<String> = cluster_flags.iter().map(|it| shell::quote(it.as_bytes())).collect();
     let flags = format!("--session {} {}", full_id(session), flags.join(" "));
     let mut lines = format!(
-        "indelible: the lease expires in {} (--ttl) because no command is running to renew it. To \
-         unlock earlier, run:",
+        "indelible: the lease expires in {} (--ttl); it is renewed only while `lock` runs a \
+         command. To unlock earlier, run:",
         humantime::format_duration(ttl)
     );
     for (name, token) in tokens {

@@ -18,8 +18,8 @@ pub(super) struct InitArgs {
     #[arg(long, env = "INDELIBLE_INIT")]
     pub(super) init: bool,
     /// Replace this member's store if it is lost, as `indelible replace` does. A store on an
-    /// unmounted volume also counts as lost. A store that is corrupted or was already replaced is
-    /// first moved to DIR/set-aside, and is never deleted
+    /// unmounted volume also counts as lost. If the old store is corrupted or was already replaced,
+    /// it is moved to DIR/set-aside first, not deleted
     #[arg(long, env = "INDELIBLE_REPLACE_LOST", requires = "init")]
     pub(super) replace_lost: bool,
     #[command(flatten)]
@@ -70,7 +70,7 @@ pub(super) fn check_founds_nothing(own: &Own<'_>, store: &Store) -> Result<(), F
     if store.restored().is_some() {
         let line = format!(
             "{}: this store was just restored, and a restored cluster gets a new cluster ID. \
-             Remove {}, and set it to the new ID once the cluster is running",
+             Remove {} for now, and set it to the new ID once the cluster is running",
             own.store.display(),
             own.named.id_source()
         );

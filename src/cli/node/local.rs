@@ -67,7 +67,7 @@ pub(crate) struct LocalArgs {
     /// Number of members in a new cluster, 3 by default
     #[arg(long, env = "INDELIBLE_MEMBERS", value_name = "N")]
     members: Option<u16>,
-    /// Number of simultaneous member failures to tolerate: a new cluster gets 2N+1 members
+    /// Tolerate N simultaneous member failures: a new cluster gets 2N+1 members
     #[arg(long = "f", env = "INDELIBLE_F", value_name = "N", value_parser = failures)]
     failures: Option<u16>,
     /// Make the last member of a new cluster a witness, which votes but never becomes leader
@@ -81,7 +81,7 @@ pub(crate) struct LocalArgs {
     /// minimum
     #[arg(long, env = "INDELIBLE_RESTART_DELAY", value_name = "DUR")]
     restart_delay: Option<humantime::Duration>,
-    /// Port of node 0 in a new cluster, 7100 by default. Node N uses this port plus N
+    /// Port of node 0 in a new cluster, 7100 by default. Node 1 uses the next port, and so on
     #[arg(long, env = "INDELIBLE_PORT")]
     port: Option<u16>,
     #[arg(help = format!(
@@ -89,8 +89,8 @@ pub(crate) struct LocalArgs {
     ))]
     #[arg(long, env = "INDELIBLE_SERVICE", value_parser = service)]
     service: Option<&'static ServiceSpec>,
-    /// Serve metrics and health checks, as `node --http` does. Node 0 listens on this address, and
-    /// node N on this port plus N
+    /// Serve metrics and health checks, as `node --http` does. Node 0 listens on PORT, node 1 on
+    /// PORT+1, and so on
     #[arg(long, env = "INDELIBLE_HTTP", value_name = "[HOST:]PORT")]
     #[arg(value_parser = address::monitoring)]
     http: Option<String>,
@@ -340,8 +340,8 @@ impl LocalArgs {
             Failure::new(
                 Status::Usage,
                 format!(
-                    "--http {first}: the port is too high to assign consecutive ports to all \
-                     members"
+                    "--http {first}: the members use consecutive ports, and the last would exceed \
+                     65535"
                 ),
             )
         };
@@ -358,7 +358,7 @@ fn describe(args: &LocalArgs) -> Result<Cluster, Failure> {
     let last = port.checked_add(members - 1);
     let last = last.ok_or_else(|| {
         usage(format!(
-            "--port {port}: the port is too high to assign consecutive ports to all members"
+            "--port {port}: the members use consecutive ports, and the last would exceed 65535"
         ))
     })?;
     let addresses: Vec<_> = (port..=last).map(|port| format!("127.0.0.1:{port}")).collect();
@@ -370,7 +370,7 @@ fn describe(args: &LocalArgs) -> Result<Cluster, Failure> {
     }
     if let Some(election) = args.election {
         if !ELECTION_RANGE.contains(&*election) {
-            return Err(usage(format!("--election {election}: must be between 50ms and 10m")));
+            return Err(usage(format!("--election {election}: must be between 50ms and 10min")));
         }
         cluster.election = *election;
     }
@@ -464,7 +464,7 @@ fn report(
     let flags = args.flags_of(cluster, id)?;
     let flags = flags.iter().fold(String::new(), |all, flag| all + " " + &quote_os(flag));
     let start = match revival::replicas(cluster).any(|node| node.0 == id) {
-        true => "If the node crashed, the primary will restart it. To start it yourself",
+        true => "The primary restarts a crashed node automatically. To start this node manually",
         false => "To start it again",
     };
     let dir = &args.dir;

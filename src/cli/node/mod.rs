@@ -105,8 +105,8 @@ pub(super) struct RunArgs {
     /// file. Pass this flag at every start until the cluster files are updated
     #[arg(long, env = "INDELIBLE_ADDRESS", value_name = "HOST:PORT", value_parser = host_and_port)]
     pub(super) address: Option<String>,
-    /// Local address to listen on, if the other members reach this one at a different address, for
-    /// example behind a router or in a container. 0.0.0.0:PORT listens on all interfaces
+    /// Local address to listen on. Needed if the other members reach this node at a different
+    /// address, for example behind NAT or in a container. 0.0.0.0:PORT listens on all interfaces
     #[arg(long, env = "INDELIBLE_LISTEN", value_name = "HOST:PORT", value_parser = host_and_port)]
     pub(super) listen: Option<String>,
     /// Serve HTTP for monitoring on this port: /metrics for Prometheus, /livez and /readyz for
@@ -138,14 +138,14 @@ pub(super) struct RunArgs {
     #[arg(default_value_t = Pace::default().snapshot_slots)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     snapshot_every: u64,
-    /// When compacting the log, keep this many slots before the node's second-newest snapshot. A
+    /// Number of extra slots to keep when the log is compacted up to the second-newest snapshot. A
     /// member that lags by up to this many slots can catch up without a snapshot
     #[arg(long, env = "INDELIBLE_MARGIN_SLOTS", value_name = "SLOTS")]
     #[arg(default_value_t = Pace::default().margin_slots)]
     margin_slots: u64,
-    /// Maximum size of the in-memory log, in bytes. With large commands, the node takes snapshots
-    /// more often and keeps fewer slots. With the default, a node uses less than 250 MiB of memory.
-    /// Use the same value on all members
+    /// Maximum size of the in-memory log, in bytes. If commands are large, the node stays within
+    /// this limit by taking snapshots more often and keeping fewer slots. With the default, a node
+    /// uses less than 250 MiB of memory. Use the same value on all members
     #[arg(long, env = "INDELIBLE_LOG_BYTES", value_name = "BYTES")]
     #[arg(default_value_t = LOG_BYTES)]
     #[arg(value_parser = clap::value_parser!(u64).range(1 << 20..))]
@@ -155,13 +155,13 @@ pub(super) struct RunArgs {
     /// the disk (at most 256 MiB) plus the size of the next snapshot
     #[arg(long, env = "INDELIBLE_MIN_FREE", value_name = "BYTES")]
     min_free: Option<u64>,
-    /// Maximum number of slots in the log of a witness. The log grows while a replica is down. When
-    /// it exceeds this limit or --log-bytes, the witness copies a snapshot from another replica and
-    /// compacts its log
+    /// Maximum number of slots in a witness's log, which grows while a replica is down. When the
+    /// log exceeds this limit or --log-bytes, the witness copies a snapshot from a running replica
+    /// and compacts its log
     #[arg(long, alias = "witness-log-slots", value_name = "SLOTS")]
     #[arg(env = "INDELIBLE_WITNESS_LOG_SLOTS", default_value_t = Pace::default().witness_log_slots)]
     witness_log_limit: u64,
-    /// Storage to which the node writes and fsyncs each batch of log records before replying. This
+    /// Where the node writes each batch of log records, which it fsyncs before replying. This
     /// setting can be changed at any restart, and may differ between members
     #[arg(long, env = "INDELIBLE_COMMIT", value_name = "PLACE", default_value = "tail")]
     commit: Commit,

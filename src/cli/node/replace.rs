@@ -116,9 +116,9 @@ pub(super) fn check_replaceable(present: &Present, node: NodeId) -> Result<(), F
     }
     let line = format!(
         "node {} cannot be replaced: recovery needs a quorum of {needed} among the other members, \
-         but cluster \"{}\" has only {others} besides this node. Create a new cluster from the \
-         remaining store with `indelible backup --from-store DIR --to BACKUP`; use an older backup \
-         only if no store is left. {LOST_MAJORITY}",
+         but cluster \"{}\" has only {others} left without this node. Create a new cluster from \
+         the remaining store with `indelible backup --from-store DIR --to BACKUP`; use an older \
+         backup only if no store is left. {LOST_MAJORITY}",
         node.0,
         present.cluster.short_name()
     );

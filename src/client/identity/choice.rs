@@ -183,8 +183,8 @@ impl Choice {
 
 fn contested(node: &Affiliation) -> Objection {
     Objection::OtherCluster(format!(
-        "{}, but the addresses belong to several clusters, and no cluster responds at a majority \
-         of them. Correct the addresses, or pass --cluster-id",
+        "{}, but the addresses belong to several clusters, and none of these clusters responded at \
+         a majority of the addresses. Correct the addresses, or pass --cluster-id",
         by_id(node)
     ))
 }

@@ -351,7 +351,7 @@ fn describe_doubt(Answer { address, evidence, .. }: &Answer) -> String {
         None => "Check the other addresses",
     };
     format!(
-        "most addresses are not responding, so the cluster {} at {address} cannot be verified and \
+        "most addresses are not responding, so the cluster {} at {address} cannot be verified. It \
          may be a different cluster with the same name. {remedy}",
         by_id(evidence)
     )

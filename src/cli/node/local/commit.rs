@@ -4,8 +4,8 @@ use crate::cli::node::Commit;
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct CommitArgs {
-    /// Storage to which the nodes write and fsync each batch of log records before replying
-    /// [default: `sled` for `indelible master` and `indelible demo kill`, otherwise `tail`]
+    /// Where the nodes write each batch of log records, which they fsync before replying [default:
+    /// `sled` for `indelible master` and `indelible demo kill`, otherwise `tail`]
     #[arg(long, global = true, env = "INDELIBLE_COMMIT", value_name = "PLACE")]
     commit: Option<Commit>,
 }

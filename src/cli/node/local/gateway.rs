@@ -47,8 +47,8 @@ impl GatewayArgs {
     fn open_page(&self, cluster: &Cluster) -> Result<Option<(WebPage, Clusters)>, Failure> {
         let Some(address) = &self.web else {
             if self.page.has_entry_rules() || self.page.check_service(false).is_err() {
-                let line = "the flags for a join code, a login or a moderator secret require the \
-                            web UI: add --web";
+                let line = "a join code, login or moderator secret applies only to the web UI: add \
+                            --web";
                 return Err(Failure::new(Status::Usage, line));
             }
             return Ok(None);
