@@ -242,7 +242,7 @@ impl SessionArgs {
     fn open(&self, cluster: &Cluster) -> Result<LockClient, Failure> {
         let (ttl, timeout) = (*self.ttl, *self.connect_timeout);
         if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
-            let line = format!("--ttl {}: must be between 200ms and 30days", self.ttl);
+            let line = format!("--ttl {}: must be between 200ms and 30d", self.ttl);
             return Err(Failure::new(Status::Usage, line));
         }
         let label = Bytes::from(self.label.clone().unwrap_or_else(own_label));

@@ -89,7 +89,7 @@ impl SessionArgs {
     fn terms(&self) -> Result<Terms, Failure> {
         let (ttl, timeout) = (*self.ttl, *self.connect_timeout);
         if !(TTL_MIN..=TTL_MAX).contains(&ttl) {
-            let line = format!("--ttl {}: must be between 200ms and 30days", self.ttl);
+            let line = format!("--ttl {}: must be between 200ms and 30d", self.ttl);
             return Err(Failure::new(Status::Usage, line));
         }
         Ok(Terms { ttl, patience: timeout, loss: self.lossy.loss() })

@@ -352,7 +352,7 @@ impl World {
         self.crash(node, "its state has diverged");
         if has_wrong_snapshot {
             self.cluster[node].gone =
-                Some("the node's snapshot contains a diverged state".to_owned());
+                Some("the node's snapshot differs from the correct state".to_owned());
         }
     }
 }

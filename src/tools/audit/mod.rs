@@ -144,7 +144,7 @@ impl Invariant {
             Invariant::Pledges => "no store lost a promise or vote that a peer recorded",
             Invariant::Majority => "a majority accepted each decided value in one ballot",
             Invariant::Once => "no request is decided twice",
-            Invariant::Acknowledged => "a majority has each acknowledged write in its slot",
+            Invariant::Acknowledged => "each acknowledged write is in its slot on a quorum",
         }
     }
 }

@@ -92,10 +92,7 @@ pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
         }
         Record::Standing { pledges, votes } => {
             let votes = if *votes { "voting" } else { "not voting yet" };
-            format!(
-                "recorded that this store is {votes} (promises and votes made so far: \
-                 {pledges})"
-            )
+            format!("recorded the store's status as {votes}, with {pledges} promises and votes")
         }
         Record::Heard { node, incarnation, pledges } => {
             format!(

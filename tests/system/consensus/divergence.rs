@@ -160,9 +160,9 @@ async fn ends(cluster: &mut TestCluster, node: NodeId) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Returns the slots that a line names, as in `(slots 1000..2000: ...`.
+/// Returns the slots that a line names, as in `diverged in slots 1000..2000: ...`.
 fn slots(line: &str) -> Option<(u64, u64)> {
-    let (_, rest) = line.split_once("(slots ")?;
+    let (_, rest) = line.split_once("diverged in slots ")?;
     let (from, rest) = rest.split_once("..")?;
     let (to, _) = rest.split_once(':')?;
     Some((from.parse().ok()?, to.parse().ok()?))

@@ -140,9 +140,8 @@ impl LogFile {
             fs::rename(&self.path, &old)?;
             tracing::warn!(
                 target: LOG_TARGET,
-                "the log file ends before slot {from} and cannot be continued because retention \
-                 has removed the history before slot {first}: renamed the file to {} and started a \
-                 new one",
+                "renamed the file of --log-file to {} and started a new one: the old file ends \
+                 before slot {from}, but retention has removed the history before slot {first}",
                 old.display()
             );
             self.reopen().map_err(io::Error::other)?;
