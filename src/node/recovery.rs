@@ -132,7 +132,7 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
              members cannot tell which log is correct. Some nodes are running on old copies \
              or clones of their stores. Keep all store directories, and compare them with \
              `indelible audit STORE..`. Stop the nodes that are running on copies, and then \
-             restart the members on their original stores"
+             restart each member on its real, most recent store"
         );
     };
     // A clone that has run elsewhere may have seen more votes or changes than the real members.

@@ -340,7 +340,7 @@ pub(super) fn hold_object(hold: &Hold, left: Option<Duration>) -> Value {
 pub(super) fn waiter_line(waiter: &Waiter) -> String {
     let how = match waiter.line {
         Line::Queued => "waits in the queue",
-        Line::Trying => "has been retrying",
+        Line::Trying => "asks again and again",
     };
     let (label, session, since) = (harmless(&waiter.label), shown_id(waiter.session), waiter.since);
     format!("{label} (session {session}) {how} since slot {since}")
