@@ -250,7 +250,7 @@ impl Awaited {
                 "the chat log was printed only up to slot {}, but continues to slot {}",
                 self.seen, self.through
             ),
-            (_, 0) => "the log may contain more messages".to_owned(),
+            (_, 0) => "recent messages may not be shown".to_owned(),
             (open, sent) => format!("{open} of {sent} messages undecided"),
         }
     }

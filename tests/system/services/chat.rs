@@ -342,7 +342,7 @@ async fn no_end() -> Result<(), Failed> {
     let mut cluster = TestCluster::new(options(3), only(Service::Chat))?;
     let Output { status, out, err, .. } = piped(chat(&cluster, "--wait=1s"), "").await?;
     assert_eq!((status, &*out), (exit::UNAVAILABLE, ""));
-    let expected = "indelible: no quorum is available: the log may contain more messages";
+    let expected = "indelible: no quorum is available: recent messages may not be shown";
     assert!(err.starts_with(expected), "{err}");
     cluster.up().await?;
     bob(&cluster, 0, "hello").await?;

@@ -192,7 +192,7 @@ async fn foreign() -> Result<(), Failed> {
     for _ in 0..2 {
         for (content, cause) in [
             ("{\"budget\": 12000}", "line 1 is not the expected next result"),
-            ("1 3 0\n", "the result of poll 1 does not match this cluster's"),
+            ("1 3 0\n", "its result for poll 1 differs from the result"),
         ] {
             std::fs::write(&file, content)?;
             let mut client = Voter::at(&cluster, "ann", "yes", file.clone())?;

@@ -62,8 +62,8 @@ pub enum ResultError {
     },
     /// The cluster has another result for a poll of the file, or does not know the poll.
     #[error(
-        "{}: the result of poll {poll} does not match this cluster's, so the file belongs to a \
-         different cluster. The file was left unchanged; pass a different file with --results",
+        "{} belongs to a different cluster: its result for poll {poll} differs from the result in \
+         this cluster. The file was left unchanged; pass a different file with --results",
         path.display()
     )]
     OtherCluster {
