@@ -55,7 +55,8 @@ impl Limit {
 
     /// Adds the limit to the metrics.
     pub(super) fn export(&self, name: &'static str, monitor: &GatewayMonitor) {
-        let (max, permits) = (self.count, Arc::clone(&self.permits));
+        let max = self.count;
+        let permits = Arc::clone(&self.permits);
         monitor.add_limit(name, max, move || max - permits.available_permits());
     }
 

@@ -83,7 +83,9 @@ async fn replace(harness: &mut DemoHarness<'_>, node: NodeId) -> Result<(), Erro
         harness.wait_for_progress().await?;
         let status = harness.cluster.status(node).await;
         if let Some(status) = status.filter(|status| status.votes) {
-            let (id, decided, took) = (node.0, status.decided, started.elapsed().as_millis());
+            let id = node.0;
+            let decided = status.decided;
+            let took = started.elapsed().as_millis();
             writeln!(
                 harness.out,
                 "  Node {id} fetched {decided} decided slots from its peers, and was voting again \

@@ -265,7 +265,8 @@ async fn answer(
         let unread = UnreadBody::track(&mut request);
         let version = request.version();
         let responding = routes.call(request);
-        let (port, socket) = (Arc::clone(&port), socket.clone());
+        let port = Arc::clone(&port);
+        let socket = socket.clone();
         async move {
             tokio::select! {
                 biased;

@@ -72,7 +72,8 @@ impl Timer {
         let result = call();
         let took = started.elapsed();
         if self.is_due(method, took, started + took) {
-            let (millis, election) = (took.as_millis() as u64, self.election.as_millis());
+            let millis = took.as_millis() as u64;
+            let election = self.election.as_millis();
             tracing::warn!(
                 method,
                 millis,

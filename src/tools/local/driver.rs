@@ -176,7 +176,8 @@ async fn submit_all(
     let publish = Rc::new(publish);
     while let Some(message) = messages.recv().await {
         let submitted = client.submit(message).await;
-        let (publish, failures) = (Rc::clone(&publish), failures.clone());
+        let publish = Rc::clone(&publish);
+        let failures = failures.clone();
         spawn_local(async move {
             if let Err(error) = follow(submitted, &publish).await {
                 tracing::debug!(target: LOG_TARGET, "a message failed: {error}");
