@@ -105,7 +105,7 @@ async fn case_file() -> Result<(), Failed> {
         ("grade two.test", MISSING, "Pass a NAME.test file"),
         ("grade unsolved.test", MISSING, "unsolved.sol: no such file"),
         ("grade . --only One", MISSING, "no test case name contains this text"),
-        ("grade one --root .", MISSING, "COMMAND: no such file. It must contain"),
+        ("grade one --root .", MISSING, "COMMAND: no such file. This file must contain"),
     ] {
         is_led_on(folder, line, status, words)?;
     }
