@@ -69,7 +69,7 @@ async fn names() -> Result<(), Failed> {
     teacher.call(free.clone(), "done").await?;
     assert_eq!(phone.next("you").await?["name"], Value::Null);
     let mut back = one.tab(json!({ "secret": "Ann Lee", "name": "Ann Lee" })).await?;
-    assert_says(&back.next("you").await?["sorry"], "freed");
+    assert_says(&back.next("you").await?["sorry"], "removed its registration");
     assert_eq!(eve.call(json!({ "name": "ann lee" }), "you").await?["name"], "ann lee");
     teacher.call(free, "done").await?;
     assert!(eve.say("ann lee", "mine now").await?.is_u64());
