@@ -107,7 +107,7 @@ fn flags_win() -> Result<(), Failed> {
         (
             vec![("INDELIBLE_CLUSTER", "hall")],
             format!("status {replicas} --f 1"),
-            "but \"hall\" has 1",
+            "the size of cluster \"hall\" is 1",
         ),
         // Addresses do not include the service either.
         (vec![("INDELIBLE_SERVICE", "lock")], format!("chat {replicas}"), "runs the lock service"),

@@ -146,7 +146,7 @@ async fn useless() -> Result<(), Failed> {
         (
             "$root $p256 -addext 'nameConstraints=permitted;DNS:firm'",
             CONFIG,
-            "violates an X.509 rule",
+            "X.509 validation failed",
         ),
         ("rm ca.crt", MISSING, "contains ca.key but no ca.crt"),
     ];
