@@ -30,6 +30,7 @@ pub(crate) fn tests() -> Vec<Trial> {
         need::test("web::replay::every_scene_plays_in_a_browser", &[Need::Browser], plays),
         need::test("web::replay::the_book_is_accessible_and_hides_coming_steps", NEEDS, predicts),
         need::test("web::replay::a_broken_rule_stands_beside_the_correct_run", NEEDS, broken_rules),
+        need::test("web::replay::a_step_does_not_undo_a_navigation", NEEDS, navigation),
         need::test("web::replay::a_master_script_explains_its_time_bomb", NEEDS, time_bomb),
         need::test("web::replay::nine_nodes_fit_a_laptop", &[Need::Browser], nine_nodes),
         Trial::test("web::replay::a_run_of_the_simulator_is_a_small_page", plays_a_run),
@@ -106,6 +107,18 @@ fn texts(browser: &Browser, selector: &str) -> Result<Vec<String>, Failed> {
     let script = format!("return {all}.filter(it => it.checkVisibility()).map(it => it.innerText)");
     let texts: Vec<String> = serde_json::from_value(browser.run(&script)?)?;
     Ok(texts.iter().map(|text| text.split_whitespace().collect::<Vec<_>>().join(" ")).collect())
+}
+
+/// Fails if the player writes its old scene into the address before `hashchange` has arrived.
+fn navigation() -> Result<(), Failed> {
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().join("book.html");
+    fs::write(&path, indelible("replay").run()?.success()?)?;
+    let browser = Browser::start()?;
+    browser.go(&format!("file://{}#52_a_disk_forgets_a_vote", path.display()))?;
+    let next = "#53_a_disk_forgets_a_promise";
+    browser.run(&format!("location.hash = '{next}'; document.getElementById('on').click()"))?;
+    browser.wait_for(&format!("document.querySelector('#scenes [aria-current]').hash === '{next}'"))
 }
 
 /// Fails if the loss of agreement is marked before or after the step of the second majority, or if

@@ -15,8 +15,12 @@ let buttonsOf, onVisit = keepAddress;
 /** A ballot has one colour in a whole scene. */
 const colour = ballot => ballot ? `b${Math.max(0, ballots.indexOf(ballot)) % COLOURS}` : "";
 
+/** The last address that the page has opened or written. */
+let shownHash = location.hash;
+
 /** Opens the scene and the step that the address names: `#SCENE` or `#SCENE/STEP`. */
 function openScene() {
+  shownHash = location.hash;
   const [wanted, number] = location.hash.slice(1).split("/");
   const at = Math.max(0, scenes.findIndex(({ name }) => name === wanted));
   scene = scenes[at];
@@ -41,8 +45,11 @@ function openScene() {
 /** Writes the step into the address, so that a link or a reload leads to it. */
 function keepAddress() {
   const address = `#${scene.name}${index ? `/${index + 1}` : ""}`;
-  if (addressTimer || location.hash === address) return;
+  // `hashchange` arrives some time after a navigation, which must not be undone meanwhile.
+  const isNavigating = location.hash !== shownHash;
+  if (addressTimer || isNavigating || location.hash === address) return;
   history.replaceState(null, "", address);
+  shownHash = location.hash;
   addressTimer = setTimeout(() => {
     addressTimer = undefined;
     keepAddress();
