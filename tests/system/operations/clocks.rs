@@ -132,9 +132,8 @@ async fn set_back() -> Result<(), Failed> {
     };
     restore("")?.fails(exit::USAGE, "Add --first-slot ")?;
     let restored = restore("--first-slot=5000")?;
-    assert!(
-        restored.err.contains("365 days ahead of this machine's clock. The new cluster will set")
-    );
+    let warning = "365 days ahead of this machine's clock. The new cluster will correct";
+    assert!(restored.err.contains(warning), "{}", restored.err);
     new.up().await?;
     wait_until_closed(&new).await?;
 
