@@ -48,8 +48,8 @@ impl Drop for NodeThread {
         while !thread.is_finished() {
             if Instant::now() >= until {
                 tracing::warn!(
-                    "the node's handle was dropped while the node was waiting for its disk or \
-                     state machine; the store remains in use until the node has stopped"
+                    "the node's handle was dropped, but the node is still waiting for its disk or \
+                     state machine. The store remains in use until the node has stopped"
                 );
                 return;
             }

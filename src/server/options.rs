@@ -317,8 +317,8 @@ fn open_to_all(own: SocketAddr, tls: Option<&Tls>) -> Option<String> {
     let is_open = !own.ip().is_loopback() && !tls.is_some_and(Tls::is_required);
     is_open.then(|| {
         format!(
-            "{own} accepts connections without TLS: anyone who can reach it can vote and write \
-             (see docs/security.md)"
+            "{own} accepts connections without TLS: anyone who can reach it can vote as a member \
+             and write data (see docs/security.md)"
         )
     })
 }

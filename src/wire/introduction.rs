@@ -175,10 +175,10 @@ impl Introduction {
         if self.restored != mine.restored {
             return Some(format!(
                 "the other node {}, but this node {}, so they would decide the same slots twice. \
-                 Keep all stores. If a majority of the members is working, recover the mismatched \
-                 member with `indelible replace ID -f FILE --store DIR`. If the cluster has never \
-                 run (and only then), recreate that member's store from the same backup and first \
-                 slot as the others",
+                 Do not delete any store. If a majority of the members is working, recover the \
+                 mismatched member with `indelible replace ID -f FILE --store DIR`. If the cluster \
+                 has never run (and only then), recreate that member's store from the same backup \
+                 and first slot as the others",
                 beginning(self.restored),
                 beginning(mine.restored)
             ));

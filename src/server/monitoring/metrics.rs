@@ -341,8 +341,8 @@ fn clocks(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     };
     page.gauge(
         "indelible_retention_waiting_step_seconds",
-        "Seconds by which the cluster's clock (log time) has jumped forward. Retention does not \
-         yet count this time toward the age of the history.",
+        "Seconds by which the cluster's clock (log time) has jumped forward. For now, retention \
+         ignores this jump when it calculates the age of the history.",
         step_ms as f64 / 1000.0,
     )?;
     let help = "1 if the retention policy is suspended after a restore.";

@@ -116,7 +116,8 @@ impl RecoveryLog {
             tracing::warn!(
                 target: LOG_TARGET,
                 "slots {}..{} were lost because a file was corrupted. This node can vote, but \
-                 cannot become the leader until it has recovered them from another member; {}",
+                 cannot become the leader until it has recovered them from another member. It is \
+                 now {}",
                 node.applied().0,
                 node.replica().state().trimmed().0,
                 fetching(node)
@@ -185,8 +186,8 @@ impl RecoveryLog {
             let (since, decided) = (config.since(), node.replica().decided());
             let comes = fetching(node);
             return format!(
-                "catching up as a learner (added at slot {since}): {comes}; this node has all \
-                 slots before {decided}"
+                "catching up as a learner (added at slot {since}): {comes}. This node already has \
+                 every slot before slot {decided}"
             );
         }
         let needed = config.recovery_quorum();
@@ -210,14 +211,14 @@ impl RecoveryLog {
                 false => String::new(),
             };
             return format!(
-                "{no_vote}: the node needs responses from {needed} voting members, and {has}; \
+                "{no_vote}. The node needs responses from {needed} voting members, and {has}; \
                  waiting for {any}{rest}{cause}"
             );
         }
         let (decided, comes) = (node.replica().decided(), fetching(node));
         format!(
-            "{no_vote}: enough members have responded; {comes}; this node has all slots before \
-             {decided}"
+            "{no_vote}. Enough members have responded, and the node is {comes}. This node already \
+             has every slot before slot {decided}"
         )
     }
 }

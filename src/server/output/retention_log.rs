@@ -58,7 +58,7 @@ impl RetentionLog {
             [(order, "an admin command with --before"), (age, "--max-age"), (size, "--max-bytes")];
         let names: Vec<&str> = names.iter().filter(|(is, _)| *is).map(|(_, name)| *name).collect();
         let cause = match names.is_empty() {
-            true => "as recorded in a snapshot received from another member".to_owned(),
+            true => "according to a snapshot received from another member".to_owned(),
             false => format!("because of {}", names.join(" and ")),
         };
         Some(format!("retention removed the history in slots {from}..{first}, {cause}"))

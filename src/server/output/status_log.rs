@@ -194,7 +194,7 @@ pub(crate) fn log_difference(difference: &Difference) {
             "the state of node {node} differs from that of a majority of the members \
              ({difference}). This node is in the majority. Node {node} may return wrong results, \
              and is expected to shut down automatically. If that node runs a different binary, the \
-             service may have changed without a new version"
+             service's behavior may have changed without an increase in its version number"
         );
     }
 }

@@ -119,7 +119,7 @@ impl LogFile {
         });
         let place = match moved {
             Ok(copy) => format!("Moved the rest of the file to {}", copy.display()),
-            Err(error) => format!("The corrupted part remains in the old file: {error}"),
+            Err(error) => format!("The corrupted part could not be moved out of the file: {error}"),
         };
         tracing::warn!(
             target: LOG_TARGET,
@@ -140,7 +140,7 @@ impl LogFile {
             fs::rename(&self.path, &old)?;
             tracing::warn!(
                 target: LOG_TARGET,
-                "renamed the file of --log-file to {} and started a new one: the old file ends \
+                "renamed the log file (--log-file) to {} and started a new one. The old file ends \
                  before slot {from}, but retention has removed the history before slot {first}",
                 old.display()
             );
