@@ -267,7 +267,9 @@ groups:
           * on (job, instance) group_left (cluster, service) indelible:node > 5
         for: 5m
         annotations:
-          summary: "Log time on {{ $labels.instance }} is {{ $value | humanizeDuration }} ahead. See `indelible clock`."
+          summary: >-
+            The cluster's clock (log time) on {{ $labels.instance }} is
+            {{ $value | humanizeDuration }} ahead of system time. See `indelible clock`.
       - alert: IndelibleRetentionWaits
         expr: >
           max by (job, cluster, service) (
@@ -277,7 +279,7 @@ groups:
         for: 1m
         annotations:
           summary: >-
-            The log time of cluster {{ $labels.cluster }} has jumped by
+            The clock (log time) of cluster {{ $labels.cluster }} has jumped forward by
             {{ $value | humanizeDuration }}. Within a day, retention will remove that much
             additional history. See `indelible retention`.
       - alert: IndelibleRetentionSuspended

@@ -540,7 +540,8 @@ fn check_nodes(listed: Vec<FileNode>, configuration: Option<u32>) -> Result<Vec<
         ));
     }
     if nodes.values().all(|node| node.witness) {
-        return Err("every node is a witness, but at least one node must be able to become leader"
+        return Err("every node is a witness (a member that only votes), but at least one node \
+                    must be able to become leader"
             .to_owned());
     }
     Ok(nodes.into_values().collect())

@@ -379,9 +379,10 @@ impl Driver {
         // has reported still help the next attempt.
         if link.node != node {
             return Err(End::Failed(format!(
-                "unexpectedly reached {} at {}",
-                link.node,
-                link.address()
+                "expected node {} at {}, but found node {}",
+                node.0,
+                link.address(),
+                link.node.0
             )));
         }
         self.missed.remove(&node);

@@ -219,8 +219,9 @@ fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
         logging::print_warning(&format!("acknowledged writes may be missing: {why}"));
         if args.erase_hidden {
             logging::print_warning(
-                "if one of the missing writes hid a message or deleted a topic, that content is \
-                 still in this backup. To avoid this, pass the stores of a majority of the members",
+                "--erase-hidden may be incomplete: if a write that is missing from these stores \
+                 hid a message or deleted a topic, that content is still in this backup. To avoid \
+                 this, pass the stores of a majority of the members",
             );
         }
     }

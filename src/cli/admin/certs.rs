@@ -99,7 +99,7 @@ struct NodeArgs {
     /// Node IDs of the members
     #[arg(required = true)]
     ids: Vec<u16>,
-    /// Cluster file from which to take the members' certificate names
+    /// Cluster file that defines the members' certificate names
     #[arg(long, short = 'f', env = "INDELIBLE_CLUSTER_FILE", value_name = "FILE")]
     cluster_file: Option<PathBuf>,
     #[command(flatten)]
@@ -309,11 +309,11 @@ impl From<Error> for Failure {
             Error::OtherCluster { .. } => Failure::new(
                 Status::Config,
                 format!(
-                    "{error}. If your cluster was restored from a backup of the other cluster, set \
-                     each member's `tls_name` to the name in its certificate, and copy each \
-                     member's certificate directory into the --out directory. For an unrelated \
-                     cluster, pass a different directory with --out: `certs make` creates a new CA \
-                     there, and existing members and clients will not trust the new CA"
+                    "{error}. If your cluster was restored from a backup of the other cluster, \
+                     set each member's `tls_name` to the name in its certificate, and copy each \
+                     member's certificate directory into the --out directory. If the clusters are \
+                     unrelated, pass a different directory with --out. `certs make` then creates a \
+                     new CA, which existing members and clients will not trust"
                 ),
             ),
         }

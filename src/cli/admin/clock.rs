@@ -55,7 +55,8 @@ async fn execute(cluster: &Cluster, sets_back: bool) -> Result<String, Failure> 
     let no_leader =
         || unanswered::no_quorum("no leader responded (see `indelible status -f FILE`)");
     let (mut leader, _) = wait_for_leader(cluster, None).await.ok_or_else(no_leader)?;
-    let unknown = "too few members reported their clocks: start or upgrade the other members";
+    let unknown = "cannot check the cluster's clock, because too few members reported their \
+                   system time. Start or upgrade the other members";
     let before = wait_until(&mut leader, |_| true, unknown).await?;
     if !sets_back {
         return Ok(describe(&before));

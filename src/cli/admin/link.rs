@@ -23,7 +23,7 @@ Examples:
   indelible link cut 0 1 -f room.toml
   indelible link heal 0 1 -f room.toml")]
 pub(crate) struct LinkArgs {
-    /// What to do with the link
+    /// Whether to disconnect or reconnect the two members
     action: Action,
     /// Node ID of the member at one end of the link
     #[arg(value_name = "ID")]

@@ -112,9 +112,10 @@ impl From<JoinError> for Failure {
 /// Refuses addresses that leave out some of the members that the cluster has reported.
 pub(crate) fn check_all_listed(present: &Present) -> Result<(), Failure> {
     match &present.log {
-        Some((_, all)) if all.voters().count() > present.cluster.nodes.len() => {
-            Err(Failure::new(Status::Usage, format!("the members are {all}: {LIST_ALL}")))
-        }
+        Some((_, all)) if all.voters().count() > present.cluster.nodes.len() => Err(Failure::new(
+            Status::Usage,
+            format!("the address list is incomplete (the members are {all}): {LIST_ALL}"),
+        )),
         Some(_) | None => Ok(()),
     }
 }

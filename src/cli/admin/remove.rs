@@ -83,9 +83,9 @@ async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
             write_line(&format!("{leads}. Machine {} may be switched off", node.0))?;
             // Scripts read the last line of stdout.
             crate::cli::common::logging::print(&format!(
-                "Wipe the store of node {} and never start the node again. If it ran again, it \
-                 could form a majority of the previous configuration together with a member \
-                 restored from an old disk image",
+                "Wipe the store of node {} and never start the node again. Otherwise, if another \
+                 member is ever restored from an old disk image, the two nodes could form a quorum \
+                 under the old membership",
                 node.0
             ));
             Ok(())

@@ -153,7 +153,8 @@ impl Probe {
             let deadline = silent_at.min(progress_at + timeout * BUSY_TIMEOUTS);
             if deadline <= Instant::now() {
                 let why = format!(
-                    "no snapshot or entry was received within {} s",
+                    "the download timed out after {} s of waiting for the snapshot or the next log \
+                     entry",
                     start.elapsed().as_secs()
                 );
                 return Err(LinkError::Unreachable(self.address.clone(), why));

@@ -63,7 +63,8 @@ impl Erasure {
         let service = &header.service;
         if table::named(service).is_none() {
             return Err(Error::Misfit(format!(
-                "cannot erase hidden data: this binary does not know the service {service:?}"
+                "cannot erase hidden data: this binary does not implement the service \
+                 {service:?}"
             )));
         }
         if service != all::NAME {

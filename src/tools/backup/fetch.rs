@@ -213,8 +213,10 @@ async fn any_replica(cluster: &Cluster, below: Slot) -> Result<Probe, Error> {
 }
 
 fn no_replica_error(below: Slot) -> Error {
-    let what =
-        format!("no replica caught up to slot {below} within {} s", PROGRESS_TIMEOUT.as_secs());
+    let what = format!(
+        "timed out after {} s waiting for a replica to catch up to slot {below}",
+        PROGRESS_TIMEOUT.as_secs()
+    );
     Error::Unanswered { what, errors: Vec::new() }
 }
 

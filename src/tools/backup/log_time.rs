@@ -49,7 +49,8 @@ pub(super) fn warn_if_ahead(header: &Header) {
         }
     };
     tracing::warn!(
-        "the backup's log time is {} ahead of this machine's clock. {remedy}",
+        "the cluster clock (log time) in the backup is {} ahead of this machine's clock. \
+         {remedy}",
         span(ahead_ms)
     );
 }

@@ -179,7 +179,11 @@ impl Logs {
     pub(super) fn decided_beyond(&self, end: Slot) -> Option<String> {
         self.0.iter().find_map(|log| {
             let (since, _) = log.state.members().filter(|(since, _)| *since > end)?;
-            Some(format!("{} shows that the cluster had already reached slot {since}", log.name))
+            Some(format!(
+                "{} shows that the cluster had already reached slot {since}, which is past the \
+                 end of this backup",
+                log.name
+            ))
         })
     }
 

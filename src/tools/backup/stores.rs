@@ -94,7 +94,7 @@ pub enum StoresError {
     /// Decided slots are in no log and in no intact snapshot.
     #[error(
         "slots {}..{} were decided, but are compacted away or corrupted in all of these stores. \
-         Add the store of another replica{}",
+         Also pass the store of another replica{}",
         slots.start, slots.end, leave_out(ahead)
     )]
     Gap {
@@ -421,7 +421,8 @@ impl Stores {
             let more = incomplete.map(|why| format!(". Also, {why}")).unwrap_or_default();
             incomplete = Some(format!(
                 "all of these stores have lost part of the history, so the backup contains the \
-                 state but no history before slot {first}. Add any other surviving store{more}"
+                 state but no history before slot {first}. If any other store has survived, pass \
+                 it as well{more}"
             ));
         }
 
@@ -448,8 +449,9 @@ impl Stores {
         match members.map(|it| it.voters().collect()).or_else(|| self.first_voters.clone()) {
             Some(voters) => self.logs.minority(&voters),
             None => Some(
-                "the stores do not record the cluster's membership, so checking for a majority \
-                 requires the cluster file"
+                "without the cluster file, it is unknown whether these stores come from a \
+                 majority of the members, because the stores do not record the cluster's \
+                 membership"
                     .to_owned(),
             ),
         }
@@ -465,8 +467,8 @@ fn apply<M: StateMachine>(
     executor.check_version(command).map_err(|error| Failed::Archive(error.into()))?;
     while executor.try_apply(executor.applied(), command).is_none() {
         if !executor.cut_lost(lost) {
-            let what = "cannot replay a history truncation, because it depends on an archive entry \
-                        that is corrupted";
+            let what = "cannot replay a command that truncates the history, because the command \
+                        depends on a corrupted archive entry";
             return Err(Failed::Archive(ArchiveError::damaged(Path::new("archive"), what).into()));
         }
     }

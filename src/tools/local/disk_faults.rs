@@ -48,7 +48,7 @@ impl LocalCluster {
         let free = ports.map(|port| format!("127.0.0.1:{port}"));
         let mut free = free.filter(|address| !taken.contains(address));
         let none =
-            || Error::System("cannot find a new port", io::ErrorKind::AddrNotAvailable.into());
+            || Error::System("cannot find a free port", io::ErrorKind::AddrNotAvailable.into());
         let address = free.next().ok_or_else(none)?;
         drop(free);
         self.places[usize::from(node.0)].address = address;

@@ -64,7 +64,7 @@ pub(crate) enum Error {
     )]
     NoCommonSlot,
     #[error(
-        "log files cannot be checked for a cluster that runs a custom service; omit the files to \
+        "cannot compare log files with a cluster that runs a custom service; omit the files to \
          compare only the replicas' state hashes"
     )]
     FilesBesideStates,
