@@ -36,7 +36,7 @@ def seconds(value: float, name: str, least: float = 0, most: float = float("inf"
     if isinstance(value, int | float) and least <= value <= most:
         return value
     raise Invalid(
-        "bad_request", f"expected a {name} between {least} and {most} seconds, got {value!r}"
+        "bad_request", f"`{name}` must be between {least} and {most} seconds, got {value!r}"
     )
 
 

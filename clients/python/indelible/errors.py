@@ -71,7 +71,7 @@ def from_json(text: str) -> Error:
             return LockLost(code, message)
         # Older gateways advise a position at which a reader would skip kept events.
         case "gone":
-            return Gap(code, "the retention policy removed changes before this reader read them")
+            return Gap(code, "the retention policy removed changes before they could be read")
         case "other_log" | "beyond_end":
             return Gap(
                 code,

@@ -16,7 +16,8 @@ const CHALLENGES: [&str; 2] = [r#"Bearer realm="indelible""#, r#"Basic realm="in
 pub(super) const BEGIN_AGAIN: &str = "to start over, request a page without a start position, \
     then continue from the `next` value in the response";
 
-/// The error code. Only `unavailable` means that the outcome of the request is unknown.
+/// The error code. If it is `unavailable`, the outcome of the request is unknown. For all other
+/// codes, the outcome is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Code {
@@ -59,13 +60,13 @@ pub(super) struct Error {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u64>)]
     pub(super) last_slot: Option<Option<u64>>,
-    /// For `out_of_sequence`: the sequence number of the producer's latest event, or 0 if there is
-    /// none.
+    /// For the `out_of_sequence` error: the sequence number of the producer's latest event, or 0 if
+    /// there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) last_seq: Option<u64>,
-    /// For `gone`: the first slot from which reading can continue. For topics, continuing there
-    /// skips older events that were written with `keep=true`; to get those too, request a page
-    /// without a start position.
+    /// For the `gone` error: the first slot from which reading can resume. A topic may still have
+    /// older events that were written with `keep=true`. To read those too, request a page without a
+    /// start position.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) first: Option<u64>,
 }
@@ -113,8 +114,7 @@ impl Error {
     pub(super) fn events_gone(first: Slot) -> Error {
         let message = format!(
             "the retention policy has removed changes that this consumer has not read; \
-             {BEGIN_AGAIN} (starting over also returns older events that were written with \
-             keep=true)"
+             {BEGIN_AGAIN} (this also returns older events retained with keep=true)"
         );
         Error { message, ..Error::gone(first) }
     }

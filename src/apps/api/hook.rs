@@ -28,10 +28,10 @@ const CUT: &str = "…";
 #[schema(example = json!({"text": "the backup is done"}))]
 struct Message {
     text: Option<String>,
-    /// Shown after the text or the blocks.
+    /// Slack attachments. Their text is shown after `text` or `blocks`.
     #[schema(value_type = Option<Vec<Object>>)]
     attachments: Option<Vec<Value>>,
-    /// Shown instead of `text`.
+    /// Slack layout blocks. Their text is shown instead of `text`.
     #[schema(value_type = Option<Vec<Object>>)]
     blocks: Option<Vec<Value>>,
 }
@@ -47,7 +47,8 @@ struct Form {
 
 /// Post a chat message through a Slack-compatible webhook
 ///
-/// Posts the text that Slack would display. Long text is truncated. Unknown parameters are ignored.
+/// Converts a Slack webhook payload to text and posts it to the chat room. Long text is truncated.
+/// Unknown parameters are ignored.
 #[utoipa::path(
     post, path = "/hooks/{secret}", operation_id = "hook", security(()),
     params(

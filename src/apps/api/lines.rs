@@ -60,11 +60,11 @@ pub(super) struct ReadParams {
     /// of the log.
     #[param(value_type = Option<u64>)]
     from: Option<Position>,
-    /// The `log` value of the response that `from` was taken from. If set, the request is rejected
-    /// when `from` belongs to a different log.
+    /// The log ID, copied from the `log` field of the response that provided `from`. If set, the
+    /// request is rejected when the cluster has a different log, such as after a restore.
     #[param(value_type = Option<String>, pattern = "^([0-9a-f]{6})+$")]
     log: Option<LogName>,
-    /// Start with this many of the most recent messages. Cannot be combined with `from`.
+    /// Start with the last N messages. Cannot be combined with `from`.
     #[param(minimum = 1, maximum = 1000)]
     last: Option<usize>,
     /// Start at this time, in milliseconds since the Unix epoch. Cannot be combined with `from`.
@@ -91,7 +91,7 @@ pub(super) struct Line {
     #[serde(skip_serializing_if = "Option::is_none")]
     hidden: Option<bool>,
     /// The cluster's timestamp for the message, in milliseconds since the Unix epoch. Null if the
-    /// message was written to a `chat` cluster.
+    /// message was written to a cluster with `service = "chat"`.
     #[schema(required)]
     time_ms: Option<u64>,
 }
@@ -102,8 +102,8 @@ pub(super) struct Page {
     pub(super) lines: Vec<Line>,
     /// Pass this value as `from` to get the next page or to start a stream.
     pub(super) next: u64,
-    /// Whether the log continues after this page. This can be true even if the page is short or
-    /// empty.
+    /// Whether there are more log entries after this page. This can be true even if the page is
+    /// short or empty.
     pub(super) more: bool,
     /// Identifies the log. Pass this value as `log` when requesting the next page.
     pub(super) log: String,

@@ -54,10 +54,10 @@ const LABEL_BYTES_MAX: usize = 100;
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct HoldPath {
-    /// Comma-separated lock names. The hold acquires either all of the locks or none.
+    /// Comma-separated lock names. The request acquires either all of the locks or none.
     #[param(min_length = 1, example = "backup")]
     names: String,
-    /// The hold ID. Generate a random ID for each new hold.
+    /// The ID of the hold (a lock request and its lease). Generate a random ID for each new hold.
     #[param(min_length = 1, max_length = 128, example = "7f3a9c")]
     id: String,
 }
@@ -66,15 +66,15 @@ pub(super) struct HoldPath {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct AcquireParams {
-    /// The time to live: the hold expires unless it is renewed within this time. Fixed by the
-    /// hold's first request.
+    /// The lease's time to live, in milliseconds. The lease expires unless it is renewed within
+    /// this time. Later requests with the same hold ID cannot change this value.
     #[param(minimum = 1000, maximum = 86_400_000, default = 10_000)]
     ttl_ms: Option<u64>,
     /// If a lock is busy, join the queue and wait up to this long. The wait is capped at 8 s or a
     /// third of the time to live, whichever is shorter.
     wait_ms: Option<u64>,
-    /// A label that identifies the holder to other clients, such as a host name. Fixed by the
-    /// hold's first request.
+    /// A label that identifies the holder to other clients, such as a host name. Later requests
+    /// with the same hold ID cannot change the label.
     #[param(min_length = 1, max_length = 100)]
     label: Option<String>,
 }
@@ -97,7 +97,7 @@ pub(super) struct ShowParams {
     token: Option<u64>,
 }
 
-/// A hold that has acquired its locks.
+/// A granted lock request.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Grant {
     /// The fencing token. Every later grant of any of these locks has a higher token. The token can
@@ -110,9 +110,9 @@ pub(super) struct Grant {
 /// The holder of a lock.
 #[derive(Serialize, ToSchema)]
 struct Holder {
-    /// The label set by the hold or by `indelible lock`. Defaults to the caller's name.
+    /// The label set in the lock request or by `indelible lock`. Defaults to the caller's name.
     label: String,
-    /// The name of the caller, if the hold has a label.
+    /// The name of the caller that acquired the lock. Present only if the lock request set a label.
     #[serde(skip_serializing_if = "Option::is_none")]
     by: Option<String>,
     /// The fencing token.
@@ -200,7 +200,7 @@ pub(super) async fn acquire(
     }
 }
 
-/// Renew a hold
+/// Renew a lock lease
 ///
 /// Renewing never reacquires a lock that was lost.
 #[utoipa::path(
@@ -234,7 +234,7 @@ pub(super) async fn renew(
     Ok(grant)
 }
 
-/// Release locks, or leave the queue
+/// Release locks, or cancel a queued lock request
 #[utoipa::path(
     delete, path = "/v1/locks/{names}/holds/{id}", params(HoldPath),
     responses((status = 204, description = "The hold (lock request) is no longer active, or never \
@@ -448,7 +448,7 @@ impl<'a> Hold<'a> {
             Confirmed::Held(hold) => Ok(Json(Grant { token: hold.token.0, ttl_ms: hold.ttl_ms })),
             Confirmed::Waiting(wait) => Err(Code::Waiting.with(format!(
                 "the lock request is waiting at position {} in the queue; repeat the request to \
-                 keep this position, or DELETE the hold to leave the queue",
+                 keep this position, or send a DELETE request to leave the queue",
                 wait.ahead + 1
             ))),
             Confirmed::Lost => Err(over()),
@@ -471,13 +471,15 @@ impl<'a> Hold<'a> {
 fn busy(name: &str, by: By) -> Error {
     Code::Busy.with(match by {
         By::Held(holder) => format!("{name} is held by {}", lossy(&holder.label)),
-        By::Reserved(waiter) => format!("{name} is reserved for {}", lossy(&waiter.label)),
+        By::Reserved(waiter) => {
+            format!("{name} is reserved for waiting client {}", lossy(&waiter.label))
+        }
     })
 }
 
 fn over() -> Error {
     Code::HoldOver.with(
-        "this hold (lock request) is not active: it expired, was released, was revoked, was \
-         rejected, or never existed; stop any work that relies on it, and PUT a hold with a new ID",
+        "this lock request is not active (expired, released, revoked, rejected, or unknown); stop \
+         any work that relies on the lock, and request the lock again with a new hold ID",
     )
 }

@@ -57,7 +57,7 @@ pub(super) struct Poll {
 
 /// Open a poll
 ///
-/// On a `poll` cluster, the voters are the clients that have joined.
+/// On a cluster with `service = "poll"`, only clients that have already joined as voters can vote.
 #[utoipa::path(
     post, path = "/v1/polls", operation_id = "open_poll", params(Key), request_body = NewPoll,
     responses(
@@ -101,7 +101,7 @@ pub(super) async fn show(
 
 /// Close a poll
 ///
-/// On an `all` cluster, only the caller who opened the poll can close it.
+/// On a cluster with `service = "all"`, only the caller who opened the poll can close it.
 #[utoipa::path(
     post, path = "/v1/polls/{id}/close", operation_id = "close_poll",
     params(("id" = u64, Path, example = 1)),

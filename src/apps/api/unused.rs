@@ -115,7 +115,7 @@ impl<S: Send + Sync> FromRequestParts<S> for NoConditions {
 
 fn unchecked_condition() -> Error {
     Code::BadRequest.with(
-        "this conditional `If-*` header is not supported; for a conditional write, use a lock or \
+        "the request has an unsupported `If-*` header; for a conditional write, use a lock or \
          a topic's `if_last` parameter",
     )
 }

@@ -248,7 +248,8 @@ pub(crate) async fn serve_tab<Command: DeserializeOwned>(
             message = socket.recv() => {
                 let Some(Ok(message)) = message else { return };
                 if rate.try_take().is_err() {
-                    let reason = format!("Sent over {MESSAGES_MAX} commands in 10 s.").into();
+                    let reason =
+                        format!("This page sent more than {MESSAGES_MAX} commands in 10 s.").into();
                     let frame = CloseFrame { code: close_code::POLICY, reason };
                     // The connection ends either way.
                     let _ = socket.send(Message::Close(Some(frame))).await;

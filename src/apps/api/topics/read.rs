@@ -37,11 +37,11 @@ pub(in super::super) struct ReadParams {
     /// stream starts at the end.
     #[param(value_type = Option<u64>)]
     from: Option<Position>,
-    /// The `log` value of the response that `from` was taken from. If set, the request is rejected
-    /// when `from` belongs to a different log.
+    /// The log ID, copied from the `log` field of the response that provided `from`. If set, the
+    /// request is rejected when the cluster has a different log, such as after a restore.
     #[param(value_type = Option<String>, pattern = "^([0-9a-f]{6})+$")]
     log: Option<LogName>,
-    /// Start with this many of the most recent events. Cannot be combined with `from`.
+    /// Start with the last N events. Cannot be combined with `from`.
     #[param(minimum = 1, maximum = 1000)]
     last: Option<usize>,
     /// Start at this time, in milliseconds since the Unix epoch. Cannot be combined with `from`.

@@ -129,9 +129,9 @@ pub(in super::super) async fn append(
 
 /// Delete a topic
 ///
-/// Reads no longer return the topic's events, its consumers are notified, and it no longer counts
-/// toward the topic limit. The events remain on disk until retention removes them. The token needs
-/// both read and write permission for the topic.
+/// After deletion, reads no longer return the topic's events, and consumers are notified. The topic
+/// no longer counts toward the topic limit. The events remain on disk until retention removes them.
+/// The token needs both read and write permission for the topic.
 #[utoipa::path(
     delete, path = "/v1/topics/{topic}", operation_id = "delete_topic",
     params(

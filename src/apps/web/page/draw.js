@@ -5,7 +5,7 @@
 const STATES = {
   wrote: "written, not yet fsynced",
   accepted: "on disk",
-  decided: "decided, and this node knows it",
+  decided: "known by this node to be decided",
   doubtful: "possibly lost in the crash",
   hole: "gap in the log",
   trimmed: "in a snapshot",
@@ -55,7 +55,7 @@ function drawGrid(table, cluster, slots, colour, { buttons = () => [], disputed 
     return make("tr", { className: `${node.role} ${colour(node.disk.promised)}` }, drawNode(node, id, buttons(id)), ...cells);
   });
   const majority = Math.floor(cluster.nodes.length / 2) + 1;
-  const quorum = `quorum: ${majority} ${majority > 1 ? "votes in one ballot" : "vote"}`;
+  const quorum = `quorum: ${majority} ${majority > 1 ? "votes in the same ballot" : "vote"}`;
   const foot = make("tr", {}, make("th", { scope: "row", textContent: quorum }));
   for (const slot of slots) {
     const votes = votesFor(cluster, slot), isSure = isDecided(cluster, slot);

@@ -195,7 +195,7 @@ export class Entry {
     $("name-cancel").textContent = name ? "Close" : "Just read";
     $("name-submit").textContent = name ? "Change" : "Join";
     $("name").readOnly = $("name-submit").disabled = $("name-submit").hidden = Boolean(login);
-    const rule = all ? "Your name is reserved for this browser." : "Anyone can use any name here.";
+    const rule = all ? "Your name is reserved for this browser." : "Names are not reserved in this room, so anyone can use any name.";
     $("name-rule").textContent = login ? "Your name comes from your login." : rule;
     $("device").hidden = !all || login || !name;
     const fields = new URLSearchParams({ name, secret: browser.get("secret") });

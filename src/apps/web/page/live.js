@@ -121,7 +121,7 @@ KEYS.k = pressBeside("Kill");
 KEYS.s = pressBeside("Start");
 // A dialog has keys of its own.
 document.addEventListener("keydown", event => { if (dialog.open) event.stopImmediatePropagation(); }, true);
-document.querySelector(".hint").textContent = "Arrow keys: step. 0 to 4: select a node. K: kill. S: start.";
+document.querySelector(".hint").textContent = "Arrow keys: step. 0–4: select node. K: kill node. S: start node.";
 
 /** Moves on to the newest step, faster if many wait. */
 setInterval(() => {

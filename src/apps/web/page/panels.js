@@ -9,7 +9,7 @@ export function showRoom({ all, polls }) {
   $("people-title").textContent = polls ? "Here now" : "On this page";
   $("lacks").hidden = all;
   $("lacks").textContent = `This room does not support ${polls ? "" : "polls, "}timestamps, ` +
-    "protected names or hiding messages. These require a cluster with the “all” service.";
+    "protected names or hiding messages. These require a cluster with service = \"all\".";
 }
 
 export function showPeople({ count, names, readers = 0, partial }, me) {
