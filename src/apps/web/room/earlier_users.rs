@@ -73,7 +73,7 @@ impl Person {
     pub(super) fn check_browser(&self) -> Result<(), String> {
         let Some(name) = &self.restrictions.blocked else { return Ok(()) };
         Err(format!(
-            "This browser is blocked because it was used by the blocked user “{name}”. To unblock \
+            "This browser is blocked because it was used by “{name}”, a blocked user. To unblock \
              the browser, ask a moderator to free that name."
         ))
     }
