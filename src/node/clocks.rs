@@ -160,8 +160,8 @@ impl Clocks {
         if !awaited.is_empty() {
             let nodes = if awaited.len() > 1 { "nodes" } else { "node" };
             return Err(format!(
-                "every member must support this command and be reachable: upgrade, start or remove \
-                 {nodes} {}",
+                "cannot set the cluster's clock back unless every member is reachable and supports \
+                 this command; upgrade, start or remove {nodes} {}",
                 list(&awaited)
             ));
         }
@@ -169,7 +169,9 @@ impl Clocks {
         let status = self.status(config, &peers.reports, executor.time_ms());
         if !status.is_some_and(|status| status.is_agreed) {
             return Err(
-                "no majority of the members' clocks agree: correct the clocks first".to_owned()
+                "cannot set the cluster's clock back unless a majority of the members agree \
+                 on the time; correct the clocks first"
+                    .to_owned(),
             );
         }
         Ok(Command::SetTime(self.time_ms()))

@@ -117,8 +117,9 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
     // A peer that has found a fork reports no count.
     let evidence = if recorded > held {
         format!(
-            "this store is missing Paxos promises or votes: it contains {held} of them, but node \
-             {by} has recorded {recorded} from this node, so this node must not vote"
+            "this store is missing Paxos promises or votes, so this node must not vote. Node {by} \
+             has recorded {recorded} promises and votes from this node, but the store contains \
+             only {held}"
         )
     } else if held > 0 {
         format!(

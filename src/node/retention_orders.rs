@@ -138,7 +138,9 @@ impl<M: StateMachine> Planner<'_, M> {
         // Without the majority time, nothing shows whether log time is ahead.
         if self.time_ms == 0 {
             return Err(NoChange {
-                why: "too few members have reported their current time".into(),
+                why: "cannot determine the age of the history because too few members have \
+                      reported their current time"
+                    .into(),
                 passes: true,
             });
         }

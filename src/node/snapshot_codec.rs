@@ -136,8 +136,11 @@ impl Encoder {
         outcome?;
         // The head has announced the measured length, and could not be decoded with another.
         if written != self.state_bytes {
-            let what = format!("wrote {} bytes, and then {written}", self.state_bytes);
-            return Err(frozen::faulty(&format!("{what}. A view must never change")));
+            let what = format!(
+                "wrote {} bytes on one call, but {written} bytes on a later call",
+                self.state_bytes
+            );
+            return Err(frozen::faulty(&format!("{what}. Its output must never change")));
         }
         Ok(())
     }

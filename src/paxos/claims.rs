@@ -155,7 +155,10 @@ pub fn persist_before_send(image: &AcceptorState, envelope: &Envelope) -> Verdic
     if Claim::of(envelope).is_none_or(|claim| claim.rests_on(image)) {
         return Ok(());
     }
-    let detail = format!("{envelope:?} leaves, on disk is {image:?}");
+    let detail = format!(
+        "a message was sent before the state that it depends on was durable. Message: \
+         {envelope:?}. State on disk: {image:?}"
+    );
     Err(Broken { invariant: "persist before send", detail })
 }
 

@@ -18,7 +18,7 @@ use super::replica::Replica;
 
 /// An invariant that is broken.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{invariant} is broken: {detail}")]
+#[error("invariant violated ({invariant}): {detail}")]
 pub struct Broken {
     /// The name of the invariant in the paper.
     pub invariant: &'static str,
@@ -39,7 +39,10 @@ pub type Proposed = BTreeMap<(Ballot, Slot), Command>;
 ///
 /// If the promise is lower than before.
 pub fn a1(before: Option<Ballot>, after: Option<Ballot>) -> Verdict {
-    let detail = || format!("promised {before:?}, then {after:?}");
+    let detail = || {
+        let (before, after) = (describe_ballot(before), describe_ballot(after));
+        format!("an acceptor's promise decreased from {before} to {after}")
+    };
     hold(after >= before, "A1", detail)
 }
 
@@ -52,9 +55,18 @@ pub fn a1(before: Option<Ballot>, after: Option<Ballot>) -> Verdict {
 pub fn a2(state: &AcceptorState, from: Slot) -> Verdict {
     let promised = state.promised();
     let chain = state.chain().map(|chain| chain.ballot);
-    hold(chain <= promised, "A2", || format!("a chain in {chain:?} above {promised:?}"))?;
+    hold(chain <= promised, "A2", || {
+        let (chain, promised) = (describe_ballot(chain), describe_ballot(promised));
+        format!("an acceptor voted in {chain}, which is higher than its promise ({promised})")
+    })?;
     for (slot, vote) in state.votes(from) {
-        let detail = || format!("slot {slot} accepted in {:?} above {promised:?}", vote.ballot);
+        let detail = || {
+            let (voted, promised) = (describe_ballot(vote.ballot), describe_ballot(promised));
+            format!(
+                "an acceptor voted for slot {slot} in {voted}, which is higher than its promise \
+                 ({promised})"
+            )
+        };
         hold(vote.ballot <= promised, "A2", detail)?;
     }
     Ok(())
@@ -69,7 +81,14 @@ pub fn a2(state: &AcceptorState, from: Slot) -> Verdict {
 pub fn a3(before: &AcceptorState, after: &AcceptorState) -> Verdict {
     for (slot, old) in before.votes(after.trimmed()) {
         let new = after.vote(slot);
-        let detail = || format!("slot {slot} held {old:?}, then {new:?}");
+        let detail = || {
+            let old = describe_vote(old);
+            let new = new.map_or_else(|| "nothing".to_owned(), describe_vote);
+            format!(
+                "an acceptor lost or wrongly replaced its vote for slot {slot}: the slot held \
+                 {old}, and now holds {new}"
+            )
+        };
         hold(new.is_some_and(|new| succeeds(old, new)), "A3", detail)?;
     }
     Ok(())
@@ -96,7 +115,13 @@ pub fn a4(states: &[&AcceptorState], from: Slot) -> Verdict {
     for (slot, vote) in states.iter().flat_map(|state| state.votes(from)) {
         let Some(ballot) = vote.ballot else { continue };
         let first = *seen.entry((slot, ballot)).or_insert(&vote.command);
-        let detail = || format!("slot {slot} in {ballot}: {first} and {}", vote.command);
+        let detail = || {
+            format!(
+                "two different commands were accepted for slot {slot} in ballot {ballot}: \
+                 `{first}` and `{}`",
+                vote.command
+            )
+        };
         hold(*first == vote.command, "A4", detail)?;
     }
     Ok(())
@@ -125,7 +150,13 @@ pub fn a5(states: &[&AcceptorState], quorum: usize, from: Slot) -> Verdict {
 pub fn l1(proposed: &mut Proposed, run: &Run) -> Verdict {
     for (slot, command) in run.iter() {
         let first = proposed.entry((run.ballot, slot)).or_insert_with(|| command.clone());
-        let detail = || format!("{} proposes {first}, then {command} in slot {slot}", run.ballot);
+        let detail = || {
+            format!(
+                "the leader of ballot {} proposed two different commands for slot {slot}: \
+                 `{first}` and `{command}`",
+                run.ballot
+            )
+        };
         hold(first == command, "L1", detail)?;
     }
     Ok(())
@@ -165,7 +196,12 @@ pub fn watermark(
         // Nodes are counted, not stores: a lost store and its replacement have one vote together.
         let holding = stores.iter().filter(|(_, state)| accepted(state)).map(|(node, _)| *node);
         let count = holding.collect::<BTreeSet<_>>().len();
-        let detail = || format!("{ballot} decided {command} in slot {slot} with {count} votes");
+        let detail = || {
+            format!(
+                "the leader of ballot {ballot} decided command `{command}` for slot {slot} with \
+                 only {count} of the {quorum} required votes"
+            )
+        };
         hold(count >= quorum, "watermark", detail)?;
     }
     Ok(())
@@ -182,7 +218,13 @@ pub fn r1(decided: &mut BTreeMap<Slot, Command>, replica: &Replica, from: Slot) 
     for (slot, vote) in replica.state().votes(from).take_while(|(slot, _)| *slot < end) {
         let known = decided.entry(slot).or_insert_with(|| vote.command.clone());
         let node = replica.config().node;
-        let detail = || format!("{node} has {} in slot {slot}, not {known}", vote.command);
+        let detail = || {
+            format!(
+                "node {node} decided command `{}` for slot {slot}, but `{known}` was already \
+                 decided for that slot",
+                vote.command
+            )
+        };
         hold(*known == vote.command, "R1", detail)?;
     }
     Ok(())
@@ -204,7 +246,9 @@ pub fn r2(replica: &Replica, from: Slot) -> Verdict {
         }
         next = slot.next();
     }
-    hold(next >= end, "R2", || format!("slot {next} is empty, {end} decided"))
+    hold(next >= end, "R2", || {
+        format!("slot {next} has no command, although all slots before slot {end} are decided")
+    })
 }
 
 /// R3: "A replica's state is the result of applying the commands in the order of their slots".
@@ -216,7 +260,12 @@ pub fn r2(replica: &Replica, from: Slot) -> Verdict {
 /// If another replica had a different hash at the same slot.
 pub fn r3(hashes: &mut BTreeMap<Slot, u64>, digest: Digest) -> Verdict {
     let known = *hashes.entry(digest.slot).or_insert(digest.hash);
-    let detail = || format!("states {known:x} and {:x} at slot {}", digest.hash, digest.slot);
+    let detail = || {
+        format!(
+            "two replicas have different state hashes ({known:x} and {:x}) at slot {}",
+            digest.hash, digest.slot
+        )
+    };
     hold(known == digest.hash, "R3", detail)
 }
 
@@ -226,7 +275,9 @@ pub fn r3(hashes: &mut BTreeMap<Slot, u64>, digest: Digest) -> Verdict {
 ///
 /// If the number of decided slots is lower than before.
 pub fn r4(before: Slot, after: Slot) -> Verdict {
-    hold(after >= before, "R4", || format!("{before} slots decided, then {after}"))
+    hold(after >= before, "R4", || {
+        format!("the number of decided slots decreased from {before} to {after}")
+    })
 }
 
 /// R5: "A replica proposes commands only for slots below slot_out + WINDOW". The window may be
@@ -239,7 +290,12 @@ pub fn r5(replica: &Replica, left_empty: u64) -> Verdict {
     let reach = replica.end().since(replica.decided());
     let window = replica.config().limits.window_slots;
     let holds = !replica.is_leading() || reach <= window.saturating_add(left_empty);
-    hold(holds, "R5", || format!("{reach} slots above what is decided, {window} allowed"))
+    hold(holds, "R5", || {
+        format!(
+            "the leader has proposed {reach} slots beyond the decided log, but the limit is \
+             {window} slots"
+        )
+    })
 }
 
 /// Checks that no quorum holds another command for the slot in an earlier ballot.
@@ -256,11 +312,25 @@ fn not_against_a_quorum(
             && held.iter().filter(|other| other == &vote).count() >= quorum;
         let detail = || {
             let decided = &vote.command;
-            format!("{ballot} has {command} in slot {slot}, where a quorum has {decided}")
+            format!(
+                "command `{command}` was proposed for slot {slot} in ballot {ballot}, but a quorum \
+                 accepted `{decided}` in an earlier ballot"
+            )
         };
         hold(!chosen, invariant, detail)?;
     }
     Ok(())
+}
+
+fn describe_ballot(ballot: Option<Ballot>) -> String {
+    ballot.map_or_else(|| "none".to_owned(), |ballot| format!("ballot {ballot}"))
+}
+
+fn describe_vote(vote: &Vote) -> String {
+    match vote.ballot {
+        Some(ballot) => format!("`{}` (accepted in ballot {ballot})", vote.command),
+        None => format!("`{}` (decided)", vote.command),
+    }
 }
 
 /// Returns an error that names the invariant and the details if `holds` is false.

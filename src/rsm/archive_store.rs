@@ -501,7 +501,7 @@ impl Extent {
 impl std::fmt::Display for Extent {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Extent { end, entries, bytes, hash } = self;
-        write!(f, "{entries} entries of {bytes} bytes below slot {}, hash {hash:016x}", end.0)
+        write!(f, "{entries} entries before slot {} ({bytes} bytes, hash {hash:016x})", end.0)
     }
 }
 

@@ -164,7 +164,7 @@ struct ExpectedView {
 const SNAPSHOT: &str = "the snapshot";
 const CHECKSUM: &str = "the length and checksum of the snapshot";
 const STATE_HASH: &str = "the state hash";
-const EXTENT: &str = "the archive's extent";
+const EXTENT: &str = "the size or hash of the archive";
 const VIEW_SIZE: &str = "the size of the `FrozenState`";
 const ANSWER: &str = "the result of `query` (called with the command as input)";
 

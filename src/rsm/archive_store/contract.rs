@@ -60,7 +60,11 @@ fn stores_two_snapshots(store: &mut impl WholeStore, entries: &[(Slot, Bytes)]) 
         let token = store.keep(store.extent().end, store.extent(), &snapshot(count));
         tokens.push(token.expect("kept").map(super::SnapshotToken::slot));
     }
-    assert_eq!(tokens, [None, Some(extents[0].end), Some(extents[1].end)], "the older's token");
+    assert_eq!(
+        tokens,
+        [None, Some(extents[0].end), Some(extents[1].end)],
+        "`keep` should return the token of the previous snapshot"
+    );
     assert_eq!(stored(store), [(extents[2].end, snapshot(2)), (extents[1].end, snapshot(1))]);
     pages_are_right(store, entries);
     [extents[1], extents[2]]
@@ -88,15 +92,19 @@ fn refuses_what_it_does_not_hold(store: &mut impl WholeStore, extents: &[Extent;
     for to in others {
         let refused = store.cut(to);
         assert!(matches!(refused, Err(ArchiveError::Damaged { .. })), "{to}: {refused:?}");
-        assert_eq!(store.extent(), newest, "nothing is changed by that");
+        assert_eq!(store.extent(), newest, "a failed `cut` should change nothing");
     }
 }
 
 /// Cuts back to the older snapshot and continues with a different history.
 fn goes_back(store: &mut impl WholeStore, entries: &[(Slot, Bytes)], extents: &[Extent; 2]) {
     store.cut(extents[0]).expect("cut");
-    assert_eq!(stored(store), [(extents[0].end, snapshot(1))], "the newer's archive is not there");
-    assert!(store.cut(extents[1]).is_err(), "what was cut is gone");
+    assert_eq!(
+        stored(store),
+        [(extents[0].end, snapshot(1))],
+        "`cut` should remove the newer snapshot"
+    );
+    assert!(store.cut(extents[1]).is_err(), "`cut` beyond the end should fail");
     let mut entries = entries[..extents[0].entries as usize].to_vec();
     pages_are_right(store, &entries);
     let last = (extents[0].end, Bytes::from("another"));
@@ -104,21 +112,25 @@ fn goes_back(store: &mut impl WholeStore, entries: &[(Slot, Bytes)], extents: &[
     entries.push(last);
     pages_are_right(store, &entries);
     let token = store.keep(extents[0].end.next(), store.extent(), b"on").expect("kept");
-    assert_eq!(token.map(super::SnapshotToken::slot), Some(extents[0].end), "the later one went");
+    assert_eq!(
+        token.map(super::SnapshotToken::slot),
+        Some(extents[0].end),
+        "a snapshot removed by `cut` should yield no token"
+    );
     store.cut(Extent::default()).expect("cut");
-    assert_eq!(page(store, 0, 100), [], "nothing is left");
-    assert_eq!(stored(store), [], "nor is a snapshot");
+    assert_eq!(page(store, 0, 100), [], "a full `cut` should leave no entries");
+    assert_eq!(stored(store), [], "a full `cut` should leave no snapshots");
     store.append(&entries).expect("appended");
     assert_eq!(store.extent(), extent(&entries));
     pages_are_right(store, &entries);
-    assert_eq!(stored(store), [], "the same entries do not bring it back");
+    assert_eq!(stored(store), [], "appending should not restore a removed snapshot");
     store.keep(store.extent().end, store.extent(), b"all").expect("kept");
 }
 
 /// Checks that entries are recovered after several cuts. Returns the last snapshot's extent.
 fn takes_back(store: &mut impl WholeStore) -> Extent {
     let entries = example();
-    assert!(!regain(store), "nothing was cut");
+    assert!(!regain(store), "there should be no entries to recover");
     store.cut(Extent::default()).expect("cut");
     store.append(&entries).expect("appended");
     for count in [60, 59, 17, 1, 0] {
@@ -134,7 +146,7 @@ fn takes_back(store: &mut impl WholeStore) -> Extent {
     assert!(regain(store));
     let end = store.extent();
     store.keep(base.end, base, b"base").expect("kept");
-    assert_eq!(store.extent(), end, "what was taken back stays");
+    assert_eq!(store.extent(), end, "`keep` should preserve recovered entries");
     assert_regains(store, &entries);
     base
 }
@@ -159,7 +171,7 @@ fn takes_back_what_is_whole(store: &mut impl WholeStore, base: Extent) {
 /// Checks that entries that were cut are lost as soon as something is appended.
 fn takes_back_nothing_behind_another(store: &mut impl WholeStore, base: Extent) {
     store.cut(base).expect("cut");
-    assert!(regain(store), "once more");
+    assert!(regain(store), "entries should be recoverable a second time");
     store.append(&[]).expect("nothing to append");
     let mut entries = example();
     entries.truncate(usize::try_from(store.extent().entries).expect("few"));
@@ -177,7 +189,7 @@ fn assert_regains(store: &mut impl WholeStore, entries: &[(Slot, Bytes)]) {
     let mut before = store.extent();
     while regain(store) {
         let held = store.extent();
-        assert!(before.entries < held.entries, "a piece is one entry at least");
+        assert!(before.entries < held.entries, "each batch should recover at least one entry");
         assert_eq!(held, extent(&entries[..usize::try_from(held.entries).expect("few")]));
         before = held;
     }
@@ -195,10 +207,16 @@ fn pages_are_right(store: &impl WholeStore, entries: &[(Slot, Bytes)]) {
             assert_eq!(page, rest[..page.len()], "from slot {from}");
             let bytes = |entries: &[(Slot, Bytes)]| entries.iter().map(|it| it.1.len()).sum();
             // A single entry may exceed the limit, or a reader would never get past it.
-            assert!(page.len() <= 1 || bytes(&page) <= bytes_max, "more than {bytes_max} bytes");
+            assert!(
+                page.len() <= 1 || bytes(&page) <= bytes_max,
+                "the page exceeds {bytes_max} bytes"
+            );
             let is_all = page.len() == rest.len();
             let next: usize = if is_all { 0 } else { bytes(&rest[..=page.len()]) };
-            assert!(is_all || !page.is_empty() && next > bytes_max, "{from}: less than fits");
+            assert!(
+                is_all || !page.is_empty() && next > bytes_max,
+                "the page from slot {from} omits an entry that would fit"
+            );
         }
     }
 }

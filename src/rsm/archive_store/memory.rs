@@ -72,7 +72,7 @@ impl ArchiveStore for MemoryArchive {
         if held != to {
             return Err(ArchiveError::damaged(
                 Path::new("memory"),
-                format!("expected {to}, but found {held}"),
+                format!("expected the archive to contain {to}, but found {held}"),
             ));
         }
         let cut = self.entries.split_off(length);

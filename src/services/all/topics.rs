@@ -114,8 +114,8 @@ pub(crate) enum Refusal {
     )]
     BadName,
     #[error(
-        "the cluster has reached its limit of {TOPICS_MAX} topics, and has no reserve capacity for \
-         this caller; delete unused topics with DELETE /v1/topics/NAME"
+        "the cluster has reached its limit of {TOPICS_MAX} topics, and no extra quota is available \
+         to this user; delete unused topics with DELETE /v1/topics/NAME"
     )]
     TooManyTopics,
     #[error(
@@ -136,15 +136,15 @@ pub(crate) enum Refusal {
     )]
     SequenceReused,
     #[error(
-        "the cluster has reached its limit of {PRODUCERS_MAX} producers, and has no reserve \
-         capacity for this caller; retry later, and reuse producer IDs. A producer expires after \
-         an hour of inactivity"
+        "the cluster has reached its limit of {PRODUCERS_MAX} producers, and no extra quota is \
+         available to this user; retry later, and reuse producer IDs. A producer expires after an \
+         hour of inactivity"
     )]
     TooManyProducers,
     #[error(
         "the cluster has reached its limit of {KEPT_BYTES_MAX} bytes for events written with \
-         `keep`, and has no reserve capacity for this caller; delete topics that have such events, \
-         or omit `keep`"
+         `keep`, and no extra quota is available to this user; delete topics that have such \
+         events, or omit `keep`"
     )]
     TooMuchKept,
 }

@@ -395,9 +395,9 @@ impl ArchiveStore for DiskArchive {
         self.write(|| self.snapshots().drop_all())?;
         tracing::warn!(
             target: LOG_TARGET,
-            "this node still stores history that the cluster has truncated; dropping that history \
-             and this node's snapshots, then fetching a newer snapshot. The write-ahead log is \
-             kept"
+            "this node still stores history that the cluster has truncated. The node is dropping \
+             that history and its snapshots, and will fetch a newer snapshot. The write-ahead log \
+             is not affected"
         );
         Ok(true)
     }

@@ -261,7 +261,7 @@ impl Segments {
 
     pub(super) fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
         if to.entries > self.extent.entries {
-            let what = format!("expected {to}, but found {}", self.extent);
+            let what = format!("expected the archive to contain {to}, but found {}", self.extent);
             return Err(ArchiveError::damaged(&self.folder, what));
         }
         self.seek_to(to)

@@ -43,8 +43,8 @@ pub(crate) fn check_for_store(folder: &Path, ballast_bytes: u64) -> io::Result<(
     let more = if total > bytes { "Free some space" } else { "Use a larger disk" };
     let less = if free > STORE_BYTES { ", or pass a smaller --ballast, such as 0" } else { "" };
     Err(io::Error::other(format!(
-        "the store needs {} MiB, including {} MiB of ballast, but the disk has only {} MiB free. \
-         {more}{less}",
+        "the store needs {} MiB, including {} MiB of ballast (reserved space), but the disk has \
+         only {} MiB free. {more}{less}",
         bytes.div_ceil(1 << 20),
         ballast_bytes.div_ceil(1 << 20),
         free >> 20

@@ -39,13 +39,19 @@ impl HighWater {
             // A finished store has a mark, and a power cut tears at most one slot. So both cases
             // are damage, and a default mark would hide any loss in the log.
             Found::Nothing => {
-                return Err(Error::damaged(path, "the file holds no high-water mark"));
+                return Err(Error::damaged(
+                    path,
+                    "this file should record where the log ends, but is blank",
+                ));
             }
             Found::Value(value) => {
                 codec::decode(&value).map_err(|error| Error::damaged(path, error.to_string()))?
             }
             Found::Damaged => {
-                return Err(Error::damaged(path, "neither copy of the high-water mark is intact"));
+                return Err(Error::damaged(
+                    path,
+                    "neither copy of the log's end position in this file is intact",
+                ));
             }
         };
         Ok(HighWater { slots, written, at: Instant::now() })

@@ -191,7 +191,7 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     // end that looks torn is then the loss of acknowledged commits.
     if next < written.next {
         let what = format!(
-            "the log ends at value {next}, but was acknowledged up to value {}",
+            "acknowledged writes are missing: the log ends at position {next} instead of {}",
             written.next
         );
         return Err(Fault::Damaged(what));
@@ -313,8 +313,8 @@ fn read_group<V: AsRef<[u8]>>(
             }
             Ok(part) => {
                 let what = format!(
-                    "log value {expected} is out of order within its commit (unexpected part \
-                     number {} in its header)",
+                    "log value {expected} is out of order: expected part {index} of a commit, but \
+                     found part {}",
                     part.index
                 );
                 return Err(Fault::Damaged(what));

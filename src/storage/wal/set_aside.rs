@@ -38,7 +38,7 @@ impl Store {
         let needed = (held + STORE_BYTES).saturating_add(options.ballast_bytes);
         match Space::of(path) {
             Some(Space { free, .. }) if free < needed => Err(format!(
-                "a second store needs {} MiB, but the disk has only {} MiB free",
+                "the replacement store needs {} MiB, but the disk has only {} MiB free",
                 needed.div_ceil(1 << 20),
                 free >> 20
             )),
@@ -143,6 +143,6 @@ mod tests {
         let free = Space::of(folder.path()).expect("a disk with a size").free;
         sparse.set_len(2 * free).expect("a sparse file");
         let refused = Store::check_set_aside(folder.path(), NO_BALLAST).expect_err("no room");
-        assert!(refused.starts_with("a second store needs"), "{refused}");
+        assert!(refused.starts_with("the replacement store needs"), "{refused}");
     }
 }

@@ -172,7 +172,9 @@ impl World {
         let DecodedLog { encoder, torn, left, lost, .. } = decoded
             .map_err(|fault| End::Violated(format!("acknowledged data was lost: {fault:?}")))?;
         if !lost.is_empty() {
-            return Err(End::Violated(format!("acknowledged values were lost: {lost:?}")));
+            return Err(End::Violated(format!(
+                "acknowledged log values were lost at positions {lost:?}"
+            )));
         }
         self.model.compare(&found.values, encoder.mark()).map_err(End::Violated)?;
         Ok((found.open(Box::new(self.machine.clone()), torn, left)?, encoder))
@@ -260,13 +262,15 @@ impl Model {
         self.acknowledge();
         if mark.next != self.mark.next {
             return Err(format!(
-                "the log ends at value {}, expected {}",
+                "the recovered log ends at position {} instead of {}",
                 mark.next, self.mark.next
             ));
         }
         let found: BTreeMap<_, _> = found.iter().map(|(number, value)| (number, value)).collect();
         match self.values.iter().find(|(number, value)| found.get(number) != Some(value)) {
-            Some((number, _)) => Err(format!("acknowledged value {number} was lost or changed")),
+            Some((number, _)) => {
+                Err(format!("the acknowledged log value at position {number} was lost or changed"))
+            }
             None => Ok(()),
         }
     }

@@ -250,8 +250,9 @@ fn external_cause(message: &str) -> Option<io::Error> {
     }
     if message.contains("IO thread unexpectedly panicked") {
         let why = format!(
-            "cannot read this write-ahead log ({sound}): an earlier failure on a different store \
-             disabled the sled storage engine in this process; check this store separately"
+            "cannot read this write-ahead log because an earlier failure on a different store \
+             disabled the sled storage engine in this process. Since {sound}, check this store \
+             separately"
         );
         return Some(io::Error::other(why));
     }

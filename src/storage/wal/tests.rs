@@ -183,12 +183,15 @@ fn a_missing_beginning_is_refused() {
 fn a_lost_tail_is_refused() {
     let case = TestStore::with(&slots(0..6));
     case.log().change(gone(5..6)).expect("removed");
-    assert_eq!(case.damage(), "the log ends at value 5, but was acknowledged up to value 6");
+    assert_eq!(
+        case.damage(),
+        "acknowledged writes are missing: the log ends at position 5 instead of 6"
+    );
     let case = TestStore::with(&slots(0..2));
     case.log().change(gone(0..2)).expect("removed");
     assert_eq!(
         case.damage(),
-        "the log ends at value 0, but was acknowledged up to value 2",
+        "acknowledged writes are missing: the log ends at position 0 instead of 2",
         "nothing is left"
     );
 }
@@ -201,7 +204,10 @@ fn an_older_log_is_refused() {
     case.commit(&slots(3..5));
     fs::remove_dir_all(case.file("log")).expect("removed");
     copy_folder(&older.file("log"), &case.file("log"));
-    assert_eq!(case.damage(), "the log ends at value 3, but was acknowledged up to value 5");
+    assert_eq!(
+        case.damage(),
+        "acknowledged writes are missing: the log ends at position 3 instead of 5"
+    );
 }
 
 #[test]
@@ -234,9 +240,9 @@ fn a_high_water_file_that_is_gone_blank_or_spoilt_is_refused() {
     for at in [0, 4096] {
         flip(&spoilt.file("high-water"), at, 3);
     }
-    assert_eq!(spoilt.damage(), "neither copy of the high-water mark is intact");
+    assert_eq!(spoilt.damage(), "neither copy of the log's end position in this file is intact");
     fs::write(&water, []).expect("emptied");
-    assert_eq!(case.damage(), "the file holds no high-water mark");
+    assert_eq!(case.damage(), "this file should record where the log ends, but is blank");
     fs::remove_file(&water).expect("removed");
     assert_eq!(case.damage(), "the file `high-water` or `log/db` is missing");
 }

@@ -42,8 +42,8 @@ pub enum ResultError {
     },
     /// The file holds data that no client wrote.
     #[error(
-        "{}: line {line} is not the expected next result, so this is not a results file or it has \
-         been edited. The file was left unchanged; pass a different file with --results",
+        "{}: line {line} is not the expected next result. Either this is not a poll results file, \
+         or it has been edited. The file was left unchanged; pass a different file with --results",
         path.display()
     )]
     Foreign {

@@ -56,7 +56,10 @@ fn the_loss_of_decided_slots_is_tolerated() {
 #[test]
 fn what_may_be_a_vote_is_refused() {
     let refused = |places: &[u64]| damaged(&decided(0..20), places).damage();
-    assert_eq!(refused(&[19]), "the log ends at value 19, but was acknowledged up to value 20");
+    assert_eq!(
+        refused(&[19]),
+        "acknowledged writes are missing: the log ends at position 19 instead of 20"
+    );
     let mut commits = decided(0..20);
     commits.push(vec![Record::Decided(Slot(20))]);
     assert!(damaged(&commits, &[19]).open().is_ok(), "once it is decided it may go");
