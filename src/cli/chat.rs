@@ -69,13 +69,13 @@ Examples:
 pub(super) struct ChatArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Name of the sender. With a certificate, defaults to the name in the certificate, and only
-    /// admins may use a different name
+    /// Name of the sender. If a TLS certificate is used, the default is the name in the
+    /// certificate, and only admins may use a different name
     #[arg(long, env = "INDELIBLE_NAME", default_value = ANONYMOUS)]
     name: String,
     /// Log position (slot) at which to start printing. If the retention policy has already removed
-    /// this slot, `chat` reports the gap. A non-interactive `chat` then exits with status 66,
-    /// unless SLOT is 0
+    /// this slot, `chat` reports the gap. In non-interactive mode, the gap is an error (exit status
+    /// 66) unless SLOT is 0
     #[arg(long, env = "INDELIBLE_FROM", default_value_t = 0, value_name = "SLOT")]
     from: u64,
     /// Print only the last LINES messages of the existing log, followed by new messages

@@ -28,7 +28,7 @@ pub(crate) struct ApiArgs {
     /// File of API tokens, one `NAME SECRET` per line. To restrict a token, add permissions after
     /// its secret: an access level (`read` or `write`) and the resources that it may use (`room`,
     /// `locks`, `polls`, `topics`, `topic:NAME`). The file is reloaded when it changes, and on
-    /// SIGHUP. With tokens, the API accepts requests for any host name
+    /// SIGHUP. When tokens are configured, the API accepts requests with any Host header
     #[arg(long, env = "INDELIBLE_TOKENS", value_name = "FILE", requires = "api")]
     tokens: Option<PathBuf>,
     /// Comma-separated API tokens, in the same format as the lines of the --tokens file. Command
@@ -39,7 +39,7 @@ pub(crate) struct ApiArgs {
     api_tokens: Option<String>,
     /// Maximum number of concurrent streaming API requests. Defaults to 256, or fewer if the open
     /// file limit (`ulimit -Hn`) is below 1024. Each stream uses one connection, and API
-    /// connections are capped at half of that limit
+    /// connections are capped at half of the open file limit
     #[arg(long, env = "INDELIBLE_API_STREAMS", value_name = "COUNT", requires = "api")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     api_streams: Option<u16>,

@@ -46,7 +46,7 @@ pub(crate) struct BenchArgs {
     /// Number of messages that each client has in flight, up to 256
     #[arg(long, env = "INDELIBLE_DEPTH", default_value_t = 1, value_name = "N")]
     depth: usize,
-    /// Number of seconds to measure. A warm-up runs first, and adds 10% to this time
+    /// Duration of the measurement in seconds. A warm-up runs first, and adds 10% to this time
     #[arg(long, env = "INDELIBLE_SECONDS", default_value_t = 5)]
     seconds: u64,
     /// Length of each message in bytes

@@ -86,8 +86,8 @@ impl RunPage {
             // The name of the flag suggests an input, so the file may be the user's script.
             if !is_replaceable(path).map_err(failed)? {
                 let line = format!(
-                    "--replay {}: cannot overwrite a file that is not a replay page. This flag \
-                     specifies the output file, such as run.html",
+                    "--replay {}: cannot overwrite a file that is not a replay page. Pass the name \
+                     of the HTML file to write, such as run.html",
                     path.display()
                 );
                 return Err(Failure::new(Status::Usage, line));

@@ -74,13 +74,14 @@ pub(crate) struct SimArgs {
 /// The clusters that `--explore` can search.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum SmallWorld {
-    /// Two elections, a request, a crash.
+    /// Scenario with two elections, one client request and one crash
     Small,
-    /// Two elections, two requests, a crash.
+    /// Scenario with two elections, two client requests and one crash
     Full,
-    /// Three elections, two requests, no crash.
+    /// Scenario with three elections, two client requests and no crashes
     Duel,
-    /// One election, a request, and the removal of one of three members. Takes seconds.
+    /// Scenario with one election and one client request, in which a member is removed from a
+    /// three-member cluster. Finishes in seconds
     Leaving,
 }
 

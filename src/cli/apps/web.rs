@@ -75,8 +75,8 @@ pub(crate) struct WebArgs {
     /// Service that the cluster runs, for use with --replicas [default: chat]
     #[arg(long, env = "INDELIBLE_SERVICE", value_name = "SERVICE", value_parser = service)]
     service: Option<&'static ServiceSpec>,
-    /// Expected cluster ID, as shown by `indelible status`: one per cluster file, in the same
-    /// order. Any other cluster with the same name is rejected
+    /// Expected cluster ID, as shown by `indelible status`. Pass one ID per cluster file, in the
+    /// same order. A cluster with the same name but a different ID is rejected
     #[arg(long, env = "INDELIBLE_CLUSTER_ID", value_name = "ID", value_delimiter = ',')]
     cluster_id: Vec<ClusterId>,
     /// Address of the web UI. Use 0.0.0.0:7080 to accept connections from other machines [default:
@@ -84,9 +84,10 @@ pub(crate) struct WebArgs {
     #[arg(long, env = "INDELIBLE_WEB_LISTEN", value_name = "[HOST:]PORT")]
     #[arg(value_parser = address::http)]
     listen: Option<String>,
-    /// Directory containing a certificate created by `indelible certs client`: one for all
-    /// clusters, or one per cluster file, in the same order. The web UI and the API write on behalf
-    /// of their users, so the certificate's name must be listed in `admins` in the cluster file
+    /// Directory containing a certificate created by `indelible certs client`. Pass one directory
+    /// for all clusters, or one per cluster file, in the same order. The web UI and the API write
+    /// on behalf of their users, so the certificate's name must be listed in `admins` in the
+    /// cluster file
     #[arg(long, env = "INDELIBLE_CERTS", value_name = "DIR", value_delimiter = ',')]
     certs: Vec<PathBuf>,
     #[command(flatten)]

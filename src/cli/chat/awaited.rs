@@ -247,11 +247,11 @@ impl Awaited {
         let in_hand = usize::from(self.is_reading_paused);
         match (self.answers.len() + in_hand, self.sent + in_hand) {
             (0, _) => format!(
-                "the chat log was printed only up to slot {}, but continues to slot {}",
+                "output is incomplete (printed up to slot {}, but the chat log reaches slot {})",
                 self.seen, self.through
             ),
             (_, 0) => "recent messages may not be shown".to_owned(),
-            (open, sent) => format!("{open} of {sent} messages undecided"),
+            (open, sent) => format!("{open} of {sent} messages not yet decided"),
         }
     }
 }

@@ -166,7 +166,7 @@ impl Interactive<'_> {
         } else {
             let (before, text) = (count(self.undecided()), harmless(text.as_bytes()));
             self.terminal
-                .print(&format!("-- queued behind {before} not yet decided: {text}"))
+                .print(&format!("-- queued (waiting for {before} to be decided): {text}"))
                 .await;
         }
         self.waiting.push_back(text);

@@ -51,8 +51,8 @@ pub(crate) struct ClusterArgs {
     #[arg(long, env = "INDELIBLE_CLUSTER_NAME", value_name = "NAME")]
     #[arg(help_heading = HEADING)]
     cluster_name: Option<String>,
-    /// Legacy flag from release 0.1.0: the path of the cluster file. If combined with -f,
-    /// --replicas or --peer, the value is the cluster name instead
+    /// Path of the cluster file (kept for compatibility with release 0.1.0). If -f, --replicas or
+    /// --peer is also passed, this flag sets the cluster name instead
     #[arg(long, env = "INDELIBLE_CLUSTER", value_name = "FILE|NAME", value_parser = file_or_name)]
     #[arg(hide = true)]
     cluster: Option<String>,

@@ -22,7 +22,10 @@ pub(crate) fn expand(path: PathBuf) -> Result<PathBuf, String> {
     }
     let write_out = "use the full path";
     if !is_home {
-        return Err(format!("only ~/ is expanded, not {}/: {write_out}", first.display()));
+        return Err(format!(
+            "cannot expand {}/ (only ~/ is supported): {write_out}",
+            first.display()
+        ));
     }
     let home = std::env::home_dir().filter(|home| home.is_absolute());
     home.map(|home| home.join(rest))
@@ -45,7 +48,10 @@ mod tests {
             ("~a.log", Ok("~a.log".into())),
             ("./~/s", Ok("./~/s".into())),
             ("", Ok("".into())),
-            ("~ann/s", Err("only ~/ is expanded, not ~ann/: use the full path".to_owned())),
+            (
+                "~ann/s",
+                Err("cannot expand ~ann/ (only ~/ is supported): use the full path".to_owned()),
+            ),
         ];
         for (given, meant) in cases {
             assert_eq!(expand(given.into()), meant, "{given}");

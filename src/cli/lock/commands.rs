@@ -66,8 +66,8 @@ pub(crate) struct LsArgs {
     /// List only the locks whose names begin with this prefix
     #[arg(default_value = "", hide_default_value = true)]
     prefix: OsString,
-    /// List past uses of `lock break` rather than held locks: which lock was revoked, when, by whom
-    /// and why
+    /// List the locks that were revoked with `lock break`, instead of the locks that are held.
+    /// Shows when each lock was revoked, by whom and why
     #[arg(long, env = "INDELIBLE_BREAKS")]
     breaks: bool,
     #[command(flatten)]
@@ -311,7 +311,8 @@ fn not_done(output: Output, name: &[u8], token: Slot, said: Said) -> Failure {
 
 fn not_owner(output: Output, name: &[u8], token: Slot, holder: Option<&Hold>) -> Failure {
     let state = holder.map_or("free".to_owned(), |hold| hold_line(hold, None));
-    let line = format!("not owner: \"{}\" is {state}, not held with token {token}", harmless(name));
+    let line =
+        format!("not owner: \"{}\" is {state}; it is not held with token {token}", harmless(name));
     let held: Value = holder.map_or(Value::Null, |hold| by_object(&By::Held(hold.clone()), None));
     let object = json!({ "result": "not owner", "lock": text(name), "by": held });
     output.failure(Status::NotOwner, &line, &object)

@@ -167,13 +167,13 @@ pub(crate) struct SessionArgs {
     #[arg(long, env = "INDELIBLE_CONNECT_TIMEOUT", default_value = "5s", value_name = "DUR")]
     #[arg(help_heading = SESSION)]
     connect_timeout: humantime::Duration,
-    /// How to choose the replica that first receives each request: `leader`, `random`, `hash`
-    /// (requests for the same locks always go to the same replica), or a node ID
+    /// Replica to send each request to first: `leader`, `random`, `hash`, or a node ID. With
+    /// `hash`, requests for the same locks always go to the same replica
     #[arg(long, env = "INDELIBLE_ROUTE", default_value = "leader", value_parser = way)]
     #[arg(help_heading = SESSION)]
     route: Way,
-    /// For each request, print the replica that first receives it to stderr. Retries and reads go
-    /// to the leader
+    /// Report on stderr which replica each request is sent to first. Retries and reads go to the
+    /// leader
     #[arg(long, short = 'v', env = "INDELIBLE_VERBOSE", help_heading = SESSION)]
     verbose: bool,
     /// Label that identifies this lock holder to other clients. Defaults to `user@host pid N`

@@ -198,8 +198,8 @@ impl Output {
             holder_label: hold.label.clone(),
         };
         let line = format!(
-            "deadlock: \"{}\" is {}. The holder is an enclosing `lock` command, so this command \
-             would wait for itself",
+            "deadlock: \"{}\" is {}. This command was started by the `lock` command that holds the \
+             lock, so it would wait for itself",
             harmless(name),
             hold_line(hold, None)
         );
@@ -263,8 +263,8 @@ pub(super) fn explain_lease(
     let flags: Vec<String> = cluster_flags.iter().map(|it| shell::quote(it.as_bytes())).collect();
     let flags = format!("--session {} {}", full_id(session), flags.join(" "));
     let mut lines = format!(
-        "indelible: the lease expires in {} (--ttl); it is renewed only while `lock` runs a \
-         command. To unlock earlier, run:",
+        "indelible: the lease expires in {} (--ttl) and will not be renewed, because `lock` was \
+         run without a command. To unlock earlier, run:",
         humantime::format_duration(ttl)
     );
     for (name, token) in tokens {

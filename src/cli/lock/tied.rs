@@ -19,7 +19,7 @@ pub(crate) struct TiedArgs {
     /// Process ID of the parent
     #[arg(long, env = "INDELIBLE_TIED", value_name = "PID")]
     parent: u32,
-    /// Report a failure as `lock --json` does
+    /// Report errors as JSON, in the same format as `lock --json`
     #[arg(long, env = "INDELIBLE_JSON")]
     pub(crate) json: bool,
     /// Command to run, with its arguments

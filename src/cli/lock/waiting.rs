@@ -25,7 +25,7 @@ pub(super) async fn explain(questions: Questions, names: &[Bytes]) -> Infallible
         for name in names {
             let Ok(answer) = timeout(POLL_INTERVAL, holder(&questions, name)).await else {
                 if !std::mem::replace(&mut is_silent, true) {
-                    logging::print("indelible: waiting: no quorum is responding");
+                    logging::print("indelible: waiting for a quorum of the members to respond");
                 }
                 break;
             };

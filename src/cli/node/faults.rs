@@ -5,13 +5,14 @@ use crate::cli::common::message_loss::{FAULTS, LossArgs};
 /// The faults of a member.
 #[derive(clap::Args, Debug)]
 pub(super) struct FaultArgs {
-    /// Accept fault injection from `indelible link` and from test programs, such as `indelible
-    /// master`
+    /// Accept fault injection commands from `indelible link` and from test programs, such as
+    /// `indelible master`
     #[arg(long, env = "INDELIBLE_ALLOW_FAULTS", help_heading = FAULTS, hide_short_help = true)]
     pub(super) allow_faults: bool,
     /// Create a gap in the log by skipping this slot. Later slots cannot be executed until the next
     /// elected leader fills the gap. The slot is skipped only if this member is the leader when the
-    /// log reaches it; otherwise, the member logs the reason. May be repeated
+    /// log reaches it. Otherwise, the member logs why the slot was not skipped. This flag can be
+    /// repeated
     #[arg(long, alias = "skip-slot", env = "INDELIBLE_SKIP_SLOT", value_name = "SLOT")]
     #[arg(value_delimiter = ',', help_heading = FAULTS, hide_short_help = true)]
     pub(super) leave_slot_empty: Vec<u64>,

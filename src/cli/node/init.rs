@@ -12,9 +12,9 @@ use crate::storage::wal::{Identity, Store};
 /// Flags for a node that creates its store.
 #[derive(clap::Args, Debug)]
 pub(super) struct InitArgs {
-    /// Create the store if the directory does not contain one. Safe to pass at every start: a node
-    /// with a new store votes only after ALL other members have confirmed that they know of no
-    /// earlier store for this member
+    /// Create the store if the directory does not contain one. This flag is safe to pass at every
+    /// start, because a node with a new store does not vote until ALL other members confirm that
+    /// they have never seen it with a different store
     #[arg(long, env = "INDELIBLE_INIT")]
     pub(super) init: bool,
     /// Replace this member's store if it is lost, as `indelible replace` does. A store on an
@@ -82,8 +82,9 @@ pub(super) fn check_founds_nothing(own: &Own<'_>, store: &Store) -> Result<(), F
 fn refuse_to_found(own: &Own<'_>, cause: &str) -> Failure {
     let line = format!(
         "{}: {cause}, but {} indicates that the cluster already exists. Check the path and mount \
-         the volume. If the store is lost, run `indelible replace {} -f FILE --store DIR`. A new \
-         or restored cluster gets a new cluster ID, so start such a cluster without that setting",
+         the volume. If the store is lost, run `indelible replace {} -f FILE --store DIR`. If you \
+         are starting a new or restored cluster, omit the cluster ID, because the cluster will get \
+         a new ID",
         own.store.display(),
         own.named.id_source(),
         own.node.0

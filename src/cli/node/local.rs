@@ -76,9 +76,9 @@ pub(crate) struct LocalArgs {
     /// Election timeout of a new cluster. Defaults to 400ms, or 8s for the poll service
     #[arg(long, env = "INDELIBLE_ELECTION", value_name = "DUR")]
     election: Option<humantime::Duration>,
-    /// For a poll service with a witness: how long the primary waits before it restarts a failed
-    /// replica. Defaults to 30s. A delay shorter than two election timeouts is raised to that
-    /// minimum
+    /// Time that the primary waits before restarting a failed replica, 30s by default. The primary
+    /// always waits at least two election timeouts. Applies only to a cluster created with
+    /// --service poll --witness
     #[arg(long, env = "INDELIBLE_RESTART_DELAY", value_name = "DUR")]
     restart_delay: Option<humantime::Duration>,
     /// Port of node 0 in a new cluster, 7100 by default. Node 1 uses the next port, and so on

@@ -61,8 +61,9 @@ pub(super) struct FormatArgs {
 /// Flags for a new store.
 #[derive(clap::Args, Debug)]
 pub(super) struct BallastArgs {
-    /// Disk space to reserve in the store's `ballast` file, in bytes: at least 16 MiB, or 0 for
-    /// none. If the disk fills up, delete that file so that the member can start again
+    /// Bytes of disk space to reserve in a placeholder file named `ballast` in the store. Must be
+    /// at least 16 MiB, or 0 to reserve nothing. If the disk fills up, delete that file so that the
+    /// member can start again
     #[arg(long, env = "INDELIBLE_BALLAST", value_name = "BYTES")]
     #[arg(default_value_t = Options::BALLAST_DEFAULT)]
     ballast: u64,
@@ -113,10 +114,10 @@ pub(super) struct RunArgs {
     /// probes. The port has no authentication, so bind it to 127.0.0.1 or to a trusted network
     #[arg(long, env = "INDELIBLE_HTTP", value_name = "[HOST:]PORT", value_parser = monitoring)]
     http: Option<String>,
-    /// Append each executed command to this file, as `SLOT SENDER: text`. After a restart, the
-    /// member appends to the same file, and first repairs it if there was a power failure. A file
-    /// whose contents do not match the commands that this member executed is rejected. To rotate
-    /// the file, move it and send SIGHUP
+    /// Append each executed command to this file, as `SLOT SENDER: text`. The file is reused after
+    /// a restart, and repaired after a power failure. An existing file is rejected if it does not
+    /// match the commands that this member has executed. To rotate the file, move it and send
+    /// SIGHUP
     #[arg(long, env = "INDELIBLE_LOG_FILE", value_name = "FILE")]
     log_file: Option<PathBuf>,
     /// Append a trace of this member to this file, for `indelible audit --trace` and `indelible
@@ -128,7 +129,7 @@ pub(super) struct RunArgs {
     #[arg(long, env = "INDELIBLE_TRACE_AT_ONCE", requires = "trace", hide = true)]
     trace_at_once: bool,
     /// Record this member's activity for `indelible local --replay`, in a file next to its store.
-    /// Unlike a trace, the file includes the contents of commands
+    /// Unlike the output of --trace, this file includes the contents of commands
     #[arg(long, env = "INDELIBLE_RECORD_FOR_REPLAY", conflicts_with = "trace")]
     #[arg(hide_short_help = true)]
     record_for_replay: bool,
@@ -138,8 +139,9 @@ pub(super) struct RunArgs {
     #[arg(default_value_t = Pace::default().snapshot_slots)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     snapshot_every: u64,
-    /// Number of extra slots to keep when the log is compacted up to the second-newest snapshot. A
-    /// member that lags by up to this many slots can catch up without a snapshot
+    /// Number of extra log slots to keep during compaction, in addition to all slots after the
+    /// second-newest snapshot. A member that lags by up to this many slots can catch up without a
+    /// snapshot
     #[arg(long, env = "INDELIBLE_MARGIN_SLOTS", value_name = "SLOTS")]
     #[arg(default_value_t = Pace::default().margin_slots)]
     margin_slots: u64,
@@ -155,14 +157,14 @@ pub(super) struct RunArgs {
     /// the disk (at most 256 MiB) plus the size of the next snapshot
     #[arg(long, env = "INDELIBLE_MIN_FREE", value_name = "BYTES")]
     min_free: Option<u64>,
-    /// Maximum number of slots in a witness's log, which grows while a replica is down. When the
-    /// log exceeds this limit or --log-bytes, the witness copies a snapshot from a running replica
-    /// and compacts its log
+    /// Maximum number of log slots kept by a witness (a member that votes but does not execute
+    /// commands). A witness's log grows while a replica is down. When the log exceeds this limit or
+    /// --log-bytes, the witness copies a snapshot from a running replica and compacts its log
     #[arg(long, alias = "witness-log-slots", value_name = "SLOTS")]
     #[arg(env = "INDELIBLE_WITNESS_LOG_SLOTS", default_value_t = Pace::default().witness_log_slots)]
     witness_log_limit: u64,
-    /// Where the node writes each batch of log records, which it fsyncs before replying. This
-    /// setting can be changed at any restart, and may differ between members
+    /// Storage for new write-ahead log records. With either value, the node fsyncs the records
+    /// before replying. This setting can be changed at any restart, and may differ between members
     #[arg(long, env = "INDELIBLE_COMMIT", value_name = "PLACE", default_value = "tail")]
     commit: Commit,
     /// Maximum number of concurrent clients from one IP address. 127.0.0.1 and ::1 have no limit
@@ -186,11 +188,11 @@ pub(super) struct RunArgs {
 /// The values of `--commit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Commit {
-    /// Write to the preallocated file `tail`. Records that are still needed are later moved to the
-    /// sled database
+    /// Write log records to a preallocated file named `tail`. Records that are still needed are
+    /// later moved to the sled database
     Tail,
-    /// Write directly to the sled database, so that it always contains the whole log. Slower than
-    /// `tail`
+    /// Write log records directly to the sled database, so that it always contains the whole log.
+    /// Slower than `--commit tail`
     Sled,
 }
 
@@ -234,7 +236,7 @@ pub(super) fn check_is_new(cluster: &ClusterArgs) -> Result<(), Failure> {
     let line = format!(
         "{} sets `{key}`, so it describes an existing cluster. To add a member, run `indelible \
          join ID -f FILE --store DIR`. To replace a lost store, run `indelible replace ID -f FILE \
-         --store DIR`. To create a new cluster, use a file without that setting. {RENUMBER}",
+         --store DIR`. To create a new cluster, use a file without `{key}`. {RENUMBER}",
         file.display()
     );
     Err(Failure::new(Status::Config, line))

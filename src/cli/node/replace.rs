@@ -54,8 +54,8 @@ pub(crate) struct ReplaceArgs {
     /// Node ID of the member, as listed in the cluster file
     #[arg(env = "INDELIBLE_ID")]
     id: u16,
-    /// Directory for the new store. An existing store is accepted in only two cases: an earlier
-    /// `replace` created it, or `node --init` created it and it is still empty
+    /// Directory for the new store. It must not already contain a store, except for a store created
+    /// by an earlier `replace` or an empty store created by `node --init`
     #[arg(long, env = "INDELIBLE_STORE", value_name = "DIR")]
     store: PathBuf,
     #[command(flatten)]
@@ -115,10 +115,10 @@ pub(super) fn check_replaceable(present: &Present, node: NodeId) -> Result<(), F
         return Ok(());
     }
     let line = format!(
-        "node {} cannot be replaced: recovery needs a quorum of {needed} among the other members, \
-         but cluster \"{}\" has only {others} left without this node. Create a new cluster from \
-         the remaining store with `indelible backup --from-store DIR --to BACKUP`; use an older \
-         backup only if no store is left. {LOST_MAJORITY}",
+        "node {} cannot be replaced: recovery needs a quorum of {needed}, but the number of other \
+         members in cluster \"{}\" is only {others}. Create a new cluster from the remaining store \
+         with `indelible backup --from-store DIR --to BACKUP`; use an older backup only if no \
+         store is left. {LOST_MAJORITY}",
         node.0,
         present.cluster.short_name()
     );

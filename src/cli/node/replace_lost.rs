@@ -144,7 +144,7 @@ async fn wait_for_members(
                     break true;
                 }
                 format!(
-                    "the other members cannot reach this process at the address that they have for \
+                    "the other members cannot reach this process at the address that they use for \
                      node {id}. Check --id, --listen and the firewall. If the member has moved, \
                      run `indelible replace {id} -f FILE --store DIR --address HOST:PORT`",
                     id = node.0

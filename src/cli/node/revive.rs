@@ -18,14 +18,14 @@ const LOG_TARGET: &str = "indelible::cli::revive";
 /// Which member is restarted, and when.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ReviveArgs {
-    /// While this member is the primary, restart member ID on this machine if it fails, using its
-    /// existing store. The restarted member logs to STORE.log. A member that was stopped
-    /// deliberately is not restarted
+    /// Automatically restart the member with this ID if it fails, on this machine and from its
+    /// existing store, STORE. Applies only while this node is the primary. The restarted member
+    /// logs to STORE.log. A member that was stopped deliberately is not restarted
     #[arg(long, env = "INDELIBLE_REVIVE", value_name = "ID=STORE", value_delimiter = ',')]
     #[arg(value_parser = member_store, help_heading = POLLS)]
     revive: Vec<(u16, PathBuf)>,
-    /// How long a member must be unresponsive before it is restarted. A delay shorter than two
-    /// election timeouts is raised to that minimum
+    /// How long a member must be unresponsive before it is restarted. The effective delay is always
+    /// at least two election timeouts
     #[arg(long, env = "INDELIBLE_RESTART_DELAY", default_value = "30s", value_name = "DUR")]
     #[arg(help_heading = POLLS)]
     restart_delay: humantime::Duration,

@@ -53,7 +53,7 @@ Example:
 pub(super) struct ClientArgs {
     #[command(flatten)]
     session: SessionArgs,
-    /// Name to join under
+    /// Name that identifies this client in polls
     #[arg(long, env = "INDELIBLE_NAME")]
     name: String,
     /// File in which to save poll results. It is created if it does not exist
@@ -68,11 +68,11 @@ pub(super) struct ClientArgs {
 enum Answering {
     /// Read each answer from standard input
     Ask,
-    /// Always yes
+    /// Always answer yes
     Yes,
-    /// Always no
+    /// Always answer no
     No,
-    /// Yes or no at random
+    /// Answer yes or no at random
     Random,
 }
 
@@ -224,7 +224,7 @@ impl Voter {
         let yes = match line.trim().to_lowercase().as_str() {
             "y" | "yes" => true,
             "n" | "no" => false,
-            _ => return self.screen.print("y or n?"),
+            _ => return self.screen.print("please answer y or n"),
         };
         match self.waiting() {
             Some(held) => held.given = Some(yes),

@@ -39,7 +39,7 @@ pub(super) struct OpenArgs {
     /// Open the same poll again at this interval
     #[arg(long, env = "INDELIBLE_EVERY", value_name = "DUR", requires = "count")]
     every: Option<humantime::Duration>,
-    /// Number of polls to open in total, with --every
+    /// With --every, the total number of polls to open
     #[arg(long, env = "INDELIBLE_COUNT", value_name = "N", requires = "every")]
     count: Option<u64>,
     /// Print JSON, one object per line

@@ -4,8 +4,9 @@ use crate::cli::node::Commit;
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct CommitArgs {
-    /// Where the nodes write each batch of log records, which they fsync before replying [default:
-    /// `sled` for `indelible master` and `indelible demo kill`, otherwise `tail`]
+    /// Storage for new write-ahead log records. With either value, the nodes fsync the records
+    /// before replying [default: `sled` for `indelible master` and `indelible demo kill`, otherwise
+    /// `tail`]
     #[arg(long, global = true, env = "INDELIBLE_COMMIT", value_name = "PLACE")]
     commit: Option<Commit>,
 }

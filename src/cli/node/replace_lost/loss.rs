@@ -104,13 +104,13 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Loss::Missing => {
-                write!(f, "contains no store that has ever voted, but the cluster already exists")
+                write!(f, "has no store (or only an unused store), but the cluster already exists")
             }
             Loss::Refused { by, .. } => {
                 write!(
                     f,
-                    "contains only a new store, but node {} knows of an earlier store for this \
-                     member",
+                    "contains a newly created store, but node {} reports that this member \
+                     previously used a different store",
                     by.0
                 )
             }
