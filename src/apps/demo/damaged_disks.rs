@@ -21,13 +21,20 @@ pub(super) async fn flip_bits(harness: &mut DemoHarness<'_>, program: &Path) -> 
     let mut originals = Vec::new();
     for (number, node) in (1..).zip(&nodes) {
         let archive = harness.cluster.store(*node).join("archive");
-        wait_until("the history stopped growing", || Ok(segments(&archive).len() >= SEGMENTS))
-            .await?;
+        wait_until("timed out waiting for more history files", || {
+            Ok(segments(&archive).len() >= SEGMENTS)
+        })
+        .await?;
         let path = segments(&archive).swap_remove(0);
         let bytes = fs::read(&path)?;
         let at = bytes.len() * number / (nodes.len() + 1);
         File::options().write(true).open(&path)?.write_all_at(&[bytes[at] ^ 1], at as u64)?;
-        writeln!(harness.out, "  Node {}: corrupted byte {at} of {}.", node.0, bytes.len())?;
+        writeln!(
+            harness.out,
+            "  Node {}: flipped a bit at offset {at} of the {}-byte file.",
+            node.0,
+            bytes.len()
+        )?;
         originals.push((node.0, path, bytes));
     }
     writeln!(
@@ -42,7 +49,8 @@ pub(super) async fn flip_bits(harness: &mut DemoHarness<'_>, program: &Path) -> 
     print_command(harness.out, &verify.join(" "), &output.success("verify")?)?;
     for (id, path, original) in originals {
         let is_repaired = || Ok(fs::read(&path).is_ok_and(|bytes| bytes == original));
-        wait_until(&format!("node {id} did not repair its file"), is_repaired).await?;
+        wait_until(&format!("node {id} did not repair its corrupted history file"), is_repaired)
+            .await?;
         writeln!(harness.out, "  Node {id} repaired its file with entries from its peers.")?;
     }
     harness.wait_for_progress().await?;

@@ -35,14 +35,15 @@ pub(super) fn check(log: &str, acknowledged: &[Acknowledgement]) -> Result<(), S
             Some(found) if found == line => (),
             Some(found) => {
                 return Err(format!(
-                    "expected the acknowledged message \"{line}\", but \"{found}\" was executed"
+                    "expected the acknowledged message \"{line}\" next in the log, but found \
+                     \"{found}\""
                 ));
             }
-            None => return Err(format!("\"{line}\" was acknowledged but not executed")),
+            None => return Err(format!("message \"{line}\" was acknowledged but not executed")),
         }
     }
     match executed.next() {
-        Some(found) => Err(format!("\"{found}\" was executed but not acknowledged")),
+        Some(found) => Err(format!("message \"{found}\" was executed but not acknowledged")),
         None => Ok(()),
     }
 }

@@ -107,7 +107,7 @@ impl<'o> DemoHarness<'o> {
         let writes_resumed = self.restart_silently(victims).await?;
         for (node, stored) in victims.iter().zip(stored) {
             let from_peers = match end.0.saturating_sub(stored) {
-                0 => "had missed none".to_owned(),
+                0 => "was already up to date".to_owned(),
                 missed => format!("fetched {missed} more from its peers"),
             };
             writeln!(
@@ -223,8 +223,12 @@ impl<'o> DemoHarness<'o> {
         self,
     ) -> Result<(LocalCluster, Vec<Acknowledgement>, &'o mut dyn Write), Error> {
         let acknowledged = self.storm.end(WAIT_TIMEOUT).await;
-        let acknowledged = acknowledged
-            .map_err(|open| refuted(format!("no response to {}", counted(open, "message"))))?;
+        let acknowledged = acknowledged.map_err(|open| {
+            refuted(format!(
+                "timed out waiting for the cluster to acknowledge {}",
+                counted(open, "message")
+            ))
+        })?;
         Ok((self.cluster, acknowledged, self.out))
     }
 }

@@ -143,19 +143,23 @@ impl<W: Write> LockDemo<'_, W> {
         }
         print_command(self.out, &stale, &output.err)?;
         kill_process(pid, Signal::CONT).map_err(std::io::Error::from)?;
-        wait_until("the holder kept running after it lost its lock", || {
+        wait_until("the lock holder kept running after it lost its lock", || {
             Ok(holder.try_wait()?.is_some())
         })
         .await?;
-        let status =
-            holder.wait()?.code().ok_or_else(|| refuted("the holder was killed by a signal"))?;
+        let status = holder
+            .wait()?
+            .code()
+            .ok_or_else(|| refuted("the lock holder was killed by a signal instead of exiting"))?;
         writeln!(
             self.out,
             "  After SIGCONT, ann's process found that it had lost the lock, and exited with \
              status {status}."
         )?;
         if status != 76 {
-            return Err(refuted("expected exit status 76 (lock lost)"));
+            return Err(refuted(format!(
+                "the lock holder exited with status {status}; expected 76 (lock lost)"
+            )));
         }
         waiting.end().await.map_err(failed)
     }
@@ -222,14 +226,14 @@ impl<W: Write> LockDemo<'_, W> {
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let child = command.spawn()?;
         let is_held = || Ok(self.run(&format!("show {}", words[1]))?.ok);
-        wait_until("a free lock was not granted", is_held).await?;
+        wait_until("timed out waiting to acquire an uncontended lock", is_held).await?;
         Ok(child)
     }
 
     /// Waits until a session is in the queue of a lock.
     async fn wait_for_waiter(&self, name: &str) -> Result<(), Error> {
         let has_waiter = || Ok(self.show(name)?["waiting"].get(0).is_some());
-        wait_until("no client started waiting for the lock", has_waiter).await
+        wait_until("timed out waiting for a client to queue for the lock", has_waiter).await
     }
 
     /// Returns the token of a lock's holder.
@@ -275,7 +279,8 @@ async fn count(
         let (number, before) = *counter.lock().map_err(|_| panicked())?;
         if Some(token) <= before {
             return Err(refuted(format!(
-                "fencing token {token} is not higher than the previous token, {before:?}"
+                "fencing token {token} is not higher than the previous token, {}",
+                before.unwrap_or_default()
             )));
         }
         sleep(Duration::from_millis(1)).await;
@@ -290,9 +295,10 @@ async fn count(
 /// Returns the token of a lock that was granted.
 fn granted_token(outcome: Outcome) -> Result<Slot, Error> {
     match outcome {
-        Outcome::Granted(tokens) => {
-            tokens.first().map(|(_, token)| *token).ok_or_else(|| refuted("a grant has no token"))
-        }
+        Outcome::Granted(tokens) => tokens
+            .first()
+            .map(|(_, token)| *token)
+            .ok_or_else(|| refuted("a lock was granted without a fencing token")),
         Outcome::Busy { .. } | Outcome::Deadlock { .. } | Outcome::Refused(_) => {
             Err(refuted(format!("expected the lock to be granted, but got {outcome:?}")))
         }

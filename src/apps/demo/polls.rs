@@ -116,7 +116,8 @@ impl<W: Write> PollDemo<'_, W> {
         self.revived = Some(Revived::on(&self.cluster, primary)?);
         writeln!(
             self.out,
-            "  The new primary restarted the old one (possible because they share a host).\n  \
+            "  The new primary restarted the old primary automatically, because both run on the \
+             same host.\n  \
              The old primary caught up and rejoined as the backup, without a view change:"
         )?;
         self.show("status")?;
@@ -171,7 +172,8 @@ impl<W: Write> PollDemo<'_, W> {
         self.show("open \"And now?\" --for 1s --wait")?;
         for (name, _) in CLIENTS {
             let has_all = || Ok(fs::read_to_string(self.results(name))?.lines().count() >= 5);
-            wait_until(&format!("{name}'s file is missing a result"), has_all).await?;
+            wait_until(&format!("a poll result is missing from {name}'s results file"), has_all)
+                .await?;
         }
         Ok(())
     }
@@ -253,7 +255,7 @@ impl<W: Write> PollDemo<'_, W> {
     fn primary(&self) -> Result<NodeId, Error> {
         let primary = self.status()?["primary"]["node"].as_u64();
         let primary = primary.and_then(|node| u16::try_from(node).ok());
-        primary.map(NodeId).ok_or_else(|| refuted("there is no primary"))
+        primary.map(NodeId).ok_or_else(|| refuted("`poll status` reported no primary"))
     }
 
     /// Waits until the service has a primary, and its status satisfies the condition.

@@ -93,12 +93,19 @@ fn check_order(acknowledged: &[Acknowledgement]) -> Result<(), String> {
     for it in acknowledged {
         let line = it.line();
         if let Some(other) = slots.insert(it.slot, it) {
-            return Err(format!("\"{line}\" and \"{}\" share a slot", other.line()));
+            return Err(format!(
+                "messages \"{line}\" and \"{}\" were acknowledged for the same log slot",
+                other.line()
+            ));
         }
         if let Some(before) = last.insert(it.client, it)
             && before.slot >= it.slot
         {
-            return Err(format!("\"{line}\" was reordered before \"{}\"", before.line()));
+            return Err(format!(
+                "message \"{line}\" was reordered before \"{}\", which the same client sent \
+                 earlier",
+                before.line()
+            ));
         }
     }
     Ok(())
@@ -118,7 +125,9 @@ fn check_unique(entries: &str) -> Result<(), String> {
     let said = said.filter(|(_, text)| is_own(text));
     for (_, text) in said {
         if !texts.insert(text) {
-            return Err(format!("\"{text}\" appears in two slots of the same log"));
+            return Err(format!(
+                "message \"{text}\" was duplicated: it appears in two slots of the same log"
+            ));
         }
     }
     Ok(())
@@ -139,7 +148,7 @@ mod tests {
         let swapped = [acks[1].clone(), acks[0].clone()];
         assert!(check_order(&swapped).is_err_and(|why| why.contains("reordered before")));
         let shared = [acks[0].clone(), acknowledged(1, 0, 0)];
-        assert!(check_order(&shared).is_err_and(|why| why.contains("share a slot")));
+        assert!(check_order(&shared).is_err_and(|why| why.contains("same log slot")));
         assert_eq!(check_unique("0 0: message 0\n1 0: message 1\n"), Ok(()));
         assert_eq!(check_unique("0 ann: hello\n1 ann: hello\n"), Ok(()));
         let doubled = check_unique("0 0: message 0\n1 0: message 0\n");

@@ -73,7 +73,7 @@ pub const BOOK: &[Chapter] = &[
         title: "Clients",
         scenes: &[
             scene!("13_a_request_comes_twice", "A client retries a request"),
-            scene!("14_a_gap_in_a_session", "A request is missing"),
+            scene!("14_a_gap_in_a_session", "A client's requests arrive out of order"),
             scene!("17_a_read_waits_for_its_round", "A read must not return stale data"),
             scene!("18_a_deposed_leader_is_asked", "A read reaches a deposed leader"),
         ],
@@ -135,7 +135,7 @@ pub const BOOK: &[Chapter] = &[
                 "45_closed_and_the_leader_dies",
                 "The leader crashes during a membership change"
             ),
-            scene!("46_a_member_that_was_away", "A member misses a change"),
+            scene!("46_a_member_that_was_away", "A node misses a membership change"),
             scene!(
                 "47_only_a_decided_change_counts",
                 "Two membership changes compete for one slot"

@@ -147,7 +147,10 @@ impl SceneCluster {
         let had_agreement = self.decisions.disagreement.is_none();
         while let Some(live) = self.live[index].as_mut() {
             if self.ignoring.contains(&node) && broken_rules::drop_reports(&mut inputs) {
-                self.timeline.does(node, vec![Phrase("ignore", "the reported votes".to_owned())]);
+                self.timeline.does(
+                    node,
+                    vec![Phrase("ignore", "the votes reported in the promises".to_owned())],
+                );
             }
             let is_vote = narration::has_vote(&inputs);
             let mut effects = step_all(&mut live.replica, inputs);

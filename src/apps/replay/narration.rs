@@ -156,7 +156,7 @@ pub(super) fn inputs(inputs: &[Input]) -> Vec<Phrase> {
                 requests.push(show::name(request));
                 continue;
             }
-            Input::Read(_) => Phrase("receive", "a read from a client".to_owned()),
+            Input::Read(_) => Phrase("receive", "a read request from a client".to_owned()),
             Input::Reset(peer) => Phrase("lose", format!("the connection to {}", nodes(&[*peer]))),
             Input::Tick { elapsed: 0 } => continue,
             Input::Tick { elapsed: 1 } => Phrase("wait", "1 tick".to_owned()),
@@ -235,9 +235,9 @@ pub(super) fn role(before: &str, after: &str, promised: Option<Ballot>) -> Vec<P
             Phrase("have", "promises from a majority".to_owned()),
             Phrase("become", format!("the leader in ballot {ballot}")),
         ],
-        (_, "campaigns") => vec![Phrase("start", format!("a campaign with ballot {ballot}"))],
+        (_, "campaigns") => vec![Phrase("start", format!("an election with ballot {ballot}"))],
         ("leads", _) => vec![Phrase("step", "down".to_owned())],
-        ("campaigns", _) => vec![Phrase("abandon", "the campaign".to_owned())],
+        ("campaigns", _) => vec![Phrase("abandon", "the election".to_owned())],
         _ => Vec::new(),
     }
 }
@@ -280,7 +280,7 @@ pub(super) fn unexplained_step_down(node: NodeId, promised: Option<Ballot>) -> P
 /// Returns a phrase for a fault that is injected at a node.
 pub(super) fn fault(fault: &Fault) -> Phrase {
     match fault {
-        Fault::Bomb(_) => Phrase("arm", "the time bomb".to_owned()),
+        Fault::Bomb(_) => Phrase("arm", "the time bomb (a scripted crash)".to_owned()),
         Fault::Skip(1) => {
             Phrase("receive", "an instruction to leave the next slot empty".to_owned())
         }
@@ -403,7 +403,7 @@ fn sends(message: &MessageSummary, to: &str) -> Vec<Phrase> {
             let values = commands.map_or(slots, list);
             ("send", format!("decided commands to {to}: {values}"))
         }
-        ("Rejoin", _) => ("ask", format!("{to} to admit a replacement store")),
+        ("Rejoin", _) => ("ask", format!("{to} for permission to rejoin with a new store")),
         ("Testimony", _) => ("report", format!("all promises and votes to {to}")),
         ("Transfer", _) => ("send", format!("a snapshot transfer message to {to}")),
         ("Forward", _) => ("forward", format!("a client request to {to}")),
@@ -421,7 +421,10 @@ fn answer(message: &MessageSummary) -> Option<&'static str> {
 
 fn reported(votes: &[Cell]) -> String {
     let one = |Cell(slot, ballot, name): &Cell| {
-        format!("{name} in slot {slot} from ballot {}", ballot.as_deref().unwrap_or_default())
+        format!(
+            "a vote for {name} in slot {slot} from ballot {}",
+            ballot.as_deref().unwrap_or_default()
+        )
     };
     list(&votes.iter().map(one).collect::<Vec<_>>())
 }
@@ -496,7 +499,7 @@ pub(super) fn decisions(notices: &[Notice], is_counted: bool) -> Option<Phrase> 
 fn decision(slots: &str, is_plural: bool, is_counted: bool) -> Phrase {
     let decided = format!("{slots} {} decided", if is_plural { "are" } else { "is" });
     match is_counted {
-        true => Phrase("count", format!("a majority of votes, so {decided}")),
+        true => Phrase("have", format!("a majority of votes, so {decided}")),
         false => Phrase("learn", format!("that {decided}")),
     }
 }
@@ -510,9 +513,10 @@ pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Phrase> {
                 let request = format!("{}{number}", show::letter(*client));
                 Phrase("reject", format!("{request}{}", because(node, why)))
             }
-            Notice::ReadReady(_, index) => {
-                Phrase("serve", format!("the read, which sees all slots below {index}"))
-            }
+            Notice::ReadReady(_, index) => Phrase(
+                "serve",
+                format!("the read from a state that includes all slots below {index}"),
+            ),
             Notice::ReadRejected(_, why) => {
                 Phrase("reject", format!("the read{}", because(node, why)))
             }
@@ -522,10 +526,10 @@ pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Phrase> {
             ),
             Notice::Differs(it) => {
                 let others: Vec<NodeId> = it.others.iter().map(|(node, _)| *node).collect();
-                Phrase("detect", format!("a different state on {}", nodes(&others)))
+                Phrase("detect", format!("a state mismatch with {}", nodes(&others)))
             }
             Notice::Members(at, members) => {
-                Phrase("switch", format!("to the membership {members}, starting at slot {at}"))
+                Phrase("switch", format!("to the new membership {members}, starting at slot {at}"))
             }
             Notice::Removed(_) => {
                 Phrase("shut", "down after being removed from the cluster".to_owned())

@@ -158,7 +158,7 @@ impl Recorder {
             Line::Sent(own) if own.kind == "Promise" && !values.is_empty() => {
                 let slots: Vec<Slot> = values.iter().map(|vote| vote.slot).collect();
                 let rest = format!(
-                    "its own earlier vote for {} as part of its own promise",
+                    "its own earlier vote for {} in its promise to itself",
                     narration::slots(&slots)
                 );
                 self.act(us, node, Action::Does(Phrase("report", rest)));

@@ -310,9 +310,17 @@ impl Script {
             "learn" => Change::Learn(member()),
             "vote" => Change::Vote(id),
             "remove" => Change::Remove(id),
-            unknown => return Err(format!("unknown membership change `{unknown}`").into()),
+            unknown => {
+                return Err(format!(
+                    "unknown membership change `{unknown}`; expected learn, vote or remove"
+                )
+                .into());
+            }
         };
-        let leader = self.cluster.replica(at).ok_or("the node is down")?;
+        let leader = self
+            .cluster
+            .replica(at)
+            .ok_or("cannot request a membership change from a node that is down")?;
         let members = leader.members_after(&change)?;
         Ok(self.cluster.turn(at, vec![Input::Change(members)]))
     }
@@ -368,7 +376,9 @@ impl Script {
     fn ignore(&mut self, words: &[&str]) -> Outcome {
         for node in self.nodes(words)? {
             if self.keeps_rules {
-                self.cluster.timeline.does(node, vec![Phrase("follow", "the rules".to_owned())]);
+                self.cluster
+                    .timeline
+                    .does(node, vec![Phrase("follow", "the Paxos rules".to_owned())]);
             } else {
                 self.cluster.ignore_reports(node);
             }

@@ -191,16 +191,18 @@ fn notice(notice: &Notice) -> String {
             format!("read {} can be served from the slots below {index}", read.0)
         }
         Notice::Stranded(peer) => format!("needs a snapshot: {peer} has trimmed the missing slots"),
-        Notice::Transfer(peer, body) => format!("{peer} says {} bytes", body.len()),
+        Notice::Transfer(peer, body) => format!("{peer} sent {} bytes", body.len()),
         Notice::Moved(peer, _) => format!("{peer} has moved"),
-        Notice::Rejoined => "votes from now on".to_owned(),
+        Notice::Rejoined => "is now a voting member".to_owned(),
         Notice::Members(at, members) => format!("members from {at}: {members}"),
-        Notice::Removed(since) => format!("no member from {since} on"),
+        Notice::Removed(since) => format!("removed from the cluster as of slot {since}"),
         Notice::Replaced(by) => format!("replaced by store {}", by.0),
         Notice::Forgot { by, told, held } => {
             format!("{by} knows of {told} promises and votes by this node, but the disk has {held}")
         }
-        Notice::Unadmitted { by, earlier } => format!("{by} knows the earlier store {}", earlier.0),
+        Notice::Unadmitted { by, earlier } => {
+            format!("{by} knows this node by an earlier store ID, {}", earlier.0)
+        }
         Notice::ReadRejected(read, why) => format!("read {} rejected: {}", read.0, rejection(why)),
     }
 }
@@ -210,7 +212,7 @@ fn rejection(why: &Rejection) -> String {
         Rejection::NotLeader(Some(leader)) => format!("{leader} leads"),
         Rejection::NotLeader(None) => "not the leader".to_owned(),
         Rejection::Busy => "busy".to_owned(),
-        Rejection::Gap(number) => format!("{number} has not come yet"),
+        Rejection::Gap(number) => format!("request {number} has not arrived yet"),
     }
 }
 

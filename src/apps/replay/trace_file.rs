@@ -129,7 +129,10 @@ impl TraceFile {
             Entry::Annotation(Annotation::Fault(Fault::EmptySlots(slots)))
                 if !slots.is_sorted() =>
             {
-                return Some("the list of empty slots is not sorted".to_owned());
+                return Some(
+                    "invalid fault injection record: the list of slots to skip is not sorted"
+                        .to_owned(),
+                );
             }
             Entry::Line(Line::At(us)) if *us > self.us => self.simultaneous = 0,
             Entry::Line(Line::Recorded(..)) => self.unsynced += 1,

@@ -62,8 +62,8 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     let lacks = if run.has_estimates { ESTIMATES } else { "" };
     let comment = format!(
         "This page replays the traces of {names}.{part} Times are relative to {begin}. Heartbeats \
-         and idle time are omitted. A trace does not record that a node was killed. The order of \
-         steps on different machines is only as accurate as their clocks.{lacks}"
+         and idle time are omitted. If a node was killed, its trace does not record the kill. The \
+         order of steps on different machines is only as accurate as their clocks.{lacks}"
     );
     let comment = json!({ "t": first, "note": comment });
     // Without a journal, nothing says who runs at the end.

@@ -124,7 +124,10 @@ impl<'a> StepCluster<'a> {
         let took = killed.elapsed().as_millis();
         let (number, primary) = (next.number, next.primary.0);
         if number < view.number || victims.contains(&next.primary) {
-            return Err(refuted(format!("unexpected view {number} with primary {primary}")));
+            return Err(refuted(format!(
+                "expected a later view with a surviving primary, but the nodes reported view \
+                 {number} with node {primary} as the primary"
+            )));
         }
         let members = self.harness.cluster.cluster().members();
         let turn = succession::turn(view.primary, next.primary, members, self.election);
@@ -201,8 +204,7 @@ impl FinishedStep<'_> {
         writeln!(
             self.out,
             "  {count} messages were acknowledged, and each is stored on at least {quorum} of {n} \
-             disks.\n  The executed logs of {whose} contain exactly these messages, each in its \
-             slot."
+             disks.\n  Exactly these messages were executed on {whose}, each in the expected slot."
         )?;
         Ok(())
     }

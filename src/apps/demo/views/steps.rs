@@ -105,14 +105,15 @@ async fn watch_hole(step: &mut StepCluster<'_>) -> Result<(), Error> {
     let all_have = |answers: &[Option<NodeStatus>]| {
         answers.iter().all(|answer| answer.as_ref().is_some_and(has_hole)).then_some(())
     };
-    step.wait_for("a gap on every node", all_have).await?;
+    step.wait_for("every node to report the gap in its log", all_have).await?;
     tokio::time::sleep(HOLE_CHECK_DELAY).await;
     // One later check is enough, because a slot that was filled never becomes empty again.
     step.wait_for("every node to confirm that the log still has a gap", all_have).await?;
     let answered = step.harness.storm.acknowledged() as u64;
     if answered != SKIPPED {
         return Err(refuted(format!(
-            "expected {SKIPPED} acknowledgments before the gap, but got {answered}"
+            "expected only the {SKIPPED} messages before the gap in the log to be acknowledged, \
+             but got {answered} acknowledgments"
         )));
     }
     writeln!(

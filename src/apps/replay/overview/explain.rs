@@ -176,7 +176,7 @@ impl Overview {
             }
             _ if voters.is_empty() => "No node voted for this value.".to_owned(),
             Some(it) if it < ballot => format!("{} voted for this value.", capital(&names)),
-            _ => format!("Only {names} voted for this value, which is not a majority."),
+            _ => format!("Only {names} voted for this value. That is not a majority."),
         }
     }
 }

@@ -74,7 +74,7 @@ fn each_slot_has_its_history() {
         "In ballot 0.0, node 0 left this slot empty because of --leave-slot-empty.\nIn ballot 0.1, \
          node 1 filled the slot with a no-op: the promises from nodes 1 and 2 reported no vote for \
          this slot, and an empty slot blocks all later slots.",
-        "In ballot 0.0, node 0 proposed 'a'. Only node 2 voted for this value, which is not a \
+        "In ballot 0.0, node 0 proposed 'a'. Only node 2 voted for this value. That is not a \
          majority.\nIn ballot 0.1, node 1 had to propose 'a' again: the promise from node 2 \
          reported a vote for it, so it might already have been decided.",
         "In ballot 0.0, node 0 proposed 'b'. No node voted for this value.\nIn ballot 0.1, node 1 \
