@@ -143,7 +143,7 @@ impl fmt::Display for Counts {
 /// A schedule that breaks an invariant.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
-    "{broken}\nfound after {} states, with this schedule:\n{}",
+    "{broken}\nfound after exploring {} states; these events lead to the violation:\n{}",
     counts.states,
     schedule.join("\n")
 )]

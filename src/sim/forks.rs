@@ -51,7 +51,8 @@ impl Process {
             if let Notice::Decided(Slot(slot), Command::Request(request)) = notice {
                 assert_eq!(
                     request.client, self.client,
-                    "forks: slot {slot} has a command from the other side of the fork"
+                    "invariant `forks` violated: slot {slot} has a command from the other side of \
+                     the fork"
                 );
             }
         }
@@ -126,14 +127,14 @@ pub(super) fn run(seed: u64) {
         assert_eq!(
             stopped(&copies[..quorum]),
             quorum,
-            "forks: nodes restored from old images kept running"
+            "invariant `forks` violated: nodes restored from old images kept running"
         );
         // The operator starts the true stores in their places.
         copies.splice(..quorum, members[..quorum].iter().map(|it| it.restarted(TRUE_CLIENT)));
         run_group(&mut copies, 8, rng);
         return assert!(
             copies.iter().all(|it| it.replica.may_vote()),
-            "forks: a genuine store stopped voting"
+            "invariant `forks` violated: an original store (not a copy) stopped voting"
         );
     }
     // One clone starts, beside its original or at the address of that.
@@ -149,14 +150,19 @@ pub(super) fn run(seed: u64) {
     run_group(&mut members, 8, rng);
     let clone = members.pop().expect("the clone is the last");
     let expected = if is_provable || is_beside { 0 } else { members.len() };
-    assert_eq!(stopped(&members), expected, "forks: a clone stopped the wrong number of members");
+    assert_eq!(
+        stopped(&members),
+        expected,
+        "invariant `forks` violated: an unexpected number of members stopped after a cloned store \
+         started"
+    );
     assert_eq!(
         clone.is_blamed,
         is_provable && !is_beside,
-        "forks: the clone was wrongly stopped or left running"
+        "invariant `forks` violated: the clone was wrongly stopped or left running"
     );
     assert!(
         !members.iter().any(|it| it.is_blamed),
-        "forks: a genuine store was marked for replacement"
+        "invariant `forks` violated: an original store (not a copy) was marked for replacement"
     );
 }

@@ -235,7 +235,10 @@ fn named(args: &AuditArgs, opened: &[Opened]) -> Result<Option<Cluster>, Failure
         let has_changed = storage.wal.records().iter().any(is_change);
         let is_missing = cluster.as_ref().is_some_and(|cluster| cluster.member(node).is_none());
         if is_missing && !has_changed {
-            return config(format!("{name}: the cluster has no member {}", node.0));
+            return config(format!(
+                "{name}: the store belongs to node {}, but the cluster has no member with that ID",
+                node.0
+            ));
         }
         if !nodes.insert(node) {
             return config(format!(

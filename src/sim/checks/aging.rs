@@ -57,8 +57,8 @@ impl AgingChecker {
         let age_ms = self.age_ms.expect("a cut by age needs a limit");
         assert!(
             lived_ms >= age_ms,
-            "aging: slot {at} truncated the entry in slot {entry} after only {lived_ms} of \
-             {age_ms} ms"
+            "invariant `aging` violated: the command in slot {at} truncated the entry in slot \
+             {entry} after only {lived_ms} ms, but the retention period is {age_ms} ms"
         );
         self.cuts += 1;
     }

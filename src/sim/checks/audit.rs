@@ -42,8 +42,9 @@ impl World {
         }
         let read = |node: &NodeId| {
             let archive = self.cluster[*node].archive.read_only();
-            let archive =
-                archive.unwrap_or_else(|why| panic!("{node} would fail to restart: {why}"));
+            let archive = archive.unwrap_or_else(|why| {
+                panic!("{node} would fail to restart because its archive cannot be opened: {why}")
+            });
             (*node, self.cluster[*node].disk.records(), archive)
         };
         let stores: Vec<_> = nodes.iter().map(read).collect();
@@ -65,7 +66,7 @@ impl World {
                 audit::Failed::Shelf(_) | audit::Failed::Replaced { .. } => &[],
             };
             let shown: Vec<String> = exhibits.iter().map(|it| format!("\n  {it}")).collect();
-            panic!("the audit failed: {failed}{}", shown.concat());
+            panic!("the audit of the simulated stores failed: {failed}{}", shown.concat());
         }
     }
 
@@ -90,7 +91,10 @@ impl World {
                 .map(|executor: Executor<SimStateMachine>| executor.digest()),
         };
         let digest = digest.unwrap_or_else(|error: node::Error<std::fmt::Error>| {
-            panic!("{node} would fail to restart: {error}")
+            panic!(
+                "{node} would fail to restart because its state cannot be rebuilt from disk: \
+                 {error}"
+            )
         });
         // An archive entry differs from the command of its slot, so the audit cannot compare them.
         let base = snapshots.iter().map(|(_, snapshot)| base_of(snapshot).end).max();
@@ -101,7 +105,8 @@ impl World {
             let asked = decided.and_then(|request| all::message_of_command(&request.body));
             assert_eq!(
                 line, asked,
-                "R1: the message that {node} has in slot {slot} is not the decided one"
+                "invariant `R1` violated: the message that {node} has in slot {slot} is not the \
+                 decided one"
             );
         }
         Ok(Book { ledger: log, archive, is_whole: false, applied: digest.slot, digest, snapshots })

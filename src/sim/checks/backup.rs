@@ -32,7 +32,11 @@ fn check_restore(mut executor: Executor<SimStateMachine>) {
     let time_ms = snapshot.time_ms + LATER_MS;
     let check = TimeCheck { time_ms, previous: None, elapsed_ms: 0, order: None };
     executor.apply(executor.applied(), &Command::TimeCheck(check));
-    assert_eq!(kept(&executor), before, "aging: part of the backup was lost after a restore");
+    assert_eq!(
+        kept(&executor),
+        before,
+        "invariant `aging` violated: part of the backup was lost after a restore"
+    );
 }
 
 impl World {
@@ -103,12 +107,12 @@ impl World {
                 let members: Vec<NodeId> = nodes.iter().copied().filter(is_member).collect();
                 return self.check_backup_from(&members, rng);
             }
-            Err(error) => panic!("the backup from {nodes:?} failed: {error}"),
+            Err(error) => panic!("the backup from nodes {nodes:?} failed: {error}"),
         };
         if let Some(why) = shortfall {
             assert!(
                 !self.cluster.suffices_for_backup(nodes),
-                "the backup from {nodes:?} is incomplete: {why}"
+                "the backup from nodes {nodes:?} is incomplete: {why}"
             );
         }
     }
@@ -124,13 +128,13 @@ impl World {
         let (reached, applied) = (backup.applied(), reference.applied());
         assert!(
             reached >= applied,
-            "the backup from {nodes:?} is missing slots {reached}..{applied}"
+            "the backup from nodes {nodes:?} is missing slots {reached}..{applied}"
         );
         let base = backup.retention().base().end;
         let mut entries = backup.archive().stored_page(base, usize::MAX);
         entries.retain(|(slot, _)| *slot < applied);
         let is_same = entries == reference.archive().stored_page(base, usize::MAX)
             && (reached > applied || backup.digest() == reference.digest());
-        assert!(is_same, "the backup from {nodes:?} differs from the cluster's history");
+        assert!(is_same, "the backup from nodes {nodes:?} differs from the cluster's history");
     }
 }

@@ -218,8 +218,8 @@ impl<M: Model + Ord> Search<'_, M> {
         let next = self.candidates(&self.farthest);
         let next: Vec<String> = next.iter().map(|index| self.describe(*index)).collect();
         format!(
-            "linearized {fit} of {all} operations; none of the following operations can come next: \
-             {}",
+            "only {fit} of {all} operations could be put in a valid order. None of these \
+             operations can come next: {}",
             next.join("; ")
         )
     }

@@ -266,12 +266,17 @@ impl World {
         }
         if !self.cluster.has_settled_id() {
             let ids = Vec::from_iter(self.cluster.iter().map(|machine| machine.id_file.id));
-            lines.push(format!("the cluster ID is not settled: the members have {ids:?}"));
+            lines.push(format!(
+                "the members have not all confirmed a cluster ID; their stored IDs are {ids:?}"
+            ));
         }
         lines.extend(self.obstacle_of_sessions());
         lines.extend(self.parties.locks.status());
         lines.extend(self.parties.polls.status(self.divergence.reference()));
-        lines.push(format!("the true time is {}", self.clocks.right(self.now)));
+        lines.push(format!(
+            "the simulated time, without clock errors, is {} ms",
+            self.clocks.right(self.now)
+        ));
         lines.join("\n")
     }
 
@@ -288,7 +293,10 @@ impl World {
         }
         self.record_unanswered();
         if let Err(contradiction) = self.parties.history.check_witness(ChatSummary::default()) {
-            panic!("the history contradicts the slot order: {contradiction}");
+            panic!(
+                "the results that clients observed contradict the order of the log: \
+                 {contradiction}"
+            );
         }
         match self.parties.history.check_linear(ChatSummary::default()) {
             Verdict::Linear { .. } => (),
@@ -330,8 +338,14 @@ impl World {
         for node in nodes {
             let (one, other) = (first.executor().archive(), node.executor().archive());
             let whole = |archive: &Archive| archive.page(Slot(0), usize::MAX);
-            assert!(one.extent() == other.extent(), "the archives differ");
-            assert!(whole(one) == whole(other), "the archives differ");
+            assert!(
+                one.extent() == other.extent(),
+                "the archives of two nodes differ at the end of the run"
+            );
+            assert!(
+                whole(one) == whole(other),
+                "the archives of two nodes differ at the end of the run"
+            );
         }
     }
 

@@ -54,7 +54,8 @@ impl Membership {
             let is_same = known.since == since && known.members.as_ref() == Some(members);
             assert!(
                 is_same,
-                "members: configuration {members} from slot {since} conflicts with {known:?}"
+                "invariant `members` violated: configuration {members} from slot {since} \
+                 conflicts with {known:?}"
             );
             return false;
         }
@@ -62,11 +63,12 @@ impl Membership {
         assert_eq!(
             number,
             self.all.len(),
-            "members: a configuration number was skipped before {members}"
+            "invariant `members` violated: a configuration number was skipped before {members}"
         );
         assert!(
             since > before.since,
-            "members: configuration {members} from slot {since} does not start after {before:?}"
+            "invariant `members` violated: configuration {members} from slot {since} does not \
+             start after {before:?}"
         );
         if let Some(before) = &before.members {
             let is_new = |members: &Members, member: &MemberEntry| !members.seats.contains(member);
@@ -74,13 +76,15 @@ impl Membership {
             let went = before.seats.iter().filter(|member| is_new(members, member)).count();
             assert!(
                 came <= 1 && went <= 1,
-                "members: more than one member changed between {before} and {members}"
+                "invariant `members` violated: more than one member changed between {before} and \
+                 {members}"
             );
             let was_removed = |member: &&MemberEntry| before.has_removed(member.id);
             let returned = members.seats.iter().find(was_removed);
             assert!(
                 returned.is_none(),
-                "members: the removed member {returned:?} reappeared after {before}"
+                "invariant `members` violated: the removed member {returned:?} reappeared after \
+                 {before}"
             );
         }
         let voters = members.voters().collect();
@@ -123,7 +127,8 @@ impl Membership {
         });
         assert!(
             whole.len() >= self.quorum(configuration),
-            "members: {voters:?} have a leader, but only {whole:?} have all slots below {since}"
+            "invariant `members` violated: the new voting members {voters:?} elected a leader \
+             before a quorum of them had all slots below {since} (only {whole:?} did)"
         );
     }
 
@@ -141,7 +146,8 @@ impl Membership {
         let (known, due) = (configuration(disk), self.configuration_of(mark));
         assert_eq!(
             known, due,
-            "members: {node} has decided all slots below {mark}, but has the wrong configuration"
+            "invariant `members` violated: {node} has decided all slots below {mark}, but has the \
+             wrong membership configuration"
         );
         // An old copy has forgotten the stores that it had met, and never votes.
         if disk.is_rolled_back() {
@@ -153,7 +159,8 @@ impl Membership {
             let is_known = !counts || newest >= Some(*store);
             assert!(
                 is_known,
-                "members: {node} has recorded store {newest:?} for {other}, expected {store:?}"
+                "invariant `members` violated: {node} has recorded store {newest:?} for {other}, \
+                 expected {store:?}"
             );
         }
     }
@@ -175,8 +182,8 @@ impl Membership {
         let enough = count >= self.quorum(number);
         assert!(
             enough,
-            "members: {store:?} started voting with too few reports ({count}) from configuration \
-             {number}"
+            "invariant `members` violated: the replacement store {store:?} started voting with \
+             too few recovery responses ({count}) from configuration {number}"
         );
         self.admitted.insert(store, number);
     }

@@ -290,7 +290,8 @@ impl Checks {
         let mark = disk.inspect(AcceptorState::mark);
         assert!(
             end <= mark,
-            "{} has a snapshot at slot {end}, ahead of its decided mark {mark}",
+            "{} has a snapshot at slot {end}, ahead of the first undecided slot on its disk \
+             ({mark})",
             disk.node()
         );
     }
@@ -332,7 +333,8 @@ fn check_configuration(disk: &Disk, envelope: &Envelope) {
     let is_own = ballot.configuration() <= configuration(disk);
     assert!(
         is_own,
-        "members: {} took part in ballot {ballot} without knowing its configuration",
+        "invariant `members` violated: {} took part in ballot {ballot} without knowing that \
+         ballot's membership configuration",
         envelope.from
     );
 }

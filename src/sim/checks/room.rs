@@ -95,7 +95,8 @@ impl RoomModel {
                 let is_open = self.open.get(poll).is_some_and(|until| self.time_ms < *until);
                 assert!(
                     is_open,
-                    "deadlines: chat room poll {poll} accepted a late vote in slot {slot}"
+                    "invariant `deadlines` violated: chat room poll {poll} accepted a late vote \
+                     in slot {slot}"
                 );
             }
             Event::Closed(polls) => {
@@ -105,7 +106,8 @@ impl RoomModel {
                     let may_close = self.open.remove(&poll.id).is_some_and(is_due);
                     assert!(
                         may_close,
-                        "deadlines: slot {slot} closed {poll:?} too early or a second time"
+                        "invariant `deadlines` violated: slot {slot} closed {poll:?} too early or \
+                         a second time"
                     );
                 }
             }
@@ -135,7 +137,8 @@ impl World {
             let line = event.and_then(|event| event.into_line()?.message());
             assert_eq!(
                 line, expected,
-                "names and keys: the message in slot {slot} differs from the model"
+                "invariant `names and keys` violated: the message in slot {slot} differs from the \
+                 model"
             );
             lines.extend(line.map(|_| slot));
         }
@@ -148,7 +151,8 @@ impl World {
                 assert_eq!(
                     text.is_none(),
                     is_hidden,
-                    "hiding: {id} wrongly shows or hides the message in slot {slot}"
+                    "invariant `hiding` violated: {id} wrongly shows or hides the message in slot \
+                     {slot}"
                 );
             }
         }

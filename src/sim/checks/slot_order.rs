@@ -24,7 +24,10 @@ use crate::paxos::{ClientId, Slot};
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Contradiction {
     /// A write received two different answers.
-    #[error("{operation} returned {first} at slot {at}, then {second} at slot {then}")]
+    #[error(
+        "one write received two different responses: {operation} returned {first} at slot {at}, \
+         then {second} at slot {then}"
+    )]
     AnsweredTwice {
         /// The write.
         operation: String,
@@ -38,7 +41,7 @@ pub enum Contradiction {
         second: String,
     },
     /// A write is in two slots.
-    #[error("{operation} appears in both slot {at} and slot {also}")]
+    #[error("a write was duplicated: {operation} appears in both slot {at} and slot {also}")]
     TwoSlots {
         /// The write.
         operation: String,
@@ -73,8 +76,8 @@ pub enum Contradiction {
     },
     /// An answer differs from the result of a replay in the order of the slots.
     #[error(
-        "{operation} returned {told}, but a replay in slot order returns {computed} when the \
-         operation runs after {after}"
+        "{operation} returned {told}, but replaying the log gives {computed} (preceding \
+         operation: {after})"
     )]
     Replay {
         /// The operation with the wrong answer.
@@ -197,7 +200,7 @@ fn replay<M: Model>(mut placed: Vec<Placed<'_, M>>, mut model: M) -> Result<(), 
             let after = last.map(|last| last.operation.to_string());
             return Err(Contradiction::Replay {
                 operation: operation.to_string(),
-                after: after.unwrap_or_else(|| "no operations".to_owned()),
+                after: after.unwrap_or_else(|| "none".to_owned()),
                 told: format!("{:?}", answer.output),
                 computed: format!("{computed:?}"),
             });

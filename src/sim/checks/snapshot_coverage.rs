@@ -48,7 +48,8 @@ impl SnapshotCoverage {
         let (from, below) = (envelope.from, holds.below);
         assert!(
             older >= Some(below),
-            "{from} claims to have all slots below {below}, but its older snapshot is at {older:?}"
+            "{from} claims to have all slots below {below}, but its second-newest snapshot (slot: \
+             {older:?}) does not cover them"
         );
         let claimed = self.claimed.entry(disk.store()).or_default();
         *claimed = below.max(*claimed);
@@ -97,7 +98,8 @@ impl SnapshotCoverage {
         let holders: BTreeSet<NodeId> = claims.map(|((node, _), _)| *node).collect();
         assert!(
             has_copy || holders.len() >= quorum,
-            "witness {me} trimmed its log below slot {below}, but only {holders:?} have those slots"
+            "witness {me} trimmed its log below slot {below}, but the nodes that have those slots \
+             ({holders:?}) are not a quorum"
         );
     }
 }

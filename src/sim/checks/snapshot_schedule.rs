@@ -67,7 +67,7 @@ impl SnapshotSchedule {
         assert!(
             replayed <= 2 * snapshot_bytes,
             "{id} skipped the snapshot at slot {skipped}, so a restart would replay {replayed} \
-             bytes on top of a snapshot of {snapshot_bytes} bytes"
+             bytes, more than twice the snapshot size of {snapshot_bytes} bytes"
         );
     }
 

@@ -96,8 +96,8 @@ impl Votes {
         let decided = self.decided.get(&slot).map(|(_, decided)| decided);
         let detail = || {
             format!(
-                "{command} is treated as decided in slot {slot}, but the value that a quorum \
-                 accepted in that slot is {decided:?}"
+                "{command} is treated as decided in slot {slot}, but no quorum accepted it (value \
+                 accepted by a quorum: {decided:?})"
             )
         };
         hold(decided == Some(command), "R1", detail)
@@ -130,7 +130,7 @@ impl Votes {
             let detail = || {
                 format!(
                     "ballot {ballot} decided {command} in slot {slot}, but the later ballot \
-                     {later} proposed {other}"
+                     {later} proposed a different value, {other}"
                 )
             };
             hold(other == command, "A5", detail)?;
@@ -152,8 +152,8 @@ impl Votes {
         let Some((earlier, decided)) = self.decided.get(&slot) else { return Ok(()) };
         let detail = || {
             format!(
-                "ballot {ballot} proposed {command} in slot {slot}, but ballot {earlier} decided \
-                 {decided}"
+                "ballot {ballot} proposed {command} in slot {slot}, but ballot {earlier} had \
+                 already decided a different value, {decided}"
             )
         };
         hold(*earlier >= ballot || decided == command, invariant, detail)

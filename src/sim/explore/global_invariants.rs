@@ -12,14 +12,19 @@ pub(super) fn fresh_ballot(
 ) -> Verdict {
     let is_fresh = after.is_none() || after == before || after > promised;
     hold(is_fresh, "fresh ballot", || {
-        format!("a node chose ballot {after:?}, which is not above its promise {promised:?}")
+        format!(
+            "a node started an election with ballot {after:?}, which is not higher than the \
+             ballot that it had already promised ({promised:?})"
+        )
     })
 }
 
 /// Checks that between two events a replica's acceptor state equals the state on its disk.
 pub(super) fn all_on_disk(state: &AcceptorState, image: &AcceptorState) -> Verdict {
     hold(state == image, "record", || {
-        format!("the state in memory is {state:?}, but the disk has {image:?}")
+        format!(
+            "the acceptor state in memory ({state:?}) differs from the state on disk ({image:?})"
+        )
     })
 }
 
@@ -48,7 +53,9 @@ pub(super) fn no_vote_after_leaving(last: &AcceptorState) -> Verdict {
     let later = last
         .votes(Slot(0))
         .find(|(_, vote)| vote.ballot.is_some_and(|ballot| ballot.configuration() > 0));
-    hold(later.is_none(), "members", || format!("the removed node voted: {later:?}"))
+    hold(later.is_none(), "members", || {
+        format!("a node voted after it was removed from the cluster: {later:?}")
+    })
 }
 
 /// Checks that no request is decided in two slots.

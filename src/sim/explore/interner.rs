@@ -144,8 +144,8 @@ impl Interner {
             let same = self.ask(id, &twin, &input)? == outcomes;
             hold(same, "search_key", || {
                 format!(
-                    "two node states that the search treats as equal behave differently on \
-                     input {input:?}: {twin:?}"
+                    "the model checker treats two node states as equivalent, but they handle the \
+                     input {input:?} differently. One of the states is {twin:?}"
                 )
             })?;
         }

@@ -240,7 +240,7 @@ impl Search {
             Event::At(node, call) => format!("n{node} is {}", self.describe(call)),
             Event::Cut(node, call) => format!("n{node} loses power while {}", self.describe(call)),
             Event::Lose(message_id) => {
-                format!("lost: {:?}", self.interner.message(*message_id).envelope)
+                format!("a message is lost: {:?}", self.interner.message(*message_id).envelope)
             }
         }
     }
@@ -251,9 +251,11 @@ impl Search {
                 let envelope = &self.interner.message(*message_id).envelope;
                 format!("receiving from {}: {:?}", envelope.from, envelope.message)
             }
-            Call::Campaign(answers) => format!("campaigning with pre-votes from {answers:?}"),
+            Call::Campaign(answers) => {
+                format!("starting an election with pre-votes from nodes {answers:?}")
+            }
             Call::Propose(client) => format!("handling a request from client {client}"),
-            Call::Change => "removing the last member".to_owned(),
+            Call::Change => "proposing to remove the member with the highest ID".to_owned(),
             Call::Restart => "restarting".to_owned(),
         }
     }

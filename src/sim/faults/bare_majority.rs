@@ -36,7 +36,10 @@ impl World {
         self.stop_faults();
         for node in &dead {
             self.crash(*node, "stays down");
-            self.cluster[*node].gone = Some("only a bare majority is kept running".to_owned());
+            self.cluster[*node].gone = Some(
+                "the simulator stopped it to test recovery with the smallest possible majority"
+                    .to_owned(),
+            );
         }
         for node in &survivors {
             // A node that starts must pass the rollback check with the survivors alone.

@@ -160,7 +160,8 @@ impl World {
         assert!(
             ahead <= self.clocks.was_ahead(self.now) + ERROR_TICKS
                 || self.checks.had_one_member_since(0),
-            "one wrong clock: a single clock moved log time ahead by {ahead} ms"
+            "invariant `one wrong clock` violated: a single faulty clock moved the cluster's time \
+             ahead by {ahead} ms"
         );
     }
 }

@@ -161,7 +161,7 @@ impl World {
             "{node} exited before the remaining members had a leader"
         );
         self.cluster[node].stop(&mut self.rng);
-        self.cluster[node].gone = Some("it was removed".to_owned());
+        self.cluster[node].gone = Some("the node was removed from the cluster".to_owned());
         self.log(node, "has left", String::new);
     }
 }

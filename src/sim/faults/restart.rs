@@ -71,7 +71,8 @@ impl World {
                 let is_excused = !opened.is_repairing() || self.cluster[node].archive.is_rotten();
                 assert!(
                     is_excused,
-                    "{node} is missing trimmed slots after a crash without corruption"
+                    "{node} lost the data of compacted log slots in a crash, although no \
+                     corruption was injected"
                 );
                 if let Some(observer) = self.trace.observer(disk.store(), self.late_commits.are_on)
                 {
@@ -102,7 +103,8 @@ impl World {
                 let is_rotten = disk.is_rotten() || archive.is_rotten();
                 assert!(
                     is_rotten,
-                    "{node} failed to recover from a crash without corruption: {why}"
+                    "{node} failed to recover from a crash, although no corruption was injected: \
+                     {why}"
                 );
                 let is_final = disk.is_rotten() || self.cluster.is_alone(node);
                 assert!(

@@ -113,7 +113,8 @@ impl World {
         }
         assert!(
             !self.rollout.ever_upgraded.is_empty(),
-            "{node} stopped as outdated although no node was upgraded: {error}"
+            "{node} stopped because its service version is too old, although no node was \
+             upgraded: {error}"
         );
         self.log(node, "is outdated", || error.to_string());
         if self.cluster.is_stale(node) {
@@ -146,7 +147,8 @@ impl World {
                     let knew = ever_upgraded.contains(node);
                     assert!(
                         knew,
-                        "versions: slot {slot} activated a version that {node} has never supported"
+                        "invariant `versions` violated: slot {slot} activated a version that \
+                         {node} has never supported"
                     );
                 }
             }
@@ -175,7 +177,8 @@ impl World {
         assert_eq!(
             is_refused,
             is_early && is_new,
-            "versions: {node} wrongly accepted or rejected the command in slot {slot}"
+            "invariant `versions` violated: {node} wrongly accepted or rejected the command in \
+             slot {slot}"
         );
         if !is_refused {
             return Some(output);

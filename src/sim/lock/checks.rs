@@ -123,10 +123,14 @@ impl LockChecker {
         let is_over = self.over.contains(&session);
         assert!(
             !is_over,
-            "at most once: request {number} was applied in slot {slot} after {session} had ended"
+            "invariant `at most once` violated: request {number} was applied in slot {slot} after \
+             {session} had ended"
         );
         let first = self.replies.insert((session, number), (slot, reply.clone()));
-        assert_eq!(first, None, "at most once: request {number} of {session} was applied twice");
+        assert_eq!(
+            first, None,
+            "invariant `at most once` violated: request {number} of {session} was applied twice"
+        );
         self.open.insert(session);
         // The table of sessions was full, so the request grants no lease.
         if Shortage::of_stand_in(&request.body).is_some() {
@@ -181,7 +185,11 @@ impl LockChecker {
                 let is_meant = held.is_some_and(|(holder, held)| {
                     holder == session && token.is_none_or(|token| token == held)
                 });
-                assert!(is_meant, "tokens: slot {slot} released the wrong hold: {held:?}");
+                assert!(
+                    is_meant,
+                    "invariant `tokens` violated: slot {slot} released a lock although the \
+                     session or fencing token did not match its holder ({held:?})"
+                );
             }
             (Ask::Unlock { name, token, .. }, Said::NotOwner { holder }) => {
                 let named = holder.map(|hold| (hold.session, hold.token));
@@ -199,7 +207,8 @@ impl LockChecker {
                 let waited = self.waiting.contains_key(&session);
                 assert!(
                     !waited,
-                    "no lost waiter: {session} is waiting, but slot {slot} reported it as idle"
+                    "invariant `no lost waiter` violated: {session} is waiting, but slot {slot} \
+                     reported it as idle"
                 );
             }
             (ask, said) => panic!("slot {slot}: unexpected response to {ask:?}: {said:?}"),
@@ -237,22 +246,29 @@ impl LockChecker {
         let is_open = self.open.contains(&session);
         assert!(
             is_open,
-            "no lost waiter: slot {slot} granted a lock to {session}, which has ended"
+            "invariant `no lost waiter` violated: slot {slot} granted a lock to {session}, which \
+             has ended"
         );
         for (name, token) in tokens {
             if let Some(held) = self.holder(name) {
                 assert_eq!(
                     held,
                     (session, *token),
-                    "mutual exclusion: slot {slot} granted {name:?} to {session} while it was held"
+                    "invariant `mutual exclusion` violated: slot {slot} granted {name:?} to \
+                     {session} while it was held"
                 );
                 continue;
             }
-            assert_eq!(*token, slot, "tokens: a token differs from the slot of its grant");
+            assert_eq!(
+                *token, slot,
+                "invariant `tokens` violated: a fencing token is not equal to the slot in which \
+                 the lock was granted"
+            );
             let last = self.tokens.insert(name.clone(), *token);
             assert!(
                 last < Some(*token),
-                "tokens: the token for {name:?} did not increase: {last:?}, then {token}"
+                "invariant `tokens` violated: the token for {name:?} did not increase: {last:?}, \
+                 then {token}"
             );
             self.held.insert(name.clone(), (session, *token));
             self.grants += 1;

@@ -280,7 +280,11 @@ impl Holder {
             NodeInput::Event(Event::End(session)) => {
                 // The library ends a refused session by itself, and never counts on its lease.
                 let may_end = self.connection.is_ending() || self.connection.lease().is_none();
-                assert!(may_end, "lease: the client library ended {session} while it had a lease");
+                assert!(
+                    may_end,
+                    "invariant `lease` violated: the client library ended {session} while it had \
+                     a lease"
+                );
                 self.promise.is_waived = true;
                 !context.is_muted
             }
@@ -333,7 +337,8 @@ impl Holder {
         let (lease, promise) = (self.connection.lease(), self.promise.until());
         assert!(
             lease <= promise,
-            "lease: {session} assumes a lease until {lease:?}, but it was granted until {promise:?}"
+            "invariant `lease` violated: {session} assumes a lease until {lease:?}, but it was \
+             granted until {promise:?}"
         );
     }
 

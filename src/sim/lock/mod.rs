@@ -65,8 +65,8 @@ impl Locks {
                 let same = first.is_some_and(|(at, first)| at == slot && first == reply);
                 assert!(
                     same,
-                    "at most once: request {number} of {client} returned {reply:?} in slot {slot}, \
-                     but was first applied as {first:?}"
+                    "invariant `at most once` violated: request {number} of {client} returned \
+                     {reply:?} in slot {slot}, but was first applied as {first:?}"
                 );
             }
             _ => (),
@@ -91,7 +91,7 @@ impl Locks {
                 let invariant = "was applied after its client learned that the session had ended";
                 assert!(
                     !holder.has_seen_end(*session),
-                    "lease: request {number} of {session} {invariant}"
+                    "invariant `lease` violated: request {number} of {session} {invariant}"
                 );
                 if holder.session() == *session {
                     holder.promise.on_applied(*number);
@@ -100,15 +100,18 @@ impl Locks {
             Change::Ended(session) => {
                 for holder in self.holders.iter().filter(|it| it.session() == *session) {
                     let invariant = "was terminated before its TTL expired";
-                    assert!(!holder.is_promised(clock), "lease: {session} {invariant}");
+                    assert!(
+                        !holder.is_promised(clock),
+                        "invariant `lease` violated: {session} {invariant}"
+                    );
                 }
             }
             Change::Granted(session, name) => {
                 for holder in self.holders.iter().filter(|it| it.session() != *session) {
                     assert!(
                         !holder.believes_to_hold(name, clock),
-                        "mutual exclusion: {} believes that it holds {name:?}, but {session} holds \
-                         it",
+                        "invariant `mutual exclusion` violated: {} believes that it holds \
+                         {name:?}, but {session} holds it",
                         holder.session()
                     );
                 }
@@ -144,8 +147,8 @@ impl Locks {
             .collect();
         if !self.are_settled() {
             lines.push(format!(
-                "some lock sessions are still waiting, or are open without a live client (open: \
-                 {:?}, waiting: {:?})",
+                "some sessions are still waiting for a lock, or are still open although their \
+                 client is gone (open: {:?}, waiting: {:?})",
                 lock_checker.open(),
                 lock_checker.waiting()
             ));
@@ -165,10 +168,18 @@ impl Locks {
             };
             let named = holder.map(|hold| (hold.session, hold.token));
             let held = self.checker.holder(name);
-            assert_eq!(named, held, "no lost waiter: {name:?} has the wrong holder at the end");
+            assert_eq!(
+                named, held,
+                "invariant `no lost waiter` violated: {name:?} has the wrong holder at the end of \
+                 the run"
+            );
             let known = self.checker.waiting();
             let lost = waiting.iter().find(|waiter| !known.contains_key(&waiter.session));
-            assert_eq!(lost, None, "no lost waiter: {name:?} has an unknown waiter at the end");
+            assert_eq!(
+                lost, None,
+                "invariant `no lost waiter` violated: {name:?} has an unknown waiter at the end \
+                 of the run"
+            );
         }
     }
 }

@@ -109,7 +109,10 @@ impl PollChecker {
     fn on_request(&mut self, slot: Slot, request: &Request, reply: &Bytes) {
         let (session, number) = (request.client, request.number);
         let first = self.replies.insert((session, number), (slot, reply.clone()));
-        assert_eq!(first, None, "at most once: request {number} of {session} was applied twice");
+        assert_eq!(
+            first, None,
+            "invariant `at most once` violated: request {number} of {session} was applied twice"
+        );
         // The table of sessions was full.
         if crate::rsm::Shortage::of_stand_in(&request.body).is_some() {
             return;
@@ -127,7 +130,8 @@ impl PollChecker {
         };
         assert!(
             is_due,
-            "{invariant}: slot {slot}, {session}: {ask:?} returned {said:?}, expected {due:?}"
+            "invariant `{invariant}` violated: in slot {slot}, request {ask:?} from session \
+             {session} returned {said:?}, expected {due:?}"
         );
     }
 
@@ -144,7 +148,10 @@ impl PollChecker {
             Ask::Close { poll } => ("closed once", self.close_by_hand(*poll)),
             Ask::Confirm { name, up_to } => ("joined", self.confirm(session, name, *up_to)),
             Ask::Preside { .. } | Ask::Attend { .. } | Ask::Dismiss { .. } => {
-                panic!("unexpected primary or backup command in the simulation")
+                panic!(
+                    "the log contains a command for the poll service's primary or backup role, \
+                     which simulated clients never send"
+                )
             }
         }
     }
@@ -233,8 +240,8 @@ impl PollChecker {
         let has_cause = self.earliest.is_some_and(|earliest| earliest <= at_ms);
         assert!(
             has_cause || !is_sound,
-            "no wake without a cause: slot {slot} woke the service at {at_ms} ms, but the earliest \
-             deadline is {:?}",
+            "invariant `no wake without a cause` violated: slot {slot} woke the service at \
+             {at_ms} ms, but the earliest deadline is {:?}",
             self.earliest
         );
         let is_due = |held: &PollRecord| {
@@ -292,7 +299,8 @@ impl PollChecker {
         self.told.sort_by_cached_key(in_order);
         assert!(
             told == self.told,
-            "asked, and closed once: slot {slot} sent the notices {told:?}, expected {:?}",
+            "invariant `asked` or `closed once` violated: slot {slot} sent the notices {told:?}, \
+             expected {:?}",
             self.told
         );
     }
@@ -350,12 +358,18 @@ impl PollChecker {
     /// Checks a row that the service has returned for a poll. `name` is the member who must have
     /// been asked. The row of an open poll may lack the member's latest answer.
     pub(crate) fn check_row(&self, name: Option<&Bytes>, row: &Row) {
-        let Some(held) = self.held(row.poll) else { panic!("ids: {row:?} was never opened") };
+        let Some(held) = self.held(row.poll) else {
+            panic!(
+                "invariant `ids` violated: the service returned a poll that was never opened: \
+                 {row:?}"
+            )
+        };
         let is_asked = name.is_none_or(|name| held.answers.contains_key(name));
         let asked = held.answers.len() as u64;
         assert!(
             is_asked && row.asked == asked,
-            "asked: {row:?} for {name:?} does not match {held:?}"
+            "invariant `asked` violated: the poll {row:?} returned for {name:?} has the wrong \
+             participants; expected {held:?}"
         );
         if !held.former_closes_ms.contains(&row.closes_ms) {
             assert_eq!(row.closes_ms, held.closes_ms, "poll {} has the wrong deadline", row.poll);
@@ -363,19 +377,25 @@ impl PollChecker {
         let own = name.and_then(|name| held.answers.get(name).copied().flatten());
         assert!(
             row.own.is_none() || row.own == own,
-            "first answer: {row:?} for {name:?} should have the answer {own:?}"
+            "invariant `first answer` violated: {row:?} for {name:?} should have the answer \
+             {own:?}"
         );
         if let Some(tally) = row.tally {
             let due = held.closed.map(|_| held.tally(row.poll));
-            assert_eq!(Some(tally), due, "closed once: {tally:?} is not the expected tally");
+            assert_eq!(
+                Some(tally),
+                due,
+                "invariant `closed once` violated: {tally:?} is not the expected tally"
+            );
             assert_eq!(
                 tally.yes + tally.no + tally.abstained,
                 asked,
-                "closed once: {tally:?} does not add up"
+                "invariant `closed once` violated: {tally:?} does not add up to the number of \
+                 participants"
             );
             assert!(
                 name.is_none() || row.own == own,
-                "first answer: {row:?} has the wrong answer for {name:?}"
+                "invariant `first answer` violated: {row:?} has the wrong answer for {name:?}"
             );
         }
     }
@@ -386,19 +406,20 @@ impl PollChecker {
             assert_eq!(
                 self.held(id).is_some(),
                 shown.is_some(),
-                "ids: the service and the model disagree on whether poll {id} exists"
+                "invariant `ids` violated: the service and the model disagree on whether poll \
+                 {id} exists"
             );
             return;
         };
-        assert_eq!(shown.id, id, "ids: the service returned the wrong poll");
+        assert_eq!(shown.id, id, "invariant `ids` violated: the service returned the wrong poll");
         assert_eq!(
             shown.answers, held.answers,
-            "asked, and first answer: poll {id} has the wrong answers"
+            "invariant `asked` or `first answer` violated: poll {id} has the wrong answers"
         );
         assert_eq!(
             (shown.closes_ms, shown.closed),
             (held.closes_ms, held.closed),
-            "closed once: poll {id} has the wrong deadline or closing state"
+            "invariant `closed once` violated: poll {id} has the wrong deadline or closing state"
         );
     }
 
@@ -408,7 +429,8 @@ impl PollChecker {
             let has_result = self.confirmed.get(name) >= Some(&id);
             assert!(
                 has_result,
-                "retention: poll {id} was truncated before {name:?} confirmed its result"
+                "invariant `retention` violated: poll {id} was truncated before {name:?} \
+                 confirmed its result"
             );
         }
     }

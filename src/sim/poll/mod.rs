@@ -63,8 +63,8 @@ impl Polls {
             let same = first.is_some_and(|(at, first)| at == slot && first == reply);
             assert!(
                 same,
-                "at most once: request {number} of {client} returned {reply:?} in slot {slot}, but \
-                 was first applied as {first:?}"
+                "invariant `at most once` violated: request {number} of {client} returned \
+                 {reply:?} in slot {slot}, but was first applied as {first:?}"
             );
         }
     }
@@ -98,7 +98,10 @@ impl Polls {
                 }
             }
             Answer::Show(_) | Answer::Joined(_) | Answer::Office(_) | Answer::Unreadable => {
-                panic!("received a response to a query that no simulated voter sends")
+                panic!(
+                    "a simulated poll client received a response to a type of query that it never \
+                     sends"
+                )
             }
         }
     }
@@ -110,7 +113,12 @@ impl Polls {
         let mut due = self.checker.results(&voter.name).skip(written);
         for line in lines {
             let due = due.next();
-            assert_eq!(Some(*line), due, "results: {:?} wrote the wrong result", voter.name);
+            assert_eq!(
+                Some(*line),
+                due,
+                "invariant `results` violated: {:?} wrote the wrong result",
+                voter.name
+            );
             self.results += 1;
         }
     }
@@ -170,7 +178,7 @@ impl Polls {
         let mut lines: Vec<String> = late
             .map(|voter| {
                 format!(
-                    "a voter has not finished joining or has not received all poll results: \
+                    "a poll client has not finished joining or has not received all poll results: \
                      {voter:?}"
                 )
             })
@@ -210,7 +218,7 @@ impl Polls {
         let listed = rows.iter().map(|row| row.poll);
         assert!(
             listed.eq(ids[1..ids.len() - 1].iter().copied()),
-            "ids: the list of polls is wrong: {rows:?}"
+            "invariant `ids` violated: the list of polls is wrong: {rows:?}"
         );
         rows.iter().for_each(|row| self.checker.check_row(None, row));
         let Some(Answer::Joined(joined)) = ask(&Question::Joined) else {
@@ -219,7 +227,8 @@ impl Polls {
         assert_eq!(
             &joined,
             self.checker.joined(),
-            "joined: the voters or their confirmed results differ from the model"
+            "invariant `joined` violated: the voters or their confirmed results differ from the \
+             model"
         );
     }
 }

@@ -209,7 +209,11 @@ impl Sessions {
             ));
         }
         let surplus = self.surplus(reference);
-        (!surplus.is_empty() && may_evict())
-            .then(|| format!("the surplus client sessions {surplus:?} have not been evicted"))
+        (!surplus.is_empty() && may_evict()).then(|| {
+            format!(
+                "the abandoned client sessions {surplus:?} exceed the session limit but have not \
+                 been evicted"
+            )
+        })
     }
 }

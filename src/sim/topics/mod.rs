@@ -88,14 +88,15 @@ impl TopicChecker {
         assert_eq!(
             appended.is_none(),
             is_late,
-            "deadlines: slot {slot} at {time_ms} ms was wrongly treated as late or on time"
+            "invariant `deadlines` violated: slot {slot} at {time_ms} ms was wrongly treated as \
+             late or on time"
         );
         let Some(appended) = appended else {
             self.outcomes.insert("late");
             return;
         };
         let Some(Once::Sequence { producer, seq }) = write.once else {
-            panic!("the write has no producer")
+            panic!("a simulated topic write is missing its producer ID and sequence number")
         };
         let produced = self.producers.entry(producer).or_default();
         let topic = self.model.topic(&write.topic);
@@ -106,18 +107,24 @@ impl TopicChecker {
             Ok((first, true)) => ("retry", seq == count && produced.last() == Some(&first)),
             Ok((_, false)) => {
                 let is_next = write.if_last.is_none_or(is_last);
-                assert!(is_next, "compare-and-set: slot {slot} overwrote an unexpected event");
+                assert!(
+                    is_next,
+                    "invariant `compare-and-set` violated: slot {slot} overwrote an unexpected \
+                     event"
+                );
                 assert_eq!(
                     seq,
                     count + 1,
-                    "exactly once: the event in slot {slot} is out of sequence"
+                    "invariant `exactly once` violated: the event in slot {slot} is out of \
+                     sequence"
                 );
                 if let Some((lock, token)) = write.fence {
                     let earlier = self.tokens.insert(lock, token);
                     let is_current = is_held && earlier <= Some(token);
                     assert!(
                         is_current,
-                        "fencing: slot {slot} has a write from a former lock holder"
+                        "invariant `fencing` violated: slot {slot} has a write from a former lock \
+                         holder"
                     );
                 }
                 produced.push(slot);
@@ -142,7 +149,9 @@ impl TopicChecker {
         self.outcomes.insert(outcome);
         assert!(
             is_true,
-            "rejections: slot {slot} returned {appended:?} for sequence number {seq} after {count}"
+            "invariant `rejections` violated: the write in slot {slot} returned the unexpected \
+             result {appended:?} (sequence number: {seq}, earlier writes by this producer: \
+             {count})"
         );
     }
 }

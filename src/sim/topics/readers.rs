@@ -109,18 +109,38 @@ impl View<'_> {
         let selected = self.model.select(topics);
         let is_new = cursor.known_loss > from;
         let has_missed = !is_new && selected.iter().any(|topic| topic.is_missed_from(from, first));
-        let what = || format!("{topics:?} from slot {from} (history starts at {first})");
+        let what = || {
+            format!("topics {topics:?} from slot {from} (retained history starts at slot {first})")
+        };
         let Answer::Page(page) = self.ask(&Query::Read { topics: topics.clone(), cursor, limit })
         else {
-            assert!(has_missed, "no false gap: the read of {} was rejected", what());
+            assert!(
+                has_missed,
+                "invariant `no false gap` violated: the read of {} was rejected although the \
+                 reader had missed nothing",
+                what()
+            );
             outcomes.insert("gone");
             return None;
         };
-        assert!(!has_missed, "no silent gap: the read of {} was not rejected", what());
+        assert!(
+            !has_missed,
+            "invariant `no silent gap` violated: the read of {} succeeded although the reader had \
+             missed truncated history",
+            what()
+        );
         let Page { changes, next, is_truncated, .. } = &page;
         let has_lost = selected.iter().any(|topic| !topic.lost(first).is_empty());
-        assert!(*is_truncated || !has_lost, "no silent gap: {} was reported as complete", what());
-        assert!(has_lost || !is_truncated, "no false gap: {} was reported as truncated", what());
+        assert!(
+            *is_truncated || !has_lost,
+            "invariant `no silent gap` violated: the read of {} was wrongly reported as complete",
+            what()
+        );
+        assert!(
+            has_lost || !is_truncated,
+            "invariant `no false gap` violated: the read of {} was wrongly reported as truncated",
+            what()
+        );
 
         let slots_of = |is_event: bool| -> Vec<Slot> {
             let is_of_kind = |change: &Change| matches!(change, Change::Event(_)) == is_event;
@@ -129,21 +149,36 @@ impl View<'_> {
         let events = slots_of(true);
         let mut expected = self.readable(&selected);
         expected.retain(|slot| (from..*next).contains(slot));
-        assert_eq!(events, expected, "reads: wrong events for {}", what());
+        assert_eq!(events, expected, "invariant `reads` violated: wrong events for {}", what());
         // A deletion before a new reader's first event does not concern it.
         let begin =
             if is_new { events.first().map_or(*next, |slot| first.max(*slot)) } else { from };
         let deletions = slots_of(false);
         for slot in selected.iter().filter_map(|topic| topic.deletions.last()) {
             let is_told = deletions.contains(slot) || !(begin..*next).contains(slot);
-            assert!(is_told, "no silent gap: {} is missing the deletion in slot {slot}", what());
+            assert!(
+                is_told,
+                "invariant `no silent gap` violated: the read of {} is missing the deletion in \
+                 slot {slot}",
+                what()
+            );
         }
         for slot in &deletions {
             let is_true = *slot >= from && selected.iter().any(|it| it.deletions.contains(slot));
-            assert!(is_true, "no false gap: {} has an unexpected deletion in slot {slot}", what());
+            assert!(
+                is_true,
+                "invariant `no false gap` violated: the read of {} has an unexpected deletion in \
+                 slot {slot}",
+                what()
+            );
         }
         let is_resumable = !selected.iter().any(|topic| topic.is_missed_from(*next, first));
-        assert!(is_resumable, "no false gap: {} ends at a position that cannot be resumed", what());
+        assert!(
+            is_resumable,
+            "invariant `no false gap` violated: the read of {} ends at a position that cannot be \
+             resumed",
+            what()
+        );
         let seen = [
             ("deletion", !deletions.is_empty()),
             ("spared", events.first().is_some_and(|slot| *slot < first)),
@@ -157,12 +192,12 @@ impl View<'_> {
     fn check_last_events(&self, topics: &Selection) -> Slot {
         let query = Query::Last { topics: topics.clone(), after: String::new() };
         let Answer::Last { events, has_more: false, end } = self.ask(&query) else {
-            panic!("reads: the query for the last events of {topics:?} failed");
+            panic!("failed to query the last event of each topic in {topics:?}");
         };
         let found: Vec<Slot> = events.into_iter().map(|(slot, _)| slot).collect();
         let last = |topic: &Topic| topic.readable(self.archive.first()).last().copied();
         let expected: Vec<Slot> = self.model.select(topics).into_iter().filter_map(last).collect();
-        assert_eq!(found, expected, "reads: wrong last events for {topics:?}");
+        assert_eq!(found, expected, "invariant `reads` violated: wrong last events for {topics:?}");
         end
     }
 
@@ -170,14 +205,14 @@ impl View<'_> {
     fn check_newest(&self, topics: &Selection, limit: u32) -> Slot {
         let query = Query::Before { topics: topics.clone(), before: None, limit };
         let Answer::Slots { slots, before, end } = self.ask(&query) else {
-            panic!("reads: the query for the newest events of {topics:?} failed");
+            panic!("failed to query the newest events of the topics {topics:?}");
         };
         let count = if before.is_some() { slots.len() } else { limit as usize };
         let expected = self.readable(&self.model.select(topics)).into_iter().rev().take(count);
         assert_eq!(
             slots,
             expected.collect::<Vec<_>>(),
-            "reads: wrong newest events for {topics:?}"
+            "invariant `reads` violated: wrong newest events for {topics:?}"
         );
         slots.last().copied().unwrap_or(end)
     }
@@ -193,7 +228,9 @@ impl View<'_> {
 
     fn ask(&self, query: &Query) -> Answer {
         let answer = self.archive.unless_cut(|| self.machine.query(&query.encode(), self.archive));
-        codec::decode(&answer.expect("reads: no query should need truncated entries"))
-            .expect("an answer")
+        codec::decode(
+            &answer.expect("invariant `reads` violated: no query should need truncated entries"),
+        )
+        .expect("an answer")
     }
 }

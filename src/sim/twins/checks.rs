@@ -168,7 +168,7 @@ impl Twins {
         for (node, store) in book.introduction().stores.0 {
             assert!(
                 place.side.owns(store.0),
-                "{place} accepted the twin cluster's store for {node}"
+                "{place} accepted the other cluster's store for {node}"
             );
         }
     }
@@ -182,14 +182,14 @@ impl Twins {
         for (node, store) in &file.inherited.0 {
             assert!(
                 place.side.owns(store.0),
-                "{place} inherited the twin cluster's store for {node}"
+                "{place} inherited the other cluster's store for {node}"
             );
         }
         let is_own = file.id.any().is_none_or(|id| place.side.owns(id.0));
-        assert!(is_own, "{place} stored the twin cluster's ID");
+        assert!(is_own, "{place} stored the other cluster's ID");
         if let Some(id) = file.id.settled() {
             let first = *self.clusters[place.side as usize].id.get_or_insert(id);
-            assert!(id == first, "{place} settled on cluster ID {id}, but its cluster has {first}");
+            assert!(id == first, "{place} confirmed cluster ID {id}, but its cluster has {first}");
         }
     }
 
@@ -197,7 +197,7 @@ impl Twins {
         if store == Incarnation::NONE {
             return;
         }
-        assert!(place.side.owns(store.0), "{place} recorded the twin cluster's store for {node}");
+        assert!(place.side.owns(store.0), "{place} recorded the other cluster's store for {node}");
         let owner = self.sites.get(&Place { side: place.side, node });
         let emptied = owner.filter(|it| it.is_emptied()).and_then(|it| it.machine.as_ref());
         let is_emptied = emptied.is_some_and(|it| it.disk.store().1 == store);
@@ -225,9 +225,9 @@ impl Twins {
         if !replica.may_vote() {
             Some("is not voting")
         } else if replica.decided() <= self.clusters[place.side as usize].decided_in_storm {
-            Some("has not learned any newly decided slot")
+            Some("has not learned of any new decision since fault injection ended")
         } else if machine.id_file.id.settled().is_none() {
-            Some("has not settled on a cluster ID")
+            Some("has not confirmed its cluster ID")
         } else {
             None
         }
@@ -236,12 +236,12 @@ impl Twins {
 
 fn check_command(place: Place, command: &Command) {
     let is_own = command.request().is_none_or(|request| place.side.owns(request.client.0));
-    assert!(is_own, "{place} recorded a command from the twin cluster");
+    assert!(is_own, "{place} recorded a command from the other cluster");
 }
 
 fn check_address(place: Place, address: &[u8]) {
     assert!(
         !is_address_in(place.side.twin(), address),
-        "{place} recorded an address from the twin cluster"
+        "{place} recorded an address from the other cluster"
     );
 }

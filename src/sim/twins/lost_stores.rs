@@ -73,7 +73,7 @@ impl Twins {
         let voters = reached.iter().zip(&answers).filter(|(_, answer)| answer.status.votes);
         let side = voters.map(|(voter, _)| voter.side).min_by_key(|side| *side != place.side)?;
         let is_excluded = side == place.side || self.has_mostly_stale_addresses(place);
-        assert!(is_excluded, "{place} mistook the twin cluster for its own");
+        assert!(is_excluded, "{place} mistook the other cluster for its own");
         let present = self.members(side);
         let statuses: Vec<NodeStatus> =
             present.iter().filter_map(|it| self.status_of(*it)).collect();

@@ -118,7 +118,10 @@ pub(super) fn run(seed: u64, sink: Option<&mut Sink>) {
     if let Some(sink) = sink {
         twins.log.iter().for_each(sink);
     }
-    panic!("twin clusters (`indelible sim --seed {seed}` shows their faults): {why}");
+    panic!(
+        "the two-cluster simulation failed (run `indelible sim --seed {seed}` to see the injected \
+         faults): {why}"
+    );
 }
 
 impl Side {

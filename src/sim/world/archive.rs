@@ -283,8 +283,8 @@ impl SimArchive {
                 decode_head_prefix(&snapshot).is_some_and(|it| it.0.archive.entries == 0);
             assert!(
                 slot <= needed || is_empty,
-                "retention: entries below slot {slot} were deleted, but snapshot {at} needs them \
-                 from slot {needed}"
+                "invariant `retention` violated: entries below slot {slot} were deleted, but \
+                 snapshot {at} needs them from slot {needed}"
             );
         }
         Ok(())

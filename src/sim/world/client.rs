@@ -123,7 +123,7 @@ impl Client {
     pub(crate) fn target(&self) -> String {
         let node = self.connection.target().map_or("no node".to_owned(), |node| node.to_string());
         let Subscriber { next, log_end } = self.subscriber;
-        format!("{node} (subscription at {next} of {log_end})")
+        format!("{node} (the client's subscription is at slot {next} of {log_end})")
     }
 
     pub(crate) fn turn_to(&mut self, node: NodeId) {
@@ -159,7 +159,7 @@ impl Client {
                 // The client had already received this reply, so the node was allowed to drop it.
                 Outcome::Forgotten if number.0 <= self.known => (),
                 Outcome::Forgotten | Outcome::UnknownSession => {
-                    panic!("request {number} of {} was not applied: {outcome:?}", self.id)
+                    panic!("request {number} from client {} was not applied: {outcome:?}", self.id)
                 }
             }
         }
@@ -173,7 +173,9 @@ impl Client {
                 }
                 Delivery::Answer(body) => record(self.reading.take(), None, &body),
                 Delivery::Notice(_) => (),
-                Delivery::Ended => panic!("the session of {} was forgotten", self.id),
+                Delivery::Ended => {
+                    panic!("the cluster unexpectedly dropped the session of client {}", self.id)
+                }
             }
         }
     }

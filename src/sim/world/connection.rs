@@ -383,7 +383,7 @@ impl Connection {
                     self.stream = Some((target, from));
                     continue;
                 }
-                other => panic!("the session of {client} sent the unexpected message {other:?}"),
+                other => panic!("client {client} sent the unexpected message {other:?}"),
             };
             sent.push((node, input));
         }
@@ -416,13 +416,17 @@ impl Connection {
         let had_lease = self.has_lease(context.clock);
         let (advice, deliveries) = self.session.on_message(message, context.clock * self.tick_ms);
         let invariant = "ended before its lease expired";
-        assert!(!(had_lease && self.is_over()), "lease: session {} {invariant}", self.id);
+        assert!(
+            !(had_lease && self.is_over()),
+            "invariant `lease` violated: session {} {invariant}",
+            self.id
+        );
         match advice {
             Action::Answered => self.router.on_progress(Awaited::Answers, now),
             Action::Advanced => self.router.on_progress(Awaited::Entries, now),
             Action::Refused(_) | Action::Resend => self.is_refused = true,
             Action::Leave(why) => {
-                panic!("the session of {} disconnected from its node: {why}", self.id)
+                panic!("client {} unexpectedly disconnected from its node: {why}", self.id)
             }
             Action::Continue | Action::Leader(_) => (),
         }

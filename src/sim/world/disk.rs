@@ -256,11 +256,19 @@ impl Disk {
     pub(crate) fn check_may_count(&self) {
         let inner = self.0.borrow();
         let store = (inner.node, inner.incarnation);
-        assert!(!inner.is_rolled_back, "{store:?} was counted although it was rolled back");
-        assert!(!inner.is_reformatted, "{store:?} was counted although it was never admitted");
+        assert!(
+            !inner.is_rolled_back,
+            "store {store:?} was counted toward a quorum although it was rolled back"
+        );
+        assert!(
+            !inner.is_reformatted,
+            "store {store:?} was counted toward a quorum although it was reformatted and never \
+             readmitted"
+        );
         assert!(
             !inner.is_founding,
-            "{store:?} was counted although it is still marked as founding"
+            "store {store:?} was counted toward a quorum although it is still bootstrapping the \
+             cluster"
         );
     }
 
@@ -446,7 +454,8 @@ impl DiskState {
             let mark = self.image.mark();
             assert!(
                 !record.has_vote_below(mark),
-                "a vote was written below the decided mark {mark}: {record:?}"
+                "a vote was written for an already decided slot (first undecided slot: {mark}): \
+                 {record:?}"
             );
             self.image = std::mem::take(&mut self.image).then([record.clone()]);
         }

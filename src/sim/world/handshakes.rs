@@ -136,7 +136,7 @@ impl Cluster {
             |it: NodeId| self[it].id_file.id.settled().filter(|_| self.is_sound_member(it));
         let Some(id) = settled(node) else { return };
         let other = self.ids().find(|other| settled(*other).is_some_and(|theirs| theirs != id));
-        assert_eq!(other, None, "cluster ID: {node} and another member settled on different IDs");
+        assert_eq!(other, None, "cluster ID: {node} and another member confirmed different IDs");
     }
 
     /// Whether all members have settled the id, or one of them keeps the others from that.

@@ -111,7 +111,7 @@ impl Merge<'_, '_> {
         for (at, book) in self.books.iter().enumerate() {
             let other = bodies[at].as_ref();
             if (self.cursors[at].first..book.applied).contains(&slot) && other != Some(one) {
-                let why = format!("the archives differ at slot {slot}");
+                let why = format!("two stores have different archived entries in slot {slot}");
                 let exhibits = [with, at].map(|at| self.entry(at, slot, &bodies)).to_vec();
                 return Err(Refuted { invariant: Invariant::R1, why, exhibits });
             }

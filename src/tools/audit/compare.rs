@@ -71,7 +71,8 @@ pub enum Failed {
     Shelf(#[from] ArchiveError),
     /// A store has been replaced by a newer store of the same node.
     #[error(
-        "{store}: node {} has a newer store, according to {by}; pass the newer store instead",
+        "{store}: this store has been replaced. According to {by}, node {} has a newer store; \
+         pass the newer store instead",
         node.0
     )]
     Replaced {
@@ -160,8 +161,8 @@ fn check_commitments(logs: &[&StoreLog<'_>]) -> Result<(), Refuted> {
             if reported > made {
                 let (store, by) = (log.name(), other.name());
                 let why = format!(
-                    "{store} has lost promises or votes: it records {made}, but according to {by}, \
-                     it had already made {reported}"
+                    "{store} has lost promises or votes: its log counts {made} of them, but {by} \
+                     recorded that it had already made {reported}"
                 );
                 let report = |(_, record): &(u64, Record)| match record {
                     Record::Heard { pledges, .. } => *pledges == reported,

@@ -118,7 +118,9 @@ impl<'a> Reader<'a> {
         };
         let to = to.map_or("nothing".to_owned(), |ballot| format!("ballot {ballot}"));
         let what = if invariant == Invariant::A2 { "accepted" } else { "promised" };
-        let why = format!("the store {what} {to} after it had promised ballot {promised}");
+        let why = format!(
+            "the store {what} {to} although it had already promised the higher ballot {promised}"
+        );
         let made = |record: &Record| record.promised() == Some(promised);
         self.refute(invariant, why, self.earlier(at, made), at)
     }
@@ -138,8 +140,9 @@ impl<'a> Reader<'a> {
             });
             let (ballot, mark) = (run.ballot, state.mark());
             let why = format!(
-                "an accepted batch leaves a gap or is malformed: it continues from slot {after}, \
-                 but ballot {ballot} {ended} (first undecided slot: {mark})"
+                "a batch of accepted values is malformed or leaves a gap in the log. The batch \
+                 continues from slot {after}, ballot {ballot} {ended}, and the first undecided \
+                 slot is {mark}"
             );
             let last = |record: &Record| record.has_run();
             return self.refute(Invariant::Runs, why, self.earlier(at, last), at);
@@ -175,7 +178,10 @@ impl<'a> Reader<'a> {
         if mark <= to {
             return Ok(());
         }
-        let why = format!("the first undecided slot moved back from {mark} to {to}");
+        let why = format!(
+            "decided slots became undecided again: the first undecided slot moved back from \
+             {mark} to {to}"
+        );
         let made = |record: &Record| record.mark() == Some(mark);
         self.refute(Invariant::R4, why, self.earlier(at, made), at)
     }

@@ -92,12 +92,15 @@ pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
         }
         Record::Standing { pledges, votes } => {
             let votes = if *votes { "voting" } else { "not voting yet" };
-            format!("recorded the store's status as {votes}, with {pledges} promises and votes")
+            format!(
+                "recorded that this store is {votes} and has made {pledges} promises and votes in \
+                 total"
+            )
         }
         Record::Heard { node, incarnation, pledges } => {
             format!(
-                "recorded how many promises and votes a peer (store ID {}, node {}) has made: \
-                 {pledges}",
+                "recorded that a peer (store ID {}, node {}) has made {pledges} promises and \
+                 votes in total",
                 incarnation.0, node.0
             )
         }

@@ -180,7 +180,8 @@ impl<'l> Sweep<'l, '_> {
                 None => tallies.push(Tally { ballot, command, voters: voter, first: span }),
                 Some(tally) if tally.command == command => tally.voters |= voter,
                 Some(tally) => {
-                    let why = format!("ballot {ballot} has two different values in slot {slot}");
+                    let why =
+                        format!("ballot {ballot} proposed two different values in slot {slot}");
                     let exhibits = vec![self.exhibit(tally.first, slot), self.exhibit(span, slot)];
                     return Err(Refuted { invariant: Invariant::A4, why, exhibits });
                 }

@@ -27,14 +27,15 @@ impl Reader<'_> {
     ) -> Result<(), Refuted> {
         self.check_promise(at, promised, Invariant::A1)?;
         if highest > promised {
-            let why =
-                "the state recovered from peers has an accepted ballot above its promised ballot"
-                    .to_owned();
+            let why = "the state recovered from peers is inconsistent: it contains a value \
+                       accepted in a ballot higher than the promised ballot"
+                .to_owned();
             return self.refute(Invariant::A2, why, None, at);
         }
         if self.log.state.is_fit() && self.is_whole {
-            let why =
-                "a store recovered state from its peers although it was already voting".to_owned();
+            let why = "a store that was already voting recovered its state from peers, which is \
+                       allowed only before a store starts voting"
+                .to_owned();
             return self.refute(Invariant::Suffrage, why, None, at);
         }
         Ok(())
@@ -87,7 +88,7 @@ impl Reader<'_> {
             None => Ok(()),
             Some(before) => {
                 let why = format!(
-                    "log compaction did not preserve this store's count of promises and votes ({})",
+                    "log compaction lost the record that this store had made {} promises and votes",
                     before.commitments
                 );
                 self.refute(Invariant::Pledges, why, None, before.at)
@@ -111,8 +112,8 @@ impl Reader<'_> {
             let response = Record::Testified { node, incarnation };
             if state.has_testified(node, incarnation) && !commit.contains(&&response) {
                 let why = format!(
-                    "this node responded to a recovery request from a peer (store ID {}, node {}), \
-                     but log compaction did not preserve that fact",
+                    "log compaction lost the record that this node had responded to a recovery \
+                     request from a peer (store ID {}, node {})",
                     incarnation.0, node.0
                 );
                 let gave = |record: &Record| *record == response;
@@ -127,8 +128,8 @@ impl Reader<'_> {
             };
             if reported > 0 && !commit.iter().any(is_restated) {
                 let why = format!(
-                    "log compaction did not preserve the count of promises and votes that node {} \
-                     had reported (count: {reported})",
+                    "log compaction lost the record that node {} had reported making {reported} \
+                     promises and votes",
                     node.0
                 );
                 let is_report = |record: &Record| is_restated(&record);

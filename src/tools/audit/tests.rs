@@ -333,6 +333,7 @@ fn a_store_that_was_replaced_is_not_audited() {
     let message = failed.expect_err("replaced").to_string();
     assert_eq!(
         message,
-        "old: node 0 has a newer store, according to b; pass the newer store instead"
+        "old: this store has been replaced. According to b, node 0 has a newer store; pass the \
+         newer store instead"
     );
 }

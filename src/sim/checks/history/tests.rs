@@ -268,7 +268,7 @@ fn a_stale_read_of_a_value_that_came_back_is_seen_by_the_witness_alone() {
     assert_eq!(
         why.to_string(),
         "Some(1) from client 1 (invoked at tick 4, answered at tick 5, slot 2) completed before \
-         None from client 2 (invoked at tick 10, answered at tick 11, after seeing all slots below \
+         None from client 2 (invoked at tick 10, answered at tick 11, with the state before slot \
          1) was invoked, but comes later in the log"
     );
 }
@@ -284,8 +284,8 @@ fn a_refusal_names_both_operations() {
         panic!("it is stale")
     };
     assert!(why.starts_with(
-        "linearized 1 of 2 operations; none of the following operations can come next: Read from \
-         client 2"
+        "only 1 of 2 operations could be put in a valid order. None of these operations can come \
+         next: Read from client 2"
     ));
 }
 

@@ -113,7 +113,9 @@ impl Belief {
             Told::Granted { tokens } => self.learn(&tokens, Some(slot)),
             Told::Free { .. } => (),
             Told::Broken { .. } => {
-                panic!("a lock was broken, but no simulated client breaks locks")
+                panic!(
+                    "a lock was forcibly released, although simulated clients never request that"
+                )
             }
         }
     }

@@ -238,7 +238,8 @@ b (node 1), value 1, record 0: marked all slots below 1 as decided
     assert_eq!(report(&[learnt, known]), twice);
     let mut one_commit = Store::of(0, &changed!(Trimmed { promised }, None));
     one_commit.records.iter_mut().for_each(|(number, _)| *number = 4);
-    let forgotten = "A1: the store promised nothing after it had promised ballot 1.0
+    let forgotten = "A1: the store promised nothing although it had already promised the higher \
+ballot 1.0
 a (node 0), value 4, record 1: accepted slots 0..1 with ballot 1.0, continuing from slot 0
 a (node 0), value 4, record 3: compacted the log below slot 1 (promised: nothing, first undecided \
 slot: 1, accepted slots: 0..1 in ballot 1.0, known stores: [1:7])
@@ -248,7 +249,8 @@ slot: 1, accepted slots: 0..1 in ballot 1.0, known stores: [1:7])
     let stores = [status(0, false), taken.clone(), taken].map(|record| (0, record));
     let mut new = Store::of(0, &[]);
     new.records = stores.to_vec();
-    let again = "suffrage: a store recovered state from its peers although it was already voting
+    let again = "suffrage: a store that was already voting recovered its state from peers, which \
+is allowed only before a store starts voting
 a (node 0), value 0, record 2: recovered state from peers (promised: 2.0, accepted slots: 0..1 \
 in ballot 1.0, accepted values: 1)
 ";

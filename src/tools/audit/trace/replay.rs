@@ -237,7 +237,10 @@ impl NodeRun {
 
     fn record(&mut self, number: u64, written: Written) -> CheckResult {
         if number != self.recorded {
-            let why = format!("expected record {}, found record {number}", self.recorded);
+            let why = format!(
+                "a log record is out of sequence: expected record {}, found record {number}",
+                self.recorded
+            );
             return Err((Rule::Numbers, why));
         }
         self.recorded += 1;
@@ -249,8 +252,8 @@ impl NodeRun {
         if records < self.synced || records > self.recorded {
             let (recorded, synced) = (self.recorded, self.synced);
             let why = format!(
-                "invalid count of fsynced records: {records}; expected at least {synced} (the \
-                 previous count) and at most {recorded} (the records written)"
+                "the trace reports {records} fsynced records, but the count must be between \
+                 {synced} (already fsynced) and {recorded} (written so far)"
             );
             return Err((Rule::Numbers, why));
         }
@@ -304,7 +307,10 @@ impl NodeRun {
         if end <= first {
             return Err((
                 Rule::Decisions,
-                format!("the range of executed slots {first}..{end} is empty"),
+                format!(
+                    "the trace reports that slots {first}..{end} were executed, but a range must \
+                     contain at least one slot"
+                ),
             ));
         }
         self.decide(first)?;
@@ -419,7 +425,7 @@ fn describe(claim: &Claim) -> String {
     let promised = promised.map_or("nothing".to_owned(), |ballot| ballot.to_string());
     let voted = voted.map_or("none".to_owned(), refuted::chain);
     let met = met.map_or(String::new(), |(node, store)| {
-        format!(", known store: {} of node {}", store.0, node.0)
+        format!(", known peer store: ID {} on node {}", store.0, node.0)
     });
     format!(
         "promised: {promised}, first undecided slot: {mark}, accepted slots: {voted}, promises and \
