@@ -136,7 +136,7 @@ impl World {
         self.leaps.admin_due = self.now + 2 * self.scenario.election_ticks;
         let is_ahead = node.clock_status().is_some_and(|status| status.log_warning().is_some());
         let outcome = is_ahead.then(|| node.set_time_back());
-        let is_refused = |why: &String| why.starts_with("every member must support");
+        let is_refused = |why: &String| why.contains("unless every member is reachable");
         self.leaps.is_admin_blocked =
             is_one_down && outcome.as_ref().is_some_and(|it| it.as_ref().is_err_and(is_refused));
         if outcome == Some(Ok(())) {

@@ -145,7 +145,7 @@ async fn quorum_goes() -> Result<(), Failed> {
     ann.exp_regex("no quorum since [0-9:]{8}Z; 1 message not yet decided")?;
     ann.send("the second\r")?;
     ann.flush()?;
-    ann.exp_string("-- queued behind 1 message not yet decided: the second")?;
+    ann.exp_string("-- queued (waiting for 1 message to be decided): the second")?;
     cluster.start(other)?;
     ann.exp_string("-- #1 decided in slot 0")?;
     let between = ann.exp_string("-- #2 decided in slot 1")?;
@@ -174,7 +174,7 @@ async fn leaving() -> Result<(), Failed> {
     assert!(!before.contains(DIMMED), "{before:?}");
     ann.send("one\rtwo\rthree\r")?;
     ann.flush()?;
-    ann.exp_string("-- queued behind 2 messages not yet decided: three")?;
+    ann.exp_string("-- queued (waiting for 2 messages to be decided): three")?;
     ann.send_control('d')?;
     ann.exp_string("-- 3 messages not yet decided; waiting (press Ctrl-C to exit now)")?;
     ann.send_control('c')?;
@@ -213,13 +213,14 @@ async fn open_pipe() -> Result<(), Failed> {
         return Err(format!("two lines are right: {report}").into());
     };
     assert!(first.starts_with("indelible: no quorum since "), "{report}");
-    assert!(first.ends_with("Z: 256 of 256 messages undecided; paused reading input"), "{report}");
+    let backlog = "Z: 256 of 256 messages not yet decided; paused reading input";
+    assert!(first.ends_with(backlog), "{report}");
     let gives_up =
         |what: &str| format!("indelible: no quorum is available: {what} (see `indelible ");
-    assert!(second.starts_with(&gives_up("256 of 256 messages undecided")), "{report}");
+    assert!(second.starts_with(&gives_up("256 of 256 messages not yet decided")), "{report}");
     // With fewer lines the client goes on reading, and nothing more arrives.
     let report = give_up(&cluster, 1, "1s").await?;
-    assert!(report.starts_with(&gives_up("1 of 1 messages undecided")), "{report}");
+    assert!(report.starts_with(&gives_up("1 of 1 messages not yet decided")), "{report}");
     assert_eq!(report.lines().count(), 1, "{report}");
     Ok(())
 }

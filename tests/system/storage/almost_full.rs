@@ -84,8 +84,8 @@ async fn small_volume() -> Result<(), Failed> {
         let line = format!("format --replicas=127.0.0.1:1 --id=0 --store=store {flag}");
         indelible(&line).current_dir(disk.path()).run()
     };
-    let advice = "needs 80 MiB, including 64 MiB of ballast, but the disk has only 49 MiB free. \
-                  Use a larger disk, or pass a smaller --ballast, such as 0";
+    let advice = "needs 80 MiB, including 64 MiB of ballast (reserved space), but the disk has \
+                  only 49 MiB free. Use a larger disk, or pass a smaller --ballast, such as 0";
     format("")?.fails(DISK, advice)?;
     format("--ballast=0")?.success().map(drop)
 }

@@ -192,7 +192,7 @@ fn time_bomb() -> Result<(), Failed> {
     for (slot, (start, reason)) in slots.iter().zip(reasons) {
         assert!(slot.starts_with(start) && slot.contains(reason), "{slot}");
     }
-    assert!(slots[2].contains("this value, which is not a majority."), "{slots:?}");
+    assert!(slots[2].contains("this value. That is not a majority."), "{slots:?}");
 
     browser.click(&format!("#terms tr:nth-child({}) button", bombed + 2))?;
     assert_eq!(texts(&browser, "#grid .down .id")?, [leader]);

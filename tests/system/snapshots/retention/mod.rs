@@ -145,7 +145,7 @@ async fn by_size() -> Result<(), Failed> {
     cluster.shut_down(NODES[1]).await?;
     write(&cluster, 400, 1000)?;
     cluster.up().await?;
-    cluster.wait_for_log(NODES[1], "renamed the file").await?;
+    cluster.wait_for_log(NODES[1], "renamed the log file").await?;
     cluster.wipe(NODES[2])?;
     cluster.replace(NODES[2])?;
     cluster.wait_for_vote(NODES[2]).await?;
