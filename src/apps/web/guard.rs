@@ -87,10 +87,8 @@ impl Guard {
     fn remedy(&self, name: &str) -> String {
         match self.has_host_flag {
             true => format!("start the gateway with --host {name} (or INDELIBLE_WEB_HOST={name})"),
-            false => {
-                "use an IP address instead, and configure any proxy to forward the Host header"
-                    .to_owned()
-            }
+            false => "connect by IP address. If you use a proxy, it must forward the Host header"
+                .to_owned(),
         }
     }
 
@@ -123,7 +121,7 @@ impl Guard {
 
     fn origin_refusal(&self, host: &str, origin: &str) -> Option<String> {
         if !origin.contains("://") {
-            return Some(format!("Only pages served from {host} may connect.\n"));
+            return Some(format!("Cross-origin request denied: expected origin {host}.\n"));
         }
         let page = authority_of(origin);
         let (name, port) = split(&page);
@@ -138,8 +136,8 @@ impl Guard {
             || self.names.iter().any(is_named);
         (!is_own).then(|| {
             format!(
-                "Only pages served from {host} may connect. If {origin} is a proxy for this server \
-                 or is another gateway, {}.\n",
+                "Cross-origin request denied: expected origin {host}. If {origin} is a proxy for \
+                 this server or is another gateway, {}.\n",
                 self.remedy(&page)
             )
         })

@@ -28,7 +28,7 @@ const SCRIPT: &str = concat!(
     include_str!("page/live.js")
 );
 
-const TITLE: &str = "Five nodes, live";
+const TITLE: &str = "Live view of five nodes";
 
 /// The maximum number of messages that a tab may lag. A slower tab must reconnect.
 const BEHIND_MAX: usize = 100;

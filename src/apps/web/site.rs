@@ -141,6 +141,6 @@ pub(crate) async fn serve_tabs<F>(
 }
 
 fn full() -> Response {
-    let why = format!("This server has reached its limit of {TABS_MAX} open tabs.\n");
+    let why = format!("This server has reached its limit of {TABS_MAX} connected browser tabs.\n");
     (StatusCode::SERVICE_UNAVAILABLE, why).into_response()
 }

@@ -41,8 +41,8 @@ pub(super) fn write(page: &mut MetricsPage<'_>, monitor: &GatewayMonitor) -> fmt
     let help = "1 if the last reload of a file (see the `file` label) failed, otherwise 0.";
     page.group("indelible_gateway_reload_failed", help, Gauge)?
         .values("file", reloads.into_iter().map(|(file, failed)| (file, u64::from(failed))))?;
-    let help = "Current usage of each limited resource: browser tabs, API requests, lock waits, \
-                streams, and bytes of unsent responses.";
+    let help = "Current usage of each resource, by kind (browser tabs, API requests, lock waits, \
+                streams, unsent response bytes).";
     page.group("indelible_gateway_in_use", help, Gauge)?
         .values("kind", stats.limits.iter().map(|(kind, it)| (kind, (it.in_use)() as u64)))?;
     let help = "Limit for each resource that indelible_gateway_in_use reports.";

@@ -50,7 +50,7 @@ struct Reporter<P> {
 /// Reads from the cluster for ever, and calls `publish` at each change of its state.
 pub(super) async fn watch(cluster: &Cluster, publish: impl Fn(Quorum)) {
     let service = table::of(cluster).name;
-    let name = format!("cluster {:?} ({service})", cluster.short_name());
+    let name = format!("cluster {:?} (service \"{service}\")", cluster.short_name());
     let mut reporter = Reporter { name, publish, quorum: Quorum::default(), outage: None };
     let open = || Client::open_service(service, cluster, client::new_id(), Options::default());
     let (mut client, mut limit) = (open(), FIRST_READ_TIMEOUT);
@@ -87,8 +87,7 @@ impl<P: Fn(Quorum)> Reporter<P> {
             let (name, seconds) = (&self.name, outage.since.elapsed().as_secs());
             tracing::warn!(
                 target: LOG_TARGET,
-                "{name} is responding again after {seconds} s without a response; the gateway is \
-                 ready"
+                "{name} is responding again after {seconds} s; the gateway is ready"
             );
         }
         if !self.quorum.is_ready {

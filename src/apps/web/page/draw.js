@@ -5,7 +5,7 @@
 const STATES = {
   wrote: "written, not yet fsynced",
   accepted: "on disk",
-  decided: "known by this node to be decided",
+  decided: "decided, and this node knows it",
   doubtful: "possibly lost in the crash",
   hole: "gap in the log",
   trimmed: "in a snapshot",
@@ -74,7 +74,7 @@ function drawNode(node, id, buttons) {
     className: isSafe ? "" : "unsafe",
     textContent: promised ? `promise ${promised}${isSafe ? "" : " …"}` : "no promise",
   }));
-  if (node.cut.length) role.append(make("small", { className: "cut", textContent: `no link to ${node.cut.join(", ")}` }));
+  if (node.cut.length) role.append(make("small", { className: "cut", textContent: `no link to node${node.cut.length > 1 ? "s" : ""} ${node.cut.join(", ")}` }));
   return make("th", { scope: "row" }, make("div", {}, make("span", { className: "id", textContent: id }), role, ...buttons));
 }
 

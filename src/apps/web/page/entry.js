@@ -143,7 +143,7 @@ export class Entry {
       return;
     }
     if (isBlocked) {
-      const remedy = this.room.all ? ", or save the device link in the “You are” dialog" : "";
+      const remedy = this.room.all ? ", or click your name and save the link for other devices" : "";
       notify("This browser blocks storage for this page, so your name and unsent text will be " +
         `lost on reload. Allow cookies and site data for this site${remedy}.`);
     }
@@ -154,7 +154,7 @@ export class Entry {
 
   onNameless({ sorry }) {
     this.wasAsked = true;
-    if (this.room.login) notify(sorry ?? "The proxy sent no user name, so you cannot post.");
+    if (this.room.login) notify(sorry ?? "You cannot post because the login proxy sent no user name.");
     else if (!tab.get("reads")) this.open(sorry);
   }
 
@@ -206,7 +206,7 @@ export class Entry {
     $("stop-moderating").hidden = !moderator;
     $("leaving").hidden = login || !(name || moderator || browser.get("name"));
     const back = !all ? "" : " To get the name back later, save the link under “Use this name " +
-      "on another device”, or ask a moderator. Signing out does not lift a block or allow a " +
+      "on another device”, or ask a moderator. Signing out does not unblock you or allow a " +
       "second vote in an open poll.";
     $("leaving-rule").textContent =
       `This browser will forget your name and all unsent text.${back}`;

@@ -55,7 +55,7 @@ function takeName(name, secret) {
     notify("This link is incomplete. Copy the entire link from the other device.");
   } else if (own && isForeign) {
     notify(`This link is for ${quoted(name)}, but you are still signed in as ${quoted(own)}. If ` +
-      "it came from your own device, sign out in the “You are” dialog and open the link again.",
+      "it came from your own device, click your name, sign out, and open the link again.",
       { topic: "device" });
   } else if (!isForeign || confirm(question)) {
     browser.set("secret", secret);

@@ -58,12 +58,12 @@ function drawBreaks() {
   rates.setAttribute("aria-labelledby", "rates");
   updateChildren(breaks, now.may_press ? [
     make("h3", { id: "break", textContent: "Inject faults" }),
-    button("Send one message slowly", "send_one"),
+    button("Step through one write", "send_one"),
     button("Kill the leader", "kill_leader"),
     button("Kill the leader mid-write", "kill_in_mid_write"),
     button("Kill all", "kill_all"),
     button("Start all", "start_all"),
-    button("Leave a slot empty", "skip"),
+    button("Skip a log slot", "skip"),
     toggle("Drop 10% of messages", { lose: !now.is_lossy }, now.is_lossy),
     rates,
   ] : [make("h3", { id: "break", textContent: "Inject faults" }), make("p", { textContent: watch })]);

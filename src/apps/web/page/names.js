@@ -157,7 +157,7 @@ export class Names {
     const label = make("label", {}, box, make("bdi", {}, name), make("small", {}, remark));
     const facts = [
       since && `joined ${dated(since)}`,
-      used ? `last used ${dated(used)}` : "last use unknown",
+      used ? `last used ${dated(used)}` : "last used: unknown",
       lines !== null && counted(lines, "message"),
     ];
     const range = button("plain", "Select up to here", selectUpToHere);

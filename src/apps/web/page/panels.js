@@ -6,10 +6,10 @@ import { learnNames } from "./words.js";
 
 /** Shows the panels that this cluster has, and explains what it lacks. */
 export function showRoom({ all, polls }) {
-  $("people-title").textContent = polls ? "Here now" : "On this page";
+  $("people-title").textContent = polls ? "Here now" : "People here";
   $("lacks").hidden = all;
   $("lacks").textContent = `This room does not support ${polls ? "" : "polls, "}timestamps, ` +
-    "protected names or hiding messages. These require a cluster with service = \"all\".";
+    "protected names or hiding messages. These require service = \"all\" in the cluster file.";
 }
 
 export function showPeople({ count, names, readers = 0, partial }, me) {

@@ -40,7 +40,7 @@ function faultOf({ question, choices }) {
   if (!question) return "A poll needs a question.";
   if (bytes(question) > QUESTION_BYTES) return `Questions are limited to ${QUESTION_BYTES} bytes.`;
   if (choices.length === 1 || choices.length > CHOICES) {
-    return `Enter 2 to ${CHOICES} choices (not ${choices.length}), or none for a yes/no poll.`;
+    return `Enter 2 to ${CHOICES} choices, or none for a yes/no poll. You entered ${choices.length}.`;
   }
   if (new Set(choices).size < choices.length) return "Two choices are the same.";
   const long = choices.find(choice => bytes(choice) > CHOICE_BYTES);

@@ -16,7 +16,7 @@ import { Search } from "./search.js";
 import { Session, VERSION } from "./session.js";
 import { Status, announce, dismiss, notify, succeed } from "./status.js";
 import { browser, tab } from "./storage.js";
-import { ofAction, ofChange, quoted } from "./texts.js";
+import { ofAction, ofChange, ofSuccess, quoted } from "./texts.js";
 import { forgetUsers, logOfUsers, recordUse } from "./users.js";
 import { folded } from "./words.js";
 
@@ -175,10 +175,10 @@ const on = {
     if (!action) return;
     if (why) report(action, `was rejected. ${why}`);
     else if (action.vote) polls.onVoted(action.vote);
-    else if ("block_author" in action) succeed(`${ofAction(action)} was successful.`);
-    const outcome = why ? `was rejected. ${why}` : "was successful.";
-    moderation.onDone(`${ofAction(action)} ${outcome}`, Boolean(why));
-    if (!why) announce(`${ofAction(action)} ${action.ask ? "was posted." : outcome}`);
+    else if ("block_author" in action) succeed(ofSuccess(action));
+    const outcome = why ? `${ofAction(action)} was rejected. ${why}` : ofSuccess(action);
+    moderation.onDone(outcome, Boolean(why));
+    if (!why) announce(outcome);
     sendDue();
   },
   state(state) {
@@ -214,7 +214,7 @@ const on = {
       send({ name });
     };
     const options = { topic: "elsewhere", action: "Vote here", onAction };
-    notify(`${quoted(name)} is now voting in another window.`, options);
+    notify(`The name ${quoted(name)} is now being used to vote in another window.`, options);
   },
   here() {
     isElsewhere = false;
@@ -258,11 +258,11 @@ function beginAnew() {
   composer.giveBack(texts);
   if (session.next !== null || session.keep()) {
     const unsent = texts.length ? " Your unconfirmed messages are back in the input box." : "";
-    notify(`The room was restored or replaced, so this page was reset.${unsent}`);
+    notify(`The room was restored or recreated, so this page was reset.${unsent}`);
     history.replaceState(null, "", location.pathname + location.search);
   }
   for (const { action } of session.actions) {
-    report(action, "was not retried because the room was restored or replaced.");
+    report(action, "was not retried because the room was restored or recreated.");
   }
   session = new Session(null);
   browser.set("read", null);

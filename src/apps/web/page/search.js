@@ -61,7 +61,7 @@ export class Search {
       return;
     }
     this.left = null;
-    const range = next === null ? "in the entire history" : `as far back as message ${next}`;
+    const range = next === null ? "in the entire history" : `so far (searched back to message ${next})`;
     const matches = counted($("found").childElementCount, "message");
     $("searched").textContent = `Found ${matches} ${range}.`;
     $("further").hidden = next === null;

@@ -14,20 +14,37 @@ export const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s
 /** Returns a user's text for a sentence, isolated so that its direction affects nothing else. */
 export const quoted = text => `“\u2068${text}\u2069”`;
 
-/** Returns the subject of a sentence about an action. */
-export function ofAction({ vote, ask, free_names: free, block_names: block, ...other }) {
-  if (vote) return "Your vote";
-  if (ask) return `Your question ${quoted(ask.question)}`;
+/** Returns the verb, its past tense and the object for any action but a vote or a question. */
+function phrase({ free_names: free, block_names: block, ...other }) {
   const whom = ({ names }) => (names.length === 1 ? quoted(names[0]) : counted(names.length, "name"));
-  if (free) return `Freeing ${whom(free)}`;
-  if (block) return `Blocking ${whom(block)}`;
-  if ("hide_author" in other) return "Hiding all of the author's messages";
-  if ("block_author" in other) return "Blocking the author";
-  if ("hide_poll" in other) return "Hiding the poll";
-  if ("pin" in other) return other.pin ? "Pinning the notice" : "Removing the notice";
-  if ("close_room" in other) return `${other.close_room ? "Closing" : "Opening"} the room to new names`;
-  if ("restrict_polls" in other) return "Changing who can open polls";
-  return "hide" in other ? `Hiding message ${other.hide}` : "Closing the poll";
+  if (free) return ["free", "Freed", whom(free)];
+  if (block) return ["block", "Blocked", whom(block)];
+  if ("hide_author" in other) return ["hide", "Hid", "all of the author's messages"];
+  if ("block_author" in other) return ["block", "Blocked", "the author"];
+  if ("hide_poll" in other) return ["hide", "Hid", "the poll"];
+  if (other.pin) return ["pin", "Pinned", "the notice"];
+  if ("pin" in other) return ["remove", "Removed", "the notice"];
+  if (other.close_room) return ["close", "Closed", "the room to new users"];
+  if ("close_room" in other) return ["open", "Opened", "the room to new users"];
+  if ("restrict_polls" in other) return ["change", "Changed", "who can open polls"];
+  if ("hide" in other) return ["hide", "Hid", `message ${other.hide}`];
+  return ["close", "Closed", "the poll"];
+}
+
+/** Returns the subject of a sentence about an action. */
+export function ofAction(action) {
+  if (action.vote) return "Your vote";
+  if (action.ask) return `Your question ${quoted(action.ask.question)}`;
+  const [verb, , object] = phrase(action);
+  return `Your request to ${verb} ${object}`;
+}
+
+/** Returns the confirmation of a successful action. */
+export function ofSuccess(action) {
+  if (action.vote) return "Your vote was recorded.";
+  if (action.ask) return `${ofAction(action)} was posted.`;
+  const [, past, object] = phrase(action);
+  return `${past} ${object}.`;
 }
 
 /** Returns the cause of failed connections and its remedy, from the answer to a plain request. */
@@ -37,7 +54,7 @@ export function ofRefusal({ status, text }) {
       "HTTP/1.1 and forward the Upgrade and Connection headers.";
   }
   if (status === 401) return "The proxy requires you to log in. Reload the page.";
-  if (status === 404) return "The proxy must also forward the “socket” path under this page's URL.";
+  if (status === 404) return "The proxy must forward the WebSocket endpoint, ./socket.";
   if (status === 502 || status === 504) {
     return "The proxy cannot reach the gateway. Is `indelible web` running?";
   }
@@ -56,7 +73,7 @@ export function ofNodes(nodes, isWaiting) {
 export function ofSilence({ nodes, waiting_since: since }) {
   const running = nodes.filter(Boolean).length;
   const hasMajority = running > nodes.length / 2;
-  const what = hasMajority ? "The nodes have not responded" : "Too few nodes are up: no quorum";
+  const what = hasMajority ? "The nodes have not responded" : "Too few nodes are up. The room has been unavailable";
   return `${what} since ${time(since)}.`;
 }
 

@@ -74,7 +74,7 @@ impl Person {
         let Some(name) = &self.restrictions.blocked else { return Ok(()) };
         Err(format!(
             "This browser is blocked because it was used by “{name}”, a blocked user. To unblock \
-             the browser, ask a moderator to free that name."
+             the browser, ask a moderator to free up that user name."
         ))
     }
 
@@ -87,7 +87,7 @@ impl Person {
         }
         Err(format!(
             "This browser has already voted in this poll as “{name}”. To vote again from this \
-             browser, ask a moderator to free that name."
+             browser, ask a moderator to free up that user name."
         ))
     }
 }

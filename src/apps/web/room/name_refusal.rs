@@ -12,8 +12,9 @@ use crate::services::all::fold::look_alike;
 use crate::services::all::messages::Holder;
 use crate::services::all::{Name, Refusal};
 
-const TAKEN: &str = "This name is already taken. Choose a different name. If it is yours, open the \
-                     link from “Use this name on another device”, or ask a moderator to free it.";
+const TAKEN: &str = "This name is already taken. Choose a different name. If it is yours, get the \
+                     “Use this name on another device” link from your original browser, or ask a \
+                     moderator to free up the name.";
 
 /// Returns the text for a person who has asked for this name.
 pub(super) async fn explain(room: &RoomClient, name: Name, error: Error) -> String {

@@ -170,7 +170,7 @@ async fn poll_statuses(
         let is_cut_off = running.is_empty() || identity.is_overruled();
         let trouble = queries.refusal().filter(|_| is_cut_off).map(|cause| {
             format!(
-                "The nodes rejected the gateway: {cause}. Restart `indelible web` with the current \
+                "Cannot connect to the cluster: {cause}. Restart `indelible web` with the current \
                  cluster file and certificate."
             )
         });

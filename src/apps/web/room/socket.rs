@@ -127,8 +127,8 @@ impl Incoming {
         // The JSON parser's error is not passed on, since it could quote a secret.
         let unreadable = || {
             End::sorry(format!(
-                "The gateway received an invalid request from this page (expected a known JSON \
-                 message of at most {MESSAGE_BYTES_MAX} bytes). Reload the page."
+                "This page sent an invalid request (unrecognized, or larger than \
+                 {MESSAGE_BYTES_MAX} bytes). Reload the page."
             ))
         };
         loop {

@@ -58,7 +58,7 @@ pub(super) async fn run(hub: Arc<Hub>, tab: site::Tab, headers: HeaderMap) {
         let hello =
             timeout(socket::IDLE_TIMEOUT, incoming.next()).await.map_err(|_| End::Lost)??;
         let FromPage::Hello(mut hello) = hello else {
-            return Err(End::sorry("The first WebSocket message must be `hello`."));
+            return Err(End::sorry("Protocol error: expected `hello` as the first message."));
         };
         let visitor = tokio::select! {
             admitted = hub.admission.admit((tab.from.ip(), &headers), &hello) => {
@@ -406,9 +406,7 @@ impl Reader<'_> {
                 Ok(())
             }
             FromPage::Bye => Err(End::Left),
-            FromPage::Hello(_) => {
-                Err(End::sorry("The `hello` message can be sent only once per connection."))
-            }
+            FromPage::Hello(_) => Err(End::sorry("Protocol error: duplicate `hello` message.")),
         }
     }
 

@@ -81,7 +81,8 @@ pub(super) fn check_line(text: &str, line_ends: bool) -> Result<(), String> {
             text.len()
         ))
     } else if let Some(char) = text.chars().find(|char| is_bad(*char)) {
-        Err(format!("A message in this room cannot contain the control character {char:?}."))
+        let code = u32::from(char);
+        Err(format!("Messages in this room cannot contain the control character U+{code:04X}."))
     } else {
         Ok(())
     }

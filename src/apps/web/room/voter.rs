@@ -17,7 +17,9 @@ use super::session;
 use super::socket::{ActionId, Out};
 use crate::cluster::{Cluster, Service};
 use crate::services::poll::client::{Error, PollClient, Terms, Vote};
-use crate::services::poll::messages::{NAMES_MAX, ServiceMessage};
+use crate::services::poll::messages::{
+    FOR_MS_MAX, NAME_BYTES_MAX, NAMES_MAX, QUESTION_BYTES_MAX, ServiceMessage,
+};
 use crate::services::poll::{Ask, PollId, Refusal, Said, Told};
 
 /// The interval between retries while no majority answers.
@@ -224,7 +226,7 @@ impl<'a> Voter<'a> {
                     timeout(time_limit, opening).await.map_err(|_| Error::Silent(time_limit))?;
                 let reply = match reply {
                     Ok(reply) => reply.body.as_deref().and_then(Said::decode),
-                    Err(error) => return Ok(Err(format!("Could not open the poll: {error}."))),
+                    Err(error) => return Ok(Err(format!("Reason: {error}."))),
                 };
                 Ok(if let Some(Said::Refused(why)) = reply { Err(refused(why)) } else { Ok(()) })
             }
@@ -276,11 +278,11 @@ fn refused(refusal: Refusal) -> String {
             format!("The limit of {NAMES_MAX} voters has been reached. You can still watch.")
         }
         Refusal::EmptyName | Refusal::LongName => {
-            "This name is too long to use for voting.".to_owned()
+            format!("To vote, use a name of 1 to {NAME_BYTES_MAX} bytes.")
         }
         Refusal::EmptyQuestion => "A poll needs a question.".to_owned(),
-        Refusal::LongQuestion => "This question is too long.".to_owned(),
-        Refusal::LongTime => "The poll duration is too long.".to_owned(),
+        Refusal::LongQuestion => format!("Questions are limited to {QUESTION_BYTES_MAX} bytes."),
+        Refusal::LongTime => format!("A poll can last at most {} days.", FOR_MS_MAX / 86_400_000),
         Refusal::TooManyPolls => "Too many polls are open.".to_owned(),
     }
 }
