@@ -118,8 +118,7 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
     fn check_history_for(&self, order: Option<&Retain>) -> Result<(), NoChange> {
         let has_loss = self.unrepaired().any(|part| part.is_lost);
         let why = if has_loss && self.condition() == Condition::Stalled {
-            "has stopped applying commands because it cannot truncate its history, part of which \
-             is lost"
+            "has stopped applying commands because history truncation is blocked by missing entries"
         } else if has_loss && order.is_some_and(starts_cuts) {
             "has lost part of its history, so a retention policy would block all writes once \
              truncation reaches the lost part"

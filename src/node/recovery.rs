@@ -76,8 +76,8 @@ pub enum Error<E> {
     Replaced(NodeId),
     /// This store is empty, but another member has recorded an earlier store of this node.
     #[error(
-        "node {} knows of a previous store of node {}, but this store is empty: voting with it \
-         could undo acknowledged writes. If the previous store still exists, start the node on \
+        "node {} has a record of a previous store of node {}, but this store is empty: voting with \
+         it could undo acknowledged writes. If the previous store still exists, start the node on \
          that store. {}",
         by.0, node.0, remedy(*node, *members)
     )]
@@ -123,9 +123,9 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
         )
     } else if held > 0 {
         format!(
-            "the decided commands in this store differ from those of node {by}, which has a newer \
-             membership. This store may contain acknowledged writes that are missing from the log \
-             of node {by} (`indelible inspect --entries STORE` prints them). The store has forked"
+            "the store has forked: its decided commands differ from those of node {by}, which has \
+             a newer membership. This store may contain acknowledged writes that are missing from \
+             the log of node {by} (`indelible inspect --entries STORE` prints them)"
         )
     } else {
         return format!(
@@ -133,7 +133,7 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
              members cannot tell which log is correct. Some nodes are running on old copies \
              or clones of their stores. Keep all store directories, and compare them with \
              `indelible audit STORE..`. Stop the nodes that are running on copies, and then \
-             restart each member on its real, most recent store"
+             restart each member on its original, up-to-date store"
         );
     };
     // A clone that has run elsewhere may have seen more votes or changes than the real members.

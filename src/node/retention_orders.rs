@@ -148,7 +148,7 @@ impl<M: StateMachine> Planner<'_, M> {
         if ahead_ms > WRONG_MS {
             return Err(refusal(format!(
                 "the cluster's clock (log time) is {} ahead of the members' clocks, so retention \
-                 would overestimate the age of the history by that much. If the clocks are \
+                 could delete history too early. If the members' clocks are \
                  correct, run `indelible clock -f FILE --set-back` first",
                 span(ahead_ms)
             )));

@@ -53,8 +53,8 @@ impl Storage<Store, DiskArchive> {
                     path: path.to_owned(),
                     found: format!("node {}", node.0),
                     expected: format!(
-                        "a member of cluster {name} (number of members: {members}; node IDs start \
-                         at 0). Use `server::join` to create the store of a new member"
+                        "a member of cluster {name} (expected a node ID below {members}). Use \
+                         `server::join` to create the store of a new member"
                     ),
                 }));
             }

@@ -111,8 +111,8 @@ impl Versions {
             }
         }
         format!(
-            "this command requires service version {version}, which the cluster had not yet \
-             activated: {remedy}send the command again"
+            "this command requires service version {version}, which was not active when the \
+             command arrived: {remedy}send the command again"
         )
     }
 

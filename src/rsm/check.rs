@@ -162,10 +162,11 @@ struct ExpectedView {
 }
 
 const SNAPSHOT: &str = "the snapshot";
-const CHECKSUM: &str = "the length and checksum of the snapshot";
+const CHECKSUM: &str = "the snapshot's length or checksum";
 const STATE_HASH: &str = "the state hash";
 const EXTENT: &str = "the size or hash of the archive";
 const VIEW_SIZE: &str = "the size of the `FrozenState`";
+const DEADLINE: &str = "the deadline";
 const ANSWER: &str = "the result of `query` (called with the command as input)";
 
 /// Generates the log, and applies it to the first replica.
@@ -435,8 +436,8 @@ fn check_hash_changes(log: &[Step]) -> Result<(), CheckError> {
         // An activation may change the layout of the snapshot alone.
         let is_changed = !stays(CHECKSUM) && !matches!(after.input.command, Command::Activate(_));
         // Nodes compare only the hash, and would miss a divergence in what it leaves out. A machine
-        // without a hash always shows "None".
-        if is_changed && stays(STATE_HASH) && after.value(STATE_HASH) != "None" {
+        // without a hash always shows "none".
+        if is_changed && stays(STATE_HASH) && after.value(STATE_HASH) != "none" {
             let what = "the snapshot changed, but the state hash did not";
             return Err(after.input.error(Flaw::StateHash, what));
         }
@@ -458,7 +459,7 @@ impl Input {
         let entry = replica.archive().page(self.slot, 0).pop().map(|(_, body)| body);
         let mut shown = vec![
             ("the reply", reply),
-            ("the list of notices", notices.collect()),
+            ("the list of client notifications", notices.collect()),
             ("the archive entry", entry.unwrap_or_default()),
             (EXTENT, replica.archive().extent().to_string().into()),
         ];
@@ -472,16 +473,17 @@ impl Input {
         let snapshot = self.has_snapshot.then(|| {
             let bytes = replica.snapshot().machine;
             self.snapshot_bytes.set(bytes.len());
-            let checksum = format!("{} {:08x}", bytes.len(), crc32fast::hash(&bytes));
+            let checksum =
+                format!("{} bytes with checksum {:08x}", bytes.len(), crc32fast::hash(&bytes));
             // The log keeps this for each slot. A slice would keep the whole snapshot in memory.
             let start = Bytes::copy_from_slice(&bytes[..bytes.len().min(SNAPSHOT_BYTES_MAX)]);
             [(SNAPSHOT, start), (CHECKSUM, checksum.into())]
         });
         let others = [
-            (VIEW_SIZE, format!("{:?}", replica.view_size()).into()),
+            (VIEW_SIZE, number(replica.view_size())),
             (ANSWER, replica.query(&self.sent)),
-            ("the deadline", format!("{:?}", replica.deadline()).into()),
-            (STATE_HASH, format!("{:?}", replica.state_hash()).into()),
+            (DEADLINE, number(replica.deadline())),
+            (STATE_HASH, number(replica.state_hash())),
         ];
         snapshot.into_iter().flatten().chain(others).collect()
     }
@@ -499,7 +501,11 @@ impl Input {
             Command::Activate(version) => format!("the activation of version {version}"),
             _ => format!("the command {}", excerpt(&self.sent, 0)),
         };
-        CheckError { flaw, slot: self.slot, detail: format!("{what}. The slot holds {input}") }
+        CheckError {
+            flaw,
+            slot: self.slot,
+            detail: format!("{what}. This occurred while checking {input}"),
+        }
     }
 }
 
@@ -526,6 +532,13 @@ impl Step {
     fn difference(&self, shown: &[Value], whom: &str) -> Option<(&'static str, String)> {
         let (name, found) = shown.iter().find(|(name, found)| self.value(name) != found)?;
         let expected = self.value(name);
+        // These values are descriptions, in which an offset means nothing.
+        if [CHECKSUM, STATE_HASH, EXTENT, VIEW_SIZE, DEADLINE].contains(name) {
+            let expected = String::from_utf8_lossy(expected);
+            let found = String::from_utf8_lossy(found);
+            let what = format!("{name} differs: expected {expected}, but found {found} on {whom}");
+            return Some((*name, what));
+        }
         let at = expected.iter().zip(found).take_while(|(one, other)| one == other).count();
         let (expected, found) = (excerpt(expected, at), excerpt(found, at));
         let what = format!(
@@ -533,6 +546,11 @@ impl Step {
         );
         Some((name, what))
     }
+}
+
+/// Formats an optional number as a compared value.
+fn number(value: Option<u64>) -> Bytes {
+    Bytes::from(value.map_or_else(|| "none".to_owned(), |value| value.to_string()))
 }
 
 /// Quotes the bytes around an offset.

@@ -56,13 +56,13 @@ pub enum Shortage {
     /// The held and awaited locks have reached their limit.
     #[error(
         "the cluster's lock table is full; release locks, or find unused ones with \
-         `indelible lock ls` and break them"
+         `indelible lock ls` and force their release"
     )]
     Locks = 3,
     /// The sessions have reached their limit.
     #[error(
-        "the cluster's session table is full; close unused sessions and holds (lock requests made \
-         over HTTP), or wait for them to expire"
+        "the cluster's session table is full; close unused sessions and HTTP lock requests, or \
+         wait for them to expire"
     )]
     Sessions = 4,
 }

@@ -60,8 +60,7 @@ pub(crate) fn advance(machine: &mut impl StateMachine, from: u32, to: u32) -> Re
     // A machine cannot undo an activation, so it would misread the older layout of a snapshot.
     if to < from {
         return Err(format!(
-            "cannot restore a snapshot from version {to} of the service because the newer version \
-             {from} is already active"
+            "the snapshot is from service version {to}, but version {from} is already active"
         ));
     }
     // No version is skipped, because each activation converts the state of the one before.

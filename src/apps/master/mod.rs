@@ -86,18 +86,18 @@ pub(crate) async fn run_with(
     let end = tokio::select! {
         // Ctrl-C also ends the servers and clients, which must not count as their failure.
         biased;
-        () = asked => Ok("The master is interrupted"),
+        () = asked => Ok("The master was interrupted"),
         () = streams::stdout_closed() => Ok(UNREAD),
         done = executing => match done {
             // A write may notice the closed pipe before `stdout_closed` does.
             Err(Error::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(UNREAD),
-            done => done.map(|()| "The script ends"),
+            done => done.map(|()| "The script has finished"),
         },
     };
     if let Some(recorder) = master.recorder {
         let why = match &end {
             Ok(why) => (*why).to_owned(),
-            Err(error) => format!("The master fails ({error})"),
+            Err(error) => format!("The master failed ({error})"),
         };
         recorder.record_end(master.room.as_mut(), &why);
     }
@@ -105,8 +105,8 @@ pub(crate) async fn run_with(
 }
 
 /// The reason for the end of a run whose standard output is closed.
-const UNREAD: &str = "The master's standard output is closed (for example, because the program \
-     that reads it timed out)";
+const UNREAD: &str = "The master's standard output was closed (for example, by a test runner that \
+                      timed out)";
 
 /// The state of a run.
 struct Master<'a> {

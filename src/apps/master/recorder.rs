@@ -120,8 +120,8 @@ pub(super) fn intent(command: &Command) -> String {
             format!("The master restarts node {node} with its existing data.")
         }
         Command::AllClear => {
-            "The master waits until the cluster has decided as many messages as possible. If the \
-             log has gaps, the master tells the leader to fill them."
+            "The master waits until all pending messages that can be committed have been \
+             committed. If the log has gaps, the master tells the leader to fill them."
                 .to_owned()
         }
         Command::Bomb(fuse) => bomb("The leader", *fuse),
@@ -132,9 +132,9 @@ pub(super) fn intent(command: &Command) -> String {
 
 fn bomb(leader: &str, fuse: u64) -> String {
     match fuse {
-        0 => format!("{leader} is told to crash immediately (a time bomb with no delay)."),
+        0 => format!("{leader} is told to crash immediately."),
         _ => format!(
-            "{leader} is told to crash after sending {} (a time bomb).",
+            "{leader} is told to crash after sending {}.",
             counted(fuse, "more Prepare or Accept message")
         ),
     }

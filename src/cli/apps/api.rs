@@ -28,7 +28,7 @@ pub(crate) struct ApiArgs {
     /// File of API tokens, one `NAME SECRET` per line. To restrict a token, add permissions after
     /// its secret: an access level (`read` or `write`) and the resources that it may use (`room`,
     /// `locks`, `polls`, `topics`, `topic:NAME`). The file is reloaded when it changes, and on
-    /// SIGHUP. When tokens are configured, the API accepts requests with any Host header
+    /// SIGHUP. Configuring tokens disables the API's Host header check
     #[arg(long, env = "INDELIBLE_TOKENS", value_name = "FILE", requires = "api")]
     tokens: Option<PathBuf>,
     /// Comma-separated API tokens, in the same format as the lines of the --tokens file. Command

@@ -36,8 +36,7 @@ pub(crate) struct BenchArgs {
     /// --service all, the nodes run all services
     #[arg(long, env = "INDELIBLE_LOCAL", value_name = "NODES")]
     local: Option<u16>,
-    /// Directory for the stores of the --local cluster. If it is not writable, a temporary
-    /// directory is used
+    /// Data directory for the --local cluster. If it is not writable, a temporary directory is used
     #[arg(long, env = "INDELIBLE_DATA", default_value = "data", value_name = "DIR")]
     data: PathBuf,
     /// Number of clients

@@ -351,7 +351,8 @@ fn report(case: &Case, outcome: &Outcome) -> (bool, String) {
     match outcome.end {
         End::Closed => (),
         End::TimedOut => {
-            report += "\n      timed out: a process still has standard output open";
+            report += "\n      timed out: the program (or one of its child processes) did not \
+                       close standard output";
         }
         End::TooLong => {
             // Writing to a string cannot fail.

@@ -137,7 +137,8 @@ fn first_difference(expected: &[u8], got: &[u8]) -> Option<String> {
         None => "no such line".to_owned(),
     };
     let mut text = format!(
-        "The first difference is in line {}: the solution has {}, and the output has {}.",
+        "The first difference is in line {}: the expected output has {}, but the actual output has \
+         {}.",
         at + 1,
         quoted(expected.get(at)),
         quoted(got.get(at))

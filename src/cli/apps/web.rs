@@ -254,8 +254,8 @@ fn install(folder: &Path, cluster: &Cluster, file: &Path) -> Result<(), Failure>
     // A gateway holds locks under its own name, so a lock cluster asks for no admin rights.
     if cluster.service != Service::Lock && !tls.access().admins.contains(&name) {
         let line = format!(
-            "this gateway's certificate does not have admin permissions, so the gateway cannot \
-             write on behalf of web UI users and API clients; add \"{name}\" to `admins` in {}",
+            "the client certificate does not have admin permissions, which are required to write \
+             on behalf of web UI users and API clients; add \"{name}\" to `admins` in {}",
             file.display()
         );
         return Err(Failure::new(Status::NotOwner, line));

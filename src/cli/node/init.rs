@@ -12,14 +12,14 @@ use crate::storage::wal::{Identity, Store};
 /// Flags for a node that creates its store.
 #[derive(clap::Args, Debug)]
 pub(super) struct InitArgs {
-    /// Create the store if the directory does not contain one. This flag is safe to pass at every
-    /// start, because a node with a new store does not vote until ALL other members confirm that
-    /// they have never seen it with a different store
+    /// Create the store if the directory does not contain one. Safe to pass at every start: after
+    /// creating a store, the node does not vote until all other members confirm that it is new to
+    /// the cluster
     #[arg(long, env = "INDELIBLE_INIT")]
     pub(super) init: bool,
-    /// Replace this member's store if it is lost, as `indelible replace` does. A store on an
-    /// unmounted volume also counts as lost. If the old store is corrupted or was already replaced,
-    /// it is moved to DIR/set-aside first, not deleted
+    /// Automatically rebuild this member's store (its data directory) if it is lost, as `indelible
+    /// replace` does. This also happens if the store's volume is not mounted. A corrupted or
+    /// superseded store is kept in the `set-aside` subdirectory
     #[arg(long, env = "INDELIBLE_REPLACE_LOST", requires = "init")]
     pub(super) replace_lost: bool,
     #[command(flatten)]
@@ -49,7 +49,7 @@ impl InitArgs {
         }
         let identity = Identity::of_first_store(&cluster.identity(), node);
         Store::format_founding(store, &identity, self.ballast.options()?)?;
-        tracing::info!(store = %store.display(), "created the store");
+        tracing::info!(store = %store.display(), "initialized the data directory");
         Ok(())
     }
 }
@@ -82,9 +82,8 @@ pub(super) fn check_founds_nothing(own: &Own<'_>, store: &Store) -> Result<(), F
 fn refuse_to_found(own: &Own<'_>, cause: &str) -> Failure {
     let line = format!(
         "{}: {cause}, but {} indicates that the cluster already exists. Check the path and mount \
-         the volume. If the store is lost, run `indelible replace {} -f FILE --store DIR`. If you \
-         are starting a new or restored cluster, omit the cluster ID, because the cluster will get \
-         a new ID",
+         the volume. If the store is lost, run `indelible replace {} -f FILE --store DIR`. To \
+         start a new or restored cluster, omit the cluster ID",
         own.store.display(),
         own.named.id_source(),
         own.node.0

@@ -123,7 +123,7 @@ async fn any_replica(mut present: Present) -> Result<Probe, Failure> {
         let MemberAnswer { probe, .. } = answer.ok()?;
         (!present.cluster.member(probe.node())?.witness).then_some(probe)
     });
-    replica.await.ok_or_else(|| unanswered::no_quorum("no replica (non-witness member) responded"))
+    replica.await.ok_or_else(|| unanswered::no_quorum("cannot reach any replica"))
 }
 
 fn learns(NodeId(node): NodeId, since: Slot) -> String {

@@ -76,9 +76,9 @@ pub(crate) struct LocalArgs {
     /// Election timeout of a new cluster. Defaults to 400ms, or 8s for the poll service
     #[arg(long, env = "INDELIBLE_ELECTION", value_name = "DUR")]
     election: Option<humantime::Duration>,
-    /// Time that the primary waits before restarting a failed replica, 30s by default. The primary
-    /// always waits at least two election timeouts. Applies only to a cluster created with
-    /// --service poll --witness
+    /// Delay before a failed replica is restarted automatically, 30s by default. The effective
+    /// delay is at least two election timeouts. Applies only to a cluster created with --service
+    /// poll --witness
     #[arg(long, env = "INDELIBLE_RESTART_DELAY", value_name = "DUR")]
     restart_delay: Option<humantime::Duration>,
     /// Port of node 0 in a new cluster, 7100 by default. Node 1 uses the next port, and so on

@@ -139,9 +139,8 @@ pub(super) struct RunArgs {
     #[arg(default_value_t = Pace::default().snapshot_slots)]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     snapshot_every: u64,
-    /// Number of extra log slots to keep during compaction, in addition to all slots after the
-    /// second-newest snapshot. A member that lags by up to this many slots can catch up without a
-    /// snapshot
+    /// Number of extra log slots to keep after compaction, so that a slow member can catch up
+    /// without a snapshot. Slots since the second-newest snapshot are kept in addition to these
     #[arg(long, env = "INDELIBLE_MARGIN_SLOTS", value_name = "SLOTS")]
     #[arg(default_value_t = Pace::default().margin_slots)]
     margin_slots: u64,
@@ -163,8 +162,8 @@ pub(super) struct RunArgs {
     #[arg(long, alias = "witness-log-slots", value_name = "SLOTS")]
     #[arg(env = "INDELIBLE_WITNESS_LOG_SLOTS", default_value_t = Pace::default().witness_log_slots)]
     witness_log_limit: u64,
-    /// Storage for new write-ahead log records. With either value, the node fsyncs the records
-    /// before replying. This setting can be changed at any restart, and may differ between members
+    /// Storage backend for the write-ahead log. Writes are always fsynced before they are
+    /// acknowledged. This setting can be changed at any restart, and may differ between members
     #[arg(long, env = "INDELIBLE_COMMIT", value_name = "PLACE", default_value = "tail")]
     commit: Commit,
     /// Maximum number of concurrent clients from one IP address. 127.0.0.1 and ::1 have no limit
@@ -219,7 +218,7 @@ pub(super) fn format(args: &FormatArgs) -> Result<(), Failure> {
     let identity = Identity::of_first_store(&cluster.identity(), node);
     Store::format(&args.store, &identity, options)?;
     volume::warn_if_outside(&args.store);
-    tracing::info!(store = %args.store.display(), "created the store");
+    tracing::info!(store = %args.store.display(), "initialized the data directory");
     Ok(())
 }
 

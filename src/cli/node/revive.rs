@@ -18,9 +18,9 @@ const LOG_TARGET: &str = "indelible::cli::revive";
 /// Which member is restarted, and when.
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct ReviveArgs {
-    /// Automatically restart the member with this ID if it fails, on this machine and from its
-    /// existing store, STORE. Applies only while this node is the primary. The restarted member
-    /// logs to STORE.log. A member that was stopped deliberately is not restarted
+    /// Automatically restart member ID on this machine if it fails, using its existing data
+    /// directory STORE. Applies only while this node is the leader. The restarted member logs to
+    /// STORE.log. A member that was stopped deliberately is not restarted
     #[arg(long, env = "INDELIBLE_REVIVE", value_name = "ID=STORE", value_delimiter = ',')]
     #[arg(value_parser = member_store, help_heading = POLLS)]
     revive: Vec<(u16, PathBuf)>,

@@ -44,7 +44,7 @@ impl TestCluster<Counter> {
 fn a_version_waits_for_the_last_member() {
     let mut cluster = TestCluster::knowing([2, 2, 1]);
     let refusal =
-        "this command requires service version 2, which the cluster had not yet activated: ";
+        "this command requires service version 2, which was not active when the command arrived: ";
     assert_eq!(
         cluster.send(1, "tag"),
         format!("{refusal}upgrade node 2, and send the command again")

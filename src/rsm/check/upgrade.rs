@@ -74,8 +74,8 @@ fn check_refused_commands<M: StateMachine>(machine: M, log: &[Step]) -> Result<(
         let mut shown = empty.catch(|| empty.apply(&mut replica))?;
         // Only the state must agree. The client gets a refusal in place of either reply.
         shown.retain(|(name, _)| [SNAPSHOT, CHECKSUM, EXTENT].contains(name));
-        if let Some((_, what)) = step
-            .difference(&shown, "a replica that applied an empty command in place of this command")
+        if let Some((_, what)) =
+            step.difference(&shown, "a replica that applied an empty command instead")
         {
             let what = format!(
                 "a command that requires version {version} took effect before that version was \

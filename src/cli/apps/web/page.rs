@@ -29,10 +29,9 @@ pub(crate) struct PageArgs {
     #[arg(long, env = "INDELIBLE_WEB_OTHERS", value_name = "HOST:PORT,HOST:PORT..")]
     #[arg(value_delimiter = ',', value_parser = gateway, help_heading = HEADING)]
     others: Vec<String>,
-    /// DNS name that browsers may use to open the web UI, in addition to IP addresses and
-    /// localhost. Include the name or address of any proxy, and the names of the other gateways.
-    /// NAME:PORT allows only that port. The API checks the host name only if no API tokens are
-    /// configured
+    /// Allowed host name for the web UI, in addition to IP addresses and localhost. Use NAME:PORT
+    /// to allow only one port. Include the name or address of any proxy, and the host names in
+    /// --others. Also applies to the API, unless API tokens are configured
     #[arg(long, env = "INDELIBLE_WEB_HOST", value_name = "NAME", value_delimiter = ',')]
     #[arg(help_heading = HEADING)]
     pub(crate) host: Vec<String>,

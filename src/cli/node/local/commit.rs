@@ -4,9 +4,9 @@ use crate::cli::node::Commit;
 
 #[derive(clap::Args, Clone, Debug)]
 pub(crate) struct CommitArgs {
-    /// Storage for new write-ahead log records. With either value, the nodes fsync the records
-    /// before replying [default: `sled` for `indelible master` and `indelible demo kill`, otherwise
-    /// `tail`]
+    /// Storage backend for the write-ahead log: `tail` (a preallocated file) or `sled` (an embedded
+    /// database). Both fsync each write before it is acknowledged [default: `sled` for `indelible
+    /// master` and `indelible demo kill`, otherwise `tail`]
     #[arg(long, global = true, env = "INDELIBLE_COMMIT", value_name = "PLACE")]
     commit: Option<Commit>,
 }

@@ -96,7 +96,10 @@ fn is_unusable(error: &node::Error<wal::Error>) -> bool {
 
 /// Adds the obstacle to the failure of a store, which keeps its exit status.
 fn not_replaced(failure: Failure, obstacle: impl fmt::Display) -> Failure {
-    failure.and(format_args!("--replace-lost left the store unchanged: {obstacle}"))
+    failure.and(format_args!(
+        "Automatic recovery (--replace-lost) failed and left the store \
+         unchanged: {obstacle}"
+    ))
 }
 
 /// Continues a sentence whose subject is the folder.
@@ -104,7 +107,7 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Loss::Missing => {
-                write!(f, "has no store (or only an unused store), but the cluster already exists")
+                write!(f, "has a missing or unused store, but the cluster already exists")
             }
             Loss::Refused { by, .. } => {
                 write!(

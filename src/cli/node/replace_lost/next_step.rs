@@ -40,7 +40,9 @@ pub(super) async fn next_step(own: &Own<'_>, loss: &Loss) -> Result<Step, Failur
         Evidence::NoLoss => return Ok(Step::RunFoundingStore),
         Evidence::Contradictory(one, other) => {
             let (one, other) = (describe(listed, one), describe(listed, other));
-            let reason = format!("the addresses belong to several clusters: {one}; {other}");
+            let reason = format!(
+                "the configured member addresses belong to several clusters: {one}; {other}"
+            );
             return Ok(Step::Wait(reason));
         }
         Evidence::Missing(missing) => missing,
@@ -130,7 +132,7 @@ async fn step_in_confirmed_cluster(own: &Own<'_>) -> Result<Step, Failure> {
 fn awaiting<'a>(missing: usize, members: impl Iterator<Item = &'a Member>) -> String {
     let places: Vec<_> = members.map(|it| format!("node {} at {}", it.id.0, it.address)).collect();
     format!(
-        "waiting for {missing} more of these members to be running and voting: {}",
+        "waiting for {missing} more of these members to be running and able to vote: {}",
         places.join(", ")
     )
 }
