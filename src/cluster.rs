@@ -74,8 +74,8 @@ pub(crate) const LOST_MAJORITY: &str =
 /// The advice for a new cluster whose file was copied from a cluster that has been reconfigured.
 pub(crate) const RENUMBER: &str = "In a new or restored cluster, node IDs start at 0. To keep a \
                                    member's certificate, set its `tls_name` to the name in that \
-                                   certificate, such as \"node-1.OLD-CLUSTER\", because the \
-                                   default name depends on the node ID (see docs/backup.md)";
+                                   certificate, such as \"node-1.OLD-CLUSTER\" (see \
+                                   docs/backup.md)";
 
 /// A cluster: its name, its election timeout, and its members.
 #[derive(Clone, Debug, PartialEq, Eq)]

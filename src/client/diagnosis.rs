@@ -114,19 +114,19 @@ impl Diagnosis {
         }
         let cause = match self.leader {
             Some(Leader { node: NodeId(node), hole: Some(slot) }) => format!(
-                "node {node} left slot {slot} empty. Later log entries cannot be applied until the \
-                 next election, when the new leader fills that slot"
+                "node {node} left slot {slot} empty. This gap in the log blocks later entries \
+                 until the next election"
             ),
             Some(Leader { node: NodeId(node), hole: None }) => match &self.slow_name {
                 Some(address) => {
                     format!("connecting to {address} was delayed because {SLOW_LOOKUP}")
                 }
-                None => format!("the leader, node {node}, is slow or has only just taken over"),
+                None => format!("the leader, node {node}, is slow or was just elected"),
             },
             None if self.voters < quorum => format!(
-                "only {} of them can vote. A node with a new data directory can vote only after \
-                 all other members have responded to it. A node whose data was lost can vote only \
-                 after it has caught up. Each node logs what it is waiting for",
+                "only {} of them can vote. New nodes must first reach all other members, and \
+                 nodes that lost their data must first catch up. Each node logs what it is \
+                 waiting for",
                 self.voters
             ),
             None => match obstacle(self.failed.iter().map(|(_, error)| error)) {
@@ -134,12 +134,12 @@ impl Diagnosis {
                 Some(error) if !error.is_other_cluster() => {
                     format!("none of them is the leader. {error}")
                 }
-                _ => "there is no leader. Either an election is in progress, or the nodes cannot \
-                      reach each other"
+                _ => "there is no leader: an election is in progress, or they cannot reach each \
+                      other"
                     .to_owned(),
             },
         };
-        format!("{answering} of {members} nodes responded, but {cause}")
+        format!("{answering} of {members} nodes are reachable, but {cause}")
     }
 
     fn advice_without_majority(&self) -> String {
@@ -150,7 +150,7 @@ impl Diagnosis {
             let start = "No node is responding; start the nodes, or check their addresses";
             return format!("{start}. {LOST_MAJORITY}");
         }
-        let mut advice = format!("A majority requires {quorum} of {members} nodes");
+        let mut advice = format!("A quorum requires {quorum} of {members} members");
         if !emptied.is_empty() {
             advice += &format!(". Nodes with empty stores: {}", emptied.join(", "));
         }
@@ -212,7 +212,7 @@ mod tests {
             ("rdr", "requires TLS", false, false),
             ("trr", "requires TLS", false, false),
             ("td.", "Nodes not responding: 1.", false, true),
-            ("t..", "2 of 3 nodes responded, but there is no leader", false, false),
+            ("t..", "2 of 3 nodes are reachable, but there is no leader", false, false),
         ];
         for (members, cause, names_loss, names_twin) in cases {
             let advice = advice(members, None);
@@ -221,6 +221,9 @@ mod tests {
             assert_eq!(advice.contains("twin"), names_twin, "{members}: {advice}");
         }
         let hole = advice("...", Some(Leader { node: NodeId(1), hole: Some(Slot(4)) }));
-        assert!(hole.starts_with("3 of 3 nodes responded, but node 1 left slot 4 empty"), "{hole}");
+        assert!(
+            hole.starts_with("3 of 3 nodes are reachable, but node 1 left slot 4 empty"),
+            "{hole}"
+        );
     }
 }

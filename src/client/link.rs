@@ -215,8 +215,7 @@ impl Link {
                 }
                 Greeting::Replaced(_) => {
                     return Err(unreachable(
-                        "the node sent a handshake response that is meant for cluster members, not \
-                         for clients",
+                        "unexpected handshake response (meant for a peer, not a client)",
                     ));
                 }
                 // Under `Mode::Prefer`, a handshake that was cut short has looked like a node

@@ -219,9 +219,9 @@ fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
         logging::print_warning(&format!("acknowledged writes may be missing: {why}"));
         if args.erase_hidden {
             logging::print_warning(
-                "--erase-hidden may be incomplete: if a write that is missing from these stores \
-                 hid a message or deleted a topic, that content is still in this backup. To avoid \
-                 this, pass the stores of a majority of the members",
+                "--erase-hidden may be incomplete: recently hidden messages and deleted topics \
+                 may still be in this backup. To avoid this, pass the stores of a majority of the \
+                 members",
             );
         }
     }
@@ -236,7 +236,10 @@ fn check_service(
 ) -> Result<(), Failure> {
     let line = match given {
         Some(given) if given != found => {
-            format!("the stores belong to the {} service, not {}", found.name, given.name)
+            format!(
+                "the stores belong to the {} service, not the {} service",
+                found.name, given.name
+            )
         }
         None if stores.suggest_another_service() => {
             "the stores contain commands that are not chat messages. If they belong to a custom \
@@ -292,8 +295,8 @@ pub(crate) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         let file = args.cluster.file().map_or("FILE".into(), Path::to_string_lossy);
         logging::print(&format!(
             "indelible: the backup's retention policy ({}) is suspended so that all restored \
-             history can be read. To resume the policy and truncate the history accordingly, run \
-             `indelible retention -f {file} --resume` once the new cluster is running",
+             history can be read. To resume truncating old history, run `indelible retention -f \
+             {file} --resume` once the new cluster is running",
             super::retention::policy(restored.suspended)
         ));
     }

@@ -309,11 +309,10 @@ impl From<Error> for Failure {
             Error::OtherCluster { .. } => Failure::new(
                 Status::Config,
                 format!(
-                    "{error}. If your cluster was restored from a backup of the other cluster, \
-                     set each member's `tls_name` to the name in its certificate, and copy each \
-                     member's certificate directory into the --out directory. If the clusters are \
-                     unrelated, pass a different directory with --out. `certs make` then creates a \
-                     new CA, which existing members and clients will not trust"
+                    "{error}. To reuse certificates after a restore, copy the members' \
+                     certificate directories there and set each `tls_name` to match. For an \
+                     unrelated cluster, pass a different directory with --out; `certs make` then \
+                     creates a new CA, which existing members and clients will not trust"
                 ),
             ),
         }

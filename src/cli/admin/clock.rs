@@ -68,8 +68,7 @@ async fn execute(cluster: &Cluster, sets_back: bool) -> Result<String, Failure> 
     let outcome = leader.set_time_back().await.map_err(unanswered::by_link)?;
     outcome.map_err(|why| unanswered::by_reason(&why))?;
     let is_set_back = |status: &ClockStatus| status.log_ahead_ms <= WRONG_MS;
-    let still_ahead =
-        "the cluster's clock (log time) is still ahead of the members' clocks; try again";
+    let still_ahead = "the cluster's clock is still ahead of the members' system time; try again";
     let after = wait_until(&mut leader, is_set_back, still_ahead).await?;
     Ok(format!("log time is set back by {}, to {}", span(before.log_ahead_ms), date(&after)))
 }

@@ -91,8 +91,8 @@ fn expect_id_of(path: &Path, args: &RemoteArgs, cluster: &Cluster) -> Result<(),
     let (_, Some(listed)) = given_id::read_file(path)? else { return Ok(()) };
     if let Some(given) = args.given_id().filter(|given| *given != listed) {
         let line = format!(
-            "{} has cluster ID {listed}, but the expected ID is {given}: choose a different file \
-             for --write",
+            "{} has cluster ID {listed}, but you specified {given}: choose a different file for \
+             --write",
             path.display()
         );
         return Err(Failure::new(Status::Config, line));
@@ -125,9 +125,7 @@ fn to_table(present: &Present, answered: usize) -> String {
         Some((since, Members { number: number @ 1.., .. })) => {
             format!("configuration {number}, from slot {since} on")
         }
-        None if answered == 0 => {
-            "none of these members responded, so the list may be out of date".to_owned()
-        }
+        None if answered == 0 => "no member responded, so the list may be out of date".to_owned(),
         Some(_) | None => "the membership has never changed".to_owned(),
     };
     format!("{members}\n{since}")

@@ -19,8 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 fn remedy(reason: Reason) -> Option<&'static str> {
     Some(match reason {
         Reason::AlreadyMember => {
-            "If that member has lost its disk, recover the member with `indelible replace ID -f \
-             FILE --store DIR`"
+            "If that member has lost its disk, recover it with `indelible replace ID -f FILE \
+             --store DIR`"
         }
         Reason::OtherId => "Node IDs are never reused",
         Reason::LastReplica => "Add another replica first",
@@ -29,13 +29,11 @@ fn remedy(reason: Reason) -> Option<&'static str> {
         }
         Reason::Busy => "Try again in a moment",
         Reason::Rejoining => {
-            "The node has a new store, and can vote only after a majority of all members have \
-             responded to it"
+            "Its store is new, so it cannot vote until it has reached a majority of all members"
         }
         Reason::FetchingSnapshot => "Run `indelible status -f FILE` to see the node's progress",
         Reason::Holes => {
-            "Run `indelible handover -f FILE` to elect a new leader, which will fill the empty log \
-             slots"
+            "Run `indelible handover -f FILE` to elect a new leader, which fills gaps in the log"
         }
         Reason::LearnerSilent | Reason::MemberSilent => {
             "Start that node first, or check its network connection"
@@ -62,8 +60,7 @@ pub(crate) fn no_answer(cluster: &Cluster) -> Failure {
     let all = cluster.nodes.iter().map(|member| member.address.as_str());
     let all = all.collect::<Vec<_>>().join(", ");
     unanswered::no_quorum(&format!(
-        "cannot get the member list from any of {all} (nodes that run release 0.1.0 do not report \
-         a member list)"
+        "cannot get the member list from any of {all} (requires a release newer than 0.1.0)"
     ))
 }
 

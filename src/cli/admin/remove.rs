@@ -83,17 +83,16 @@ async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), Failure> {
             write_line(&format!("{leads}. Machine {} may be switched off", node.0))?;
             // Scripts read the last line of stdout.
             crate::cli::common::logging::print(&format!(
-                "Wipe the store of node {} and never start the node again. Otherwise, if another \
-                 member is ever restored from an old disk image, the two nodes could form a quorum \
-                 under the old membership",
+                "Wipe the store of node {} and never start the node again. It could cause a split \
+                 brain if another member is ever restored from an old disk image",
                 node.0
             ));
             Ok(())
         }
         None => {
             let line = format!(
-                "the remaining members have no leader yet: keep the machine of node {} running, \
-                 and run the command again",
+                "the remaining members have no leader yet: keep node {} running, and run the \
+                 command again",
                 node.0
             );
             Err(Failure::new(Status::Unavailable, line))

@@ -282,7 +282,7 @@ fn parse_age(text: &str) -> Result<u64, String> {
             Err("the minimum age is 1s. To keep all history, pass --off".to_owned())
         }
         Ok(age) => Ok(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
-        Err(error) => Err(format!("{error}; expected an age such as 90d or 12h")),
+        Err(error) => Err(format!("expected an age such as 90d or 12h (parse error: {error})")),
     }
 }
 

@@ -155,7 +155,7 @@ impl ClusterIdentity {
         }
         if let Some(doubt) = choice.doubt().filter(|doubt| !doubt.moved.is_empty()) {
             let difference = format!(
-                "{}, whose other members are not at the configured addresses, so it may be a \
+                "{}, but its other members are not at the configured addresses. It may be a \
                  different cluster with the same name. Correct the addresses, or pass your \
                  cluster's ID with --cluster-id",
                 by_id(&doubt.evidence)
@@ -163,9 +163,8 @@ impl ClusterIdentity {
             return Err(self.refusal(&doubt.address, &Objection::OtherCluster(difference)));
         }
         tracing::warn!(
-            "fewer than a majority of the configured nodes confirmed the cluster's identity, so \
-             this admin command may reach a different cluster with the same name. Correct the \
-             addresses, or pass --cluster-id"
+            "too few nodes confirmed the cluster's identity, so this admin command may reach a \
+             different cluster with the same name. Correct the addresses, or pass --cluster-id"
         );
         Ok(())
     }
@@ -273,9 +272,8 @@ impl ClusterIdentity {
             Some(Effect::Yield(successor)) => {
                 self.directory.yield_to(successor);
                 tracing::warn!(
-                    "a majority of the addresses now belong to a different cluster than the one \
-                     this process was using. Closing the existing sessions; new sessions will use \
-                     the cluster at those addresses"
+                    "a majority of the addresses now belong to a different cluster; closing the \
+                     existing sessions and switching to that cluster"
                 );
             }
             None => (),
@@ -351,8 +349,8 @@ fn describe_doubt(Answer { address, evidence, .. }: &Answer) -> String {
         None => "Check the other addresses",
     };
     format!(
-        "most addresses are not responding, so the cluster {} at {address} cannot be verified. It \
-         may be a different cluster with the same name. {remedy}",
+        "most addresses are not responding, so the cluster at {address} ({}) cannot be verified. \
+         It may be a different cluster with the same name. {remedy}",
         by_id(evidence)
     )
 }

@@ -153,8 +153,7 @@ impl Probe {
             let deadline = silent_at.min(progress_at + timeout * BUSY_TIMEOUTS);
             if deadline <= Instant::now() {
                 let why = format!(
-                    "the download timed out after {} s of waiting for the snapshot or the next log \
-                     entry",
+                    "the download timed out after waiting {} s for data",
                     start.elapsed().as_secs()
                 );
                 return Err(LinkError::Unreachable(self.address.clone(), why));

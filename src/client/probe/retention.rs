@@ -31,8 +31,8 @@ impl Probe {
         // The link drops a message that the node cannot decode, which would end in a timeout.
         if order.as_ref().is_some_and(|order| !order.is_known_to(self.link.protocol())) {
             let why = format!(
-                "nothing to resume: node {} runs release 0.4.0, which does not support pausing \
-                 history truncation",
+                "node {} runs release 0.4.0, which never pauses history truncation, so there is \
+                 nothing to resume",
                 self.link.node.0
             );
             return Ok(Err(NoChange { why, passes: false }));

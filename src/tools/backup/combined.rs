@@ -69,7 +69,7 @@ impl CombinedArchive {
             );
             tracing::warn!(
                 target: LOG_TARGET,
-                "{}. Some entries in slots {} could not be recovered from the other stores either",
+                "{}. Some entries in slots {} have no intact copy in any of the stores",
                 damage.what, holes.join(", ")
             );
             return None;

@@ -128,8 +128,8 @@ impl Erasure {
         }
         Eraser::new(snapshot).map_err(|why| {
             Error::Misfit(format!(
-                "this binary cannot read the cluster's state ({why}); use the same release as the \
-                 nodes"
+                "this binary cannot read the cluster's state; use the same release as the nodes \
+                 (cause: {why})"
             ))
         })
     }

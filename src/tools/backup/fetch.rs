@@ -152,8 +152,8 @@ async fn snapshot(
                 Err(error) => return Err(error),
             }
             if !file.restart()? {
-                let why = "the snapshot transfer was interrupted, and a backup to a stream cannot \
-                           start over; run the backup again";
+                let why = "the snapshot transfer was interrupted, and cannot be retried when \
+                           writing to a stream; run the backup again";
                 return Err(
                     LinkError::Broken(replica.probe.address().to_owned(), why.to_owned()).into()
                 );

@@ -40,9 +40,7 @@ pub(super) fn warn_if_ahead(header: &Header) {
         return;
     }
     let remedy = match is_ahead(header) {
-        true => {
-            "The new cluster will correct its log time automatically if its members' clocks agree"
-        }
+        true => "The new cluster will correct this automatically if its members' clocks agree",
         false => {
             "If this machine's clock is correct, run `indelible clock -f FILE --set-back` once the \
              new cluster is running"

@@ -85,9 +85,8 @@ impl Log {
         let is_foreign = !common.is_empty() && !common.contains(&true);
         // The store of a long-removed member or one that has yet to vote may also have nothing in
         // common, but no backup needs it.
-        let evidence = "their logs have no commands or store IDs in common. If one of the stores \
-                        belongs to a removed member, a learner, or a replacement that has not \
-                        rejoined yet, omit that store";
+        let evidence = "their logs have no commands or store IDs in common. Omit the stores of \
+                        removed members and of members that cannot vote yet";
         is_foreign.then(|| evidence.to_owned())
     }
 }
@@ -193,7 +192,7 @@ impl Logs {
         self.0.iter().all(|log| log.state.end() < snapshot).then(|| {
             format!(
                 "all write-ahead logs end before the snapshot at slot {snapshot}, so these stores \
-                 are probably old copies that lack the writes made after that snapshot"
+                 are probably old copies"
             )
         })
     }
@@ -210,7 +209,7 @@ impl Logs {
         let (present, all, reasons) = (present.len(), voters.len(), reasons.concat());
         (present * 2 <= all).then(|| {
             format!(
-                "the stores cover {present} of {all} voting members, which is not a \
+                "the backup has data from only {present} of {all} voting members, which is not a \
                  majority{reasons}"
             )
         })
@@ -223,11 +222,11 @@ impl Logs {
         if !voters.contains(&node) {
             Some("its node is not a voting member")
         } else if !log.state.is_fit() || log.state.commitments() == 0 {
-            Some("that store has never voted")
+            Some("it contains no votes")
         } else if states.clone().any(|other| other.incarnation(node) > Some(incarnation)) {
-            Some("that store was superseded by a newer one")
+            Some("it was superseded by a newer store")
         } else if states.any(|other| other.heard(node, incarnation) > log.state.commitments()) {
-            Some("that store is an outdated copy")
+            Some("it is an outdated copy")
         } else {
             None
         }
@@ -325,14 +324,14 @@ mod tests {
         let cases = [
             (vec![], log(0, [voted()]), "is not a majority"),
             (vec![], log(3, [voted()]), "its node is not a voting member"),
-            (vec![], log(1, []), "that store has never voted"),
+            (vec![], log(1, []), "it contains no votes"),
             (
                 vec![],
                 log(1, [Record::Standing { pledges: 1, votes: false }]),
-                "that store has never voted",
+                "it contains no votes",
             ),
-            (vec![met(1, 2)], log(1, [voted()]), "that store was superseded by a newer one"),
-            (vec![heard], log(1, [voted()]), "that store is an outdated copy"),
+            (vec![met(1, 2)], log(1, [voted()]), "it was superseded by a newer store"),
+            (vec![heard], log(1, [voted()]), "it is an outdated copy"),
         ];
         for (known, other, expected) in cases {
             let why = minority(known, other).expect(expected);

@@ -154,10 +154,7 @@ fn line(path: &Path, error: &io::Error) -> String {
     match Verdict::of(error) {
         Verdict::Full => {
             let path = path.display();
-            format!(
-                "{path}: cannot write the backup because the disk is full ({error}). Free up some \
-                 space"
-            )
+            format!("{path}: cannot write the backup: {error}. Free up some space")
         }
         Verdict::Failed | Verdict::Other => access::line(path, error),
     }

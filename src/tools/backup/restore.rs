@@ -158,9 +158,8 @@ fn check_service(service: &str, cluster: &Cluster, spec: &ServiceSpec) -> Result
              file"
         ),
         None => format!(
-            "the backup is from the custom service {service:?} (not {}), but {runs}; remove \
-             `service` from the cluster file",
-            table::names()
+            "the backup is from the custom service {service:?}, but {runs}; remove `service` from \
+             the cluster file"
         ),
     }))
 }
@@ -187,8 +186,8 @@ fn check_state(header: &Header, reader: &mut Reader, spec: &ServiceSpec) -> Resu
     });
     restored?.map_err(|why| {
         Error::Misfit(format!(
-            "the {} service cannot read the state in the backup ({why}); use the release that \
-             wrote the backup, or a newer one",
+            "the {} service cannot read the state in the backup; use the release that wrote the \
+             backup, or a newer one (cause: {why})",
             spec.name
         ))
     })
@@ -276,7 +275,7 @@ mod tests {
             ("chat", &cluster("room", Service::Chat), None, "choose a different name"),
             ("chat", &locks, None, "from the chat service, but cluster \"hall\" runs the lock"),
             ("lock", &hall, None, "from the lock service, but cluster \"hall\" runs the chat"),
-            ("kv", &locks, None, "from the custom service \"kv\" (not chat, lock, poll or all)"),
+            ("kv", &locks, None, "from the custom service \"kv\""),
             ("chat", &hall, Some(Slot(8)), "cannot begin at slot 8"),
             ("lock", &locks, None, "Add --first-slot "),
             ("poll", &cluster("hall", Service::Poll), None, "cannot read the state in the backup"),

@@ -93,8 +93,8 @@ pub enum StoresError {
     Mismatch(String),
     /// Decided slots are in no log and in no intact snapshot.
     #[error(
-        "slots {}..{} were decided, but are compacted away or corrupted in all of these stores. \
-         Also pass the store of another replica{}",
+        "slots {}..{} were decided, but every given store has compacted or lost them. Also pass \
+         the store of another replica{}",
         slots.start, slots.end, leave_out(ahead)
     )]
     Gap {
@@ -420,9 +420,9 @@ impl Stores {
             let first = executor.archive().first();
             let more = incomplete.map(|why| format!(". Also, {why}")).unwrap_or_default();
             incomplete = Some(format!(
-                "all of these stores have lost part of the history, so the backup contains the \
-                 state but no history before slot {first}. If any other store has survived, pass \
-                 it as well{more}"
+                "no store has the complete history, so the backup has the application state but \
+                 no history before slot {first}. If any other store has survived, pass it as \
+                 well{more}"
             ));
         }
 
@@ -450,8 +450,7 @@ impl Stores {
             Some(voters) => self.logs.minority(&voters),
             None => Some(
                 "without the cluster file, it is unknown whether these stores come from a \
-                 majority of the members, because the stores do not record the cluster's \
-                 membership"
+                 majority of the members"
                     .to_owned(),
             ),
         }
@@ -467,8 +466,7 @@ fn apply<M: StateMachine>(
     executor.check_version(command).map_err(|error| Failed::Archive(error.into()))?;
     while executor.try_apply(executor.applied(), command).is_none() {
         if !executor.cut_lost(lost) {
-            let what = "cannot replay a command that truncates the history, because the command \
-                        depends on a corrupted archive entry";
+            let what = "cannot replay a history truncation because an entry is corrupted";
             return Err(Failed::Archive(ArchiveError::damaged(Path::new("archive"), what).into()));
         }
     }
@@ -513,7 +511,7 @@ fn copy(
         let page = archive.stored_page(copied.end, PAGE_BYTES);
         archive.check().map_err(Failed::Archive)?;
         if page.is_empty() {
-            let what = "the archive's entries do not match the snapshot";
+            let what = "the entries do not match the snapshot";
             return Err(Failed::Archive(ArchiveError::damaged(Path::new("archive"), what).into()));
         }
         copied = copied.and_all(&page);

@@ -80,8 +80,7 @@ impl RunFolder {
         }
         let base = base.display();
         Err(io::Error::other(format!(
-            "cannot create a working directory in {base}: on every attempt, a concurrent run \
-             removed or locked the new directory"
+            "another run kept removing or locking new directories in {base}"
         )))
     }
 }

@@ -51,8 +51,7 @@ pub(crate) enum Error {
     Read { name: String, error: String },
     /// A member has answered, but has not sent its whole log.
     #[error(
-        "{name} stopped sending its history ({error}). Check that node's log output for corruption \
-         errors"
+        "{name} stopped sending its history ({error}). Check the node's logs for corruption errors"
     )]
     BrokenOff { name: String, error: String },
     /// Fewer than a majority of the members have answered. `errors` has the connection errors.
