@@ -21,7 +21,7 @@ pub(super) async fn flip_bits(harness: &mut DemoHarness<'_>, program: &Path) -> 
     let mut originals = Vec::new();
     for (number, node) in (1..).zip(&nodes) {
         let archive = harness.cluster.store(*node).join("archive");
-        wait_until("timed out waiting for more history files", || {
+        wait_until("timed out waiting for a node to write enough history files", || {
             Ok(segments(&archive).len() >= SEGMENTS)
         })
         .await?;

@@ -35,16 +35,29 @@ pub(super) fn check(log: &str, acknowledged: &[Acknowledgement]) -> Result<(), S
             Some(found) if found == line => (),
             Some(found) => {
                 return Err(format!(
-                    "expected the acknowledged message \"{line}\" next in the log, but found \
-                     \"{found}\""
+                    "expected the acknowledged message {} next in the log, but found {}",
+                    describe(line),
+                    describe(found)
                 ));
             }
-            None => return Err(format!("message \"{line}\" was acknowledged but not executed")),
+            None => {
+                return Err(format!("message {} was acknowledged but not executed", describe(line)));
+            }
         }
     }
     match executed.next() {
-        Some(found) => Err(format!("message \"{found}\" was executed but not acknowledged")),
+        Some(found) => {
+            Err(format!("message {} was executed but not acknowledged", describe(found)))
+        }
         None => Ok(()),
+    }
+}
+
+/// Formats a log line for an error message: `"2: hello" (slot 57)`.
+pub(super) fn describe(line: &str) -> String {
+    match line.split_once(' ') {
+        Some((slot, text)) => format!("\"{text}\" (slot {slot})"),
+        None => format!("\"{line}\""),
     }
 }
 

@@ -109,8 +109,8 @@ fn print_audit(out: &mut dyn Write, audited: &proof::Audited) -> Result<(), Erro
     if !audited.verdict().starts_with("proved:") {
         writeln!(
             out,
-            "  The audit cannot verify Paxos votes that were erased or compacted, but it still \
-             checked that\n  every acknowledged message is stored."
+            "  The audit confirmed that every acknowledged message is stored.\n  It could not \
+             verify Paxos votes that were erased or compacted."
         )?;
     }
     Ok(())

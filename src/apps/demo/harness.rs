@@ -286,7 +286,7 @@ pub(super) fn names(nodes: &[NodeId]) -> String {
 /// Explains the cluster and its clients to a reader who knows nothing of the project.
 pub(super) fn print_introduction(out: &mut dyn Write, nodes: u16) -> Result<(), Error> {
     let log = match COMMIT_FLAG.get().copied().flatten() {
-        Some(_) => "its write-ahead log in sled, an embedded database,",
+        Some(_) => "its write-ahead log in sled (an embedded database)",
         None => "its write-ahead log",
     };
     writeln!(

@@ -356,13 +356,14 @@ impl<'o> Live<'o> {
         match proof::prove(&self.options.program, &self.cluster, &acknowledged) {
             Ok(audited) => {
                 let text = format!(
-                    "Nothing was lost: found {count} on a majority of the disks. The LINES column \
-                     of the audit can show a lower count, because it omits messages that are \
-                     stored as votes but not yet marked as decided."
+                    "Nothing was lost: found {count} on a majority of the disks. The audit may \
+                     show a lower count under LINES, which includes only messages already marked \
+                     as decided."
                 );
                 let details = format!("$ indelible {}\n{}", audited.command, audited.said);
                 self.feed.prove(&text, &details);
             }
+            Err(Error::Refuted(why)) => self.feed.prove("The check failed.", &why),
             Err(error) => self.feed.prove("The check failed.", &error.to_string()),
         }
     }
@@ -413,6 +414,7 @@ impl<'o> Live<'o> {
                 self.read_traces(now_us());
                 let log = self.cluster.log(node);
                 let last = log.lines().last().unwrap_or_default();
+                let last = last.trim_start_matches("indelible: ");
                 let sentence = match (status.code(), self.bomb_target.take_if(|it| *it == node)) {
                     (None, Some(_)) => format!(
                         "Node {} was killed mid-write. It had sent its proposal, but may not have \
@@ -433,7 +435,8 @@ impl<'o> Live<'o> {
         if moments.len() > MOMENTS_MAX {
             let rate = decided.since(decided_before) as f64 / before.elapsed().as_secs_f64();
             let text = format!(
-                "{rate:.0} slots are decided per second, which is too many to draw individually."
+                "The cluster is deciding {rate:.0} slots per second, too many to show \
+                 individually."
             );
             moments = self.recorder.sum_up(until_us, text);
         }

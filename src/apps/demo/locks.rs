@@ -81,7 +81,8 @@ impl<W: Write> LockDemo<'_, W> {
         let (number, token) = *counter.lock().map_err(|_| refuted("a session panicked"))?;
         if number != sessions * times {
             return Err(refuted(format!(
-                "mutual exclusion failed: the counter reached only {number}"
+                "mutual exclusion failed: the shared counter is {number}, expected {}",
+                sessions * times
             )));
         }
         writeln!(
@@ -177,7 +178,9 @@ impl<W: Write> LockDemo<'_, W> {
             granted_token(client.lock(&names(&[what]), Want::Now).await.map_err(failed)?)?;
             lock_clients.push(client);
         }
-        let mut eve = lock_clients.pop().ok_or_else(|| refuted("expected three lock clients"))?;
+        let mut eve = lock_clients
+            .pop()
+            .ok_or_else(|| refuted("no clients were started for the deadlock step"))?;
         let mut waiting = JoinSet::new();
         for (mut client, wanted) in lock_clients.into_iter().zip(["ink", "paper"]) {
             waiting.spawn(async move {
@@ -190,7 +193,7 @@ impl<W: Write> LockDemo<'_, W> {
         self.wait_for_waiter("paper").await?;
         let outcome = eve.lock(&names(&["pen"]), queue()).await.map_err(failed)?;
         let Outcome::Deadlock { cycle, .. } = outcome else {
-            return Err(refuted(format!("expected a deadlock error, but got {outcome:?}")));
+            return Err(refuted(format!("expected a deadlock error, but {}", describe(&outcome))));
         };
         writeln!(self.out, "  eve's request would cause a deadlock, so it is rejected:")?;
         for edge in &cycle {
@@ -239,7 +242,7 @@ impl<W: Write> LockDemo<'_, W> {
     /// Returns the token of a lock's holder.
     async fn token(&self, name: &str) -> Result<u64, Error> {
         let token = self.show(name)?["holder"]["token"].as_u64();
-        token.ok_or_else(|| refuted("`show` reported no fencing token for a lock that is held"))
+        token.ok_or_else(|| refuted("the status of a held lock has no fencing token"))
     }
 
     /// Returns the state of a lock, or `null` if the command has printed none.
@@ -300,8 +303,22 @@ fn granted_token(outcome: Outcome) -> Result<Slot, Error> {
             .map(|(_, token)| *token)
             .ok_or_else(|| refuted("a lock was granted without a fencing token")),
         Outcome::Busy { .. } | Outcome::Deadlock { .. } | Outcome::Refused(_) => {
-            Err(refuted(format!("expected the lock to be granted, but got {outcome:?}")))
+            Err(refuted(format!("expected the lock to be granted, but {}", describe(&outcome))))
         }
+    }
+}
+
+/// Describes an unexpected outcome of a lock request.
+fn describe(outcome: &Outcome) -> String {
+    match outcome {
+        Outcome::Granted(tokens) => {
+            let grants = tokens.iter().map(|(name, token)| {
+                format!("lock `{}` was granted with token {token}", String::from_utf8_lossy(name))
+            });
+            grants.collect::<Vec<_>>().join(" and ")
+        }
+        Outcome::Refused(why) => format!("the request was rejected ({why:?})"),
+        Outcome::Busy { .. } | Outcome::Deadlock { .. } => format!("got {outcome:?}"),
     }
 }
 

@@ -105,8 +105,8 @@ async fn kill_original_member(harness: &mut DemoHarness<'_>, lost: NodeId) -> Re
     harness.announce_leader().await?;
     writeln!(
         harness.out,
-        "  A write succeeded {took} ms after the kill. It needed both remaining nodes,\n  \
-         so the replaced node {} must be voting again.",
+        "  A write succeeded {took} ms after the kill. A quorum needs both remaining nodes,\n  \
+         which proves that node {} is voting again.",
         lost.0
     )?;
     harness.restart(&[old]).await

@@ -116,9 +116,8 @@ impl<W: Write> PollDemo<'_, W> {
         self.revived = Some(Revived::on(&self.cluster, primary)?);
         writeln!(
             self.out,
-            "  The new primary restarted the old primary automatically, because both run on the \
-             same host.\n  \
-             The old primary caught up and rejoined as the backup, without a view change:"
+            "  The new primary automatically restarted the killed node, which is on the same \
+             host.\n  That node caught up and rejoined as the backup, without another failover:"
         )?;
         self.show("status")?;
         Ok(())
@@ -135,7 +134,8 @@ impl<W: Write> PollDemo<'_, W> {
              without it."
         )?;
         kill_process(backup, Signal::STOP).map_err(std::io::Error::from)?;
-        self.wait_for_status("the backup to time out", |status| !has_backup(status)).await?;
+        self.wait_for_status("the primary to drop the paused backup", |status| !has_backup(status))
+            .await?;
         self.show("open \"Continue alone?\" --for 1s --wait")?;
         let primary = self.primary()?;
         let is_logged = || Ok(self.cluster.log(primary).contains("not restarted"));
@@ -146,8 +146,8 @@ impl<W: Write> PollDemo<'_, W> {
         .await?;
         writeln!(
             self.out,
-            "  The backup's data directory is still locked, so the primary does not start a second \
-             process for it.\n  After SIGCONT, the backup rejoins:"
+            "  The primary does not restart the paused backup, whose data directory is still \
+             locked.\n  After SIGCONT, the backup rejoins:"
         )?;
         kill_process(backup, Signal::CONT).map_err(std::io::Error::from)?;
         self.wait_for_status("the backup to rejoin", has_backup).await?;
@@ -196,11 +196,17 @@ impl<W: Write> PollDemo<'_, W> {
         let [ann, bob, eve] = files;
         let (ann, bob, eve) = (ann?, bob?, eve?);
         if ann != bob || ann != eve {
-            return Err(refuted(format!("the results files differ:\n{ann}\n{bob}\n{eve}")));
+            return Err(refuted(format!(
+                "the clients saved different results (columns: poll, yes votes, no \
+                 votes)\nann:\n{ann}\nbob:\n{bob}\neve:\n{eve}"
+            )));
         }
         let ids: Vec<&str> = ann.lines().filter_map(|line| line.split(' ').next()).collect();
         if ids != ["1", "2", "3", "4", "5"] {
-            return Err(refuted(format!("expected results for polls 1 to 5, but found {ids:?}")));
+            return Err(refuted(format!(
+                "expected results for polls 1 to 5, but found [{}]",
+                ids.join(", ")
+            )));
         }
         writeln!(self.out, "  All three results files are identical (poll, yes votes, no votes):")?;
         ann.lines().try_for_each(|line| writeln!(self.out, "    {line}"))?;
@@ -281,8 +287,8 @@ impl<W: Write> PollDemo<'_, W> {
                 return Ok(());
             }
             if Instant::now() > until {
-                let printed = format!("`poll {line}` printed: {}", output.out);
-                return Err(refuted(format!("timed out waiting for {what}; {printed}")));
+                let printed = format!("last output of `indelible poll {line}`:\n{}", output.out);
+                return Err(refuted(format!("timed out waiting for {what}\n{printed}")));
             }
             sleep(Duration::from_millis(100)).await;
         }
@@ -301,7 +307,8 @@ impl Revived {
     fn on(cluster: &LocalCluster, node: NodeId) -> Result<Revived, Error> {
         let holder = fs::read_to_string(cluster.store(node).join("lock"))?;
         let pid = holder.trim().parse().ok().and_then(Pid::from_raw);
-        pid.map(Revived).ok_or_else(|| refuted("the store's lock file has no process ID"))
+        pid.map(Revived)
+            .ok_or_else(|| refuted("the restarted node's lock file contains no process ID"))
     }
 }
 

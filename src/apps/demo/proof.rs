@@ -9,6 +9,7 @@ use std::fs;
 use std::io::Write;
 use std::path::Path;
 
+use super::executed::describe;
 use super::{Error, harness, program};
 use crate::tools::load::storm::Acknowledgement;
 use crate::tools::local::LocalCluster;
@@ -91,20 +92,19 @@ fn check_order(acknowledged: &[Acknowledgement]) -> Result<(), String> {
     let mut slots: BTreeMap<u64, &Acknowledgement> = BTreeMap::new();
     let mut last: BTreeMap<usize, &Acknowledgement> = BTreeMap::new();
     for it in acknowledged {
-        let line = it.line();
+        let line = describe(&it.line());
         if let Some(other) = slots.insert(it.slot, it) {
             return Err(format!(
-                "messages \"{line}\" and \"{}\" were acknowledged for the same log slot",
-                other.line()
+                "messages {line} and {} were acknowledged for the same log slot",
+                describe(&other.line())
             ));
         }
         if let Some(before) = last.insert(it.client, it)
             && before.slot >= it.slot
         {
             return Err(format!(
-                "message \"{line}\" was reordered before \"{}\", which the same client sent \
-                 earlier",
-                before.line()
+                "message {line} was reordered before {}, which the same client sent earlier",
+                describe(&before.line())
             ));
         }
     }

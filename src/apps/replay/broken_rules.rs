@@ -31,17 +31,16 @@ impl Commitment {
             Commitment::Promise => matches!(record, Record::Promised(_)),
             Commitment::Vote => matches!(record, Record::Accepted(_)),
         });
-        let last = last.ok_or_else(|| {
-            format!("this node's disk has no {} for the `forget` command to erase", self.name())
-        })?;
+        let last =
+            last.ok_or_else(|| format!("this node's disk has no {} to erase", self.name()))?;
         let later = records.split_off(last).into_iter().skip(1);
         match self {
             Commitment::Promise => {
                 records.extend(later);
                 if promised(records) == before {
                     return Err(
-                        "cannot forget the promise because a stored vote implies the same promise; \
-                         run `forget NODE vote` first"
+                        "cannot forget a promise while a vote in the same ballot is on disk; run \
+                         `forget NODE vote` first"
                             .into(),
                     );
                 }

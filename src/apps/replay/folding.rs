@@ -227,8 +227,8 @@ impl Fold {
             _ => narration::range(self.decided_before, decided),
         };
         let mut sentence = format!(
-            "This step summarizes {} similar steps with no new fault or leader change. In these \
-             steps, the cluster decides {result}.",
+            "This step summarizes {} similar steps with no new fault or leader change. The cluster \
+             decides {result}.",
             self.steps
         );
         if let Some((first, last)) = &self.commands {

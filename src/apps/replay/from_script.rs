@@ -46,8 +46,8 @@ fn commands(text: &str) -> Result<String, String> {
         let word = line.split([' ', '\t']).next().unwrap_or_default();
         if is_output && (word.starts_with(['#', '(']) || COMMANDS.contains(&word)) {
             return Err(format!(
-                "line {number}: the lines after `---` are treated as recorded output and are not \
-                 run; remove the `---`, or end the output with an empty line"
+                "line {number}: this line would be ignored because `---` starts an output block; \
+                 remove the `---`, or end the block with an empty line"
             ));
         }
         // A script from a web page may have no-break spaces.
@@ -121,7 +121,7 @@ mod tests {
             ("cluster 3 window=1 window=2\n", "line 1: `window=` is specified more than once"),
             (
                 "cluster 3 joiners=7\n",
-                "line 1: too many joiners (future members): a scene can have at most 9 nodes",
+                "line 1: too many joining nodes: a scene can have at most 9 nodes",
             ),
             ("settle\n", "line 1: no cluster has been created"),
             (
@@ -140,9 +140,12 @@ mod tests {
             ("cluster 3\ncrash n1\nforget n1 vote\n", "line 3: this node's disk has no vote"),
             (
                 "cluster 3\ntick n0 20\nsettle\npropose n0 a1\nsettle\ncrash n1\nforget n1 promise",
-                "line 7: cannot forget the promise because a stored vote implies the same promise",
+                "line 7: cannot forget a promise while a vote in the same ballot is on disk",
             ),
-            ("cluster 3\nn1: settle\n", "line 2: `NAME:` and `[TAG]` are not supported"),
+            (
+                "cluster 3\nn1: settle\n",
+                "line 2: command prefixes (`NAME:`) and tags (`[TAG]`) are not supported",
+            ),
             ("cluster 3\n!crash n9\n", "line 2: `!` is not supported"),
             ("cluster 3\n---\ncrash n1\n", "line 3: the lines after `---`"),
             ("cluster 3\nskip n0 99999999999\n", "line 2: expected a number from 0 to 10000"),

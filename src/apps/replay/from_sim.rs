@@ -296,8 +296,7 @@ impl SimRecorder {
 fn end(line: &Line) -> Option<&'static str> {
     match (line.what, &*line.note) {
         ("ends for good", _) => Some(
-            "The node stays down because its disk has lost votes that the node had already \
-             sent to its peers.",
+            "The node stays down because its disk has lost votes that were already sent to peers.",
         ),
         ("has left", _) => Some("The node has been removed from the cluster."),
         (_, "is rolled back") => Some("The node's disk is replaced with an older copy."),

@@ -266,7 +266,7 @@ fn exit_sentence(NodeId(node): NodeId, process: &Process) -> String {
         None => format!("Node {node} exits."),
         Some(Cause::Crash { .. }) => format!("Node {node} is killed by the crashServer command."),
         Some(Cause::Bomb { .. }) => {
-            format!("The time bomb kills node {node}.{}", unsent(&process.unsent))
+            format!("A scripted crash kills node {node}.{}", unsent(&process.unsent))
         }
         Some(Cause::Other(status)) => format!("Node {node} {}.", ending(status)),
     }

@@ -141,7 +141,7 @@ pub(super) fn votes(votes: Vec<(Cell, Vec<NodeId>)>) -> Vec<String> {
         let who = capital(&nodes(holders));
         let has = if holders.len() == 1 { "has" } else { "have" };
         let ballot = cells[0].1.as_deref().unwrap_or_default();
-        format!("{who} {has} {} on disk, from ballot {ballot}.", placed(cells))
+        format!("{who} {has} stored a vote for {} (ballot {ballot}).", placed(cells))
     };
     groups.iter().map(one).collect()
 }
@@ -169,7 +169,7 @@ pub(super) fn inputs(inputs: &[Input]) -> Vec<Phrase> {
                 format!("a request to transfer leadership to {}", nodes(&[*successor])),
             ),
             Input::Change(members) => {
-                Phrase("receive", format!("a request to change the membership to {members}"))
+                Phrase("receive", format!("a request to change the membership to nodes {members}"))
             }
             Input::Trim(below) => Phrase("trim", format!("the log below slot {below}")),
             Input::Install(below) => {
@@ -245,7 +245,7 @@ pub(super) fn role(before: &str, after: &str, promised: Option<Ballot>) -> Vec<P
 /// Returns phrases for a node that has won an election.
 pub(super) fn takeover(takeover: &Takeover) -> Vec<Phrase> {
     let mut phrases = vec![
-        Phrase("have", format!("{}, which is a majority", promises(&takeover.promised_by))),
+        Phrase("have", format!("promises from a majority ({})", nodes(&takeover.promised_by))),
         Phrase("become", format!("the leader in ballot {}", takeover.ballot)),
     ];
     let kept = takeover.kept();
@@ -280,7 +280,7 @@ pub(super) fn unexplained_step_down(node: NodeId, promised: Option<Ballot>) -> P
 /// Returns a phrase for a fault that is injected at a node.
 pub(super) fn fault(fault: &Fault) -> Phrase {
     match fault {
-        Fault::Bomb(_) => Phrase("arm", "the time bomb (a scripted crash)".to_owned()),
+        Fault::Bomb(_) => Phrase("schedule", "a scripted crash".to_owned()),
         Fault::Skip(1) => {
             Phrase("receive", "an instruction to leave the next slot empty".to_owned())
         }
@@ -349,8 +349,7 @@ fn sends(message: &MessageSummary, to: &str) -> Vec<Phrase> {
     let (verb, rest) = match (&*message.kind, message.bound) {
         ("Canvass", _) => ("ask", format!("{to} for support in a pre-vote")),
         ("CanvassAnswer", _) => {
-            let answer =
-                answer(message).map(|answer| format!(" with {answer}")).unwrap_or_default();
+            let answer = answer(message).map(|answer| format!(": {answer}")).unwrap_or_default();
             ("answer", format!("the pre-vote request from {to}{answer}"))
         }
         ("Prepare", _) => ("ask", format!("{to} to promise ballot {ballot}")),
@@ -403,7 +402,9 @@ fn sends(message: &MessageSummary, to: &str) -> Vec<Phrase> {
             let values = commands.map_or(slots, list);
             ("send", format!("decided commands to {to}: {values}"))
         }
-        ("Rejoin", _) => ("ask", format!("{to} for permission to rejoin with a new store")),
+        ("Rejoin", _) => {
+            ("ask", format!("{to} for permission to rejoin with a new data directory"))
+        }
         ("Testimony", _) => ("report", format!("all promises and votes to {to}")),
         ("Transfer", _) => ("send", format!("a snapshot transfer message to {to}")),
         ("Forward", _) => ("forward", format!("a client request to {to}")),
@@ -511,7 +512,7 @@ pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Phrase> {
         phrases.push(match notice {
             Notice::Rejected(client, number, why) => {
                 let request = format!("{}{number}", show::letter(*client));
-                Phrase("reject", format!("{request}{}", because(node, why)))
+                Phrase("reject", format!("request {request}{}", because(node, why)))
             }
             Notice::ReadReady(_, index) => Phrase(
                 "serve",
@@ -529,14 +530,15 @@ pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Phrase> {
                 Phrase("detect", format!("a state mismatch with {}", nodes(&others)))
             }
             Notice::Members(at, members) => {
-                Phrase("switch", format!("to the new membership {members}, starting at slot {at}"))
+                Phrase("switch", format!("to a new membership at slot {at}: nodes {members}"))
             }
             Notice::Removed(_) => {
                 Phrase("shut", "down after being removed from the cluster".to_owned())
             }
-            Notice::Stop(_) => {
-                Phrase("have", "to shut down because no majority has the same state".to_owned())
-            }
+            Notice::Stop(_) => Phrase(
+                "have",
+                "to shut down because its state does not match that of a majority".to_owned(),
+            ),
             _ => continue,
         });
     }

@@ -182,8 +182,7 @@ impl Overview {
         match &mut term.end {
             Some(end) => {
                 end.sentence = format!(
-                    "{} Node {} is unaware of the new leader, and still acts as the leader. \
-                     {sentence}",
+                    "{} Node {} still believes that it is the leader. {sentence}",
                     end.sentence, node.0
                 )
             }

@@ -44,9 +44,9 @@ pub fn moments(seed: u64, scenario: &Scenario) -> Vec<Moment> {
         }
     };
     let comment = format!(
-        "This is a simulator run with seed {seed}. {part} It omits heartbeats, reads and idle \
-         time, and combines independent events within {STEP_MS} ms into one step. Each client is \
-         shown as a letter; uppercase letters are clients that use locks or polls."
+        "This is a simulator run with seed {seed}. {part} Heartbeats, reads and idle time are \
+         omitted. Independent events within {STEP_MS} ms appear as one step. Clients are shown as \
+         letters (uppercase for lock and poll clients)."
     );
     moments.insert(0, Moment { t: first, n: None, what: What::Note(comment) });
     if let Some(why) = failed {

@@ -92,7 +92,8 @@ impl Runner for Script {
         }
         if context.prefix.is_some() || !context.tags.is_empty() {
             return Err(
-                "`NAME:` and `[TAG]` are not supported on commands in a scene script".into()
+                "command prefixes (`NAME:`) and tags (`[TAG]`) are not supported in a scene script"
+                    .into(),
             );
         }
         self.cluster.timeline.begin_command(context.silent);
@@ -283,8 +284,7 @@ impl Script {
                     let joiners: usize = value.parse()?;
                     if joiners > MEMBERS_MAX - members {
                         return Err(format!(
-                            "too many joiners (future members): a scene can have at most \
-                             {MEMBERS_MAX} nodes"
+                            "too many joining nodes: a scene can have at most {MEMBERS_MAX} nodes"
                         )
                         .into());
                     }

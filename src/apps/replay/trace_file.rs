@@ -142,8 +142,8 @@ impl TraceFile {
         let is_past = self.simultaneous.max(self.unsynced) > PENDING_MAX;
         is_past.then(|| {
             format!(
-                "the trace has more than {PENDING_MAX} consecutive lines without a new timestamp, \
-                 or more than {PENDING_MAX} consecutive records without an fsync"
+                "replay limit exceeded: more than {PENDING_MAX} lines with the same timestamp, or \
+                 {PENDING_MAX} consecutive records without an fsync"
             )
         })
     }

@@ -49,8 +49,8 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     let mut traces = Vec::new();
     for path in paths {
         let file = File::open(path).map_err(|error| Error::Io { path: path.clone(), error })?;
-        let why = "this file is not a trace, or the trace does not include the node's startup; run \
-                   a node with --trace FILE to record a trace";
+        let why = "not a trace, or its startup record is missing; to record a trace, run a node \
+                   with --trace FILE";
         let empty = || Error::Wrong { path: path.clone(), why: why.to_owned() };
         traces.push(TraceFile::new(path, file)?.ok_or_else(empty)?);
     }
@@ -62,8 +62,8 @@ pub fn lines(paths: &[PathBuf]) -> Result<String, Error> {
     let lacks = if run.has_estimates { ESTIMATES } else { "" };
     let comment = format!(
         "This page replays the traces of {names}.{part} Times are relative to {begin}. Heartbeats \
-         and idle time are omitted. If a node was killed, its trace does not record the kill. The \
-         order of steps on different machines is only as accurate as their clocks.{lacks}"
+         and idle time are omitted. Traces do not show when a node was killed. Clock skew can \
+         affect the order of steps on different machines.{lacks}"
     );
     let comment = json!({ "t": first, "note": comment });
     // Without a journal, nothing says who runs at the end.

@@ -93,12 +93,12 @@ impl Step {
                  no acknowledged message is lost."
             }
             Step::InARow => {
-                "The primary is killed f times in a row (f is the number of tolerated \
-                 failures). Each new primary is killed right after it takes over."
+                "Primaries are killed one after another, each right after it takes over, up to the \
+                 number of failures that the cluster tolerates."
             }
             Step::AtOnce => {
-                "The primary and the next f-1 nodes in line are killed at once (f is the number \
-                 of tolerated failures). The node after them takes over."
+                "The primary and its successors are killed at once, leaving a bare majority. The \
+                 next node in line takes over."
             }
             Step::SkippedSlot => {
                 "The primary skips a slot. Later slots are decided, but cannot be executed until \
@@ -153,14 +153,14 @@ pub async fn play(
     let (f, replicas) = (options.f, step_cluster::replicas(options));
     writeln!(
         out,
-        "Each step starts a new cluster of {replicas} nodes, of which f = {f} may fail. {} \
-         clients keep\nsending messages. A view is the period during which one node is the \
-         primary (the leader).",
+        "Each step starts a new cluster of {replicas} nodes, of which {f} may fail. {} clients \
+         keep\nsending messages. A view is the period during which one node is the primary (the \
+         leader).",
         super::harness::CLIENTS
     )?;
     let mut context = StepContext { options, ground, out };
     for step in steps {
-        writeln!(context.out, "\nStep {}\n  {}", step.name(), step.sentence())?;
+        writeln!(context.out, "\nStep: {}\n  {}", step.name(), step.sentence())?;
         steps::play(*step, &mut context).await?;
     }
     Ok(())

@@ -125,8 +125,8 @@ impl<'a> StepCluster<'a> {
         let (number, primary) = (next.number, next.primary.0);
         if number < view.number || victims.contains(&next.primary) {
             return Err(refuted(format!(
-                "expected a later view with a surviving primary, but the nodes reported view \
-                 {number} with node {primary} as the primary"
+                "expected a surviving node to take over in a new view, but node {primary} is the \
+                 primary in view {number}"
             )));
         }
         let members = self.harness.cluster.cluster().members();
@@ -204,7 +204,8 @@ impl FinishedStep<'_> {
         writeln!(
             self.out,
             "  {count} messages were acknowledged, and each is stored on at least {quorum} of {n} \
-             disks.\n  Exactly these messages were executed on {whose}, each in the expected slot."
+             disks.\n  On {whose}, all were executed in the expected slots, with no extra \
+             messages."
         )?;
         Ok(())
     }

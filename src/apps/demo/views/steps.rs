@@ -112,8 +112,8 @@ async fn watch_hole(step: &mut StepCluster<'_>) -> Result<(), Error> {
     let answered = step.harness.storm.acknowledged() as u64;
     if answered != SKIPPED {
         return Err(refuted(format!(
-            "expected only the {SKIPPED} messages before the gap in the log to be acknowledged, \
-             but got {answered} acknowledgments"
+            "{answered} messages were acknowledged; expected only the {SKIPPED} before the skipped \
+             slot"
         )));
     }
     writeln!(

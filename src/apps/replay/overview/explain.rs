@@ -78,7 +78,7 @@ impl Overview {
             let ballot = term.takeover.ballot;
             let node = ballot.node.0;
             lines.push(format!(
-                "In ballot {ballot}, node {node} left this slot empty because of {order}."
+                "In ballot {ballot}, node {node} left this slot empty, as requested by {order}."
             ));
             if first.is_none() {
                 lines.push("No later slot can be executed until this slot is filled.".to_owned());
@@ -138,7 +138,7 @@ impl Overview {
         let all = promises(&term.takeover.promised_by);
         let nothing = match term.reporters(|vote| vote.slot == slot).is_empty() {
             true => format!("{all} reported no vote for this slot"),
-            false => format!("{all} reported only an obsolete vote, superseded by a later ballot"),
+            false => format!("{all} reported only a vote from a superseded ballot"),
         };
         let is_free = slot >= term.takeover.end;
         if is_free && is_later {
@@ -147,8 +147,8 @@ impl Overview {
             format!("In ballot {ballot}, {leader} proposed {value}.")
         } else if reporters.is_empty() && proposal.text == NOOP {
             format!(
-                "In ballot {ballot}, {leader} filled the slot with {value}: {nothing}, and an \
-                 empty slot blocks all later slots."
+                "In ballot {ballot}, {leader} filled the slot with {value}: {nothing}. An empty \
+                 slot would block all later slots."
             )
         } else {
             let report =
@@ -191,13 +191,11 @@ impl Term {
     fn row(&self) -> TermRow {
         let takeover = &self.takeover;
         let mut sentences =
-            vec![format!("The leader is elected with {}.", promises(&takeover.promised_by))];
+            vec![format!("The leader is elected by {}.", narration::nodes(&takeover.promised_by))];
         let kept = takeover.kept();
         if !kept.is_empty() {
-            sentences.push(format!(
-                "The leader adopts the reported votes for {}.",
-                narration::slots(&kept)
-            ));
+            sentences
+                .push(format!("It adopts the reported votes for {}.", narration::slots(&kept)));
         }
         if !takeover.noops.is_empty() {
             sentences

@@ -108,7 +108,7 @@ impl Overview {
         let slots = rows.iter().map(|row| narration::range(row.first, row.last.next())).collect();
         let are = if rows.len() == 1 && rows[0].last == first { "is" } else { "are" };
         let text = format!(
-            "{} {are} not decided, so execution is blocked at slot {first}.",
+            "{} {are} not decided, so nothing from slot {first} onward can be executed.",
             capital(&first_few(slots))
         );
         Some(Finding { text, is_bad: true })

@@ -214,7 +214,7 @@ fn a_sentence_has_only_the_values_of_the_trace() {
         ("Promise", "promises ballot ? to node 1, and will reject all lower ballots."),
         ("Preempted", "rejects the ballot from node 1, having already promised ballot ?"),
         ("CatchUpAsk", "asks node 1 for the decided commands."),
-        ("Rejoin", "asks node 1 for permission to rejoin with a new store."),
+        ("Rejoin", "asks node 1 for permission to rejoin with a new data directory."),
         ("Testimony", "reports all promises and votes to node 1."),
         ("Transfer", "sends a snapshot transfer message to node 1."),
         ("Future", "sends a message of type Future to node 1."),

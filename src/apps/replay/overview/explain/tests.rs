@@ -71,9 +71,9 @@ fn each_slot_has_its_history() {
         rows.iter().map(|it| (it.first.0, it.last.0, it.value.as_deref())).collect();
     assert_eq!(slots, [(0, 1, Some(NOOP)), (2, 2, Some("a")), (3, 3, Some("c"))]);
     let expected = [
-        "In ballot 0.0, node 0 left this slot empty because of --leave-slot-empty.\nIn ballot 0.1, \
-         node 1 filled the slot with a no-op: the promises from nodes 1 and 2 reported no vote for \
-         this slot, and an empty slot blocks all later slots.",
+        "In ballot 0.0, node 0 left this slot empty, as requested by --leave-slot-empty.\nIn \
+         ballot 0.1, node 1 filled the slot with a no-op: the promises from nodes 1 and 2 reported \
+         no vote for this slot. An empty slot would block all later slots.",
         "In ballot 0.0, node 0 proposed 'a'. Only node 2 voted for this value. That is not a \
          majority.\nIn ballot 0.1, node 1 had to propose 'a' again: the promise from node 2 \
          reported a vote for it, so it might already have been decided.",
@@ -140,7 +140,7 @@ fn the_outcome_names_what_is_undecided() {
     let texts = [
         "At the end, node 0 is running (1 of 3). That is not a majority of the cluster, so nothing \
          can be decided.",
-        "Slot 1 is not decided, so execution is blocked at slot 1.",
+        "Slot 1 is not decided, so nothing from slot 1 onward can be executed.",
         "Sent, but not decided: \u{201c}a\u{201d} (line 4).",
     ];
     let expected = texts.map(|text| json!({ "text": text, "is_bad": true }));
