@@ -27,7 +27,7 @@ def matching(text: str, pattern: str) -> str:
 
 
 def joined(names: Names, pattern: str) -> str:
-    require(names and isinstance(names, Collection), f"one or more names, got {names!r}")
+    require(names and isinstance(names, Collection), f"topic or lock names, got {names!r}")
     parts = names.split(",") if isinstance(names, str) else names
     return ",".join(matching(name, pattern) for name in parts)
 

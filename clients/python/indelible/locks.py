@@ -74,7 +74,7 @@ class Hold:
 
     def _check_lease(self) -> None:
         if not self.is_held and self._has_ended:
-            raise LockLost("hold_over", f"the lock {self.names} is no longer held")
+            raise LockLost("hold_over", f"the lock {self.names!r} is no longer held")
 
 
 @dataclass(frozen=True)
@@ -151,7 +151,7 @@ class HoldRequest:
                     raise
                 new_ids = None
                 if now() >= deadline:
-                    message = f"the lock {self._names} is still busy after waiting {wait} s"
+                    message = f"the lock {self._names!r} is still busy after waiting {wait} s"
                     raise Busy("busy", message) from None
 
     def _request_locks(self, params: Params) -> Hold:

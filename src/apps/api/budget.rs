@@ -140,8 +140,8 @@ impl AsRef<[u8]> for Counted {
 
 fn no_room() -> Error {
     Code::Limit.with(format!(
-        "this gateway's {} MiB response buffer is full because clients have not read earlier \
-         responses yet; retry later or use a different gateway",
+        "the gateway's response buffer ({} MiB) is full because clients are reading too slowly; \
+         retry later or use a different gateway",
         BUDGET_BYTES >> 20
     ))
 }

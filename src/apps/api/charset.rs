@@ -60,9 +60,7 @@ impl Charset {
             }
             Charset::Unicode | Charset::Unknown => as_unicode,
         };
-        text.map_err(|why| {
-            Code::BadRequest.with(format!("the request body is not valid text: {why}"))
-        })
+        text.map_err(|why| Code::BadRequest.with(format!("cannot decode the request body: {why}")))
     }
 
     /// Returns the text that release 0.4.0 made of UTF-8 with the label Latin-1; `None` for any

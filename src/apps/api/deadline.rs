@@ -136,8 +136,8 @@ pub(super) async fn submit_since(
 
 fn late() -> Error {
     Code::Unavailable.with(
-        "the request was not applied because it appears to be more than a minute old (the gateway \
-         was paused, or a clock jumped); retry with the same idempotency key",
+        "the request expired and was not applied (the gateway stalled for over a minute, or a \
+         clock jumped); retry with the same idempotency key",
     )
 }
 

@@ -13,11 +13,10 @@ use crate::services::all::Refusal;
 const CHALLENGES: [&str; 2] = [r#"Bearer realm="indelible""#, r#"Basic realm="indelible""#];
 
 /// The advice after a refused position. Slot 0 may be cut, and a new stream begins at the end.
-pub(super) const BEGIN_AGAIN: &str = "to start over, request a page without a start position, \
-    then continue from the `next` value in the response";
+pub(super) const BEGIN_AGAIN: &str = "to start over, request a page without `from`";
 
-/// The error code. If it is `unavailable`, the outcome of the request is unknown. For all other
-/// codes, the outcome is known.
+/// A machine-readable error code. Only `unavailable` means that the request may or may not have
+/// been applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Code {
@@ -64,9 +63,8 @@ pub(super) struct Error {
     /// there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) last_seq: Option<u64>,
-    /// For the `gone` error: the first slot from which reading can resume. A topic may still have
-    /// older events that were written with `keep=true`. To read those too, request a page without a
-    /// start position.
+    /// For the `gone` error: the first slot from which reading can resume. To also read older
+    /// events that were retained with `keep=true`, omit `from`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) first: Option<u64>,
 }
@@ -113,8 +111,8 @@ impl Error {
     /// Like [`gone`](Error::gone), for topics. These may have kept events below that slot.
     pub(super) fn events_gone(first: Slot) -> Error {
         let message = format!(
-            "the retention policy has removed changes that this consumer has not read; \
-             {BEGIN_AGAIN} (this also returns older events retained with keep=true)"
+            "the retention policy has removed unread changes (current `keep=true` values are still \
+             available); {BEGIN_AGAIN}"
         );
         Error { message, ..Error::gone(first) }
     }

@@ -52,9 +52,8 @@ struct Form {
 #[utoipa::path(
     post, path = "/hooks/{secret}", operation_id = "hook", security(()),
     params(
-        ("secret" = String, Path, min_length = 1, description = "The token's secret. Any value is \
-            accepted if the request has a valid `Authorization` header, or if the gateway does not \
-            use tokens."),
+        ("secret" = String, Path, min_length = 1, description = "The API token secret. Ignored if \
+            the request has a valid `Authorization` header or if authentication is disabled."),
         Key,
     ),
     request_body(content(

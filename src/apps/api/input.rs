@@ -67,7 +67,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
         let uri: Uri = format!("/?{}", pairs.join("&")).parse().unwrap_or_default();
         let query = Query::try_from_uri(&uri).map_err(|why| {
             let why = std::error::Error::source(&why).map(ToString::to_string);
-            Code::BadRequest.with(format!("invalid query string: {}", why.unwrap_or_default()))
+            Code::BadRequest.with(format!("invalid query parameter: {}", why.unwrap_or_default()))
         });
         Ok(Params(query?.0))
     }

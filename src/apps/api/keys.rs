@@ -27,9 +27,9 @@ use crate::services::all::{Actor, Command, Proof};
 #[derive(Clone, Copy, IntoParams)]
 #[into_params(names("Idempotency-Key"), parameter_in = Header)]
 pub(super) struct Key(
-    /// Makes the request safe to retry. For ten minutes, a request with the same key and content
-    /// has no effect and returns the original response. Quotes around the key are ignored. Requires
-    /// a cluster with `service = "all"`.
+    /// Makes the request safe to retry. Repeating the same request with the same key within ten
+    /// minutes returns the original response without applying the request again. Quotes around the
+    /// key are ignored. Requires a cluster with `service = "all"`.
     #[param(value_type = Option<String>, nullable = false, min_length = 1, max_length = 128)]
     pub(super) Option<KeyHashes>,
 );

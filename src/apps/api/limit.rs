@@ -68,7 +68,7 @@ impl Limit {
     pub(super) fn error(&self) -> Error {
         let Limit { count, what, .. } = self;
         Code::Limit.with(format!(
-            "too many {what}: this gateway allows {count}; retry later or use a different gateway"
+            "too many {what}: the limit is {count}; retry later or use a different gateway"
         ))
     }
 }
@@ -108,8 +108,8 @@ impl TrackedLimit {
             let Limit { count, what, .. } = self.limit;
             tracing::warn!(
                 target: LOG_TARGET,
-                "rejecting requests because there are too many {what}: the limit is {count}, and \
-                 the top caller is {name:?} with {held} of them"
+                "rejecting requests: too many {what}; client {name:?} is using {held} of the \
+                 {count} allowed"
             );
         }
         self.limit.error()

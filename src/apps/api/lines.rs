@@ -60,8 +60,8 @@ pub(super) struct ReadParams {
     /// of the log.
     #[param(value_type = Option<u64>)]
     from: Option<Position>,
-    /// The log ID, copied from the `log` field of the response that provided `from`. If set, the
-    /// request is rejected when the cluster has a different log, such as after a restore.
+    /// The log ID (`log`) from the previous response. If set, the request fails if the cluster's
+    /// log ID has changed, for example after a restore from backup.
     #[param(value_type = Option<String>, pattern = "^([0-9a-f]{6})+$")]
     log: Option<LogName>,
     /// Start with the last N messages. Cannot be combined with `from`.
@@ -90,8 +90,8 @@ pub(super) struct Line {
     /// True if the message is hidden; otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     hidden: Option<bool>,
-    /// The cluster's timestamp for the message, in milliseconds since the Unix epoch. Null if the
-    /// message was written to a cluster with `service = "chat"`.
+    /// The cluster's timestamp for the message, in milliseconds since the Unix epoch. Null for
+    /// messages written to a chat-only cluster (`service = "chat"`).
     #[schema(required)]
     time_ms: Option<u64>,
 }
@@ -152,7 +152,7 @@ fn text_of(Body { kind, mut text, .. }: Body) -> Result<String, Error> {
     Ok(text)
 }
 
-/// Hide a chat message posted under the token's name
+/// Hide one of your own chat messages
 ///
 /// Reads no longer return the message text. The text remains on the nodes' disks and in backups.
 #[utoipa::path(

@@ -57,7 +57,8 @@ pub(super) struct HoldPath {
     /// Comma-separated lock names. The request acquires either all of the locks or none.
     #[param(min_length = 1, example = "backup")]
     names: String,
-    /// The ID of the hold (a lock request and its lease). Generate a random ID for each new hold.
+    /// A random, client-generated ID for this lock request (the hold ID). Use the same ID to retry,
+    /// renew or release.
     #[param(min_length = 1, max_length = 128, example = "7f3a9c")]
     id: String,
 }
@@ -67,14 +68,14 @@ pub(super) struct HoldPath {
 #[into_params(parameter_in = Query)]
 pub(super) struct AcquireParams {
     /// The lease's time to live, in milliseconds. The lease expires unless it is renewed within
-    /// this time. Later requests with the same hold ID cannot change this value.
+    /// this time. It cannot be changed after the first request.
     #[param(minimum = 1000, maximum = 86_400_000, default = 10_000)]
     ttl_ms: Option<u64>,
     /// If a lock is busy, join the queue and wait up to this long. The wait is capped at 8 s or a
     /// third of the time to live, whichever is shorter.
     wait_ms: Option<u64>,
-    /// A label that identifies the holder to other clients, such as a host name. Later requests
-    /// with the same hold ID cannot change the label.
+    /// A label that identifies the holder to other clients, such as a host name. It cannot be
+    /// changed after the first request.
     #[param(min_length = 1, max_length = 100)]
     label: Option<String>,
 }
@@ -100,8 +101,7 @@ pub(super) struct ShowParams {
 /// A granted lock request.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Grant {
-    /// The fencing token. Every later grant of any of these locks has a higher token. The token can
-    /// be 0.
+    /// The fencing token, which increases each time a lock is acquired. Zero is a valid token.
     token: u64,
     /// How long the locks remain held, measured from when the client sent this request.
     ttl_ms: u64,
@@ -110,7 +110,7 @@ pub(super) struct Grant {
 /// The holder of a lock.
 #[derive(Serialize, ToSchema)]
 struct Holder {
-    /// The label set in the lock request or by `indelible lock`. Defaults to the caller's name.
+    /// The label that the holder set when it acquired the lock. Defaults to the caller's name.
     label: String,
     /// The name of the caller that acquired the lock. Present only if the lock request set a label.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -148,14 +148,15 @@ pub(super) struct Locks {
 
 /// Acquire locks
 ///
-/// After status 423, 429 or 503, retry with the same hold ID. After 409 or 410, use a new ID.
+/// If the response status is 423, 429 or 503, retry with the same `id`. If it is 409 or 410, retry
+/// with a new `id`.
 #[utoipa::path(
     put, path = "/v1/locks/{names}/holds/{id}", params(HoldPath, AcquireParams),
     responses(
         (status = 200, description = "The caller holds all requested locks.", body = Grant),
         (status = 409, description = "A lock is busy and `wait_ms` was not set.", body = Error),
-        (status = 410, description = "The hold (lock request) is no longer active.", body = Error),
-        (status = 423, description = "The hold (lock request) is still waiting in the \
+        (status = 410, description = "The lock request is no longer active.", body = Error),
+        (status = 423, description = "The lock request is still waiting in the \
             queue.", body = Error),
     )
 )]
@@ -207,9 +208,9 @@ pub(super) async fn acquire(
     post, path = "/v1/locks/{names}/holds/{id}", params(HoldPath),
     responses(
         (status = 200, description = "The caller holds all requested locks.", body = Grant),
-        (status = 410, description = "The hold (lock request) is no longer active, or never \
+        (status = 410, description = "The lock request is no longer active, or never \
             existed.", body = Error),
-        (status = 423, description = "The hold (lock request) is still waiting in the \
+        (status = 423, description = "The lock request is still waiting in the \
             queue.", body = Error),
     )
 )]
@@ -237,8 +238,8 @@ pub(super) async fn renew(
 /// Release locks, or cancel a queued lock request
 #[utoipa::path(
     delete, path = "/v1/locks/{names}/holds/{id}", params(HoldPath),
-    responses((status = 204, description = "The hold (lock request) is no longer active, or never \
-        existed."))
+    responses((status = 204, description = "The locks were released, or were not held by this lock \
+        request."))
 )]
 pub(super) async fn release(
     State(gateway): State<Arc<Gateway>>,
@@ -470,16 +471,19 @@ impl<'a> Hold<'a> {
 
 fn busy(name: &str, by: By) -> Error {
     Code::Busy.with(match by {
-        By::Held(holder) => format!("{name} is held by {}", lossy(&holder.label)),
+        By::Held(holder) => format!("lock {name} is held by {}", lossy(&holder.label)),
         By::Reserved(waiter) => {
-            format!("{name} is reserved for waiting client {}", lossy(&waiter.label))
+            format!(
+                "lock {name} is reserved for {}, who is ahead in the queue",
+                lossy(&waiter.label)
+            )
         }
     })
 }
 
 fn over() -> Error {
     Code::HoldOver.with(
-        "this lock request is not active (expired, released, revoked, rejected, or unknown); stop \
-         any work that relies on the lock, and request the lock again with a new hold ID",
+        "lock request not found or no longer active; stop any work that relies on the lock, then \
+         acquire it again with a new ID",
     )
 }

@@ -250,8 +250,8 @@ impl Gateway {
     }
 
     fn topics(&self) -> Result<&ServiceClient, Error> {
-        let why = "topics require a cluster with service = \"all\"; start the gateway with a \
-                   cluster file that has this setting";
+        let why = "topics are not enabled; start the gateway with a cluster file that sets service \
+            = \"all\"";
         self.topics.as_ref().ok_or_else(|| Code::NoService.with(why))
     }
 

@@ -117,7 +117,7 @@ impl TryFrom<String> for LogName {
             true => {
                 Ok(LogName { text: text.to_ascii_lowercase().into(), older_stores: Arc::default() })
             }
-            false => Err("expected the `log` value from an earlier response"),
+            false => Err("expected a hexadecimal log ID from an earlier response"),
         }
     }
 }
@@ -178,14 +178,14 @@ impl Position {
         let from = self.slot;
         if self.log.as_ref().is_some_and(|own| !own.is_same_log(log)) {
             return Err(Code::OtherLog.with(format!(
-                "position {from} belongs to a different log (it predates a restore from backup, or \
-                 comes from a different cluster); {BEGIN_AGAIN}"
+                "position {from} is from a different cluster or predates a restore from backup; \
+                 {BEGIN_AGAIN}"
             )));
         }
         match end.filter(|end| from > *end) {
             Some(end) => Err(Code::BeyondEnd.with(format!(
-                "position {from} is past the end of the log (slot {end}), so it predates a restore \
-                 from backup or belongs to a different log; {BEGIN_AGAIN}"
+                "position {from} is past the end of the log (slot {end}) and may be from a \
+                 different cluster or predate a restore; {BEGIN_AGAIN}"
             ))),
             None => Ok(()),
         }

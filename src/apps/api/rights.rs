@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 /// The words that a line may have after its secret, for messages.
-const WORDS: &str = "`read` or `write`, `room`, `locks`, `polls`, `topics` and `topic:NAME`";
+const WORDS: &str = "`read`, `write`, `room`, `locks`, `polls`, `topics` and `topic:NAME`";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
@@ -60,8 +60,8 @@ impl Rights {
             };
             if rights.access.replace(access).is_some_and(|other| other != access) {
                 return Err(
-                    "`read` and `write` cannot be combined; omit both to allow reading and \
-                     writing, or use two tokens to read one resource and write another"
+                    "`read` (read-only) and `write` (write-only) cannot be combined; omit both for \
+                     read-write access, or use two tokens"
                         .to_owned(),
                 );
             }
@@ -87,16 +87,13 @@ impl Scope {
                 let is_allowed = |it: u8| it.is_ascii_alphanumeric() || b"._:/-".contains(&it);
                 let name = pattern.strip_suffix('*').unwrap_or(pattern);
                 if pattern.is_empty() || !name.bytes().all(is_allowed) {
-                    return Err("invalid topic permission; use a separate `topic:NAME` for each \
-                                topic, where NAME contains only letters, digits and `._:/-`, and \
-                                may end in `*`"
+                    return Err("invalid topic permission; expected one `topic:NAME` or \
+                        `topic:PREFIX*` per topic (allowed characters: letters, digits and `._:/-`)"
                         .to_owned());
                 }
                 Ok(Scope::Topics(pattern.to_owned()))
             }
-            _ => Err(format!(
-                "unknown permission; expected `NAME SECRET` followed by any of {WORDS}"
-            )),
+            _ => Err(format!("unknown permission; valid permissions are {WORDS}")),
         }
     }
 

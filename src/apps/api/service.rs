@@ -244,10 +244,8 @@ async fn call_shared<T>(
             if slots.is_empty() {
                 Code::Unavailable.with(why)
             } else {
-                Code::Unavailable.with(format!(
-                    "{why}; to continue reading after the lost slots, use from={}",
-                    slots.end
-                ))
+                Code::Unavailable
+                    .with(format!("{why}; to skip these slots, use from={}", slots.end))
             }
         }
         ErrorKind::DiskFull | ErrorKind::HistoryIndexFull => {

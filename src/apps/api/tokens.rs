@@ -131,10 +131,7 @@ pub(super) async fn reserve_names(mut tokens: watch::Receiver<Tokens>, lines: &d
         for name in names {
             while let Err(error) = lines.claim(Actor::new(&name, Proof::Token)).await {
                 if error.error != Code::Unavailable {
-                    tracing::warn!(
-                        "the token named {name:?} cannot be used to post chat messages: {}",
-                        error.message
-                    );
+                    tracing::warn!("token {name:?} cannot post chat messages: {}", error.message);
                     break;
                 }
                 sleep(RETRY_INTERVAL).await;

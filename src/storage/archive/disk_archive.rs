@@ -301,7 +301,7 @@ fn seek_newest(segments: &mut Segments, snapshots: &mut Snapshots) -> Result<(),
                 tracing::warn!(
                     target: LOG_TARGET,
                     slot = snapshot.slot.0,
-                    "ignoring a snapshot that does not match the archive: {damaged}"
+                    "skipping a snapshot: {damaged}"
                 );
                 first.get_or_insert(damaged);
             }
@@ -395,9 +395,8 @@ impl ArchiveStore for DiskArchive {
         self.write(|| self.snapshots().drop_all())?;
         tracing::warn!(
             target: LOG_TARGET,
-            "this node still stores history that the cluster has truncated. The node is dropping \
-             that history and its snapshots, and will fetch a newer snapshot. The write-ahead log \
-             is not affected"
+            "discarding local snapshots and history that the cluster has already truncated; this \
+             node will fetch a newer snapshot (the write-ahead log is not affected)"
         );
         Ok(true)
     }

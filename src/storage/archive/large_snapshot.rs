@@ -105,7 +105,7 @@ pub(super) fn check_length(written: u64, length: u64) -> io::Result<()> {
     if written == length {
         return Ok(());
     }
-    let line = format!("expected a snapshot of {length} bytes, but got {written}");
+    let line = format!("snapshot size mismatch: expected {length} bytes, got {written}");
     Err(io::Error::new(io::ErrorKind::InvalidData, line))
 }
 

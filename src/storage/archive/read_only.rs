@@ -141,7 +141,7 @@ impl ArchiveStore for ReadOnlyArchive {
         let held = layers.in_memory.iter().take(retained);
         let found = held.fold(base, |extent, (slot, body)| extent.then(*slot, body));
         if found != to {
-            let what = format!("expected the archive to contain {to}, but found {found}");
+            let what = format!("expected {to}, but found {found}");
             return Err(ArchiveError::damaged(&layers.path, what));
         }
         layers.in_memory.truncate(retained);

@@ -145,7 +145,7 @@ impl Segment {
     }
 
     fn extent_mismatch(&self, found: Extent, to: Extent) -> ArchiveError {
-        let what = format!("the archive does not match the snapshot: expected {to}; found {found}");
+        let what = format!("the snapshot expects {to}, but found {found}");
         ArchiveError::damaged(&self.path, what)
     }
 

@@ -261,7 +261,7 @@ impl Segments {
 
     pub(super) fn cut(&mut self, to: Extent) -> Result<(), ArchiveError> {
         if to.entries > self.extent.entries {
-            let what = format!("expected the archive to contain {to}, but found {}", self.extent);
+            let what = format!("expected {to}, but found {}", self.extent);
             return Err(ArchiveError::damaged(&self.folder, what));
         }
         self.seek_to(to)
@@ -276,10 +276,7 @@ impl Segments {
             None if to == Extent::default() => 0,
             None => {
                 // A snapshot is stored only after its entries are synced, so no crash explains it.
-                let what = format!(
-                    "the archive has no segment file, but according to the snapshot it should \
-                     contain {to}"
-                );
+                let what = format!("no segment files found; expected {to}");
                 return Err(ArchiveError::damaged(&self.folder, what));
             }
         };

@@ -127,7 +127,7 @@ impl Folder {
         let header: Header = codec::decode_prefix(header).map_err(|error| error.to_string())?;
         if header.length != state.length() {
             return Err(format!(
-                "the state is {} bytes long, but the header specifies {}",
+                "the snapshot data is {} bytes long, but the header specifies {} bytes",
                 state.length(),
                 header.length
             ));
@@ -181,7 +181,7 @@ impl Snapshots {
 
     /// Treats a snapshot as damaged from now on, whatever an earlier or a later read shows.
     pub(super) fn condemn(&mut self, slot: Slot) {
-        self.large.insert(slot, Err("an earlier read failed".to_owned()));
+        self.large.insert(slot, Err("a previous attempt to read this file failed".to_owned()));
     }
 
     /// Deletes the snapshots that a cut has invalidated, before new entries are appended. If the

@@ -62,8 +62,8 @@ fn denied(path: &Path) -> Option<String> {
         ));
     }
     Some(format!(
-        "{shown} is owned by user {}, but this process runs as user {user}. Run the process as the \
-         owner, or grant it access (for a store, run `chown -R {user} STORE`)",
+        "{shown} is owned by user {}, but this process runs as user {user}. Run as the owner, or \
+         grant access (for a store directory: `chown -R {user} STORE`)",
         file.uid()
     ))
 }

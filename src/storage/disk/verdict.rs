@@ -44,10 +44,10 @@ pub fn line(path: &Path, error: &Error) -> String {
     let path = path.display();
     match Verdict::of(error) {
         Verdict::Full => {
-            format!("{path}: the disk is full ({error}). Free some space{ballast}, then restart")
+            format!("{path}: the disk is full: {error}. Free some space{ballast}, then restart")
         }
         Verdict::Failed => format!(
-            "{path}: the disk failed ({error}). Check the disk and the system log, then restart"
+            "{path}: the disk failed: {error}. Check the disk and the system log, then restart"
         ),
         Verdict::Other => format!("{path}: {error}"),
     }

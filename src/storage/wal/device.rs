@@ -202,7 +202,7 @@ struct WorkerThread {
     handle: Option<JoinHandle<()>>,
 }
 
-const PANICKED: &str = "the thread that writes to sled should not panic";
+const PANICKED: &str = "the storage writer thread panicked";
 
 impl Worker for WorkerThread {
     fn begin(&mut self, step: Step) {

@@ -57,9 +57,9 @@ pub enum Error {
     },
     /// The store belongs to a cluster with other members.
     #[error(
-        "{}: the cluster file or flags list members {listed}, but this store {evidence}. Start the \
-         node with its original member list, because a different list would split the cluster in \
-         two. To change the membership, use `join` and `remove`",
+        "{}: the configuration lists members {listed}, but this store {evidence}. To avoid \
+         split-brain, start the node with its original member list. To change the membership, use \
+         `indelible join` or `indelible remove`",
         path.display()
     )]
     OtherMembers {

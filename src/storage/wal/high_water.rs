@@ -41,7 +41,7 @@ impl HighWater {
             Found::Nothing => {
                 return Err(Error::damaged(
                     path,
-                    "this file should record where the log ends, but is blank",
+                    "the file is blank (expected the log's end position)",
                 ));
             }
             Found::Value(value) => {
@@ -50,7 +50,7 @@ impl HighWater {
             Found::Damaged => {
                 return Err(Error::damaged(
                     path,
-                    "neither copy of the log's end position in this file is intact",
+                    "cannot read the log's end position from this file",
                 ));
             }
         };

@@ -80,7 +80,7 @@ impl Identity {
                  service = \"{own}\" in the cluster file"
             );
             if own == Service::Chat.name() && other == ALL {
-                expected += ". To migrate the chat room to the service `all`, see docs/chat.md";
+                expected += ". For migration instructions, see docs/chat.md";
             }
         }
         Err(Error::Foreign { path: path.to_owned(), found: self.describe(), expected })
@@ -96,7 +96,7 @@ impl Identity {
             path: path.to_owned(),
             found: format!("{}, incarnation {}", self.describe(), self.incarnation.0),
             expected: format!(
-                "node {}, incarnation {}, as specified in the server options",
+                "the configured node {}, incarnation {}",
                 config.node.0, config.incarnation.0
             ),
         })

@@ -149,10 +149,7 @@ impl<V> LoadedLog<V> {
         // Only a crash with `--commit sled` tears a commit, and then there is no signpost. A record
         // of the tail holds a whole commit under one checksum.
         if !torn.is_empty() && last.is_some() {
-            return Err(Error::damaged(
-                path,
-                "a record has a valid checksum, but contains only part of a commit",
-            ));
+            return Err(Error::damaged(path, "found an incomplete commit in the write-ahead log"));
         }
         let mut sled =
             Checkpointer::new(device.start_worker(sled).map_err(|error| Error::io(path, error))?);
@@ -350,9 +347,8 @@ impl Drop for Journal {
         if !self.has_room() {
             tracing::info!(
                 target: LOG_TARGET,
-                "{path}: not enough free space to move recent commits from this file into the sled \
-                 database. The commits are still durable, but release 0.1.0 will not be able to \
-                 open this store"
+                "{path}: skipping the shutdown checkpoint: not enough free space. No data is lost, \
+                 but this store cannot be downgraded to release 0.1.0"
             );
         } else if let Err(error) = self.drain_tail(Vec::new()) {
             tracing::warn!(target: LOG_TARGET, "{error}");
@@ -550,7 +546,7 @@ mod tests {
         let tail = OpenOptions::new().write(true).open(case.folder.path().join("store/tail"));
         tail.expect("opens").write_all_at(&[0], 100).expect("written");
         let error = case.journal.drain_tail(Vec::new()).expect_err("damaged");
-        assert!(error.to_string().contains("has changed since it was written"), "{error}");
+        assert!(error.to_string().contains("checksum mismatch"), "{error}");
     }
 
     /// Fails if a part of an incomplete record is used, or if that record hides earlier records.

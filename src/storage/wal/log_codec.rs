@@ -203,7 +203,7 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     // A trim deletes values only after its record is on disk. No crash explains any other missing
     // values at the start.
     if whole_from > first {
-        return Err(Fault::Damaged(format!("log values {first}..{whole_from} are missing")));
+        return Err(Fault::Damaged(format!("log records {first}..{whole_from} are missing")));
     }
     // A crash after a trim's commit leaves values that the trim has dropped. They are not replayed,
     // and damage in them does not matter.
@@ -230,7 +230,7 @@ pub(crate) fn read<V: AsRef<[u8]>>(
     // A candidate may rely on that promise. Without it, this node could vote in a lower ballot.
     if promised < written.promised {
         return Err(Fault::Damaged(
-            "the log is missing a promise that this node has already sent".to_owned(),
+            "the log is missing a Paxos promise that this node has already sent".to_owned(),
         ));
     }
     let encoder = LogEncoder { fingerprint, first, mark: Mark { next, promised }, before, commits };
@@ -303,7 +303,7 @@ fn read_group<V: AsRef<[u8]>>(
         let expected = next + u64::from(index);
         // A crash leaves a prefix of the values, so a gap before a later value is damage.
         if *number != expected {
-            let what = format!("log value {expected} is missing (the next value is {number})");
+            let what = format!("log record {expected} is missing (found record {number} instead)");
             return Err(Fault::Damaged(what));
         }
         match group::verify(value.as_ref(), expected, fingerprint) {
@@ -313,7 +313,7 @@ fn read_group<V: AsRef<[u8]>>(
             }
             Ok(part) => {
                 let what = format!(
-                    "log value {expected} is out of order: expected part {index} of a commit, but \
+                    "log record {expected} is out of order: expected part {index} of a commit, but \
                      found part {}",
                     part.index
                 );
@@ -331,7 +331,7 @@ fn read_group<V: AsRef<[u8]>>(
             Ok(Some((Group { number: next, before, records }, u64::from(count))))
         }
         // All checksums match, so this is not a torn write, even at the end of the log.
-        Err(error) => Err(Fault::Damaged(format!("cannot decode log value {next}: {error}"))),
+        Err(error) => Err(Fault::Damaged(format!("cannot decode log record {next}: {error}"))),
     }
 }
 
@@ -340,7 +340,7 @@ fn to_fault(number: u64, invalid: &ValueError) -> Fault {
         ValueError::Version(found) => return Fault::Newer(*found),
         ValueError::Checksum => "has an invalid checksum".to_owned(),
         ValueError::Foreign => "belongs to a different store".to_owned(),
-        ValueError::Misplaced(own) => format!("is misplaced (it was written as value {own})"),
+        ValueError::Misplaced(own) => format!("has the wrong sequence number ({own})"),
     };
-    Fault::Damaged(format!("log value {number} {what}"))
+    Fault::Damaged(format!("log record {number} {what}"))
 }

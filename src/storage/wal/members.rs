@@ -61,12 +61,8 @@ fn contradiction(config: &Config, state: &AcceptorState) -> Option<String> {
     }
     // Slots that one node has decided alone are on no majority of a larger cluster.
     let is_alone = met.is_empty() && state.mark() > Slot(0);
-    (is_alone && config.members > 1).then(|| {
-        format!(
-            "belonged to a single-member cluster, which decided the log up to slot {}",
-            state.mark()
-        )
-    })
+    (is_alone && config.members > 1)
+        .then(|| format!("belonged to a single-member cluster up to slot {}", state.mark()))
 }
 
 #[cfg(test)]

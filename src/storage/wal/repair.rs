@@ -111,17 +111,14 @@ pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) ->
             None if gap.values.start == 0 => Summary::default(),
             // The commits before the gap are trimmed, so there is no summary to compare with.
             None => {
-                return Err(gap.fatal(
-                    "cannot determine what was lost, because the preceding commits were compacted \
-                     away",
-                ));
+                return Err(
+                    gap.fatal("cannot repair it because the preceding records were compacted")
+                );
             }
         };
         // No peer can supply such a record again.
         if before.irreplaceable != after.irreplaceable {
-            return Err(
-                gap.fatal("the lost data included a record that no other member can supply")
-            );
+            return Err(gap.fatal("the lost data cannot be recovered from other members"));
         }
         // The ballot of a lost vote must survive, or a candidate would prefer the values of a lower
         // ballot. If the gap held no promise and no vote, the chain before it is still whole.

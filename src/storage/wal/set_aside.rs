@@ -58,7 +58,8 @@ impl Store {
                 // A start without `--replace-lost` may have made a new store after an interruption.
                 if unfinished.join(name).symlink_metadata().is_ok() {
                     return Err(io::Error::other(format!(
-                        "{UNFINISHED} already contains a different store"
+                        "cannot move the store aside: the directory `{UNFINISHED}` already \
+                         contains a different store"
                     )));
                 }
                 fs::rename(path.join(name), unfinished.join(name))?;

@@ -147,11 +147,11 @@ impl World {
         match ended {
             Err(End::Violated(why)) => return Err(why),
             Err(End::Failed(error)) if is_clean => {
-                return Err(format!("the log failed although no fault was injected: {error}"));
+                return Err(format!("unexpected error with no fault injected: {error}"));
             }
             Ok(()) if is_clean && !faults.is_full && state.sled != self.model.values => {
                 return Err(
-                    "after a clean shutdown, the values in sled differ from those in the log"
+                    "after a clean shutdown, the sled database does not match the write-ahead log"
                         .to_owned(),
                 );
             }
@@ -169,12 +169,15 @@ impl World {
         let values = self.machine.state().sled.clone().into_iter().collect();
         let found = journal::read(Box::new(self.machine.clone()), values, FINGERPRINT)?;
         let decoded = log_codec::read(&found.values, FINGERPRINT, self.model.mark);
-        let DecodedLog { encoder, torn, left, lost, .. } = decoded
-            .map_err(|fault| End::Violated(format!("acknowledged data was lost: {fault:?}")))?;
+        let DecodedLog { encoder, torn, left, lost, .. } = decoded.map_err(|fault| {
+            let what = match fault {
+                log_codec::Fault::Damaged(what) => what,
+                log_codec::Fault::Newer(version) => format!("unknown format version {version}"),
+            };
+            End::Violated(format!("acknowledged data was lost: {what}"))
+        })?;
         if !lost.is_empty() {
-            return Err(End::Violated(format!(
-                "acknowledged log values were lost at positions {lost:?}"
-            )));
+            return Err(End::Violated(format!("acknowledged log records {lost:?} were lost")));
         }
         self.model.compare(&found.values, encoder.mark()).map_err(End::Violated)?;
         Ok((found.open(Box::new(self.machine.clone()), torn, left)?, encoder))
@@ -202,7 +205,7 @@ impl World {
             if self.rng.u8(..4) == 0 {
                 self.machine.schedule();
                 journal.check()?;
-                self.check_failure("the idle write-ahead log reported no error")?;
+                self.check_failure("the write-ahead log's health check unexpectedly passed")?;
             }
         }
         Ok(())
@@ -269,7 +272,7 @@ impl Model {
         let found: BTreeMap<_, _> = found.iter().map(|(number, value)| (number, value)).collect();
         match self.values.iter().find(|(number, value)| found.get(number) != Some(value)) {
             Some((number, _)) => {
-                Err(format!("the acknowledged log value at position {number} was lost or changed"))
+                Err(format!("acknowledged log record {number} was lost or changed"))
             }
             None => Ok(()),
         }

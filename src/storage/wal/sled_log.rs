@@ -87,7 +87,8 @@ fn explain(folder: &Path, text: &str) -> String {
     match system_error(text) {
         Some(error) => verdict::line(folder, &error),
         None => format!(
-            "{}: sled: {text}; shutting down because writes can no longer be made durable",
+            "{}: storage engine error: {text}; shutting down because writes can no longer be made \
+             durable",
             folder.display()
         ),
     }
@@ -125,7 +126,7 @@ impl SledLog {
         *OPEN.lock().unwrap_or_else(PoisonError::into_inner) = Some(folder.to_owned());
         // The first write walks a tree that may be damaged, so it may panic.
         catch_panic(|| log.check_hook()).unwrap_or_else(|message| {
-            Err(open_error(folder, "sled panicked on the first write", &message))
+            Err(open_error(folder, "the storage engine panicked on the first write", &message))
         })?;
         // A power cut must not take the names of the files that sled has just created.
         sync::folder(folder).map_err(io)?;
@@ -169,7 +170,11 @@ impl SledLog {
             pairs.collect()
         };
         catch_panic(read).unwrap_or_else(|message| {
-            Err(open_error(&self.folder, "sled panicked while reading the log", &message))
+            Err(open_error(
+                &self.folder,
+                "the storage engine panicked while reading the log",
+                &message,
+            ))
         })
     }
 
@@ -201,8 +206,8 @@ impl SledLog {
         if self.registration.syncs() > before {
             return Ok(());
         }
-        let reason =
-            "a sled flush did not call fdatasync, so this build cannot make writes durable";
+        let reason = "the storage engine did not call fdatasync when flushing, so this build \
+            cannot make writes durable";
         Err(Error::io(&self.folder, io::Error::other(reason)))
     }
 
@@ -221,7 +226,8 @@ fn from_sled(folder: &Path, error: sled::Error) -> Error {
     match error {
         sled::Error::Io(error) => Error::io(folder, error),
         sled::Error::Corruption { at, .. } => {
-            Error::damaged(folder, format!("sled found corruption at {at:?}"))
+            let at = at.map(|at| format!(" at disk pointer {at}")).unwrap_or_default();
+            Error::damaged(folder, format!("the storage engine found invalid data{at}"))
         }
         sled::Error::CollectionNotFound(_)
         | sled::Error::Unsupported(_)
@@ -250,9 +256,8 @@ fn external_cause(message: &str) -> Option<io::Error> {
     }
     if message.contains("IO thread unexpectedly panicked") {
         let why = format!(
-            "cannot read this write-ahead log because an earlier failure on a different store \
-             disabled the sled storage engine in this process. Since {sound}, check this store \
-             separately"
+            "cannot read the log because the storage engine crashed on a different store; check \
+             this store separately ({sound})"
         );
         return Some(io::Error::other(why));
     }
@@ -270,7 +275,7 @@ fn open_with_retry(folder: &Path) -> Result<sled::Db, Error> {
     loop {
         let opened = catch_panic(|| config.open());
         match opened.map_err(|message| {
-            open_error(folder, "sled panicked while opening the log", &message)
+            open_error(folder, "the storage engine panicked while opening the log", &message)
         })? {
             Ok(db) => return Ok(db),
             Err(error) if is_lock(&error) && Instant::now() < until => {
@@ -324,8 +329,7 @@ fn refuse_blobs(folder: &Path) -> Result<(), Error> {
     match entries.next() {
         Some(_) => Err(Error::damaged(
             &blobs,
-            "the sled storage engine has written values to blob files outside the log file; those \
-             files are never fsynced, so the values may not be durable",
+            "found unexpected blob files, whose contents may not be durable",
         )),
         None => Ok(()),
     }
@@ -443,10 +447,13 @@ mod tests {
         let full = "hit error while writing iobuf with lsn 7: Io(Os { code: 28, kind: StorageFull, \
                     message: \"No space left on device\" })";
         let message = explain(folder, full);
-        assert!(message.starts_with("/s/log: the disk is full (No space left"), "{message}");
+        assert!(message.starts_with("/s/log: the disk is full: No space left"), "{message}");
         assert!(message.contains("Free some space"), "{message}");
         let message = explain(folder, "something else");
-        assert!(message.starts_with("/s/log: sled: something else; shutting down"), "{message}");
+        assert!(
+            message.starts_with("/s/log: storage engine error: something else; shutting down"),
+            "{message}"
+        );
     }
 
     #[test]

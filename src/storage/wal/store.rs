@@ -470,8 +470,8 @@ fn log_losses(store: &Path, lost: &[Range<u64>], cut: u64) {
         tracing::warn!(
             target: LOG_TARGET,
             store = %store.display(),
-            "values {}..{} of the write-ahead log are corrupted. The affected slots are already \
-             decided, so this node must fetch those slots from another member",
+            "records {}..{} of the write-ahead log are corrupted; the affected slots are already \
+             decided and must be fetched from another member",
             values.start,
             values.end
         );

@@ -196,10 +196,7 @@ impl Tail {
         read.map_err(|error| Error::io(&self.path, error))?;
         // The value was synced, so this is damage. The caller must not copy it to sled.
         if crc32fast::hash(&value) != place.checksum {
-            return Err(Error::damaged(
-                &self.path,
-                "checksum mismatch: the file has changed since it was written",
-            ));
+            return Err(Error::damaged(&self.path, "checksum mismatch"));
         }
         Ok(value)
     }
@@ -276,10 +273,7 @@ pub(super) fn read(device: &dyn Device, from: Fill) -> Result<Vec<TailRecord>, E
     let content = match device.read_tail() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             // The file is durable before any signpost is written, so no crash explains this.
-            return Err(Error::damaged(
-                path,
-                "this file, which holds the newest commits, is missing",
-            ));
+            return Err(Error::damaged(path, "this write-ahead log file is missing"));
         }
         content => content.map_err(|error| Error::io(path, error))?,
     };

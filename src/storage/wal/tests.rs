@@ -168,14 +168,14 @@ fn above_the_blob_limit_sled_writes_beside_its_log_and_that_is_refused() {
     log.append(1, &[vec![1; SEGMENT_BYTES / 4 + 1]]).expect("written");
     assert!(count() > 0, "above it");
     drop(log);
-    assert!(case.damage().contains("outside the log"));
+    assert!(case.damage().contains("unexpected blob files"));
 }
 
 #[test]
 fn a_missing_beginning_is_refused() {
     let case = TestStore::with(&slots(0..6));
     case.log().change(gone(0..2)).expect("removed");
-    assert_eq!(case.damage(), "log values 0..2 are missing");
+    assert_eq!(case.damage(), "log records 0..2 are missing");
 }
 
 /// Fails without the high-water file: a lost tail would not be detected.
@@ -215,7 +215,7 @@ fn a_lost_promise_is_refused_however_long_the_log_is() {
     let high = TestStore::with(&[vec![Record::Promised(ballot(9, 1))]]);
     let low = TestStore::with(&slots(0..5));
     fs::copy(high.file("high-water"), low.file("high-water")).expect("copied");
-    assert_eq!(low.damage(), "the log is missing a promise that this node has already sent");
+    assert_eq!(low.damage(), "the log is missing a Paxos promise that this node has already sent");
 }
 
 /// Fails if a commit with a promise returns before the high-water file covers the promise.
@@ -240,9 +240,9 @@ fn a_high_water_file_that_is_gone_blank_or_spoilt_is_refused() {
     for at in [0, 4096] {
         flip(&spoilt.file("high-water"), at, 3);
     }
-    assert_eq!(spoilt.damage(), "neither copy of the log's end position in this file is intact");
+    assert_eq!(spoilt.damage(), "cannot read the log's end position from this file");
     fs::write(&water, []).expect("emptied");
-    assert_eq!(case.damage(), "this file should record where the log ends, but is blank");
+    assert_eq!(case.damage(), "the file is blank (expected the log's end position)");
     fs::remove_file(&water).expect("removed");
     assert_eq!(case.damage(), "the file `high-water` or `log/db` is missing");
 }
@@ -262,7 +262,7 @@ fn another_nodes_log_is_refused() {
     theirs.commit(&slots(0..3));
     fs::remove_dir_all(ours.file("log")).expect("removed");
     copy_folder(&theirs.file("log"), &ours.file("log"));
-    assert_eq!(ours.damage(), "log value 0 belongs to a different store");
+    assert_eq!(ours.damage(), "log record 0 belongs to a different store");
 }
 
 #[test]

@@ -98,7 +98,7 @@ pub(super) async fn fill(
         cursor = page.cursor();
     }
     Err(Code::Unavailable.with(
-        "the read was repeatedly interrupted because the retention policy removed old events; \
+        "the retention policy removed events while they were being read; \
          retry the request",
     ))
 }

@@ -37,8 +37,8 @@ pub(in super::super) struct ReadParams {
     /// stream starts at the end.
     #[param(value_type = Option<u64>)]
     from: Option<Position>,
-    /// The log ID, copied from the `log` field of the response that provided `from`. If set, the
-    /// request is rejected when the cluster has a different log, such as after a restore.
+    /// The log ID (`log`) from the previous response. If set, the request fails if the cluster's
+    /// log ID has changed, for example after a restore from backup.
     #[param(value_type = Option<String>, pattern = "^([0-9a-f]{6})+$")]
     log: Option<LogName>,
     /// Start with the last N events. Cannot be combined with `from`.
@@ -76,8 +76,8 @@ struct Events {
     events: Vec<Event>,
     /// The topic deletions within this page's slot range.
     deleted: Vec<Deletion>,
-    /// Whether retention has removed the oldest events of any of these topics. Omitted if the node
-    /// that served the read runs release 0.4.0.
+    /// True if the retention policy has removed old events from any requested topic. Not reported
+    /// by nodes running version 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     truncated: Option<bool>,
     /// Pass this value as `from` to get the next page or to start a stream.

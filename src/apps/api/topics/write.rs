@@ -51,7 +51,8 @@ pub(in super::super) struct AppendParams {
     /// The producer's sequence number for this event. Starts at 1 and must not have gaps.
     #[param(minimum = 1)]
     seq: Option<u64>,
-    /// If true, retention does not remove the event while it is the topic's latest event.
+    /// If true, the event is exempt from the retention policy until a newer event is appended to
+    /// the topic.
     keep: Option<bool>,
 }
 
@@ -80,7 +81,7 @@ pub(in super::super) struct Conditions {
 /// Append an event
 ///
 /// The body is any JSON value, or plain text. If the content type is missing or is
-/// `application/x-www-form-urlencoded`, the body is treated as JSON if it parses as JSON. The first
+/// `application/x-www-form-urlencoded`, the format is detected automatically. The first
 /// event creates the topic.
 #[utoipa::path(
     post, path = "/v1/topics/{names}/events", operation_id = "append_event",

@@ -183,7 +183,7 @@ impl Repair for DiskArchive {
         if is_written {
             tracing::warn!(
                 target: LOG_TARGET,
-                "{}. This node has repaired slots {}..{} of its history; check the disk",
+                "{}; repaired slots {}..{} automatically. Check the disk for errors",
                 damage.what, damage.from.end, damage.to.end
             );
         }

@@ -75,7 +75,7 @@ fn what_may_be_a_vote_is_refused() {
     let far = damaged(&commits, &[7]).damage();
     assert_eq!(
         far,
-        "log value 7 has an invalid checksum; the lost data may include votes for slots 20..37"
+        "log record 7 has an invalid checksum; the lost data may include votes for slots 20..37"
     );
 }
 
@@ -94,8 +94,8 @@ fn the_loss_of_an_irreplaceable_record_is_refused() {
         let what = damaged(&commits, &[5]).damage();
         assert_eq!(
             what,
-            "log value 5 has an invalid checksum; the lost data included a record that no other \
-             member can supply"
+            "log record 5 has an invalid checksum; the lost data cannot be recovered from other \
+             members"
         );
     }
     let mut commits = decided(0..20);
@@ -209,7 +209,7 @@ fn a_gap_in_the_numbers_is_refused_with_its_place() {
     let case = TestStore::with(&slots(0..6));
     case.log().change(gone(3..4)).expect("removed");
     assert!(case.damage().starts_with(
-        "log value 3 is missing (the next value is 4); the lost data may include votes"
+        "log record 3 is missing (found record 4 instead); the lost data may include votes"
     ));
 }
 
@@ -223,7 +223,7 @@ fn swapped_values_are_refused() {
     log.append(4, &[values[2].1.to_vec()]).expect("written");
     drop(log);
     assert!(case.damage().starts_with(
-        "log value 2 is misplaced (it was written as value 4); the lost data may include votes"
+        "log record 2 has the wrong sequence number (4); the lost data may include votes"
     ));
 }
 
@@ -237,6 +237,6 @@ fn a_value_that_fails_its_checksum_is_refused_with_its_place() {
     drop(log);
     assert!(
         case.damage()
-            .starts_with("log value 3 has an invalid checksum; the lost data may include votes")
+            .starts_with("log record 3 has an invalid checksum; the lost data may include votes")
     );
 }
