@@ -59,7 +59,7 @@ pub enum Error {
     #[error(
         "{}: the configuration lists members {listed}, but this store {evidence}. To avoid \
          split-brain, start the node with its original member list. To change the membership, use \
-         `indelible join` or `indelible remove`",
+         the `join` and `remove` commands",
         path.display()
     )]
     OtherMembers {
