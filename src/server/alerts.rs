@@ -149,7 +149,7 @@ impl AlertWatch {
                 "restart the node, and check that the network is not dropping large packets (MTU)";
             add(
                 "WritesStuck",
-                format!("node {node} is leading, but no requests are being decided: {remedy}"),
+                format!("node {node} is the leader but is not committing any requests: {remedy}"),
             );
         }
         for (peer, _) in self.unlinked.iter().filter(|(_, at)| now > **at + RECONNECT_TIME_MAX) {
@@ -162,8 +162,7 @@ impl AlertWatch {
             add("LeaderUnstable", format!("elections are happening frequently: {remedy}"));
         }
         if self.differed_at.is_some_and(|at| now < at + EVENT_MEMORY) {
-            let remedy = "check the node's log to find out which member, and see \
-                          docs/troubleshooting.md";
+            let remedy = "check the reporting node's log for details (see docs/troubleshooting.md)";
             add(
                 "StateDiffers",
                 format!("node {node} detected that a member's state has diverged: {remedy}"),
@@ -178,16 +177,15 @@ impl AlertWatch {
             add(
                 "StoreReplaced",
                 format!(
-                    "node {node} recently lost its store and replaced it with a new one: {remedy}"
+                    "node {node} recently lost its data and started with a new store: {remedy}"
                 ),
             );
         }
         if self.folder.as_ref().is_some_and(|it| it.join(SET_ASIDE).symlink_metadata().is_ok()) {
             let state =
-                format!("node {node} still has a previous store in the subdirectory {SET_ASIDE}");
-            let remedy = "move that subdirectory elsewhere once the node is voting; \
-                          --replace-lost cannot replace the store again while the subdirectory \
-                          exists";
+                format!("node {node} still has an old store in the `{SET_ASIDE}` subdirectory");
+            let remedy = "move it elsewhere once the node can vote. Until it is moved, \
+                          --replace-lost will not work again";
             add("StoreSetAside", format!("{state}: {remedy}"));
         }
         alerts
@@ -211,12 +209,12 @@ pub(super) fn of_node(node: &ServerNode) -> Vec<Alert> {
         );
     }
     if node.is_repairing() {
-        let remedy = "the node is recovering the lost log slots automatically, but check its disk";
-        add("StoreDamaged", format!("node {id} lost slots because a file is corrupted: {remedy}"));
+        let remedy = "automatic recovery is in progress; check the disk";
+        add("StoreDamaged", format!("node {id} lost log entries to file corruption: {remedy}"));
     }
     if node.executor().is_stalled() {
         let cause = format!(
-            "the truncation command in slot {} depends on a corrupted part of the history",
+            "corrupted history is blocking the truncation command in slot {}",
             node.applied()
         );
         let remedy = "see \"Corrupted history\" in docs/troubleshooting.md";
@@ -259,9 +257,7 @@ pub(super) fn of_connections(shared: &Shared) -> Vec<Alert> {
         let remedy = "fix the file named in the node's log";
         add(
             "CertificateReloadFailed",
-            format!(
-                "{refusal} and is still using the previous certificate and permissions: {remedy}"
-            ),
+            format!("{refusal} and is still using the previous ones: {remedy}"),
         );
     }
     alerts

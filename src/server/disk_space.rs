@@ -88,8 +88,8 @@ impl SpaceWatch {
             tracing::warn!(
                 target: LOG_TARGET,
                 "{store}: the disk is almost full: {free} {unit} free, below the minimum of {} \
-                 {unit}. Free up space, or this node may exit. This warning clears at {} {unit} \
-                 free",
+                 {unit}. This node may exit if the disk fills up. Increase free space to at least \
+                 {} {unit}",
                 now.minimum / unit_size,
                 now.mark().div_ceil(unit_size)
             );
@@ -110,8 +110,8 @@ impl SpaceWatch {
             if !std::mem::replace(&mut self.is_missing_logged, true) {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "ballast file {path} is missing, so the store has no reserved space to release \
-                     if the disk fills up. The file will be recreated when {} MiB are free",
+                    "ballast file {path} is missing, so no disk space is reserved for \
+                     emergencies. The file will be recreated when {} MiB are free",
                     needed.div_ceil(1 << 20)
                 );
             }

@@ -426,8 +426,9 @@ pub enum FromNode {
 pub(crate) fn lost(Range { start, end }: &Range<Slot>) -> String {
     if start == end {
         return format!(
-            "this member has lost the history from slot {start} onward, but another member has \
-             more of it: make that member the leader with `indelible handover`, and read again"
+            "this member has lost the history from slot {start} onward, but another member has a \
+             more complete copy: make that member the leader with `indelible handover`, then \
+             retry"
         );
     }
     format!(

@@ -44,8 +44,8 @@ impl ClockStatus {
         let reference = self.offsets_ms.iter().find(|(_, offset_ms)| *offset_ms == 0);
         Some(match reference.filter(|_| !self.is_agreed) {
             Some((other, _)) => format!(
-                "{clock} the clock of node {0}, and no majority of the clocks agree: check both \
-                 clocks. The cluster is using the time of node {0}",
+                "{clock} the clock of node {0}, and there is no majority to tell which is right: \
+                 check both clocks. The cluster is using the time of node {0}",
                 other.0
             ),
             None => format!(

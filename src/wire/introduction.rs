@@ -174,11 +174,10 @@ impl Introduction {
     pub fn conflict(&self, mine: &Introduction) -> Option<String> {
         if self.restored != mine.restored {
             return Some(format!(
-                "the other node {}, but this node {}, so they would decide the same slots twice. \
-                 Do not delete any store. If a majority of the members is working, recover the \
-                 mismatched member with `indelible replace ID -f FILE --store DIR`. If the cluster \
-                 has never run (and only then), recreate that member's store from the same backup \
-                 and first slot as the others",
+                "the other node {}, but this node {}, so their logs would conflict. Do not delete \
+                 any store. If the cluster has a quorum, recover the mismatched member with \
+                 `indelible replace ID -f FILE --store DIR`. Only if the cluster has never run, \
+                 recreate that member's store from the same backup and first slot as the others",
                 beginning(self.restored),
                 beginning(mine.restored)
             ));

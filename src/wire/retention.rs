@@ -67,10 +67,9 @@ impl RetentionHold {
             None => format!("retention will ignore a clock jump for another {left}"),
         };
         format!(
-            "{waits}: the cluster's clock jumped forward (log time advanced by {step} more than \
-             the members' monotonic clocks). If the system clocks were wrong, correct them and run \
-             `indelible clock -f FILE --set-back`. If that much time really passed, run {RESUME} \
-             to end the delay"
+            "{waits}: the cluster's clock jumped forward by {step}. If the system clocks were \
+             wrong, correct them and run `indelible clock -f FILE --set-back`. If that much time \
+             really passed, run {RESUME} to end the delay"
         )
     }
 }

@@ -227,12 +227,10 @@ fn without_pair(folder: &Path) -> Error {
     let mut good: Vec<String> = good.map(|folder| folder.display().to_string()).collect();
     good.sort();
     let way = match good.len() {
-        0 => "node.crt, client.crt or tls.crt is missing (see docs/security.md)".to_owned(),
+        0 => "expected a directory with node.crt, client.crt or tls.crt (see docs/security.md)"
+            .to_owned(),
         1..=SHOWN_MAX => format!("use {}", good.join(" or ")),
-        _ => format!(
-            "use a directory that contains a certificate, such as {}",
-            good[..SHOWN_MAX].join(" or ")
-        ),
+        _ => format!("use a certificate directory such as {}", good[..SHOWN_MAX].join(" or ")),
     };
     Error::Missing(format!("{} {what}: {way}", folder.display()))
 }

@@ -15,7 +15,7 @@ use crate::wire::reason::{Reason, readable};
 
 const KEYS: &str = "use ECDSA with P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits";
 
-const SIGNATURES: &str = "have the certificate signed with ECDSA (SHA-256 or SHA-384), Ed25519, or \
+const SIGNATURES: &str = "reissue the certificate using ECDSA (SHA-256 or SHA-384), Ed25519, or \
                           RSA (SHA-256 or stronger)";
 
 /// Describes what is wrong with the certificate of either end.
@@ -49,7 +49,7 @@ pub(super) fn fault(error: &Error) -> String {
         CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             invalid(&format!("the issuing CA uses a key algorithm that is not supported: {KEYS}"))
         }
-        CertificateError::BadEncoding => invalid("it is not valid X.509"),
+        CertificateError::BadEncoding => invalid("malformed X.509 encoding"),
         CertificateError::Other(rule) => invalid(&format!(
             "X.509 validation failed ({rule}): check the certificate with `openssl verify`"
         )),

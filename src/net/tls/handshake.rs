@@ -218,8 +218,8 @@ fn failed(error: io::Error, folder: &Path) -> Failed {
         Some(error) => Failed::Distrusted(fault(error)),
         None if is_closed(&error) => Failed::Io(io::Error::new(
             error.kind(),
-            "the node closed the connection during the TLS handshake (it is busy, has stopped, or \
-             runs an older release and has no certificate)",
+            "the node closed the connection during the TLS handshake; it may be busy, stopped, or \
+             running an older release without a certificate",
         )),
         None => Failed::Io(error),
     }

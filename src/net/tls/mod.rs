@@ -129,8 +129,8 @@ impl State {
                     format!("assign a new tls_name and certificate to node {id}")
                 }
                 _ => format!(
-                    "use the certificate directory of node {id}, which you can create with \
-                     `indelible certs node {id} -f FILE`"
+                    "use this node's own certificate directory, or create one with `indelible \
+                     certs node {id} -f FILE`"
                 ),
             };
             wrong(folder, &format!("{}: {remedy}", readable(&reason)))

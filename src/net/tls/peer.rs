@@ -88,10 +88,8 @@ impl Peer {
     fn check_again(&mut self) -> Result<(), String> {
         let state = Arc::clone(&self.state.borrow_and_update());
         if state.identify(&self.certificate, self.claim, self.since)? != self.node {
-            return Err(
-                "the certificate presented on this connection no longer identifies the same member"
-                    .to_owned(),
-            );
+            return Err("after a TLS reload, the peer's certificate no longer matches its node ID"
+                .to_owned());
         }
         let was_admin = std::mem::replace(&mut self.is_admin, state.is_admin(&self.certificate));
         if self.claim.is_none() && was_admin && !self.is_admin {

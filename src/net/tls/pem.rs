@@ -81,8 +81,8 @@ fn content(path: &Path) -> Result<Vec<u8>, Error> {
         match error.kind() {
             ErrorKind::NotFound => Error::Missing(line),
             ErrorKind::PermissionDenied => Error::Wrong(format!(
-                "{line}. Copy the directory, and make this user the owner of the copy: see \
-                 docs/security.md"
+                "{line}. Use a copy of the certificate directory that is owned by the current \
+                 user (see docs/security.md)"
             )),
             _ => Error::Wrong(line),
         }
@@ -149,8 +149,7 @@ fn blocks(text: &str) -> Vec<Block<'_>> {
 fn describe(content: &[u8], blocks: &[Block<'_>], command: &str) -> String {
     /// The first byte of every structure in DER.
     const SEQUENCE: u8 = 0x30;
-    let convert =
-        |flags| format!("convert the file with `openssl {command}{flags} -in FILE -out NEW`");
+    let convert = |flags| format!("convert it with `openssl {command}{flags} -in FILE -out NEW`");
     match (blocks.first().map(|block| block.label), content) {
         (Some("PKCS7"), _) => {
             "the file is a PKCS #7 bundle: unpack it with `openssl pkcs7 -print_certs`".to_owned()
@@ -159,7 +158,7 @@ fn describe(content: &[u8], blocks: &[Block<'_>], command: &str) -> String {
             format!("the file is in an OpenSSL-specific format: {}", convert(""))
         }
         (Some(label), _) => {
-            format!("the file's first PEM block has the label {:?}", &label[..label.len().min(40)])
+            format!("found a PEM block of type {:?}", &label[..label.len().min(40)])
         }
         (None, []) => "the file is empty".to_owned(),
         (None, [SEQUENCE, ..]) if !content.is_ascii() => format!(

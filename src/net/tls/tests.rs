@@ -101,7 +101,7 @@ fn a_wrong_folder_is_refused_with_the_reason() {
         let read = Tls::read(Mode::Require, folder.path(), &cluster(), None);
         read.expect_err("refused").to_string()
     };
-    assert!(read().contains("node.crt, client.crt or tls.crt is missing"), "{}", read());
+    assert!(read().contains("with node.crt, client.crt or tls.crt"), "{}", read());
     let (ours, other) = (authority(), authority());
     let ends = SystemTime::now() + DAY;
     let [one, two] = [(); 2].map(|()| ours.sign("a", Owner::Client, ends).expect("a pair"));
@@ -119,7 +119,7 @@ fn a_wrong_folder_is_refused_with_the_reason() {
     write(folder.path(), trusted, &of_another, &of_another);
     let tls = Tls::read(Mode::Require, folder.path(), &cluster(), None).expect("a certificate");
     let why = tls.check_own(NodeId(0)).expect_err("another node").to_string();
-    assert!(why.contains("not for node-0.room: use the certificate directory of node 0"), "{why}");
+    assert!(why.contains("not for node-0.room: use this node's own certificate"), "{why}");
 }
 
 /// Fails if the error for a wrong folder does not suggest the correct folder nearby.

@@ -119,7 +119,7 @@ impl RequestHandler {
             }
             ToNode::Subscribe { from } => Action::Subscribe(from, PageFilter::Filtered),
             ToNode::SubscribeRaw { from } => {
-                match self.must_be_admin_to("read the archive including hidden messages") {
+                match self.must_be_admin_to("read the unfiltered history") {
                     Ok(()) => Action::Subscribe(from, PageFilter::Raw),
                     Err(why) => Action::Answer(FromNode::Done { id: 0, result: Err(why) }),
                 }
@@ -140,7 +140,7 @@ impl RequestHandler {
                 Action::Answer(FromNode::Clocks { id, status })
             }
             ToNode::SetTimeBack { id } => {
-                let result = match self.must_be_admin_to("set log time back") {
+                let result = match self.must_be_admin_to("set the cluster's clock back") {
                     Ok(()) => jobs.call(bytes, |node| node.set_time_back()).await?,
                     Err(why) => Err(why),
                 };

@@ -304,7 +304,7 @@ pub(in crate::server) async fn ask_for_vote(shared: Shared, cluster: Cluster) {
                 if logged.as_ref() != Some(&error) {
                     tracing::info!(
                         target: LOG_TARGET,
-                        "this learner has not been promoted to a voting member yet: {error}"
+                        "waiting for promotion to voting member; the last attempt failed: {error}"
                     );
                 }
                 logged = Some(error);

@@ -170,13 +170,12 @@ fn log(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     let damage = stats.damage;
     page.gauge(
         "indelible_history_damaged",
-        "Number of corrupted parts of the history that this node will repair when it obtains an \
-         intact copy.",
+        "Number of corrupted history ranges awaiting repair from an intact copy.",
         damage.waiting,
     )?;
     page.gauge(
         "indelible_history_lost",
-        "Number of corrupted parts of the history for which no intact copy exists.",
+        "Number of corrupted history ranges for which no intact copy exists.",
         damage.lost,
     )?;
     page.counter(
@@ -237,7 +236,11 @@ fn requests(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     )?;
     if let Some(versions) = stats.service_versions {
         let (active, newest) = (u64::from(versions.active), u64::from(versions.newest));
-        page.gauge("indelible_service_version", "Active version of the service.", active)?;
+        page.gauge(
+            "indelible_service_version",
+            "Version of the replicated service (state machine) that is active in the cluster.",
+            active,
+        )?;
         page.gauge(
             "indelible_service_version_newest",
             "Newest service version that this binary supports.",
@@ -325,13 +328,12 @@ fn clocks(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     let offset_ms = clocks.and_then(|it| it.offset_ms(stats.status.node)).unwrap_or(0);
     page.gauge(
         "indelible_clock_offset_seconds",
-        "Seconds by which this node's clock is ahead of the majority of the members' clocks.",
+        "Offset of this node's clock from the majority of members, in seconds (positive if ahead).",
         offset_ms as f64 / 1000.0,
     )?;
     page.gauge(
         "indelible_log_time_ahead_seconds",
-        "Seconds by which the cluster's clock (log time) is ahead of the majority of the members' \
-         clocks.",
+        "How far log timestamps are ahead of the system time on a majority of members, in seconds.",
         clocks.map_or(0, |it| it.log_ahead_ms) as f64 / 1000.0,
     )?;
     let (is_suspended, step_ms) = match stats.retention_hold {
@@ -341,8 +343,8 @@ fn clocks(page: &mut MetricsPage<'_>, stats: &Stats) -> fmt::Result {
     };
     page.gauge(
         "indelible_retention_waiting_step_seconds",
-        "Seconds by which the cluster's clock (log time) has jumped forward. For now, retention \
-         ignores this jump when it calculates the age of the history.",
+        "Size of the forward clock jump that age-based retention is temporarily ignoring, in \
+         seconds.",
         step_ms as f64 / 1000.0,
     )?;
     let help = "1 if the retention policy is suspended after a restore.";

@@ -325,10 +325,7 @@ impl LogFile {
         let damaged = length(&self.file).map_err(failed)?.saturating_sub(from);
         let saved = match damaged_part::save_copy(&self.file, &self.path, from) {
             Ok((copy, bytes)) => {
-                format!(
-                    "copied {bytes} bytes of the file's previous contents to {}",
-                    copy.display()
-                )
+                format!("copied {bytes} bytes of the old contents to {}", copy.display())
             }
             // The file might belong to somebody else, so never truncate it without a copy.
             Err(error) if self.lost_start == Some(LostStart::Fragment) => {
@@ -338,13 +335,13 @@ impl LogFile {
                 );
                 return Err(failed(io::Error::other(why)));
             }
-            Err(error) => format!("could not save a copy of the file's previous contents: {error}"),
+            Err(error) => format!("could not back up the old contents: {error}"),
         };
         self.file.set_len(from).map_err(failed)?;
         tracing::warn!(
             target: LOG_TARGET,
-            "log file {} is corrupted, possibly by a power failure or a bit flip. Rewriting \
-             {damaged} bytes, starting at offset {from}, with data from the store; {saved}",
+            "log file {} is corrupted, possibly by a power failure or a bit flip. Regenerating \
+             {damaged} bytes at offset {from}; {saved}",
             self.path.display()
         );
         (self.held, self.torn, self.lost_start) = (None, None, None);

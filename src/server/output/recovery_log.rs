@@ -82,9 +82,9 @@ impl RecoveryLog {
             (self.founding_due, self.logged) = (None, None);
             tracing::warn!(
                 target: LOG_TARGET,
-                "all members responded and formed a NEW cluster; this node can now vote. Configure \
-                 the cluster ID on every node, so that nodes with empty volumes never form a \
-                 second cluster (see docs/running.md)"
+                "all members responded and formed a NEW cluster; this node can now vote. \
+                 Configure the cluster ID on every node to prevent nodes that lose their data \
+                 from forming a second cluster (see docs/running.md)"
             );
         }
         self.is_learner = config.is_learner(config.node);
@@ -159,10 +159,10 @@ impl RecoveryLog {
         let awaited: Vec<String> = awaited.iter().map(|peer| place(*peer, book)).collect();
         tracing::warn!(
             target: LOG_TARGET,
-            "this store is new and cannot vote until all other members have responded; waiting for \
-             {}. Start any that are not running. If this member already had a store, stop the node \
-             and restart it on that store. If that store is lost, or the cluster has run without \
-             this member, run `indelible replace {} -f FILE --store DIR`",
+            "this node has a new store and cannot vote until all other members have responded; \
+             waiting for {}. Start any that are not running. If this node has run before, restart \
+             it with its original data directory. If that data is lost, or the cluster has run \
+             without this node, run `indelible replace {} -f FILE --store DIR`",
             awaited.join(", "),
             own.0
         );
@@ -186,12 +186,12 @@ impl RecoveryLog {
             let (since, decided) = (config.since(), node.replica().decided());
             let comes = fetching(node);
             return format!(
-                "catching up as a learner (added at slot {since}): {comes}. This node already has \
-                 every slot before slot {decided}"
+                "catching up as a learner (added at slot {since}): {comes}; reached slot \
+                 {decided} so far"
             );
         }
         let needed = config.recovery_quorum();
-        let no_vote = "this store replaces a lost store, so this node cannot vote yet";
+        let no_vote = "this node is recovering from data loss and cannot vote yet";
         let has = match self.responders.len() {
             0 => "none has responded yet".to_owned(),
             1 => format!("{} has responded", names(&self.responders)),
@@ -211,15 +211,12 @@ impl RecoveryLog {
                 false => String::new(),
             };
             return format!(
-                "{no_vote}. The node needs responses from {needed} voting members, and {has}; \
-                 waiting for {any}{rest}{cause}"
+                "{no_vote}. It needs responses from {needed} voting members ({has}); waiting for \
+                 {any}{rest}{cause}"
             );
         }
         let (decided, comes) = (node.replica().decided(), fetching(node));
-        format!(
-            "{no_vote}. Enough members have responded, and the node is {comes}. This node already \
-             has every slot before slot {decided}"
-        )
+        format!("{no_vote}. It is {comes} and has reached slot {decided}")
     }
 }
 
@@ -227,7 +224,7 @@ impl RecoveryLog {
 fn fetching(node: &ServerNode) -> String {
     match node.status().transfer {
         Some(it) => format!(
-            "receiving a snapshot from node {} ({} of {} archive entries so far)",
+            "receiving a snapshot from node {} ({} of {} archive entries)",
             it.from.0,
             it.done,
             it.done + it.to_come

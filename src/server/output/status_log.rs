@@ -139,10 +139,9 @@ impl StatusLog {
             tracing::warn!(
                 target: LOG_TARGET,
                 count,
-                "this node needs another snapshot: the slots after the previous snapshot were \
-                 removed from the sender's log before this node could fetch them. If this keeps \
-                 happening, raise --log-bytes on all members, upgrade the sender if it runs 0.4.0 \
-                 or earlier, or reduce the write rate"
+                "this node needs another snapshot: the sender truncated its log before this node \
+                 could catch up. If this keeps happening, raise --log-bytes on all members, \
+                 upgrade the sender if it runs 0.4.0 or earlier, or reduce the write rate"
             );
         }
     }
@@ -192,9 +191,9 @@ pub(crate) fn log_difference(difference: &Difference) {
             from = difference.from.0,
             to = difference.to.0,
             "the state of node {node} differs from that of a majority of the members \
-             ({difference}). This node is in the majority. Node {node} may return wrong results, \
-             and is expected to shut down automatically. If that node runs a different binary, the \
-             service's behavior may have changed without an increase in its version number"
+             ({difference}). This node is in the majority. Node {node} may return wrong results \
+             and should shut itself down. If it runs a different binary, check for a service \
+             change without a version bump"
         );
     }
 }

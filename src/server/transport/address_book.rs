@@ -424,8 +424,8 @@ impl AddressBook {
         if protocol >= TIME_CHECKS || !*self.needs_time_checks.borrow() {
             return Ok(());
         }
-        Err("the cluster uses time checks (log entries that protect retention from clock jumps), \
-             which releases before 0.5.0 do not support: upgrade the connecting node"
+        Err("the cluster uses clock jump detection, which releases before 0.5.0 do not support: \
+             upgrade the connecting node"
             .to_owned())
     }
 

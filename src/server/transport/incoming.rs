@@ -94,7 +94,7 @@ pub enum Refused {
     #[error("the remote side did not identify itself")]
     Silent,
     /// The caller sent data that is not our protocol.
-    #[error("the remote side is not using the Indelible protocol: {0}")]
+    #[error("protocol error: {0}")]
     Foreign(String),
     /// The caller was refused, for example as part of another cluster, and was sent the reason.
     #[error("{0}")]
@@ -354,8 +354,8 @@ async fn read_messages(
         if envelope.from != from || envelope.to != me.node {
             let (one, two) = (envelope.from, envelope.to);
             return Err(format!(
-                "received a misrouted message (sender {one}, recipient {two}) on the connection \
-                 from {from}"
+                "peer {from} sent a message with the wrong sender or recipient (from {one} to \
+                 {two})"
             ));
         }
         if !sink.take(Event::Message(envelope), bytes.len()).await {
@@ -384,7 +384,7 @@ fn validate(hello: &Hello, me: &Identity, book: &AddressBook) -> Result<(), Stri
     match &hello.caller {
         Caller::Client { .. } => Ok(()),
         Caller::Peer { to, .. } if *to != me.node => {
-            Err(format!("this is node {}, not node {}", me.node.0, to.0))
+            Err(format!("node ID mismatch: this is node {}, not node {}", me.node.0, to.0))
         }
         Caller::Peer { from, .. } if *from == me.node => {
             Err(format!("two processes are using node ID {}", from.0))
@@ -394,7 +394,7 @@ fn validate(hello: &Hello, me: &Identity, book: &AddressBook) -> Result<(), Stri
             Err(is_no_member(*from, me))
         }
         Caller::Peer { address, .. } if !is_address(address) => {
-            Err(format!("{address:?} is not HOST:PORT"))
+            Err(format!("invalid peer address: {address:?} is not HOST:PORT"))
         }
         Caller::Peer { .. } => book.check_member_release(hello.protocol),
     }

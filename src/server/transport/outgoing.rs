@@ -409,7 +409,10 @@ pub(crate) async fn dial(
         let (mut frames, greeting) = call(&peer, &hello, &book).await?;
         match greeting {
             Greeting::Welcome { node, .. } if node != peer.id => {
-                return Err(format!("the address belongs to node {}", node.0));
+                return Err(format!(
+                    "node ID mismatch: the peer's address belongs to node {}",
+                    node.0
+                ));
             }
             Greeting::Welcome { found, .. } if protocol < INTRODUCED => {
                 let conflict = Introduction::missing().conflict(&book.introduction());
@@ -485,7 +488,7 @@ pub(crate) async fn ask_for_introduction(
         Greeting::Refused(reason) if speaks_only(&reason).is_some() => Ok(Introduction::missing()),
         Greeting::Refused(reason) => Err(format!("{BY_PEER}{reason}")),
         Greeting::Welcome { .. } | Greeting::Replaced(_) => {
-            Err("the address belongs to a different node".to_owned())
+            Err("node ID mismatch: the peer's address belongs to a different node".to_owned())
         }
     }
 }

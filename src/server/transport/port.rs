@@ -70,7 +70,7 @@ impl Port {
             if self.sockets.iter().all(|(own, _)| own != address)
                 && let Ok(socket) = bind(*address)
             {
-                tracing::info!(target: LOG_TARGET, "listening on {address} for {name}");
+                tracing::info!(target: LOG_TARGET, "listening on {address} (resolved from {name})");
                 self.sockets.push((*address, socket));
             }
         }

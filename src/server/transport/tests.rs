@@ -263,7 +263,7 @@ async fn a_malformed_frame_ends_its_connection_with_a_reason() {
     let cases: [(Vec<u8>, &str); 4] = [
         (u32::MAX.to_be_bytes().to_vec(), "frame size too big"),
         (framed(&flipped), "checksum"),
-        (framed(&frame::seal(&forged)), "(sender n2, recipient n1) on the connection from n0"),
+        (framed(&frame::seal(&forged)), "wrong sender or recipient (from n2 to n1)"),
         (framed(b"abc"), "too short"),
     ];
     for (bytes, expected) in cases {

@@ -10,7 +10,8 @@ use super::{Reason, fields_of, fill, without_prefix};
 const TEXTS: &[(&str, &str)] = &[
     (
         Reason::UnknownAuthority.text(),
-        "the node's certificate is not signed by any CA in {file..}: get the new ca.crt",
+        "the node's certificate is not signed by any CA in {file..}: get the cluster's current \
+         ca.crt",
     ),
     (Reason::TlsRequired.text(), "this node requires TLS: pass --certs"),
     (
@@ -30,13 +31,13 @@ const TEXTS: &[(&str, &str)] = &[
          and clients need clientAuth",
     ),
     (Reason::PeerInvalid.text(), "the certificate is invalid: {fault..}"),
-    (Reason::OwnAbsent.text(), "the remote side requires a certificate"),
+    (Reason::OwnAbsent.text(), "a client certificate is required"),
     (
         Reason::OwnUnsigned.text(),
         "the local certificate is not signed by any CA that the remote side trusts",
     ),
     (Reason::OwnExpired.text(), "the local certificate has expired or is not valid yet"),
-    (Reason::OwnInvalid.text(), "the remote side rejected the local certificate: {alert..}"),
+    (Reason::OwnInvalid.text(), "the local certificate was not accepted: TLS alert {alert..}"),
     (Reason::Denied.text(), "{name} is denied access"),
     (
         Reason::NoTls.text(),

@@ -236,15 +236,15 @@ impl Check {
         let here = match dialled {
             Ok(probe) => format!("that address reaches node {}", probe.node().0),
             Err(_) if reason == Some(Reason::NotJoined) => {
-                "the address is reachable. It may be a loopback address, the other members may \
-                 resolve it to a different machine, or a firewall may be blocking them"
+                "the address is reachable, so check for a loopback address, a DNS mismatch or a \
+                 firewall"
                     .to_owned()
             }
             Err(error) => error.to_string(),
         };
         let cause = format!(
-            "{nodes} cannot reach this node at {address}: check --address and --listen. Result of \
-             a connection test from this machine: {here}"
+            "{nodes} cannot reach this node at {address}: check --address and --listen. When \
+             tested from this machine, {here}"
         );
         (cause, reason)
     }

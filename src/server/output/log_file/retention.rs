@@ -119,13 +119,13 @@ impl LogFile {
         });
         let place = match moved {
             Ok(copy) => format!("Moved the rest of the file to {}", copy.display()),
-            Err(error) => format!("The corrupted part could not be moved out of the file: {error}"),
+            Err(error) => format!("Failed to move the corrupted part to a separate file: {error}"),
         };
         tracing::warn!(
             target: LOG_TARGET,
-            "log file {} has corrupted bytes or a partially written line at offset {at}, possibly \
-             from a power failure. The affected lines cannot be rewritten because retention has \
-             removed their slots from the history. {place}",
+            "log file {} is corrupted or incomplete at offset {at}, possibly from a power \
+             failure. It cannot be repaired because retention has removed the original entries. \
+             {place}",
             self.path.display()
         );
     }
@@ -140,8 +140,8 @@ impl LogFile {
             fs::rename(&self.path, &old)?;
             tracing::warn!(
                 target: LOG_TARGET,
-                "renamed the log file (--log-file) to {} and started a new one. The old file ends \
-                 before slot {from}, but retention has removed the history before slot {first}",
+                "renamed the log file (--log-file) to {} and started a new one to avoid a gap: \
+                 retention removed slots {from}..{first} before they were written to the file",
                 old.display()
             );
             self.reopen().map_err(io::Error::other)?;

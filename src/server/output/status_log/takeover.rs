@@ -38,14 +38,14 @@ fn findings(takeover: &Takeover) -> Vec<String> {
     let mut lines = Vec::new();
     if !kept.is_empty() {
         lines.push(format!(
-            "the new leader took over {}: proposing the previously accepted commands again",
+            "the new leader took over {}: re-proposing the commands accepted before the election",
             slots(&kept)
         ));
     }
     if !takeover.noops.is_empty() {
         lines.push(format!(
-            "the new leader filled {} with a no-op: the promises reported no previously accepted \
-             command to preserve",
+            "the new leader filled {} with a no-op: the quorum reported no accepted command to \
+             recover",
             slots(&takeover.noops)
         ));
     }
