@@ -73,9 +73,8 @@ pub(super) struct ChatArgs {
     /// certificate, and only admins may use a different name
     #[arg(long, env = "INDELIBLE_NAME", default_value = ANONYMOUS)]
     name: String,
-    /// Log position (slot) at which to start printing. If the retention policy has already removed
-    /// this slot, `chat` reports the gap. In non-interactive mode, the gap is an error (exit status
-    /// 66) unless SLOT is 0
+    /// Log position (slot) at which to start printing. If retention has removed this slot, `chat`
+    /// prints a notice. In non-interactive mode, it exits with status 66 unless SLOT is 0
     #[arg(long, env = "INDELIBLE_FROM", default_value_t = 0, value_name = "SLOT")]
     from: u64,
     /// Print only the last LINES messages of the existing log, followed by new messages
@@ -138,8 +137,8 @@ pub(super) fn run(mut args: ChatArgs) -> Result<(), Failure> {
     args.runs_all = cluster.runs_all();
     if args.times && !args.runs_all {
         let line = format!(
-            "cluster \"{}\" does not record timestamps; omit --times. Only a cluster with service \
-             = \"all\" records them, and docs/chat.md explains how to migrate to one",
+            "cluster \"{}\" does not record timestamps. Omit --times, or migrate to a cluster with \
+             `service = \"all\"` (see docs/chat.md)",
             cluster.name
         );
         return Err(Failure::new(Status::Config, line));

@@ -90,13 +90,12 @@ fn for_argument(command: &Command, word: &str) -> Option<String> {
              DIR`"
         }
         "master" => {
-            "`master` runs a single script, such as a file containing `start 3 2`. To run several \
-             scripts, use `indelible grade DIR`"
+            "`master` runs a single script file. To run several scripts, use `indelible grade DIR`"
         }
         "sim" => "use --seed N to run a single seed",
         "replay" => {
-            "use --to FILE to choose the output file. To replay your own run, pass --replay FILE \
-             to `master`, `grade` or `local`"
+            "use --to FILE to choose the output file. To record a replay of your own cluster, pass \
+             --replay FILE to `master`, `grade` or `local`"
         }
         _ => return None,
     };

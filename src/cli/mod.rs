@@ -113,7 +113,7 @@ enum Command {
     Restore(admin::backup::RestoreArgs),
     #[command(about = "Send messages to the chat room, or print its log")]
     Chat(chat::ChatArgs),
-    #[command(about = "Serve the web UI and the HTTP API, including topics")]
+    #[command(about = "Serve the web UI and the HTTP API")]
     Web(apps::web::WebArgs),
     #[command(about = "Hold locks while a command runs; list, show, check and break locks")]
     Lock(lock::LockArgs),

@@ -185,7 +185,7 @@ impl Interactive<'_> {
                     self.pending =
                         Some(PendingMessage { number, at, reply: Box::pin(ticket.reply()) });
                     if self.args.verbose {
-                        self.terminal.print(&format!("-- #{number} sent")).await;
+                        self.terminal.print(&format!("-- message #{number} sent")).await;
                     }
                 }
                 Err(error) => self.terminal.print(&format!("-- not sent: {error}")).await,
@@ -210,7 +210,7 @@ impl Interactive<'_> {
         if let Some(pending) = pending
             && self.args.verbose
         {
-            let line = format!("-- #{} decided in slot {}", pending.number, reply.slot);
+            let line = format!("-- message #{} decided in slot {}", pending.number, reply.slot);
             self.terminal.print(&line).await;
         }
         self.send_next().await;
@@ -247,11 +247,13 @@ impl Interactive<'_> {
         let waiting = self.waiting.len();
         let mut line = format!("exited with {} not yet decided", count(self.undecided()));
         if self.pending.is_some() {
-            line += ": 1 was sent and may still be decided";
+            line += if waiting == 0 { "; it" } else { ": 1" };
+            line += " was sent and may still be delivered";
         }
         if waiting > 0 {
-            line += if self.pending.is_some() { ", " } else { ": " };
-            line += &format!("{waiting} never sent");
+            line += if self.pending.is_some() { ", and " } else { ": " };
+            let verb = if waiting == 1 { "was" } else { "were" };
+            line += &format!("{waiting} {verb} never sent");
         }
         Failure::new(Status::Unavailable, line)
     }

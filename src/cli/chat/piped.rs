@@ -106,7 +106,7 @@ impl Pipe<'_> {
     /// Reports a line that is not sent.
     fn refuse(&mut self, why: &impl fmt::Display) {
         self.refused += 1;
-        print_notice(&format!("{why}; the line was not sent"));
+        print_notice(&format!("{why} (line skipped)"));
     }
 
     /// Sends a line; `number` is its number in the input.

@@ -58,10 +58,8 @@ impl ChatStatus {
     /// Returns the status line, without a newline.
     pub(super) fn line(&self) -> String {
         let mut line = match self.replica {
-            Some(replica) => format!("-- replica {}", replica.0),
-            None if self.refusal.is_some() => {
-                "-- no replica accepts connections from this client".to_owned()
-            }
+            Some(replica) => format!("-- connected to replica {}", replica.0),
+            None if self.refusal.is_some() => "-- cannot connect to any replica".to_owned(),
             None => "-- no replica is responding".to_owned(),
         };
         line += &match (self.primary, self.view) {
@@ -229,20 +227,21 @@ mod tests {
             };
         let [zero, one, two] = NODES;
         let cases = [
-            (status(zero, zero, Some(0), None, 0), "-- replica 0, primary 0, view 0"),
-            (status(two, one, None, None, 0), "-- replica 2, primary 1"),
+            (status(zero, zero, Some(0), None, 0), "-- connected to replica 0, primary 0, view 0"),
+            (status(two, one, None, None, 0), "-- connected to replica 2, primary 1"),
             (
                 status(one, one, Some(4), None, 1),
-                "-- replica 1, primary 1, view 4; 1 message not yet decided",
+                "-- connected to replica 1, primary 1, view 4; 1 message not yet decided",
             ),
             (
                 status(one, None, None, noon, 2),
-                "-- replica 1, no primary; no quorum since 12:03:55Z; 2 messages not yet decided",
+                "-- connected to replica 1, no primary; no quorum since 12:03:55Z; 2 messages not \
+                 yet decided",
             ),
             (
                 status(one, zero, Some(3), noon, 1),
-                "-- replica 1, primary 0, view 3; waiting since 12:03:55Z; 1 message not yet \
-                 decided",
+                "-- connected to replica 1, primary 0, view 3; waiting since 12:03:55Z; 1 message \
+                 not yet decided",
             ),
             (
                 status(None, None, None, noon, 0),
@@ -255,7 +254,7 @@ mod tests {
         }
         let refusal = Some("a:1 refuses: it is full".to_owned());
         let refused = ChatStatus { refusal, no_quorum_since: noon, ..ChatStatus::default() };
-        let line = "-- no replica accepts connections from this client; a:1 refuses: it is full";
+        let line = "-- cannot connect to any replica; a:1 refuses: it is full";
         assert_eq!(refused.line(), line);
     }
 
@@ -296,7 +295,10 @@ mod tests {
         harness.connect(10, one, zero);
         harness.status_line.on_view(Some((view(0), NodeId(0))));
         assert_eq!(harness.line_at(10, 0), None);
-        assert_eq!(harness.line_at(310, 0), Some("-- replica 1, primary 0, view 0".to_owned()));
+        assert_eq!(
+            harness.line_at(310, 0),
+            Some("-- connected to replica 1, primary 0, view 0".to_owned())
+        );
         assert_eq!(harness.line_at(400, 3), None, "a line typed is no news");
         harness.connect(1000, one, None);
         assert_eq!(harness.line_at(1000, 0), None);
@@ -306,7 +308,10 @@ mod tests {
         assert_eq!(harness.line_at(2300, 0), None, "the view is of another primary");
         harness.status_line.on_view(Some((view(1), NodeId(1))));
         assert_eq!(harness.line_at(2400, 0), None);
-        assert_eq!(harness.line_at(2700, 0), Some("-- replica 1, primary 1, view 1".to_owned()));
+        assert_eq!(
+            harness.line_at(2700, 0),
+            Some("-- connected to replica 1, primary 1, view 1".to_owned())
+        );
         assert_eq!(harness.line_at(9000, 0), None);
     }
 
@@ -315,7 +320,10 @@ mod tests {
         let mut harness = StatusHarness::new();
         harness.connect(0, NODES[1], NODES[0]);
         assert_eq!(harness.line_at(0, 0), None);
-        assert_eq!(harness.line_at(1000, 0), Some("-- replica 1, primary 0".to_owned()));
+        assert_eq!(
+            harness.line_at(1000, 0),
+            Some("-- connected to replica 1, primary 0".to_owned())
+        );
     }
 
     /// Fails if an outage is dated from anything but its earliest sign, or if its end is not
@@ -331,19 +339,22 @@ mod tests {
         let asked = harness.now(2000);
         harness.status_line.on_unanswered(Some(asked));
         assert_eq!(harness.line_at(2999, 1), None);
-        let expected =
-            "-- replica 1, primary 0, view 0; waiting since 00:00:02Z; 1 message not yet decided";
+        let expected = "-- connected to replica 1, primary 0, view 0; waiting since 00:00:02Z; \
+                        1 message not yet decided";
         assert_eq!(harness.line_at(3000, 1), Some(expected.to_owned()));
         harness.connect(4000, one, None);
-        let expected =
-            "-- replica 1, no primary; no quorum since 00:00:02Z; 2 messages not yet decided";
+        let expected = "-- connected to replica 1, no primary; no quorum since 00:00:02Z; \
+                        2 messages not yet decided";
         assert_eq!(harness.line_at(4000, 2), Some(expected.to_owned()));
         assert_eq!(harness.line_at(9000, 2), None);
         harness.connect(9100, one, one);
         harness.status_line.on_view(Some((view(1), NodeId(1))));
         harness.status_line.on_unanswered(None);
         assert_eq!(harness.line_at(9100, 0), None);
-        assert_eq!(harness.line_at(9400, 0), Some("-- replica 1, primary 1, view 1".to_owned()));
+        assert_eq!(
+            harness.line_at(9400, 0),
+            Some("-- connected to replica 1, primary 1, view 1".to_owned())
+        );
     }
 
     #[test]

@@ -51,8 +51,8 @@ pub(crate) struct ClusterArgs {
     #[arg(long, env = "INDELIBLE_CLUSTER_NAME", value_name = "NAME")]
     #[arg(help_heading = HEADING)]
     cluster_name: Option<String>,
-    /// Path of the cluster file (kept for compatibility with release 0.1.0). If -f, --replicas or
-    /// --peer is also passed, this flag sets the cluster name instead
+    /// Legacy alias for --cluster-file. When used with -f, --replicas or --peer, it is an alias for
+    /// --cluster-name
     #[arg(long, env = "INDELIBLE_CLUSTER", value_name = "FILE|NAME", value_parser = file_or_name)]
     #[arg(hide = true)]
     cluster: Option<String>,
@@ -208,8 +208,8 @@ impl ClusterArgs {
         let missing = file.filter(|file| !file.exists()).and_then(Path::to_str);
         if let Some(number) = missing.and_then(|word| word.parse::<u16>().ok()) {
             let line = format!(
-                "cluster file {number} not found (-f takes a file). To set the number of tolerated \
-                 failures, pass --f {number}"
+                "cluster file \"{number}\" not found. To set the number of tolerated failures, \
+                 pass --f {number} (with two dashes)"
             );
             return Err(Failure::new(Status::Missing, line));
         }
@@ -234,9 +234,8 @@ impl ClusterArgs {
                  together",
             )),
             (_, _, Some(_)) => Err(usage(
-                "--cluster-file (or INDELIBLE_CLUSTER_FILE) cannot be used with --replicas or \
-                 --peer (or INDELIBLE_REPLICAS, INDELIBLE_PEERS): pass either the file or the \
-                 addresses",
+                "--cluster-file cannot be used with --replicas or --peer. These flags may also be \
+                 set by INDELIBLE_CLUSTER_FILE, INDELIBLE_REPLICAS and INDELIBLE_PEERS",
             )),
         }
     }

@@ -283,16 +283,9 @@ impl From<node::Error<wal::Error>> for Failure {
 fn diverged(difference: &Difference) -> String {
     format!(
         "shutting down because this node's state differs from the majority's ({difference}). Its \
-         responses since the states diverged may be wrong. Compare the executed logs with \
-         `indelible verify -f FILE`. If the members run different binaries, one binary has \
-         probably changed the service's snapshot or commands without increasing the service \
-         version (see docs/service.md). In that case, switch this node to the binary that the \
-         majority runs. Restart the node to rebuild its state from its snapshot and log. If it \
-         exits again, keep its store directory, and check whether the other members are missing \
-         acknowledged writes. If they are, they have started a separate log from empty or outdated \
-         stores: stop them, and restart them on their previous stores. If they are not, this \
-         node's snapshot is also wrong: replace the node, using a different directory. If all \
-         members run the same binary, the cause is faulty memory or a bug; please report it"
+         responses since then may be wrong. Restart it with the binary that the majority runs. If \
+         it exits again, keep its store, and follow docs/troubleshooting.md#diverged-state before \
+         you replace the node"
     )
 }
 

@@ -118,5 +118,5 @@ fn no_store(path: &Path, nearby: &[PathBuf]) -> Failure {
         [name] => format!("Did you mean {name}?"),
         names => format!("Did you mean one of {}?", names.join(", ")),
     };
-    Failure::new(Status::Missing, format!("{}: there is no store here. {advice}", path.display()))
+    Failure::new(Status::Missing, format!("{}: no store found. {advice}", path.display()))
 }

@@ -90,7 +90,7 @@ impl RemoteArgs {
     /// Names the setting behind a refusal, which itself only has the two ids.
     pub(crate) fn warn_if_caused_by_id(&self, refusal: &LinkError) {
         if refusal.is_other_cluster() && self.given_id().is_some() {
-            tracing::warn!("{refusal}. The expected cluster ID comes from {}", self.id_source());
+            tracing::warn!("{refusal}. The expected ID is set by {}", self.id_source());
         }
     }
 
@@ -181,8 +181,8 @@ impl RemoteArgs {
             if !folder.ends_with(name(own)) {
                 let (own, other) = (name(own), name(other));
                 let line = format!(
-                    "--revive requires the certificates of both members to be in sibling \
-                     directories named {own} and {other}, but --certs is {}",
+                    "--revive requires the certificates of this node and the node that it restarts \
+                     to be in sibling directories named {own} and {other}, but --certs is {}",
                     folder.display()
                 );
                 return Err(Failure::new(Status::Usage, line));

@@ -312,7 +312,7 @@ fn not_done(output: Output, name: &[u8], token: Slot, said: Said) -> Failure {
 fn not_owner(output: Output, name: &[u8], token: Slot, holder: Option<&Hold>) -> Failure {
     let state = holder.map_or("free".to_owned(), |hold| hold_line(hold, None));
     let line =
-        format!("not owner: \"{}\" is {state}; it is not held with token {token}", harmless(name));
+        format!("not owner: \"{}\" is not held with token {token}; it is {state}", harmless(name));
     let held: Value = holder.map_or(Value::Null, |hold| by_object(&By::Held(hold.clone()), None));
     let object = json!({ "result": "not owner", "lock": text(name), "by": held });
     output.failure(Status::NotOwner, &line, &object)

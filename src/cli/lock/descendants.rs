@@ -121,7 +121,7 @@ impl Process {
 pub(super) fn adopt_orphans() -> std::io::Result<()> {
     if Process::without_masks("self").is_none_or(|it| it.id.pid != process::getpid().as_raw_pid()) {
         return Err(std::io::Error::other(
-            "cannot find this process in /proc; mount the container's own /proc",
+            "cannot find this process in /proc; check that /proc is mounted for this PID namespace",
         ));
     }
     Ok(process::set_child_subreaper(Some(process::getpid()))?)

@@ -100,7 +100,7 @@ fn ended(keeper: WaitStatus, output: Output) -> Result<(), Failure> {
         std::thread::sleep(POLL_INTERVAL);
         descendants::reap();
     }
-    let why = format!("the lock-keeper process was killed by signal {signal}");
+    let why = format!("the helper process that renews the lease was killed by signal {signal}");
     let object = json!({ "result": "lost", "why": why });
     Err(output.failure(Status::LockLost, &format!("the lock was lost: {why}"), &object))
 }

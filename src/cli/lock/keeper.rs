@@ -324,7 +324,7 @@ impl Supervisor<'_> {
                 let left = until.saturating_duration_since(now);
                 let ttl = self.client.terms().ttl;
                 let why =
-                    || format!("no quorum has renewed the lease in the last {:.1?}", ttl - left);
+                    || format!("the lock's lease could not be renewed for {:.1?}", ttl - left);
                 if left <= ttl * TENTHS_LEFT.1 / 10 {
                     self.kill(&why());
                 } else if left <= ttl * TENTHS_LEFT.0 / 10 {

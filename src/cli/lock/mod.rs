@@ -336,8 +336,8 @@ fn hint(args: &LockArgs) -> Option<String> {
         _ => return None,
     };
     Some(format!(
-        "indelible: note: acquiring a lock named {name:?}. If you meant the subcommand, run \
-         `indelible lock {meant}`, with all flags after `{meant}`"
+        "indelible: note: acquiring a lock named {name:?}. Did you mean `indelible lock {meant}`? \
+         Flags go after the subcommand"
     ))
 }
 

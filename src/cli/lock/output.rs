@@ -77,7 +77,11 @@ impl Output {
                 let object = json!({
                     "result": result, "lock": text(&name), "by": by_object(&by, left),
                 });
-                let line = format!("{result}: \"{}\" {}", harmless(&name), by_line(&by, left));
+                let state = match &by {
+                    By::Held(_) => by_line(&by, left),
+                    By::Reserved(waiter) => reserved_line(waiter),
+                };
+                let line = format!("{result}: \"{}\" {state}", harmless(&name));
                 (Status::Busy, line, object)
             }
             Outcome::Deadlock { cycle, left_out } => {
@@ -157,7 +161,7 @@ impl Output {
 
     /// Warns that the lock is at risk, and that the command is being sent `signal`.
     pub(super) fn danger(self, why: &str, signal: &str) {
-        let line = format!("the lock may be lost: {why}; sending {signal} to the command");
+        let line = format!("sending {signal} to the command because {why}");
         self.warn(&line, &json!({ "result": "in danger", "why": why, "sent": signal }));
     }
 
@@ -198,8 +202,8 @@ impl Output {
             holder_label: hold.label.clone(),
         };
         let line = format!(
-            "deadlock: \"{}\" is {}. This command was started by the `lock` command that holds the \
-             lock, so it would wait for itself",
+            "deadlock: \"{}\" is {}. The holder started this command, so waiting would block \
+             forever",
             harmless(name),
             hold_line(hold, None)
         );
@@ -344,6 +348,20 @@ pub(super) fn waiter_line(waiter: &Waiter) -> String {
     };
     let (label, session, since) = (harmless(&waiter.label), shown_id(waiter.session), waiter.since);
     format!("{label} (session {session}) {how} since slot {since}")
+}
+
+/// Explains why a free lock was not granted.
+fn reserved_line(waiter: &Waiter) -> String {
+    let how = match waiter.line {
+        Line::Queued => "waiting",
+        Line::Trying => "retrying",
+    };
+    format!(
+        "is reserved for {} (session {}), which has been {how} since log slot {}",
+        harmless(&waiter.label),
+        shown_id(waiter.session),
+        waiter.since
+    )
 }
 
 pub(super) fn waiter_object(waiter: &Waiter) -> Value {

@@ -49,7 +49,7 @@ fn status_line(row: &Row, given: Option<bool>) -> String {
         (Some(yes), _) => own(yes),
         (None, Some(true)) => "your vote: yes".to_owned(),
         (None, Some(false)) => "your vote: no".to_owned(),
-        (None, None) => "your vote, y or n: ".to_owned(),
+        (None, None) => "your vote (y/n): ".to_owned(),
     };
     format!("poll {}: {}, {answer}", row.poll, progress(row))
 }
@@ -82,7 +82,7 @@ mod tests {
             own,
         };
         let cases = [
-            (None, None, "your vote, y or n: "),
+            (None, None, "your vote (y/n): "),
             (None, Some(true), "your vote: yes"),
             (Some(false), None, "your vote: no (recorded)"),
         ];

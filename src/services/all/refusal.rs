@@ -28,8 +28,8 @@ pub(crate) enum Refusal {
     #[error("a moderator has blocked this name or browser; only a moderator can lift the block")]
     NameBlocked,
     #[error(
-        "the name is not registered, or a moderator has removed its registration; join the chat \
-         room with this name again, if the room accepts new names"
+        "the name is not registered, or a moderator has removed its registration; try joining the \
+         chat room again"
     )]
     NotClaimed,
     #[error(
@@ -49,14 +49,13 @@ pub(crate) enum Refusal {
     )]
     HiddenQuota,
     #[error(
-        "the chat room has reached its limit on how many messages authors can hide; ask a \
-         moderator to hide this message"
+        "the chat room has reached its limit of messages hidden by their authors; ask a moderator \
+         to hide this message"
     )]
     TooManyHidden,
     #[error(
-        "the chat room has reached its limit of individually hidden messages, even for moderators; \
-         hide all of an author's messages at once, or remove old messages with `indelible \
-         retention`"
+        "too many messages have been hidden individually; hide all of an author's messages at \
+         once, or remove old messages with `indelible retention`"
     )]
     HiddenReserveUsed,
     #[error(
@@ -118,13 +117,16 @@ pub(crate) enum Refusal {
          ask a moderator to free one"
     )]
     BrowserQuota,
-    #[error("this name is not in use; check the list of names")]
+    #[error("this name is not in use in the chat room")]
     NoSuchName,
-    #[error("the author of this message no longer holds that name, so there is no one to block")]
+    #[error(
+        "cannot block the author of this message, because they are no longer registered under the \
+         same name"
+    )]
     AuthorLeft,
     #[error(
-        "the chat room has reached its limit of {HIDDEN_AUTHORS_MAX} authors whose messages are \
-         all hidden; truncate old history with `indelible retention`"
+        "the chat room has reached its limit of {HIDDEN_AUTHORS_MAX} hidden authors; remove old \
+         messages with `indelible retention`"
     )]
     TooManyHiddenAuthors,
     #[error("the notice is longer than {NOTICE_BYTES_MAX} bytes; shorten it")]

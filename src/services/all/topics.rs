@@ -114,8 +114,8 @@ pub(crate) enum Refusal {
     )]
     BadName,
     #[error(
-        "the cluster has reached its limit of {TOPICS_MAX} topics, and no extra quota is available \
-         to this user; delete unused topics with DELETE /v1/topics/NAME"
+        "the cluster has reached its limit of {TOPICS_MAX} topics; delete unused topics with \
+         DELETE /v1/topics/NAME"
     )]
     TooManyTopics,
     #[error(
@@ -126,8 +126,8 @@ pub(crate) enum Refusal {
     NotHeld { last: Option<Slot> },
     /// `last` is 0 for a producer that is new or forgotten.
     #[error(
-        "this producer's last `seq` is {last}, so its next event must use that number plus 1. A \
-         producer that is new or has been idle for an hour starts at 1"
+        "`seq` must be one greater than this producer's last `seq` ({last}). It starts at 1, and \
+         resets after an hour of inactivity"
     )]
     OutOfSequence { last: u64 },
     #[error(
@@ -136,15 +136,13 @@ pub(crate) enum Refusal {
     )]
     SequenceReused,
     #[error(
-        "the cluster has reached its limit of {PRODUCERS_MAX} producers, and no extra quota is \
-         available to this user; retry later, and reuse producer IDs. A producer expires after an \
-         hour of inactivity"
+        "the cluster has reached its limit of {PRODUCERS_MAX} producers; retry later, and reuse \
+         producer IDs. A producer expires after an hour of inactivity"
     )]
     TooManyProducers,
     #[error(
         "the cluster has reached its limit of {KEPT_BYTES_MAX} bytes for events written with \
-         `keep`, and no extra quota is available to this user; delete topics that have such \
-         events, or omit `keep`"
+         `keep`; delete topics that have such events, or omit `keep`"
     )]
     TooMuchKept,
 }

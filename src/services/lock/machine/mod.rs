@@ -110,8 +110,8 @@ impl StateMachine for Locks {
     }
 
     fn check_cut(&self) -> Result<(), String> {
-        Err("the lock service does not support retention, because its archive holds only the \
-             record of forcibly released locks"
+        Err("the lock service does not support retention, because the only history that it keeps \
+             is the audit log of `lock break`"
             .to_owned())
     }
 

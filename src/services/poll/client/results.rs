@@ -42,8 +42,8 @@ pub enum ResultError {
     },
     /// The file holds data that no client wrote.
     #[error(
-        "{}: line {line} is not the expected next result. Either this is not a poll results file, \
-         or it has been edited. The file was left unchanged; pass a different file with --results",
+        "{}: line {line} is invalid or out of order. Either this is not a poll results file, or it \
+         has been edited. The file was left unchanged; pass a different file with --results",
         path.display()
     )]
     Foreign {
@@ -83,8 +83,8 @@ pub enum ResultError {
     },
     /// The lock file exists already and is used for something else.
     #[error(
-        "{}: cannot use this file as the lock file, because it contains other data. The file was \
-         left unchanged; pass a different file with --results", path.display()
+        "{}: the file already exists and is not a lock file. It was left unchanged; pass a \
+         different file with --results", path.display()
     )]
     ForeignLock {
         /// The path of the lock file.

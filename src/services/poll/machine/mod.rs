@@ -136,8 +136,8 @@ impl StateMachine for Polls {
     }
 
     fn check_cut(&self) -> Result<(), String> {
-        Err("the poll service does not support retention, because its archive holds results that \
-             must still be delivered to clients"
+        Err("the poll service does not support retention, because clients may still need old poll \
+             results"
             .to_owned())
     }
 

@@ -305,9 +305,8 @@ impl Supervisor {
                 let since = clock(silence);
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "suspended: no quorum since {since}. This member cannot reach a primary, and \
-                     cannot reach enough members to become the primary itself. It will not serve \
-                     clients until it can reach a majority"
+                    "suspended: no quorum since {since}. This member will not serve clients until \
+                     it can reach a majority"
                 );
                 self.logged.suspended = true;
             }

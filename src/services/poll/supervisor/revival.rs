@@ -74,7 +74,7 @@ impl Revival {
             if let Ok(Some(status)) = child.try_wait() {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "node {}, which this member restarted, has exited: {status}",
+                    "node {} exited after being restarted ({status})",
                     node.0
                 );
             }
@@ -98,7 +98,7 @@ impl Revival {
                 continue;
             }
             let running = self.children.get(node).map(|child| {
-                format!("process {}, which this member started, is still running", child.id())
+                format!("process {} from the previous restart is still running", child.id())
             });
             let obstacle = match running {
                 Some(running) => Some(running),
@@ -178,8 +178,7 @@ async fn obstacle(
         let Some((_, silence)) = silence else { continue };
         if Duration::from_millis(*silence) < failure_timeout(cluster) {
             return Some(format!(
-                "node {} can still reach the backup, so only the network link between this member \
-                 and the backup is down",
+                "node {} can still reach it, so only its link to this node is down",
                 other.id.0
             ));
         }
@@ -193,8 +192,7 @@ async fn obstacle(
         Ok(false) => {
             let store = store.display();
             Some(format!(
-                "the backup node's store {store} is in use, so its process still exists; either \
-                 the network link is down or the process is suspended"
+                "its store {store} is still in use. The node is either unreachable or suspended"
             ))
         }
         Err(error) => Some(error.to_string()),
