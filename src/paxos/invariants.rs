@@ -85,7 +85,7 @@ pub fn a3(before: &AcceptorState, after: &AcceptorState) -> Verdict {
             let old = describe_vote(old);
             let new = new.map_or_else(|| "nothing".to_owned(), describe_vote);
             format!(
-                "an acceptor lost or wrongly replaced its vote for slot {slot}: the slot held \
+                "an acceptor lost or incorrectly overwrote its vote for slot {slot}: the slot held \
                  {old}, and now holds {new}"
             )
         };

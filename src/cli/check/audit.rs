@@ -99,7 +99,10 @@ pub(crate) fn run(args: &AuditArgs) -> Result<(), Failure> {
     writeln!(std::io::stdout(), "{text}").map_err(|error| Failure::system(&error))?;
     match outcome {
         Ok(_) => Ok(()),
-        Err(refuted) => Err(Failure::new(Status::Refuted, format!("refuted: {refuted}"))),
+        Err(Refuted { invariant, why, .. }) => {
+            let line = format!("audit failed: {why} (violates invariant `{}`)", invariant.name());
+            Err(Failure::new(Status::Refuted, line))
+        }
     }
 }
 

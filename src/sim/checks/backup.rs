@@ -107,7 +107,10 @@ impl World {
                 let members: Vec<NodeId> = nodes.iter().copied().filter(is_member).collect();
                 return self.check_backup_from(&members, rng);
             }
-            Err(error) => panic!("the backup from nodes {nodes:?} failed: {error}"),
+            Err(error) => {
+                let nodes = Vec::from_iter(nodes.iter().map(ToString::to_string)).join(", ");
+                panic!("the backup from nodes {nodes} failed: {error}")
+            }
         };
         if let Some(why) = shortfall {
             assert!(

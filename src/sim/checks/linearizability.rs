@@ -219,8 +219,8 @@ impl<M: Model + Ord> Search<'_, M> {
         let next: Vec<String> = next.iter().map(|index| self.describe(*index)).collect();
         format!(
             "only {fit} of {all} operations could be put in a valid order. None of these \
-             operations can come next: {}",
-            next.join("; ")
+             operations can come next:\n  {}",
+            next.join("\n  ")
         )
     }
 

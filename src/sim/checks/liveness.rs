@@ -10,6 +10,7 @@ use crate::sim::world::World;
 use crate::sim::world::machine::Running;
 use crate::sim::world::parties::Parties;
 use crate::sim::world::state_machine::ChatSummary;
+use crate::wire::cluster_id::IdState;
 
 /// The number of election timeouts within which the cluster must recover after the faults stop.
 const RECOVERY_ELECTIONS: u64 = 40;
@@ -248,7 +249,7 @@ impl World {
             let first = client.unanswered().next().map(|request| request.number);
             let number = first.map_or(0, |number| number.0);
             lines.push(format!(
-                "client {} is waiting for {} to respond to request {number}",
+                "client {} is waiting for a response to request {number} from {}",
                 client.id,
                 client.target()
             ));
@@ -262,19 +263,25 @@ impl World {
         }
         for machine in self.cluster.iter().filter(|machine| machine.archive.needs_scrub()) {
             let parts = Vec::from_iter(machine.node.iter().flat_map(|node| node.unrepaired()));
-            lines.push(format!("{} has corrupted files: {parts:?}", machine.id));
+            lines.push(format!(
+                "{} has corrupted files that have not been repaired\n  repair state: {parts:?}",
+                machine.id
+            ));
         }
         if !self.cluster.has_settled_id() {
-            let ids = Vec::from_iter(self.cluster.iter().map(|machine| machine.id_file.id));
-            lines.push(format!(
-                "the members have not all confirmed a cluster ID; their stored IDs are {ids:?}"
-            ));
+            let ids = self.cluster.iter().map(|machine| match machine.id_file.id {
+                IdState::Missing => format!("{} has no ID", machine.id),
+                IdState::Proposed(id) => format!("{} has unconfirmed ID {id}", machine.id),
+                IdState::Settled(id) => format!("{} has confirmed ID {id}", machine.id),
+            });
+            let ids = Vec::from_iter(ids).join(", ");
+            lines.push(format!("not all members have confirmed a cluster ID: {ids}"));
         }
         lines.extend(self.obstacle_of_sessions());
         lines.extend(self.parties.locks.status());
         lines.extend(self.parties.polls.status(self.divergence.reference()));
         lines.push(format!(
-            "the simulated time, without clock errors, is {} ms",
+            "current simulated time: {} ms (without clock skew)",
             self.clocks.right(self.now)
         ));
         lines.join("\n")
@@ -293,10 +300,7 @@ impl World {
         }
         self.record_unanswered();
         if let Err(contradiction) = self.parties.history.check_witness(ChatSummary::default()) {
-            panic!(
-                "the results that clients observed contradict the order of the log: \
-                 {contradiction}"
-            );
+            panic!("consistency check failed: {contradiction}");
         }
         match self.parties.history.check_linear(ChatSummary::default()) {
             Verdict::Linear { .. } => (),

@@ -25,8 +25,8 @@ use crate::paxos::{ClientId, Slot};
 pub enum Contradiction {
     /// A write received two different answers.
     #[error(
-        "one write received two different responses: {operation} returned {first} at slot {at}, \
-         then {second} at slot {then}"
+        "one write received two different responses\n  operation: {operation}\n  first response \
+         (slot {at}): {first}\n  second response (slot {then}): {second}"
     )]
     AnsweredTwice {
         /// The write.
@@ -41,7 +41,7 @@ pub enum Contradiction {
         second: String,
     },
     /// A write is in two slots.
-    #[error("a write was duplicated: {operation} appears in both slot {at} and slot {also}")]
+    #[error("the same write appears in slots {at} and {also}\n  {operation}")]
     TwoSlots {
         /// The write.
         operation: String,
@@ -51,7 +51,7 @@ pub enum Contradiction {
         also: Slot,
     },
     /// Two writes are in the same slot.
-    #[error("two writes share one slot: {first} and {second}")]
+    #[error("two writes share one slot\n  {first}\n  {second}")]
     OneSlot {
         /// One write.
         first: String,
@@ -59,7 +59,10 @@ pub enum Contradiction {
         second: String,
     },
     /// The order of the log contradicts real time.
-    #[error("{first} completed before {second} was invoked, but comes later in the log")]
+    #[error(
+        "operation A finished before B started, but the log has B first\n  A: {first}\n  B: \
+         {second}"
+    )]
     RealTime {
         /// The operation that was answered first.
         first: String,
@@ -67,7 +70,7 @@ pub enum Contradiction {
         second: String,
     },
     /// The writes of a client are not in the order of its session.
-    #[error("a client wrote {first} and then {second}, but the log has them in reverse order")]
+    #[error("a client sent write A before B, but the log has B first\n  A: {first}\n  B: {second}")]
     Session {
         /// The write that was invoked first.
         first: String,
@@ -76,8 +79,8 @@ pub enum Contradiction {
     },
     /// An answer differs from the result of a replay in the order of the slots.
     #[error(
-        "{operation} returned {told}, but replaying the log gives {computed} (preceding \
-         operation: {after})"
+        "a response does not match the log\n  expected: {computed}\n  received: {told}\n  \
+         operation: {operation}\n  preceded by: {after}"
     )]
     Replay {
         /// The operation with the wrong answer.

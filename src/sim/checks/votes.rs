@@ -69,8 +69,12 @@ impl Votes {
             let cast =
                 cast.or_insert_with(|| BallotVotes { command: command.clone(), votes: Vec::new() });
             let first = &cast.command;
-            let detail =
-                || format!("ballot {ballot} proposed both {first} and {command} in slot {slot}");
+            let detail = || {
+                format!(
+                    "ballot {ballot} proposed two commands, `{first}` and `{command}`, in slot \
+                     {slot}"
+                )
+            };
             hold(first == command, "A4", detail)?;
             if cast.votes.iter().any(|(voter, _)| *voter == store) {
                 continue;
@@ -95,9 +99,11 @@ impl Votes {
     pub(crate) fn rests_on_a_quorum(&self, slot: Slot, command: &Command) -> Verdict {
         let decided = self.decided.get(&slot).map(|(_, decided)| decided);
         let detail = || {
+            let instead =
+                decided.map_or(String::new(), |it| format!(" (a quorum accepted `{it}`)"));
             format!(
-                "{command} is treated as decided in slot {slot}, but no quorum accepted it (value \
-                 accepted by a quorum: {decided:?})"
+                "command `{command}` is treated as decided in slot {slot}, but no quorum accepted \
+                 it{instead}"
             )
         };
         hold(decided == Some(command), "R1", detail)
@@ -116,8 +122,8 @@ impl Votes {
         let due = membership.configuration_of(slot);
         let detail = || {
             format!(
-                "ballot {ballot} decided {command} in slot {slot}, but only ballots of membership \
-                 configuration {due} may decide that slot"
+                "ballot {ballot} decided command `{command}` in slot {slot}, but only ballots of \
+                 membership configuration {due} may decide that slot"
             )
         };
         hold(ballot.configuration() == due, "members", detail)
@@ -129,8 +135,8 @@ impl Votes {
             let other = &cast.command;
             let detail = || {
                 format!(
-                    "ballot {ballot} decided {command} in slot {slot}, but the later ballot \
-                     {later} proposed a different value, {other}"
+                    "ballot {ballot} decided command `{command}` in slot {slot}, but the later \
+                     ballot {later} proposed `{other}`"
                 )
             };
             hold(other == command, "A5", detail)?;
@@ -152,8 +158,8 @@ impl Votes {
         let Some((earlier, decided)) = self.decided.get(&slot) else { return Ok(()) };
         let detail = || {
             format!(
-                "ballot {ballot} proposed {command} in slot {slot}, but ballot {earlier} had \
-                 already decided a different value, {decided}"
+                "ballot {ballot} proposed command `{command}` in slot {slot}, but ballot {earlier} \
+                 had already decided `{decided}`"
             )
         };
         hold(*earlier >= ballot || decided == command, invariant, detail)

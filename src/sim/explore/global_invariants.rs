@@ -12,9 +12,14 @@ pub(super) fn fresh_ballot(
 ) -> Verdict {
     let is_fresh = after.is_none() || after == before || after > promised;
     hold(is_fresh, "fresh ballot", || {
+        let describe = |ballot: Option<Ballot>| {
+            ballot.map_or("none".to_owned(), |it| format!("{it} of store {}", it.incarnation.0))
+        };
         format!(
-            "a node started an election with ballot {after:?}, which is not higher than the \
-             ballot that it had already promised ({promised:?})"
+            "a node started an election with ballot {}, which is not higher than the ballot that \
+             it had already promised ({})",
+            describe(after),
+            describe(promised)
         )
     })
 }
@@ -23,7 +28,8 @@ pub(super) fn fresh_ballot(
 pub(super) fn all_on_disk(state: &AcceptorState, image: &AcceptorState) -> Verdict {
     hold(state == image, "record", || {
         format!(
-            "the acceptor state in memory ({state:?}) differs from the state on disk ({image:?})"
+            "the acceptor state in memory differs from the state on disk\n  in memory: \
+             {state:?}\n  on disk: {image:?}"
         )
     })
 }
@@ -41,8 +47,8 @@ pub(super) fn rests_on_a_quorum(
     let count = states.iter().filter(holds).count();
     let detail = || {
         format!(
-            "{command} is treated as decided in slot {slot}, but too few nodes ({count}) accepted \
-             it"
+            "command `{command}` is treated as decided in slot {slot} with only {count} of the \
+             {quorum} required votes"
         )
     };
     hold(count >= quorum, "quorum", detail)
@@ -53,8 +59,10 @@ pub(super) fn no_vote_after_leaving(last: &AcceptorState) -> Verdict {
     let later = last
         .votes(Slot(0))
         .find(|(_, vote)| vote.ballot.is_some_and(|ballot| ballot.configuration() > 0));
-    hold(later.is_none(), "members", || {
-        format!("a node voted after it was removed from the cluster: {later:?}")
+    let Some((slot, vote)) = later else { return Ok(()) };
+    hold(false, "members", || {
+        let ballot = vote.ballot.map_or(String::new(), |ballot| format!(" in ballot {ballot}"));
+        format!("a removed node voted{ballot} for command `{}` in slot {slot}", vote.command)
     })
 }
 
@@ -62,7 +70,9 @@ pub(super) fn no_vote_after_leaving(last: &AcceptorState) -> Verdict {
 pub(super) fn each_request_once(decided: &[Command]) -> Verdict {
     for (slot, command) in decided.iter().enumerate() {
         let twice = *command != Command::Noop && decided[..slot].contains(command);
-        hold(!twice, "once", || format!("{command} was decided a second time in slot {slot}"))?;
+        hold(!twice, "once", || {
+            format!("command `{command}` was decided a second time in slot {slot}")
+        })?;
     }
     Ok(())
 }

@@ -185,8 +185,8 @@ impl Search {
         for (slot, (known, learned)) in known.iter().zip(learned).enumerate() {
             let detail = || {
                 format!(
-                    "node {node} learned {learned} for slot {slot}, but {known} was already \
-                     decided in that slot"
+                    "node {node} learned command `{learned}` for slot {slot}, but `{known}` was \
+                     already decided in that slot"
                 )
             };
             invariants::hold(known == learned, "R1", detail)?;
@@ -240,7 +240,8 @@ impl Search {
             Event::At(node, call) => format!("n{node} is {}", self.describe(call)),
             Event::Cut(node, call) => format!("n{node} loses power while {}", self.describe(call)),
             Event::Lose(message_id) => {
-                format!("a message is lost: {:?}", self.interner.message(*message_id).envelope)
+                let lost = &self.interner.message(*message_id).envelope;
+                format!("a message from {} to {} is lost: {:?}", lost.from, lost.to, lost.message)
             }
         }
     }
@@ -252,7 +253,13 @@ impl Search {
                 format!("receiving from {}: {:?}", envelope.from, envelope.message)
             }
             Call::Campaign(answers) => {
-                format!("starting an election with pre-votes from nodes {answers:?}")
+                let voters = answers.iter().map(|(node, promised, decided)| {
+                    let promised = promised.map_or("nothing".to_owned(), |it| it.to_string());
+                    format!("{node} (promised {promised}, {decided} slots decided)")
+                });
+                let voters = Vec::from_iter(voters).join(", ");
+                let voters = if voters.is_empty() { "no other node" } else { voters.as_str() };
+                format!("starting an election with pre-votes from {voters}")
             }
             Call::Propose(client) => format!("handling a request from client {client}"),
             Call::Change => "proposing to remove the member with the highest ID".to_owned(),

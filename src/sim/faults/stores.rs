@@ -131,7 +131,9 @@ impl World {
     /// Gives a node another disk. The old machine may run on as a stale node.
     pub(super) fn put(&mut self, node: NodeId, disk: Disk, seed: u64, runs_on: bool) {
         self.log(node, "loses its store", || {
-            format!("new store {:?}, old node keeps running: {runs_on}", disk.store())
+            let (_, incarnation) = disk.store();
+            let old = if runs_on { "; the old process keeps running" } else { "" };
+            format!("the new store has ID {}{old}", incarnation.0)
         });
         let archive = SimArchive::new(seed, self.scenario.disk.flips);
         let machine =

@@ -211,7 +211,9 @@ impl LockChecker {
                      reported it as idle"
                 );
             }
-            (ask, said) => panic!("slot {slot}: unexpected response to {ask:?}: {said:?}"),
+            (ask, said) => {
+                panic!("slot {slot}: unexpected response `{said:?}` to lock request `{ask:?}`")
+            }
         }
     }
 
@@ -290,7 +292,8 @@ impl LockChecker {
         let invariant = || {
             format!(
                 "invariant `no false deadlock` violated: at slot {slot}, a deadlock was reported \
-                 to session {session}, but {cycle:?} is not a real wait-for cycle"
+                 to session {session}, but the wait-for cycle does not exist\n  reported cycle: \
+                 {cycle:?}"
             )
         };
         let mut next = session;

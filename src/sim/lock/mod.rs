@@ -91,7 +91,7 @@ impl Locks {
                 let invariant = "was applied after its client learned that the session had ended";
                 assert!(
                     !holder.has_seen_end(*session),
-                    "invariant `lease` violated: request {number} of {session} {invariant}"
+                    "invariant `lease` violated: request {number} of session {session} {invariant}"
                 );
                 if holder.session() == *session {
                     holder.promise.on_applied(*number);
@@ -102,7 +102,7 @@ impl Locks {
                     let invariant = "was terminated before its TTL expired";
                     assert!(
                         !holder.is_promised(clock),
-                        "invariant `lease` violated: {session} {invariant}"
+                        "invariant `lease` violated: session {session} {invariant}"
                     );
                 }
             }
@@ -142,7 +142,10 @@ impl Locks {
         let mut lines: Vec<String> = (self.holders.iter())
             .filter(|holder| !holder.is_done())
             .map(|holder| {
-                format!("a lock client has not finished and may be waiting forever: {holder:?}")
+                format!(
+                    "a lock client has not finished and may be waiting forever\n  client state: \
+                     {holder:?}"
+                )
             })
             .collect();
         if !self.are_settled() {

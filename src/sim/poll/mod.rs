@@ -98,10 +98,7 @@ impl Polls {
                 }
             }
             Answer::Show(_) | Answer::Joined(_) | Answer::Office(_) | Answer::Unreadable => {
-                panic!(
-                    "a simulated poll client received a response to a type of query that it never \
-                     sends"
-                )
+                panic!("a simulated poll client received an unexpected type of response")
             }
         }
     }
@@ -178,12 +175,12 @@ impl Polls {
         let mut lines: Vec<String> = late
             .map(|voter| {
                 format!(
-                    "a poll client has not finished joining or has not received all poll results: \
-                     {voter:?}"
+                    "a poll client has not finished joining or has not received all poll \
+                     results\n  client state: {voter:?}"
                 )
             })
             .collect();
-        lines.push(format!("the poll workload has not finished; poll state: {:?}", self.checker));
+        lines.push(format!("the poll workload has not finished\n  poll state: {:?}", self.checker));
         lines
     }
 

@@ -285,7 +285,7 @@ impl Twins {
         match rejection {
             Some(Rejection::Stranger) => self.on_stranger(caller, callee, Meeting::Answer),
             Some(Rejection::Replaced(_)) => {
-                self.stop(caller, &format!("{callee} knows of a replacement store"))
+                self.stop(caller, &format!("has been replaced, according to {callee}"))
             }
             None => {
                 let book = &self.server(caller).book;

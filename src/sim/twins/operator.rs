@@ -119,7 +119,9 @@ impl Twins {
             let place = Place { side, node };
             let machine = self.first_store(place, uses_init && !is_released);
             let starts_at = founded_at + self.rng.u64(0..spread);
-            let detail = format!("released: {is_released}, init: {}", machine.disk.is_founding());
+            let release = if is_released { "an earlier" } else { "the current" };
+            let init = if machine.disk.is_founding() { "with" } else { "without" };
+            let detail = format!("runs {release} release, {init} automatic bootstrap");
             self.log(place, "is set up", detail);
             let site = Site::new(machine, listed_address(node), is_released, starts_at);
             self.sites.insert(place, site);
@@ -238,7 +240,9 @@ impl Twins {
         if self.rng.u8(0..3) == 0 {
             caller = self.rng.choice(self.members(of.side)).map(|place| place.node);
         }
-        self.log(of, "has a stale address", format_args!("until {until}, caller {caller:?}"));
+        let callers = caller.map_or("all peers".to_owned(), |node| node.to_string());
+        let detail = format!("resolves to the other cluster for {callers} until {until} ms");
+        self.log(of, "has a stale address", detail);
         self.network.stale_addresses.push(StaleAddress { of, caller, until });
         if self.rng.u8(0..4) > 0 {
             self.close_connections(|connection| connection.callee == of);
@@ -454,7 +458,7 @@ impl Twins {
             return;
         }
         *known = Some(members.clone());
-        self.log(source, "has new members", &members);
+        self.log(source, "has new members", format_args!("now lists the members {members}"));
         for member in &members.seats {
             let place = Place { side, node: member.id };
             if self.sites.contains_key(&place) {

@@ -16,7 +16,7 @@ use crate::server::transport::address_book::AddressBook;
 use crate::server::transport::incoming::Identity;
 use crate::sim::world::machine::{Commits, Machine, Process, SimHost, Turn, listed_address};
 use crate::sim::world::state_machine::SimStateMachine;
-use crate::wire::cluster_id::ClusterId;
+use crate::wire::cluster_id::{ClusterId, IdState};
 use crate::wire::introduction::Introduction;
 use crate::wire::protocol::{AFFILIATIONS, NEWEST};
 
@@ -318,7 +318,12 @@ impl Twins {
                 let succeeds = !self.happens(|faults| faults.failed_id_writes);
                 let result = self.machine(place).finish_id_write(succeeds).expect("it has begun");
                 let file = self.machine(place).id_file.clone();
-                self.log(place, "has the id", format_args!("{:?}", file.id));
+                let detail = match file.id {
+                    IdState::Missing => "has no cluster ID".to_owned(),
+                    IdState::Proposed(id) => format!("has unconfirmed cluster ID {id}"),
+                    IdState::Settled(id) => format!("has confirmed cluster ID {id}"),
+                };
+                self.log(place, "has the id", detail);
                 self.check_stored_id(place);
                 self.server(place).book.affiliation.set_stored(file);
                 self.handle(place, result);

@@ -123,7 +123,7 @@ impl Client {
     pub(crate) fn target(&self) -> String {
         let node = self.connection.target().map_or("no node".to_owned(), |node| node.to_string());
         let Subscriber { next, log_end } = self.subscriber;
-        format!("{node} (the client's subscription is at slot {next} of {log_end})")
+        format!("{node} (the client has read {next} of {log_end} log slots)")
     }
 
     pub(crate) fn turn_to(&mut self, node: NodeId) {

@@ -320,7 +320,8 @@ impl Disk {
         let image = &self.0.borrow().image;
         let describe = |state: &AcceptorState| {
             let (promised, mark, end) = (state.promised(), state.mark(), state.end());
-            format!("promised {promised:?}, decided {mark}, end {end}")
+            let promised = promised.map_or("none".to_owned(), |ballot| ballot.to_string());
+            format!("promised ballot {promised}, {mark} of {end} slots decided")
         };
         (image != found)
             .then(|| format!("recovered [{}], expected [{}]", describe(found), describe(image)))

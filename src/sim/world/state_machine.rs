@@ -5,6 +5,8 @@
 //! their sequence. One answer thus determines the order of all earlier commands, and the checkers
 //! find contradictory answers without comparing logs.
 
+use std::fmt;
+
 use bytes::Bytes;
 
 use crate::node::Output;
@@ -116,16 +118,7 @@ const VOTERS: u128 = 1 << 60;
 
 /// The content of a reply or a read: a summary of all chat messages.
 #[derive(
-    Clone,
-    Copy,
-    Debug,
-    Default,
-    PartialEq,
-    Eq,
-    PartialOrd,
-    Ord,
-    serde::Serialize,
-    serde::Deserialize,
+    Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
 )]
 pub(crate) struct ChatSummary {
     /// The slot after the last message.
@@ -133,6 +126,12 @@ pub(crate) struct ChatSummary {
     pub(crate) count: u64,
     /// A hash of all messages in their order.
     pub(crate) hash: u64,
+}
+
+impl fmt::Debug for ChatSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} messages in {} slots (hash {:016x})", self.count, self.slots, self.hash)
+    }
 }
 
 /// The spellings of the name that all clients compete for.
@@ -430,12 +429,21 @@ impl StateMachine for SimStateMachine {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub(crate) enum ChatInput {
     /// Sends a command to the room.
     Say(ClientId, RequestNumber),
     /// Reads the summary of all messages.
     Read,
+}
+
+impl fmt::Debug for ChatInput {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ChatInput::Say(client, number) => write!(f, "write {client}#{number}"),
+            ChatInput::Read => write!(f, "a read"),
+        }
+    }
 }
 
 /// The sequential model of the chat room, for the linearizability checkers.

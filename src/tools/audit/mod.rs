@@ -138,7 +138,7 @@ impl Invariant {
             Invariant::R2 => "the decided prefix of the log has no gaps",
             Invariant::R3 => "states and snapshots at the same slot are identical",
             Invariant::R4 => "the decided prefix of the log never shrinks",
-            Invariant::Runs => "a ballot's accepted batches leave no undecided gap",
+            Invariant::Runs => "accepted batches never skip an undecided slot",
             Invariant::Incarnations => "messages from a replaced store are rejected",
             Invariant::Suffrage => "a replacement store votes only after recovery",
             Invariant::Pledges => "no store lost a promise or vote that a peer recorded",

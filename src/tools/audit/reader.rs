@@ -135,14 +135,12 @@ impl<'a> Reader<'a> {
         let is_sound = !run.commands.is_empty() && after <= run.first;
         let is_known = self.knows_chain && self.knows_mark;
         if !is_sound || (!follows && is_known) {
-            let ended = chain.map_or("has no earlier batch".to_owned(), |chain| {
-                format!("has accepted batches up to slot {}", chain.end)
-            });
+            let ended =
+                chain.map_or("none".to_owned(), |chain| format!("ends at slot {}", chain.end));
             let (ballot, mark) = (run.ballot, state.mark());
             let why = format!(
-                "a batch of accepted values is malformed or leaves a gap in the log. The batch \
-                 continues from slot {after}, ballot {ballot} {ended}, and the first undecided \
-                 slot is {mark}"
+                "the batch that continues ballot {ballot} from slot {after} is malformed or leaves \
+                 a gap in the log. Previous batch: {ended}; first undecided slot: {mark}"
             );
             let last = |record: &Record| record.has_run();
             return self.refute(Invariant::Runs, why, self.earlier(at, last), at);

@@ -45,16 +45,16 @@ pub struct Place {
 
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "value {}, record {}", self.value, self.record)
+        write!(f, "WAL entry {}, record {}", self.value, self.record)
     }
 }
 
 impl fmt::Display for Exhibit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (node {}), ", self.store, self.node.0)?;
+        write!(f, "{} (node {})", self.store, self.node.0)?;
         match &self.place {
-            Some(place) => write!(f, "{place}: {}", self.words),
-            None => write!(f, "{}", self.words),
+            Some(place) => write!(f, ", {place}: {}", self.words),
+            None => write!(f, ": {}", self.words),
         }
     }
 }

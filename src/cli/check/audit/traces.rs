@@ -36,7 +36,10 @@ pub(super) fn run(paths: &[PathBuf], is_json: bool) -> Result<(), Failure> {
     match broken {
         None => Ok(()),
         Some((name, (broken, _))) => {
-            Err(Failure::new(Status::Refuted, format!("refuted: {name}: {broken}")))
+            let Broken { rule, line, why } = broken;
+            let rule = rule.name();
+            let message = format!("audit failed at {name}:{line}: {why} (violates rule `{rule}`)");
+            Err(Failure::new(Status::Refuted, message))
         }
     }
 }
@@ -50,9 +53,10 @@ fn check(path: &Path) -> Result<CheckedTrace, Failure> {
     loop {
         let mut line = reader.next().unwrap_or(Ok(Vec::new())).map_err(|error| match error {
             ReadError::Input(error) => failed(error),
-            ReadError::Line(why) => {
-                Failure::new(Status::Disk, format!("{name}: not a trace file: {why}"))
-            }
+            ReadError::Line(why) => Failure::new(
+                Status::Disk,
+                format!("{name}: not a trace file: invalid line ({why})"),
+            ),
         })?;
         if line.pop_if(|last| *last == b'\n').is_none() {
             let (replayed, torn) = (replay.replayed(), line.len());
@@ -126,7 +130,7 @@ fn rules(traces: &[CheckedTrace]) -> String {
         let extent = match rule {
             Rule::PersistBeforeSend => {
                 let (sends, claims) = (sum(|it| it.sends), sum(|it| it.claims));
-                format!("{sends} messages, {claims} with a claim")
+                format!("{sends} messages, {claims} of which depend on a record")
             }
             Rule::Numbers => format!("{} records", sum(|it| it.records)),
             Rule::Decisions => format!("{} slots", sum(|it| it.decided)),

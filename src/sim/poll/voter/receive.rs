@@ -52,7 +52,7 @@ impl Voter {
                 let for_ever = rows.iter().filter(|row| row.closes_ms.is_none());
                 self.memory.to_close = for_ever.map(|row| row.poll).collect();
             }
-            (_, answer) => panic!("unexpected response to {query:?}: {answer:?}"),
+            (_, answer) => panic!("unexpected response `{answer:?}` to poll query `{query:?}`"),
         }
     }
 
@@ -114,7 +114,8 @@ impl Voter {
                 self.crash(now);
             }
             (ask @ (Ask::Join { .. } | Ask::Confirm { .. }), said) => {
-                panic!("{:?} sent {ask:?} and got the unexpected response {said:?}", self.name)
+                let name = String::from_utf8_lossy(&self.name);
+                panic!("{name} received the unexpected response `{said:?}` to request `{ask:?}`")
             }
             (
                 Ask::Leave
