@@ -41,7 +41,10 @@ pub(super) fn check(log: &str, acknowledged: &[Acknowledgement]) -> Result<(), S
                 ));
             }
             None => {
-                return Err(format!("message {} was acknowledged but not executed", describe(line)));
+                return Err(format!(
+                    "message {} was acknowledged but not executed",
+                    describe(line)
+                ));
             }
         }
     }

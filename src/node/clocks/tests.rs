@@ -122,7 +122,7 @@ fn the_earlier_of_two_clocks_decides() {
     cluster.offsets_ms[0] = YEAR_MS;
     cluster.run(50);
     assert_eq!(cluster.send(0, &[]), 0);
-    assert!(cluster.warnings()[0].contains("of node 1, and no majority of the clocks agree"));
+    assert!(cluster.warnings()[0].contains("of node 1, and there is no majority to tell"));
     assert!(
         cluster.node(0).set_time_back().is_err_and(|why| why.contains("correct the clocks first"))
     );

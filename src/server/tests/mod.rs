@@ -249,10 +249,7 @@ async fn a_server_runs_as_the_member_whose_store_it_has() {
             (listen("127.0.0.1:0").expect("a port"), Server::new(&room, options));
         let run = serve(listener, server, open(), Echo, std::future::pending()).await;
         let why = run.expect_err("refused").to_string();
-        assert!(
-            why.contains(&format!("not to {named}, as specified in the server options")),
-            "{why}"
-        );
+        assert!(why.contains(&format!("not to the configured {named}")), "{why}");
     }
     let run = run_member(&hall, open(), Echo, std::future::pending()).await;
     let why = run.expect_err("refused").to_string();

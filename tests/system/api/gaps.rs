@@ -94,7 +94,7 @@ pub(super) async fn advice() -> Result<(), Failed> {
         (format!("{lines}?from={line}&log=abcdef"), "409 other_log"),
     ] {
         let message = http.call(&request).await?.fails(error);
-        assert!(message.contains("a page without a start position") && !message.contains("from="));
+        assert!(message.contains("a page without `from`") && !message.contains("from="));
     }
     for (request, items, name, expected) in
         [(events, "events", "data", json!([1, 3])), (lines, "lines", "text", json!(["left"]))]

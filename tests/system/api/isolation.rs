@@ -109,7 +109,7 @@ impl SharedGateway {
     async fn start() -> Result<SharedGateway, Failed> {
         raise_file_limit();
         let cluster = running("all", 1).await?;
-        cluster.expect_warnings(&["the top caller is"]);
+        cluster.expect_warnings(&["rejecting requests: too many"]);
         fs::write(cluster.path("tokens"), "payroll payroll\ncrawler crawler\n")?;
         let gateway = ApiGateway::start(&cluster, "--tokens=tokens").await?;
         let [payroll, crawler] = ["payroll", "crawler"].map(|secret| gateway.http.bearer(secret));
@@ -136,7 +136,7 @@ impl SharedGateway {
             Ok(lines.find(|line| line.contains(limit)).map(str::to_owned))
         };
         let warning = until("the rejection is logged", find).await?;
-        assert!(warning.contains("top caller is \"crawler\""), "{warning}");
+        assert!(warning.contains("client \"crawler\" is using"), "{warning}");
         Ok(())
     }
 

@@ -44,7 +44,7 @@ async fn holds(cluster: &TestCluster) -> Result<ApiGateway, Failed> {
     run("lock --nowait a")?.fails(BUSY, "ann")?;
     assert_eq!(
         one.call("PUT /v1/locks/free,a/holds/2").await?.fails("409 busy"),
-        "a is held by ann"
+        "lock a is held by ann"
     );
     one.call("PUT /v1/locks/free,a/holds/2").await?.fails("410 hold_over");
     assert!(one.call("GET /v1/locks/free").await?.ok()["holder"].is_null());

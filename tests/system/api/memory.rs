@@ -79,7 +79,7 @@ async fn unread_answers() -> Result<(), Failed> {
         Ok::<_, Failed>(slot)
     };
     let (refusal, slot) = tokio::try_join!(http.call(FIRST_PAGE), writing)?;
-    assert!(refusal.fails("429 limit").contains("have not read"));
+    assert!(refusal.fails("429 limit").contains("reading too slowly"));
 
     drop(unread);
     assert_eq!(stream.event().await?.data["slot"], slot);

@@ -131,7 +131,7 @@ async fn emptied() -> Result<(), Failed> {
     cluster.wipe(NodeId(2))?;
     cluster.set_flags(&["--init", "--ballast=0"]);
     cluster.start(NodeId(2))?;
-    cluster.wait_for_log(NodeId(2), "this store is new").await?;
+    cluster.wait_for_log(NodeId(2), "this node has a new store").await?;
     cluster.kill(NodeId(2));
     cluster
         .offline("backup --from-store node-2 --to last.backup")

@@ -139,7 +139,7 @@ async fn emptied() -> Result<(), Failed> {
     for sound in [NodeId(0), NodeId(1)] {
         cluster.wait_for_log(sound, "(slot 99, state hash").await?;
         let log = cluster.log(sound);
-        let mut refusals = log.lines().filter(|line| line.contains("the same slots twice"));
+        let mut refusals = log.lines().filter(|line| line.contains("logs would conflict"));
         assert!(refusals.all(|line| line.contains("`indelible replace ID ")), "{log}");
     }
 

@@ -96,7 +96,7 @@ async fn mistakes() -> Result<(), Failed> {
     assert!(!remove("7")?.exp_eof()?.contains("[y/N]"));
     for (line, name) in [("lock list -f cluster.toml", "list"), ("lock -f cluster.toml ls", "ls")] {
         let output = cluster.offline(line).run()?.prints(0, name)?;
-        assert!(output.err.contains("run `indelible lock ls`"), "{}", output.err);
+        assert!(output.err.contains("mean `indelible lock ls`"), "{}", output.err);
     }
     Ok(())
 }
@@ -115,8 +115,8 @@ async fn statuses() -> Result<(), Failed> {
     fails("chat --drop=1.5", USAGE, "expected a fraction between 0 and 1")?;
     fails("node --cluster-file=none.toml --id=0 --store=new", MISSING, "none.toml")?;
     fails("node --cluster-file=bad.toml --id=0 --store=new", CONFIG, "line 2")?;
-    fails(&node, MISSING, "no store here")?;
-    fails("inspect new", MISSING, "no store here")?;
+    fails(&node, MISSING, "no store")?;
+    fails("inspect new", MISSING, "no store")?;
     fails("status -fcluster.toml", UNAVAILABLE, "no quorum")?;
     let too_few = "--f 1 requires a cluster size of 3, but the size of cluster \"room\" is 1";
     fails("status --cluster=cluster.toml --f=1", CONFIG, too_few)?;
@@ -154,7 +154,7 @@ async fn taken() -> Result<(), Failed> {
 
 async fn foreign_bytes() -> Result<(), Failed> {
     let cluster = TestCluster::formatted(1)?;
-    cluster.expect_warnings(&["is not using the Indelible protocol"]);
+    cluster.expect_warnings(&["protocol error: "]);
     let node = start(&cluster).await?;
     let strangers: [&[u8]; 5] = [
         b"GET / HTTP/1.1\r\n\r\n",

@@ -121,7 +121,7 @@ async fn witness() -> Result<(), Failed> {
     let ports = Ports::reserve(1)?;
     cluster.restart(&[witness]).await?;
     let refused = join(&cluster, &ports, "").run_async().await?;
-    refused.fails(exit::UNAVAILABLE, "no replica (non-witness member) responded")?;
+    refused.fails(exit::UNAVAILABLE, "cannot reach any replica")?;
 
     let _nodes = [kv(&cluster, NodeId(0))?, kv(&cluster, NodeId(1))?];
     set(&cluster, 3).await?;

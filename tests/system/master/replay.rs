@@ -51,7 +51,7 @@ fn interrupted() -> Result<(), Failed> {
         "Node 2 is killed by the crashServer command.",
         "there is no server 7",
         r#""value":"0: \u003c/script>""#,
-        "The master is interrupted",
+        "The master was interrupted",
     ];
     check_page(&page, &texts)
 }
@@ -88,8 +88,8 @@ fn graded() -> Result<(), Failed> {
     };
     let out = grade("")?.prints(1, "1 passed, 2 failed")?.out;
     assert_eq!(out.matches("replay written to").count(), 1, "{out}");
-    let failure = "The case “b” failed. The first difference is in line 1: the solution has \
-                   “0 0: other”, and the output has “0 0: b”. They differ at byte 6.";
+    let failure = "The case “b” failed. The first difference is in line 1: the expected output has \
+                   “0 0: other”, but the actual output has “0 0: b”. They differ at byte 6.";
     check_page(&folder.join("run.html"), &[r#""value":"0: b""#, failure])?;
     grade("--only a")?.prints(0, "1 passed, 0 failed")?;
     assert!(!folder.join("run.html").exists());

@@ -163,7 +163,7 @@ async fn certificates() -> Result<(), Failed> {
     until("the member answers", async || Ok(members()?.status == 0)).await?;
     for (flags, text) in [
         ("--tls=off", "requires TLS"),
-        ("--certs=certs/node-0", "use the certificate directory of node 1"),
+        ("--certs=certs/node-0", "create one with `indelible certs node 1"),
         ("--certs=foreign/node-1", "certificate"),
     ] {
         expect(

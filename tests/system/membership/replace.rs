@@ -364,7 +364,7 @@ async fn refused() -> Result<(), Failed> {
 async fn demonstration() -> Result<(), Failed> {
     let expected = [
         "Node 2 repaired its file",
-        "so the replaced node",
+        "which proves that node",
         "this node must not vote",
         "disks, 0 lost, 0 duplicated.\n",
     ];

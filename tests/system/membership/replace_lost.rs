@@ -160,7 +160,7 @@ async fn kills() -> Result<(), Failed> {
 
     cluster.wipe(VICTIM)?;
     let refused = cluster.node(VICTIM, "--init --ballast=0").run_async().await?;
-    refused.fails(CONFIG, "knows of a previous store")?;
+    refused.fails(CONFIG, "record of a previous store")?;
     kill_after(&mut cluster, VICTIM, "unfinished-replacement").await?;
     kill_after(&mut cluster, VICTIM, "replacement").await?;
     cluster.restart(&[VICTIM]).await?;
@@ -358,9 +358,10 @@ async fn twin() -> Result<(), Failed> {
     let stale = own.flag.replace(own.address(NodeId(2)), twin.address(NodeId(2)));
     let line = format!("node --id=1 --store=node-1 {} {stale}", FLAGS.join(" "));
     let process = own.spawn(VICTIM, &mut own.offline(&line))?;
-    own.wait_for_log(VICTIM, "the addresses belong to several clusters").await?;
+    own.wait_for_log(VICTIM, "addresses belong to several clusters").await?;
     own.kill_all(&[NodeId(0), NodeId(2)]);
-    own.wait_for_log(VICTIM, "1 more of these members to be running and voting: node 0 at").await?;
+    let waiting = "1 more of these members to be running and able to vote: node 0 at";
+    own.wait_for_log(VICTIM, waiting).await?;
     assert!(!own.log(VICTIM).contains(REPLACED));
     drop(process);
 

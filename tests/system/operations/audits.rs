@@ -56,7 +56,7 @@ async fn forged() -> Result<(), Failed> {
         let is_shown = |it: &Json| it["store"] == "copy-1" && it["value"] == value;
         let shown = refuted["records"].as_array().is_some_and(|all| all.iter().any(is_shown));
         assert!(shown, "value {value} of the copy is not shown: {refuted}");
-        assert!(found.err.starts_with("indelible: refuted: "), "{}", found.err);
+        assert!(found.err.starts_with("indelible: audit failed: "), "{}", found.err);
     }
     Ok(())
 }

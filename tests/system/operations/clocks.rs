@@ -148,7 +148,7 @@ async fn set_back() -> Result<(), Failed> {
     output(cluster, "audit node-0").map(drop)
 }
 
-const WAITS: &str = "log time advanced by 365 days more than the members' monotonic clocks";
+const WAITS: &str = "the cluster's clock jumped forward by 365 days";
 
 /// Fails if a leap of all clocks cuts the history, if the log, `status`, `retention` or the metric
 /// is silent about the wait, or if an order by age is carried out while log time is ahead.

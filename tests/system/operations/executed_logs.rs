@@ -287,7 +287,7 @@ async fn holes() -> Result<(), Failed> {
         cluster.up().await?;
         let chat = cluster.send("after the power cut\n")?;
         until("the file is whole", async || Ok(fs::read(&log)? == chat.as_bytes())).await?;
-        let saved = format!("previous contents to {}.damaged-{}", log.display(), number + 1);
+        let saved = format!("old contents to {}.damaged-{}", log.display(), number + 1);
         cluster.wait_for_log(node, &saved).await?;
     }
     cluster.shut_down(node).await?;

@@ -88,7 +88,7 @@ async fn time_checks(release: &Release) -> Result<(), Failed> {
     let mut replace = command(release.program, "replace 2 --ballast=0 --store");
     replace.arg(cluster.store(LAST)).arg(&cluster.flag);
     let _replacement = cluster.spawn(LAST, &mut replace)?;
-    cluster.wait_for_log(NodeId(0), "the cluster uses time checks").await
+    cluster.wait_for_log(NodeId(0), "uses clock jump detection").await
 }
 
 /// Fails if the version whose keys need time checks is activated beside a witness that cannot

@@ -59,7 +59,8 @@ fn ann(cluster: &TestCluster, variables: &[(&str, &str)]) -> Result<PtySession, 
 /// Lets a client named bob send one line, which must take this slot, and leave.
 async fn bob(cluster: &TestCluster, slot: u64, line: &str) -> Result<(), Failed> {
     let output = piped(chat(cluster, "--name bob --verbose"), &format!("{line}\n")).await?;
-    assert_eq!((output.status, output.err), (0, format!("indelible: #1 decided in slot {slot}\n")));
+    let notice = format!("indelible: message #1 decided in slot {slot}\n");
+    assert_eq!((output.status, output.err), (0, notice));
     Ok(())
 }
 
@@ -101,7 +102,7 @@ fn assert_once(log: &[String], texts: &[&str]) {
 async fn line_survives() -> Result<(), Failed> {
     let cluster = TestCluster::chat_alone(3, &[]).await?;
     let mut ann = ann(&cluster, &[])?;
-    let (before, _) = ann.exp_regex("-- replica [012], primary [012], view [0-9]+")?;
+    let (before, _) = ann.exp_regex("-- connected to replica [012], primary [012], view [0-9]+")?;
     assert!(before.contains(DIMMED), "{before:?}");
     ann.send("half a ")?;
     ann.flush()?;
@@ -115,14 +116,14 @@ async fn line_survives() -> Result<(), Failed> {
     // These lines are typed in advance, followed by the key that leaves the room.
     ann.send("line\rthe next\r")?;
     ann.send_control('d')?;
-    ann.exp_string("-- #1 sent")?;
+    ann.exp_string("-- message #1 sent")?;
     let rest = ann.exp_eof()?;
     let log = log(&cluster).await?;
     for line in ["2 ann: half a line", "3 ann: the next"] {
         assert!(rest.contains(&format!("{line}\r\n")), "{line} is not in {rest:?}");
         assert!(log.contains(&line.to_owned()), "{line} is not in {log:#?}");
     }
-    assert!(rest.contains("-- #2 decided in slot 3"), "{rest:?}");
+    assert!(rest.contains("-- message #2 decided in slot 3"), "{rest:?}");
     assert_eq!(exit_code(&ann)?, 0);
     assert_eq!(log.len(), 4, "{log:#?}");
     Ok(())
@@ -135,7 +136,7 @@ async fn quorum_goes() -> Result<(), Failed> {
     let first = cluster.wait_for_leader().await?;
     let other = NodeId((first.0 + 1) % 3);
     let mut ann = ann(&cluster, &[])?;
-    ann.exp_regex("-- replica [012], primary [012], view [0-9]+")?;
+    ann.exp_regex("-- connected to replica [012], primary [012], view [0-9]+")?;
     ann.send("typed while ")?;
     ann.flush()?;
     ann.exp_string("typed while ")?;
@@ -147,9 +148,9 @@ async fn quorum_goes() -> Result<(), Failed> {
     ann.flush()?;
     ann.exp_string("-- queued (waiting for 1 message to be decided): the second")?;
     cluster.start(other)?;
-    ann.exp_string("-- #1 decided in slot 0")?;
-    let between = ann.exp_string("-- #2 decided in slot 1")?;
-    assert!(between.contains("-- #2 sent"), "not before the first was answered: {between:?}");
+    ann.exp_string("-- message #1 decided in slot 0")?;
+    let between = ann.exp_string("-- message #2 decided in slot 1")?;
+    assert!(between.contains("-- message #2 sent"), "only after the first response: {between:?}");
     let is_reported = between.contains(", view ");
     let status = if is_reported { between } else { ann.exp_regex("primary [012], view [0-9]+")?.1 };
     let dead = format!("primary {},", first.0);
@@ -179,8 +180,8 @@ async fn leaving() -> Result<(), Failed> {
     ann.exp_string("-- 3 messages not yet decided; waiting (press Ctrl-C to exit now)")?;
     ann.send_control('c')?;
     ann.exp_string(
-        "exited with 3 messages not yet decided: 1 was sent and may still be decided, \
-         2 never sent\r\n",
+        "exited with 3 messages not yet decided: 1 was sent and may still be delivered, \
+         and 2 were never sent\r\n",
     )?;
     ann.exp_eof()?;
     assert_eq!(exit_code(&ann)?, exit::UNAVAILABLE);
@@ -194,7 +195,7 @@ async fn dumb() -> Result<(), Failed> {
     let mut shown = ann.exp_string("no quorum since")?;
     ann.send("a line\n")?;
     ann.flush()?;
-    shown += &ann.exp_string("-- #1 sent")?;
+    shown += &ann.exp_string("-- message #1 sent")?;
     ann.send_control('c')?;
     shown += &ann.exp_string("exited with 1 message not yet decided")?;
     shown += &ann.exp_eof()?;

@@ -206,7 +206,7 @@ async fn refusals() -> Result<(), Failed> {
     expect(&file, &["check", "a", &(token + 1).to_string()], NOT_OWNER, "", "not owner")?;
     let stranger = "0".repeat(32);
     let words = ["unlock", "a", &token.to_string(), "--session", &stranger];
-    expect(&file, &words, NOT_OWNER, "", "not owner: \"a\" is held by ann")?;
+    expect(&file, &words, NOT_OWNER, "", "; it is held by ann")?;
     assert!(holder.end()?.status.success());
     expect(&file, &["lock", "-n", "a", "--", "true"], 0, "", "")?;
     // Without a command the lock stays held until it is unlocked.
@@ -235,7 +235,7 @@ async fn lost_lease() -> Result<(), Failed> {
     let ended = since.elapsed();
     let err = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(LOST), "{err}");
-    assert!(err.contains("lost while the command was running: no quorum has renewed"), "{err}");
+    assert!(err.contains("lost while the command was running: the lock's lease"), "{err}");
     // At most a moment passed between the last renewal of the lease and the death of the two nodes.
     assert!(asked < ended && ended < ttl, "asked after {asked:.1?}, killed after {ended:.1?}");
     cluster.start(NodeId(0))?;

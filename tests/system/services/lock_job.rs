@@ -120,7 +120,7 @@ async fn killed() -> Result<(), Failed> {
         if victim == "keeper" {
             let err = String::from_utf8_lossy(&output.stderr);
             assert_eq!(output.status.code(), Some(LOST), "{err}");
-            assert!(err.contains("the lock-keeper process was killed by signal 9"), "{err}");
+            assert!(err.contains("that renews the lease was killed by signal 9"), "{err}");
         } else {
             expect(&file, &["lock", "a", "-w", "60s", "--", "true"], 0, "", "")?;
         }
@@ -231,7 +231,7 @@ async fn own_wait() -> Result<(), Failed> {
         let between = format!("{PROGRAM} lock -f {} c -- {}", file.display(), nested(how));
         let words = ["lock", "a", "--label", "ann", "--", "sh", "-c", &between];
         expect(&file, &words, exit::BUSY, "", "held by ann")?;
-        expect(&file, &words, exit::BUSY, "", "would wait for itself")?;
+        expect(&file, &words, exit::BUSY, "", "would block forever")?;
     }
     expect(&file, &["lock", "a", "--", "sh", "-c", &nested("b")], 0, "", "")?;
     kill_and_audit(&mut cluster)

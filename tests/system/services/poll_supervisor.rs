@@ -269,7 +269,7 @@ async fn dies_at_once() -> Result<(), Failed> {
     pair.announced(&roles).await?;
     assert_eq!(pair.holder(SECOND), Some(stays));
     let log = pair.cluster.log(FIRST);
-    let ends = log.matches("node 1, which this member restarted, has exited: signal: 9").count();
+    let ends = log.matches("node 1 exited after being restarted (signal: 9").count();
     assert_eq!(ends, scale::revivals() as usize, "{log}");
     pair.finish(stream, &roles).await.map(drop)
 }

@@ -191,7 +191,7 @@ async fn foreign() -> Result<(), Failed> {
     // The cases run twice: before any poll exists, and after the first poll.
     for _ in 0..2 {
         for (content, cause) in [
-            ("{\"budget\": 12000}", "line 1 is not the expected next result"),
+            ("{\"budget\": 12000}", "line 1 is invalid or out of order"),
             ("1 3 0\n", "its result for poll 1 differs from the result"),
         ] {
             std::fs::write(&file, content)?;
@@ -228,6 +228,6 @@ async fn sleeper() -> Result<(), Failed> {
 /// Fails if a poll closes with its primary, if the backup does not come back, if a second process
 /// starts on the store of a stopped one, or if half a line stays in a file.
 async fn demonstration() -> Result<(), Failed> {
-    let expected = ["The poll is still open", "not start a second process", "proved: 3 stores"];
+    let expected = ["The poll is still open", "not restart the paused backup", "proved: 3 stores"];
     master::demonstration("poll", &expected)
 }

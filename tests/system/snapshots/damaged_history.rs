@@ -189,7 +189,7 @@ async fn start() -> Result<(), Failed> {
     cluster.kill(node);
     segments(&cluster.store(node))?.iter().try_for_each(fs::remove_file)?;
     cluster.restart(&[node]).await?;
-    cluster.wait_for_log(node, "has repaired slots").await?;
+    cluster.wait_for_log(node, "; repaired slots").await?;
     cluster.kill(node);
     cluster.set_program_of(node, Path::new(released::release("0.5.0").program));
     cluster.restart(&[node]).await?;

@@ -117,7 +117,7 @@ async fn unequal_holes() -> Result<(), Failed> {
     .await?;
 
     read_fails(&cluster, 1, &format!("To continue reading, pass --from {first}\n")).await?;
-    let read = read_fails(&cluster, 0, "another member has more").await?;
+    let read = read_fails(&cluster, 0, "has a more complete copy").await?;
     assert!(!read.err.contains("--from"), "{read:?}");
 
     cluster.kill_all(&MEMBERS);
@@ -137,7 +137,7 @@ async fn long_hole() -> Result<(), Failed> {
     writer.say(40, 100_000).await?;
     cluster.ready(TIMEOUT).await?;
     delete_below(&cluster, NodeId(0), end.0)?;
-    let read = read_fails(&cluster, 0, "another member has more").await?;
+    let read = read_fails(&cluster, 0, "has a more complete copy").await?;
     assert!(!read.err.contains("--from"), "{read:?}");
     Ok(())
 }

@@ -33,7 +33,7 @@ async fn majority() -> Result<(), Failed> {
 
     disks[0].fill_until(16)?;
     cluster.wait_for_log(NodeId(0), "the disk is almost full").await?;
-    cluster.wait_for_log(NodeId(0), "This warning clears at").await?;
+    cluster.wait_for_log(NodeId(0), "Increase free space to").await?;
     cluster.send("one is full\n")?;
 
     let filler = disks[1].fill_until(16)?;

@@ -113,7 +113,7 @@ async fn breaks() -> Result<(), Failed> {
     browser.command("Emulation.setDeviceMetricsOverride", &laptop)?;
     browser
         .wait_for("(it => it.scrollHeight <= it.clientHeight)(document.querySelector('main'))")?;
-    click(&browser, "Send one message slowly")?;
+    click(&browser, "Step through one write")?;
     let current = "document.querySelector('#steps [aria-current]').textContent";
     browser.wait_for(&format!("{current}.includes('You sent one message')"))?;
     let steps = "document.querySelector('#steps').textContent";

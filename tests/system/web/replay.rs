@@ -172,7 +172,7 @@ fn time_bomb() -> Result<(), Failed> {
 
     // A busy machine may hold further elections, so the numbers of nodes and ballots are open.
     let terms = texts(&browser, "#terms tr")?;
-    let bombed = terms.iter().position(|term| term.contains("The time bomb kills node"));
+    let bombed = terms.iter().position(|term| term.contains("A scripted crash kills node"));
     let bombed = bombed.ok_or_else(|| format!("no bomb: {terms:?}"))?;
     let leader = &terms[bombed]["node ".len()..][..1];
     assert!(terms[bombed].contains("The node dies before sending its Accept"), "{terms:?}");
@@ -182,7 +182,7 @@ fn time_bomb() -> Result<(), Failed> {
         "{terms:?}"
     );
     let slots = texts(&browser, "#slots tr")?;
-    let skipped = format!("node {leader} left this slot empty because of skipSlots.");
+    let skipped = format!("node {leader} left this slot empty, as requested by skipSlots.");
     let reasons = [
         ("0 0: one In", "a majority, so it was decided."),
         ("1 no-op In", skipped.as_str()),

@@ -175,7 +175,7 @@ async fn unsupported() -> Result<(), Failed> {
             "sign -extfile ext -sha512",
             "tls.crt: the certificate is invalid: the signature algorithm",
         ),
-        ("sign -extfile ext -sha1", "is not supported: have the certificate signed with"),
+        ("sign -extfile ext -sha1", "is not supported: reissue the certificate using"),
         ("echo keyUsage=digitalSignature >ext; sign -extfile ext", "DNS name in subjectAltName"),
         ("sign", "subjectAltName"),
         ("echo 1.2.3=critical,DER:0500 >>ext; sign -extfile ext", "critical extension 1.2.3 is"),
@@ -190,7 +190,7 @@ async fn unsupported() -> Result<(), Failed> {
         (&format!("{encrypt}; mv key tls.key"), "tls.key: the key is encrypted with a passphrase"),
         (&format!("{encrypt} -traditional; mv key tls.key"), "encrypted with a passphrase"),
         ("openssl x509 -in ca.crt -outform der -out der; mv der ca.crt", "is binary, not PEM"),
-        ("cp csr tls.crt", "tls.crt: not a certificate: the file's first PEM block has the label"),
+        ("cp csr tls.crt", "tls.crt: not a certificate: found a PEM block of type"),
     ];
     let data = data()?;
     for (script, why) in cases {

@@ -210,7 +210,7 @@ async fn restarts() -> Result<(), Failed> {
         (format!("{own} --log-file=mount-point/logs/0"), "mount-point/logs/0", true),
         ("-f cluster.toml --id=1 --store=node-1".to_owned(), "the store is in use", true),
         ("-f cluster.toml --id=0 --store=mount-point".to_owned(), "mount-point: ", true),
-        ("-f cluster.toml --id=0 --store=mount-point/0".to_owned(), "there is no store", true),
+        ("-f cluster.toml --id=0 --store=mount-point/0".to_owned(), "no store", true),
         ("-f mount-point/cluster.toml --id=0 --store=node-0".to_owned(), "cluster.toml", true),
         ("-f cluster.toml --id=1 --store=node-0".to_owned(), "the store belongs to", false),
     ] {

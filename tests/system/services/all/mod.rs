@@ -249,7 +249,7 @@ async fn chat() -> Result<(), Failed> {
     let mut typing = cluster.command("chat --name=bob");
     typing.env("TERM", "xterm").stdin(Stdio::inherit());
     let mut terminal = spawn_command(typing, Some(u64::try_from(TIMEOUT.as_millis())?))?;
-    terminal.exp_string("-- replica 0")?;
+    terminal.exp_string("-- connected to replica 0")?;
     terminal.send_line("hi")?;
     terminal.exp_string("is already taken")?;
     assert!(matches!(terminal.process().wait()?, WaitStatus::Exited(_, exit::FORBIDDEN)));

@@ -189,7 +189,7 @@ async fn by_age() -> Result<(), Failed> {
     retain(&cluster, &format!("--before={end}"))?;
     cluster.shut_down(NODES[0]).await?;
     cluster
-        .wait_for_log(NODES[0], &format!("..{end}, because of an admin command with --before"))
+        .wait_for_log(NODES[0], &format!("..{end}, because of an admin's `indelible retention"))
         .await
 }
 
@@ -210,6 +210,6 @@ async fn refusals() -> Result<(), Failed> {
     polls
         .command("retention --max-age=1d")
         .run()?
-        .fails(CONFIG, "must still be delivered to clients")
+        .fails(CONFIG, "may still need old poll results")
         .map(drop)
 }

@@ -41,7 +41,7 @@ pub(super) async fn small_disk() -> Result<(), Failed> {
         disks[2].fill_until(4)?;
         cluster.wait_for_log(AWAY, "the disk is almost full").await?;
         peers.iter().for_each(|peer| cluster.resume(*peer));
-        cluster.wait_for_log(AWAY, "dropping that history").await?;
+        cluster.wait_for_log(AWAY, "discarding local snapshots").await?;
         let mark = cluster.store(AWAY).join("snapshots/dropped");
         until("the snapshot arrives", async || Ok(!mark.exists())).await?;
         cluster.up().await?;
@@ -72,7 +72,7 @@ pub(super) async fn without_a_state() -> Result<(), Failed> {
 
     fs::write(snapshots.join("dropped"), "")?;
     audit(&mut cluster)?;
-    cluster.offline("inspect node-2").run()?.prints(0, "dropped for a state transfer")?;
+    cluster.offline("inspect node-2").run()?.prints(0, "a snapshot transfer from a peer")?;
     cluster
         .offline("backup --from-store node-2 --to=none")
         .run()?

@@ -39,13 +39,13 @@ const ALWAYS_EXPECTED: &[&str] = &[
     // A member starts late, or joins.
     "waiting to catch up as a learner",
     "catching up as a learner",
-    "this store replaces a lost store",
+    "this node is recovering from data loss",
     "this node is now a voting member",
-    "this store is new and cannot vote until",
+    "this node has a new store and cannot vote until",
     "all members responded and formed a NEW cluster",
     "to connect to this node at",
     // The record of what an admin or a moderator has ordered.
-    "because of an admin command with --before",
+    "because of an admin's `indelible retention --before`",
     "gateway::moderation: moderator",
     // The supervisor of polls, and the gateway's monitor.
     "suspended: ",

@@ -182,7 +182,7 @@ fn moderation(ann: &Person, chris: &Person) -> Result<(), Failed> {
         for control in ["#all-names", &button, &button] {
             browser.click(control)?;
         }
-        browser.sees("#manage-status", &format!("{action}ing"))?;
+        browser.sees("#manage-status", if action == "Free" { "Freed" } else { "Blocked" })?;
         browser.click("#managing .cancel")
     };
     manage("Block")?;

@@ -346,7 +346,7 @@ fn released_polls(browser: &Browser, port: u16) -> Result<(), Failed> {
     browser.sees_no(".vote button")?;
     let second = Person::open(browser, &format!("http://127.0.0.1:{port}/"))?;
     browser.turn_to(&first)?;
-    browser.sees("#notices", "is now voting in another window")?;
+    browser.sees("#notices", "is now being used to vote in another window")?;
     second.front()?.go("about:blank")?;
     browser.turn_to(&first)?;
     browser.wait_for("!notices.textContent.includes('another window')")?;

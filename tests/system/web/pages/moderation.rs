@@ -58,7 +58,7 @@ pub(super) async fn flood() -> Result<(), Failed> {
     browser.sees_whole("#manage, #ask")?;
     browser.click("#manage")?;
     browser.click("#close-room")?;
-    browser.sees("#manage-status", "Closing the room to new names was successful.")?;
+    browser.sees("#manage-status", "Closed the room to new users.")?;
     browser.sees("#name-count", "0 of 302 names")?;
     browser.click("#name-rows li:nth-last-child(3) button")?;
     browser.click("#hide-all")?;
@@ -81,7 +81,7 @@ pub(super) async fn flood() -> Result<(), Failed> {
     assert_eq!(printed.lines().count(), class.len());
     assert!(printed.contains(" [moderator] Ms Rivera: The exam is on Monday.\n"), "{printed}");
     teacher.front()?.click("#close-room")?;
-    browser.sees("#manage-status", "Opening the room to new names was successful.")?;
+    browser.sees("#manage-status", "Opened the room to new users.")?;
     ben.front()?.join("ben")?;
 
     settings(&teacher, &ben)?;

@@ -42,7 +42,8 @@ pub(super) async fn poll() -> Result<(), Failed> {
     browser.sees_whole(PARTS)?;
     browser.sees_no("#projecting [aria-pressed], #projected-choices b")?;
     cluster.kill(NodeId(0));
-    browser.sees("#projected-outage", "Too few nodes are up: no quorum since")?;
+    browser
+        .sees("#projected-outage", "Too few nodes are up. The room has been unavailable since")?;
     browser.sees_whole(&format!("#projected-outage, {PARTS}"))?;
     browser.sees_no("#projected-time")?;
     cluster.start(NodeId(0))?;

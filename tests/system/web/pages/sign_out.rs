@@ -46,7 +46,7 @@ fn free(teacher: &Person, name: &str) -> Result<(), Failed> {
     for control in ["#all-names", "#free", "#free"] {
         browser.click(control)?;
     }
-    browser.sees("#manage-status", "was successful")?;
+    browser.sees("#manage-status", "Freed")?;
     browser.click("#managing .cancel")
 }
 
