@@ -11,6 +11,8 @@
 //! | 0.2.0 | all three; a room killed after a reconfiguration, its backup |
 //! | from 0.3.0 on | the same; in `team.tar.xz`, an `all` cluster (`api::released`) |
 //!
+//! `0.7.0/write-trailing-marks` describes the clusters in `trailing-marks.tar.xz`.
+//!
 //! The tests fail if a record, a tail, a snapshot, an identity or a backup has a new layout under
 //! the same version, or if the state of a service has an additional field.
 
@@ -27,7 +29,7 @@ use libtest_mimic::{Failed, Trial};
 use rustix::process::Signal;
 
 use crate::support::need::Need;
-use crate::support::released::{self, checksums, unpack};
+use crate::support::released::{self, checksums, unpack_archive};
 use crate::support::{
     Child, Run, TestCluster, command, indelible, options, replace_file, test_if, until,
 };
@@ -58,6 +60,10 @@ pub(crate) fn tests() -> Vec<Trial> {
             ]);
         }
     }
+    for cluster in ["single", "three", "restored", "truncated"] {
+        let name = format!("releases::stores::trailing_marks_lose_nothing::{cluster}");
+        tests.push(test_if(&name, xz, move || trailing_marks(cluster)));
+    }
     tests
 }
 
@@ -67,6 +73,23 @@ const WITH_TAILS: &str = "first-tail";
 async fn room(version: &str) -> Result<(), Failed> {
     let mut fixture = Fixture::unpack(version, "room")?;
     fixture.continues_room().await?;
+    fixture.stop_and_audit().await
+}
+
+/// Release 0.7.0 was killed on all members when their snapshots were ahead of their decided marks.
+/// Fails if the members wait for a peer that knows more, or lose or repeat an acknowledged message.
+async fn trailing_marks(name: &'static str) -> Result<(), Failed> {
+    let mut fixture = Fixture::unpack_from("0.7.0", "trailing-marks", name)?;
+    let audit = fixture.command("audit --json").args(fixture.stores()).run()?.success()?;
+    let audit: serde_json::Value = serde_json::from_str(&audit)?;
+    for store in audit["stores"].as_array().ok_or("the audit lists no stores")? {
+        assert!(store["decided"].as_u64() < store["applied"].as_u64(), "{store}");
+    }
+    fixture.start().await?;
+    let acknowledged = fixture.recorded("all")?;
+    let printed = fixture.command("chat --name bob").run_with("upgraded\n")?.success()?;
+    let added = printed.strip_prefix(&acknowledged).and_then(|line| line.split_once(' '));
+    assert_eq!(added.map(|(_slot, message)| message), Some("bob: upgraded\n"), "{printed}");
     fixture.stop_and_audit().await
 }
 
@@ -187,13 +210,17 @@ struct Fixture {
 
 impl Fixture {
     fn unpack(version: &str, name: &'static str) -> Result<Fixture, Failed> {
+        Fixture::unpack_from(version, "stores", name)
+    }
+
+    fn unpack_from(version: &str, archive: &str, name: &'static str) -> Result<Fixture, Failed> {
         let cluster = TestCluster::plaintext(options(3), |it| it)?;
-        unpack(version, name, cluster.folder())?;
+        unpack_archive(version, archive, name, cluster.folder())?;
         let mut listed = fs::read_to_string(cluster.path(&format!("{name}.toml")))?;
         let ids = listed.lines().filter_map(|line| line.strip_prefix("id = ")).map(str::parse);
         let ids: Vec<u16> = ids.collect::<Result<_, _>>()?;
         // All ports have five digits.
-        for (at, member) in cluster.cluster().nodes.iter().enumerate() {
+        for (at, member) in cluster.cluster().nodes.iter().take(ids.len()).enumerate() {
             let begin = listed.match_indices("127.0.0.1:").nth(at).ok_or("an address")?.0;
             listed.replace_range(begin..begin + member.address.len(), &member.address);
         }
