@@ -66,6 +66,10 @@ pub(crate) trait Repair: Debug + Send + Sync {
     /// Returns the intact entries in these slots, until their bodies exceed `bytes_max`.
     fn salvage(&self, slots: Range<Slot>, bytes_max: usize) -> Salvage;
 
+    /// Like [`salvage`](Repair::salvage), but also searches the files past the end of the archive.
+    /// Nothing vouches for those entries, so use them only with [`Damage::complete`].
+    fn find_copies(&self, slots: Range<Slot>, bytes_max: usize) -> Salvage;
+
     /// Returns the damage around a slot, if there is any. The entries of `base` are cut, so damage
     /// among them counts only if it hides later entries.
     fn inspect(&self, base: Extent, slot: Slot) -> Option<Damage>;

@@ -30,7 +30,7 @@ pub(in crate::node) struct Want {
 impl Want {
     /// Answers with about `bytes_max` bytes.
     pub(super) fn answer(self, files: &dyn Repair, bytes_max: usize) -> RepairMessage {
-        let mut found = files.salvage(self.from..self.end, bytes_max);
+        let mut found = files.find_copies(self.from..self.end, bytes_max);
         let mut rest = Want { from: found.end, offset: 0, end: self.end };
         // Only the first entry can be too long for a message, and then it is the only one.
         if let Some((slot, body)) = found.entries.first_mut() {
@@ -42,5 +42,31 @@ impl Want {
             }
         }
         RepairMessage::Copies(self, found.entries, (rest.from < rest.end).then_some(rest))
+    }
+}
+
+#[cfg(all(test, feature = "sim"))]
+mod tests {
+    use super::*;
+    use crate::rsm::{ArchiveStore, Extent};
+    use crate::storage::archive::sim::SimFiles;
+
+    /// A node that falls back to an older snapshot has intact entries past the end of its archive.
+    /// Fails if it withholds them from a peer's repair, or if it serves them to ordinary readers,
+    /// which do not verify a hash.
+    #[test]
+    fn entries_past_the_end_of_the_archive_are_offered_for_repairs() {
+        let entries = Vec::from_iter((0..12).map(|slot| (Slot(slot), Bytes::from(vec![7; 30]))));
+        // Each segment holds a few entries, so the end is both within segments and between them.
+        for end in 0..=entries.len() {
+            let mut archive = SimFiles::default().open_archive(200).expect("opens");
+            archive.append(&entries).expect("appended");
+            archive.cut(Extent::default().and_all(&entries[..end])).expect("truncated");
+
+            let want = Want { from: Slot(2), offset: 0, end: Slot(10) };
+            let copies = RepairMessage::Copies(want, entries[2..10].to_vec(), None);
+            assert_eq!(want.answer(&archive, usize::MAX), copies, "end at slot {end}");
+            assert_eq!(archive.salvage(Slot(0)..Slot(12), usize::MAX).entries, entries[..end]);
+        }
     }
 }

@@ -163,6 +163,10 @@ impl Repair for DiskArchive {
         self.segments().salvage(slots, bytes_max)
     }
 
+    fn find_copies(&self, slots: Range<Slot>, bytes_max: usize) -> Salvage {
+        self.segments().find_copies(slots, bytes_max)
+    }
+
     fn inspect(&self, base: Extent, slot: Slot) -> Option<Damage> {
         self.segments().inspect(base, slot)
     }

@@ -114,6 +114,25 @@ impl Segments {
         self.search(slots, bytes_max).0
     }
 
+    /// Implements [`Repair::find_copies`](crate::rsm::repair::Repair::find_copies).
+    pub(in crate::storage::archive) fn find_copies(
+        &self,
+        slots: Range<Slot>,
+        bytes_max: usize,
+    ) -> Salvage {
+        // A node that lost its snapshot restarts with a shorter archive. The files past that end
+        // may hold the last copy of an entry, without which no peer can send it a new snapshot.
+        if slots.end > self.extent.end
+            && let Ok(starts) = self.list()
+        {
+            let files = Arc::clone(&self.files);
+            let mut all = Segments::new(files, &self.folder, self.fingerprint, self.segment_bytes);
+            all.end_at(starts, Extent { end: Slot(u64::MAX), ..self.extent }, u64::MAX);
+            return all.salvage(slots, bytes_max);
+        }
+        self.salvage(slots, bytes_max)
+    }
+
     /// Like [`salvage`](Segments::salvage). Also describes the first fault in the files.
     fn search(&self, slots: Range<Slot>, bytes_max: usize) -> (Salvage, Option<String>) {
         let end = slots.end.min(self.extent.end);
