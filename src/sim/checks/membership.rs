@@ -97,6 +97,14 @@ impl Membership {
         self.all[configuration as usize..].iter().any(|entry| entry.voters.len() == 1)
     }
 
+    /// Whether these nodes are a majority of the voters in this configuration or a later one.
+    pub(crate) fn were_majority_since(&self, nodes: &[NodeId], configuration: u32) -> bool {
+        self.all[configuration as usize..].iter().any(|entry| {
+            let votes = nodes.iter().filter(|node| entry.voters.contains(node)).count();
+            2 * votes > entry.voters.len()
+        })
+    }
+
     /// Returns the voters of a configuration that some disk knows.
     pub(crate) fn voters(&self, configuration: u32) -> &BTreeSet<NodeId> {
         &self.all[configuration as usize].voters

@@ -111,6 +111,11 @@ impl Checks {
         self.membership.had_one_member_since(configuration)
     }
 
+    /// Whether these nodes are a majority in this configuration or a later one.
+    pub(super) fn were_majority_since(&self, nodes: &[NodeId], configuration: u32) -> bool {
+        self.membership.were_majority_since(nodes, configuration)
+    }
+
     /// Whether the newest configuration has had a leader.
     pub(super) fn is_change_complete(&self) -> bool {
         self.membership.is_change_complete()

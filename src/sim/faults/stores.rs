@@ -223,8 +223,9 @@ impl World {
             return;
         }
         let has_spare = self.cluster.fit_others(node) > self.cluster.quorum();
-        let second =
-            self.cluster.others(node).find(|other| has_spare && self.may_roll_back(*other));
+        let second = self.cluster.others(node).find(|other| {
+            has_spare && self.may_roll_back(*other) && !self.backups_form_majority([node, *other])
+        });
         self.restore_backup(node);
         if let Some(second) = second
             && self.rng.bool()
@@ -233,6 +234,15 @@ impl World {
             let until = self.now + self.scenario.election_ticks * ISOLATION_ELECTIONS;
             self.net.isolate_pair([node, second], until);
         }
+    }
+
+    /// Whether two backups would confirm each other, because the cluster was smaller when they were
+    /// taken. To these nodes, the rollback would look like an ordinary restart of a majority.
+    /// `sim::forks` simulates that split brain, and checks that it ends at the first contact.
+    fn backups_form_majority(&self, pair: [NodeId; 2]) -> bool {
+        pair.iter()
+            .filter_map(|node| self.cluster[*node].disk.in_backup(configuration_in))
+            .any(|configuration| self.checks.were_majority_since(&pair, configuration))
     }
 
     /// Whether a rollback would be detectable: all peers remember later votes than the backup
