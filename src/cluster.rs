@@ -72,9 +72,8 @@ pub(crate) const LOST_MAJORITY: &str =
     "If a majority of the stores are lost, see docs/lost-majority.md";
 
 /// The advice for a new cluster whose file was copied from a cluster that has been reconfigured.
-pub(crate) const RENUMBER: &str = "In a new or restored cluster, node IDs start at 0. To keep a \
-                                   member's certificate, set its `tls_name` to the name in that \
-                                   certificate, such as \"node-1.OLD-CLUSTER\" (see \
+pub(crate) const RENUMBER: &str = "In a new or restored cluster, node IDs start at 0. To reuse a \
+                                   renumbered member's certificate, set its `tls_name` (see \
                                    docs/backup.md)";
 
 /// A cluster: its name, its election timeout, and its members.
@@ -484,7 +483,7 @@ pub(crate) fn split_identity(identity: &str) -> (&str, &'static str) {
 pub(crate) fn describe_identity(identity: &str) -> String {
     match split_identity(identity) {
         (name, _) if name == identity => format!("{name:?}"),
-        (name, service) => format!("{name:?} with the {service} service"),
+        (name, service) => format!("{name:?} with the `{service}` service"),
     }
 }
 
@@ -534,9 +533,9 @@ fn check_nodes(listed: Vec<FileNode>, configuration: Option<u32>) -> Result<Vec<
     let gap = first_gap(nodes.keys().copied()).filter(|_| configuration.is_none());
     if let Some(missing) = gap {
         return Err(format!(
-            "node IDs must be consecutive and start at 0, but node {missing} is missing. If \
-             members were removed from a running cluster, generate the file with `indelible \
-             members --write FILE`. {RENUMBER}"
+            "node IDs must be consecutive, but node {missing} is missing. If members were removed \
+             from a running cluster, generate the file with `indelible members --write FILE`. \
+             {RENUMBER}"
         ));
     }
     if nodes.values().all(|node| node.witness) {

@@ -121,7 +121,7 @@ impl Diagnosis {
                 Some(address) => {
                     format!("connecting to {address} was delayed because {SLOW_LOOKUP}")
                 }
-                None => format!("the leader, node {node}, is slow or was just elected"),
+                None => format!("the leader (node {node}) is slow or was just elected"),
             },
             None if self.voters < quorum => format!(
                 "only {} of them can vote. New nodes must first reach all other members, and \
@@ -155,7 +155,8 @@ impl Diagnosis {
             advice += &format!(". Nodes with empty stores: {}", emptied.join(", "));
         }
         if !silent.is_empty() {
-            advice += &format!(". Nodes not responding: {}. Start them first", silent.join(", "));
+            advice +=
+                &format!(". Nodes not responding: {}. Start these nodes first", silent.join(", "));
         }
         match self.obstacle() {
             Some(refusal) => format!("{advice}. {refusal}"),
@@ -207,7 +208,7 @@ mod tests {
         // The members, the cause, and whether the advice names a lost majority, and the twin.
         let cases = [
             ("ddd", "No node is responding; start", true, false),
-            ("d.d", "Nodes not responding: 0, 2. Start them first", true, false),
+            ("d.d", "Nodes not responding: 0, 2. Start these nodes first", true, false),
             ("ed.", "Nodes with empty stores: 0. Nodes not responding: 1.", true, false),
             ("rdr", "requires TLS", false, false),
             ("trr", "requires TLS", false, false),

@@ -196,7 +196,7 @@ impl Probe {
         match present.all().iter().find(|member| member.id == node) {
             Some(member) => Probe::find(&present.cluster, member, timeout).await,
             None => {
-                let why = "the node is not a member of the cluster".to_owned();
+                let why = "it is not a member of the cluster".to_owned();
                 Err(LinkError::Unreachable(format!("node {}", node.0), why))
             }
         }

@@ -112,9 +112,9 @@ pub(crate) fn named(name: &str) -> Option<&'static ServiceSpec> {
     SERVICES.iter().find(|spec| spec.name == name)
 }
 
-/// Lists the names of all services for a message: `chat, lock, poll or all`.
+/// Lists the names of all services for a message: `"chat", "lock", "poll" or "all"`.
 pub(crate) fn names() -> String {
-    let [others @ .., last] = SERVICES.each_ref().map(|spec| spec.name);
+    let [others @ .., last] = SERVICES.each_ref().map(|spec| format!("{:?}", spec.name));
     format!("{} or {last}", others.join(", "))
 }
 
@@ -144,7 +144,10 @@ pub(crate) fn of_store(
 
 /// The name of a service that the table lacks.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the store belongs to the service {0:?}, but this binary runs only {all}", all = names())]
+#[error(
+    "the store belongs to the service {0:?}, but this binary can run only {all}",
+    all = names()
+)]
 pub(crate) struct UnknownService(String);
 
 impl ServiceSpec {
@@ -178,7 +181,7 @@ mod tests {
             assert_eq!(split(&cluster.identity()), ("a/b", spec));
             assert_eq!(cluster.election, cluster.service.election());
         }
-        assert_eq!(names(), "chat, lock, poll or all");
+        assert_eq!(names(), r#""chat", "lock", "poll" or "all""#);
     }
 
     /// Fails if a cluster name that ends in `/chat` or `/all` is mistaken for a service suffix.

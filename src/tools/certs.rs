@@ -42,8 +42,8 @@ pub(crate) enum Error {
     #[error("{} contains ca.key but no ca.crt", .0.display())]
     OnlyKey(PathBuf),
     #[error(
-        "the directory {} belongs to cluster \"{cluster}\" and contains no certificate for any \
-         member of the cluster that you specified",
+        "the directory {} belongs to cluster \"{cluster}\" and contains no certificate for the \
+         specified cluster's members",
         folder.display()
     )]
     OtherCluster { folder: PathBuf, cluster: String },

@@ -237,7 +237,7 @@ fn check_service(
     let line = match given {
         Some(given) if given != found => {
             format!(
-                "the stores belong to the {} service, not the {} service",
+                "the stores belong to the `{}` service, not the `{}` service",
                 found.name, given.name
             )
         }

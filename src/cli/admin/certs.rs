@@ -309,10 +309,10 @@ impl From<Error> for Failure {
             Error::OtherCluster { .. } => Failure::new(
                 Status::Config,
                 format!(
-                    "{error}. To reuse certificates after a restore, copy the members' \
-                     certificate directories there and set each `tls_name` to match. For an \
-                     unrelated cluster, pass a different directory with --out; `certs make` then \
-                     creates a new CA, which existing members and clients will not trust"
+                    "{error}. To reuse certificates after a restore, copy the members' certificate \
+                     directories there and set each `tls_name` to match. For an unrelated cluster, \
+                     pass a different directory with --out. `certs make` then creates a new CA, \
+                     which existing members and clients will not trust"
                 ),
             ),
         }

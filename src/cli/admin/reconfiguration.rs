@@ -29,7 +29,7 @@ fn remedy(reason: Reason) -> Option<&'static str> {
         }
         Reason::Busy => "Try again in a moment",
         Reason::Rejoining => {
-            "Its store is new, so it cannot vote until it has reached a majority of all members"
+            "Its store is new, so it cannot vote until it has contacted a majority of all members"
         }
         Reason::FetchingSnapshot => "Run `indelible status -f FILE` to see the node's progress",
         Reason::Holes => {
@@ -60,7 +60,8 @@ pub(crate) fn no_answer(cluster: &Cluster) -> Failure {
     let all = cluster.nodes.iter().map(|member| member.address.as_str());
     let all = all.collect::<Vec<_>>().join(", ");
     unanswered::no_quorum(&format!(
-        "cannot get the member list from any of {all} (requires a release newer than 0.1.0)"
+        "cannot get the member list from any of {all} (nodes that run release 0.1.0 do not provide \
+         it)"
     ))
 }
 

@@ -154,7 +154,7 @@ fn several_clusters(clusters: &[(Affiliation, Vec<String>)]) -> Option<String> {
         format!("{} ({})", addresses.join(" and "), cluster.describe())
     };
     let all: Vec<String> = clusters.iter().map(describe).collect();
-    Some(format!("the addresses belong to several clusters: {}", all.join("; ")))
+    Some(format!("the configured member addresses belong to several clusters: {}", all.join("; ")))
 }
 
 /// Returns a line with the number of encrypted connections, or an empty string if no member has a

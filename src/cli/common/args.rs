@@ -146,7 +146,7 @@ impl ClusterArgs {
             return Ok(cluster.with_service(service));
         }
         let line = format!(
-            "cluster \"{name}\" runs the {found} service, but this command needs the {wanted} \
+            "cluster \"{name}\" runs the `{found}` service, but this command needs the `{wanted}` \
              service"
         );
         Err(Failure::new(Status::Config, line))
@@ -174,7 +174,7 @@ impl ClusterArgs {
             Some(service) if service != table::of(&cluster) => {
                 let (name, found) = (cluster.short_name(), table::of(&cluster).name);
                 let given = service.name;
-                let line = format!("cluster \"{name}\" runs the {found} service, not {given}");
+                let line = format!("cluster \"{name}\" runs the `{found}` service, not `{given}`");
                 return Err(Failure::new(Status::Config, line));
             }
             Some(_) | None => cluster,

@@ -282,10 +282,10 @@ impl From<node::Error<wal::Error>> for Failure {
 /// author of a custom service, where the usual cause is nondeterminism.
 fn diverged(difference: &Difference) -> String {
     format!(
-        "shutting down because this node's state differs from the majority's ({difference}). Its \
-         responses since then may be wrong. Restart it with the binary that the majority runs. If \
-         it exits again, keep its store, and follow docs/troubleshooting.md#diverged-state before \
-         you replace the node"
+        "shutting down because this node's state differs from the majority's ({difference}). \
+         Responses sent since the divergence may be wrong. Restart the node with the binary that \
+         the majority runs. If it exits again, keep its store, and follow \
+         docs/troubleshooting.md#diverged-state before you replace the node"
     )
 }
 

@@ -181,8 +181,9 @@ impl RemoteArgs {
             if !folder.ends_with(name(own)) {
                 let (own, other) = (name(own), name(other));
                 let line = format!(
-                    "--revive requires the certificates of this node and the node that it restarts \
-                     to be in sibling directories named {own} and {other}, but --certs is {}",
+                    "--revive requires --certs to be a directory named {own}, but it is {}. The \
+                     certificate of the node to restart must be in a sibling directory named \
+                     {other}",
                     folder.display()
                 );
                 return Err(Failure::new(Status::Usage, line));
@@ -220,7 +221,7 @@ mod tests {
         let both = to_flags("--certs=/c/node-0 --tls=prefer").expect("words");
         assert_eq!(both, "--replicas=h:1,h:2 --certs=/c/node-1 --tls=prefer");
         let other = to_flags("--certs=/c/mine").expect_err("refused");
-        assert!(other.contains("sibling directories named node-0 and node-1"), "{other}");
+        assert!(other.contains("sibling directory named node-1"), "{other}");
     }
 
     /// Fails if a command that was to be encrypted runs without a certificate.

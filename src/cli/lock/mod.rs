@@ -337,7 +337,7 @@ fn hint(args: &LockArgs) -> Option<String> {
     };
     Some(format!(
         "indelible: note: acquiring a lock named {name:?}. Did you mean `indelible lock {meant}`? \
-         Flags go after the subcommand"
+         If so, put any flags after the subcommand"
     ))
 }
 

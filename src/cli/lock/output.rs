@@ -202,8 +202,8 @@ impl Output {
             holder_label: hold.label.clone(),
         };
         let line = format!(
-            "deadlock: \"{}\" is {}. The holder started this command, so waiting would block \
-             forever",
+            "deadlock: \"{}\" is {}. This command was started by that holder, so waiting would \
+             block forever",
             harmless(name),
             hold_line(hold, None)
         );

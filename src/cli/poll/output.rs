@@ -103,8 +103,8 @@ pub(super) fn refusal_line(refusal: Refusal) -> &'static str {
         Refusal::LongQuestion => "the question is longer than 1024 bytes",
         Refusal::LongTime => "--for must be at most 30 days",
         Refusal::TooManyPolls => {
-            "too many polls (the limit is 256). All polls since the oldest open poll count, even \
-             closed ones. Close the oldest open poll with `indelible poll close ID`"
+            "too many polls: the limit is 256, including closed polls that are newer than the \
+             oldest open poll. Close that poll with `indelible poll close ID`"
         }
     }
 }

@@ -103,8 +103,9 @@ impl Choice {
     pub(crate) fn overruled(&self) -> Option<Objection> {
         let State::Overruled(majority) = &self.state else { return None };
         Some(Objection::OtherCluster(format!(
-            "{}, not the cluster {} that this client first connected to. Most of the addresses \
-             belong to the new cluster; correct the others, and restart the client",
+            "{}, not the cluster {} that this client first connected to. Most configured member \
+             addresses belong to the new cluster. Correct the remaining addresses, and restart the \
+             client",
             by_id(majority),
             self.known.describe()
         )))
@@ -183,8 +184,8 @@ impl Choice {
 
 fn contested(node: &Affiliation) -> Objection {
     Objection::OtherCluster(format!(
-        "{}, but the addresses belong to several clusters, and none has a majority. Correct the \
-         addresses, or pass --cluster-id",
+        "{}, but the configured member addresses belong to several clusters, and none has a \
+         majority. Correct these addresses, or pass --cluster-id",
         by_id(node)
     ))
 }

@@ -80,7 +80,7 @@ impl KnownCluster {
 
     /// Returns the words that tell this cluster from another in a message.
     pub(super) fn describe(&self) -> String {
-        if self.id().is_some() { by_id(&self.0) } else { "with different stores".to_owned() }
+        if self.id().is_some() { by_id(&self.0) } else { "of the same name".to_owned() }
     }
 
     fn merge(&mut self, node: &Affiliation) {

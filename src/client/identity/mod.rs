@@ -126,7 +126,9 @@ impl ClusterIdentity {
     pub(crate) fn objection_to_store(&self) -> Option<String> {
         if self.is_overruled() {
             return Some(
-                "a majority of the addresses now belong to a different cluster".to_owned(),
+                "most configured member addresses now point to a different cluster than the one \
+                 that this process first connected to"
+                    .to_owned(),
             );
         }
         let doubt = self.directory.with_choice(|choice| choice.doubt().cloned())?;
@@ -164,7 +166,8 @@ impl ClusterIdentity {
         }
         tracing::warn!(
             "too few nodes confirmed the cluster's identity, so this admin command may reach a \
-             different cluster with the same name. Correct the addresses, or pass --cluster-id"
+             different cluster with the same name. Correct the configured member addresses, or \
+             pass --cluster-id"
         );
         Ok(())
     }
@@ -272,8 +275,8 @@ impl ClusterIdentity {
             Some(Effect::Yield(successor)) => {
                 self.directory.yield_to(successor);
                 tracing::warn!(
-                    "a majority of the addresses now belong to a different cluster; closing the \
-                     existing sessions and switching to that cluster"
+                    "most configured member addresses now point to a different cluster; closing \
+                     the existing sessions and switching to that cluster"
                 );
             }
             None => (),
@@ -345,12 +348,12 @@ impl ClusterIdentity {
 
 fn describe_doubt(Answer { address, evidence, .. }: &Answer) -> String {
     let remedy = match evidence.id.settled() {
-        Some(_) => "Check the other addresses, or pass --cluster-id",
-        None => "Check the other addresses",
+        Some(_) => "Check the member addresses, or pass --cluster-id",
+        None => "Check the member addresses",
     };
     format!(
-        "most addresses are not responding, so the cluster at {address} ({}) cannot be verified. \
-         It may be a different cluster with the same name. {remedy}",
+        "most configured members are not responding, so the identity of the cluster at {address} \
+         ({}) cannot be verified. It may be a different cluster with the same name. {remedy}",
         by_id(evidence)
     )
 }

@@ -49,8 +49,8 @@ pub(crate) enum Refusal {
     )]
     HiddenQuota,
     #[error(
-        "the chat room has reached its limit of messages hidden by their authors; ask a moderator \
-         to hide this message"
+        "the chat room has reached its limit on the number of messages that authors can hide; ask \
+         a moderator to hide this message"
     )]
     TooManyHidden,
     #[error(
@@ -85,7 +85,9 @@ pub(crate) enum Refusal {
         "the poll duration must be between 1 millisecond and 30 days; omit it for no time limit"
     )]
     BadDuration,
-    #[error("this user already has {OPEN_POLLS_PER_NAME_MAX} open polls; close one first")]
+    #[error(
+        "this user has reached the limit of {OPEN_POLLS_PER_NAME_MAX} open polls; close one first"
+    )]
     PollQuota,
     #[error(
         "the chat room has reached its limit of {OPEN_POLLS_MAX} open polls; a poll must close \
@@ -107,14 +109,11 @@ pub(crate) enum Refusal {
     TooManyVotes,
     #[error("only the poll's creator or a moderator may close it")]
     NotAsker,
-    #[error(
-        "a moderator has closed the chat room to new names; ask a moderator to allow new users to \
-         join"
-    )]
+    #[error("a moderator has closed the chat room to new users; ask a moderator to reopen it")]
     ClosedToNewNames,
     #[error(
-        "this browser already has {NAMES_PER_BROWSER_MAX} names registered; use one of them, or \
-         ask a moderator to free one"
+        "this browser has reached the limit of {NAMES_PER_BROWSER_MAX} registered names; use one \
+         of them, or ask a moderator to free one"
     )]
     BrowserQuota,
     #[error("this name is not in use in the chat room")]

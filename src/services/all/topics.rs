@@ -126,8 +126,8 @@ pub(crate) enum Refusal {
     NotHeld { last: Option<Slot> },
     /// `last` is 0 for a producer that is new or forgotten.
     #[error(
-        "`seq` must be one greater than this producer's last `seq` ({last}). It starts at 1, and \
-         resets after an hour of inactivity"
+        "`seq` must be one greater than this producer's last `seq` ({last}). A producer that is \
+         new, or has been inactive for an hour, must start at 1"
     )]
     OutOfSequence { last: u64 },
     #[error(

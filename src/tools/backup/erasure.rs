@@ -68,7 +68,7 @@ impl Erasure {
             )));
         }
         if service != all::NAME {
-            tracing::warn!("nothing to erase: the {service} service has no hidden messages");
+            tracing::warn!("nothing to erase: the `{service}` service has no hidden messages");
             return Ok(None);
         }
         let pages = tempfile::tempfile_in(folder).map_err(|error| Error::io(folder, error))?;

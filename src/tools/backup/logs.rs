@@ -85,8 +85,8 @@ impl Log {
         let is_foreign = !common.is_empty() && !common.contains(&true);
         // The store of a long-removed member or one that has yet to vote may also have nothing in
         // common, but no backup needs it.
-        let evidence = "their logs have no commands or store IDs in common. Omit the stores of \
-                        removed members and of members that cannot vote yet";
+        let evidence = "their logs have no commands or store IDs in common. This can also happen \
+                        if a store's member was removed or cannot vote yet; omit such a store";
         is_foreign.then(|| evidence.to_owned())
     }
 }
@@ -364,7 +364,7 @@ mod tests {
         };
         let other_command = Record::Learned { first: Slot(0), commands: vec![command(7)] };
         let cases = [
-            (store("room/lock", 1, vec![]), Some("\"room\" and \"room\" with the lock service")),
+            (store("room/lock", 1, vec![]), Some("\"room\" and \"room\" with the `lock` service")),
             (store("room", 1, vec![other_command]), Some("different commands in slot 0")),
             (
                 store("room", 5, vec![met(0, 5), trimmed(9)]),

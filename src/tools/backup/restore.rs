@@ -151,11 +151,11 @@ fn check_service(service: &str, cluster: &Cluster, spec: &ServiceSpec) -> Result
     if service == spec.name || custom_service(spec, service).is_some() {
         return Ok(());
     }
-    let runs = format!("cluster {:?} runs the {} service", cluster.short_name(), spec.name);
+    let runs = format!("cluster {:?} runs the `{}` service", cluster.short_name(), spec.name);
     Err(Error::Misfit(match table::named(service) {
         Some(_) => format!(
-            "the backup is from the {service} service, but {runs}; change `service` in the cluster \
-             file"
+            "the backup is from the `{service}` service, but {runs}; change `service` in the \
+             cluster file"
         ),
         None => format!(
             "the backup is from the custom service {service:?}, but {runs}; remove `service` from \
@@ -186,7 +186,7 @@ fn check_state(header: &Header, reader: &mut Reader, spec: &ServiceSpec) -> Resu
     });
     restored?.map_err(|why| {
         Error::Misfit(format!(
-            "the {} service cannot read the state in the backup; use the release that wrote the \
+            "the `{}` service cannot read the state in the backup; use the release that wrote the \
              backup, or a newer one (cause: {why})",
             spec.name
         ))
@@ -273,8 +273,8 @@ mod tests {
             ("torn", &hall, None, "is corrupted at byte "),
             ("none", &hall, None, "No such file"),
             ("chat", &cluster("room", Service::Chat), None, "choose a different name"),
-            ("chat", &locks, None, "from the chat service, but cluster \"hall\" runs the lock"),
-            ("lock", &hall, None, "from the lock service, but cluster \"hall\" runs the chat"),
+            ("chat", &locks, None, "`chat` service, but cluster \"hall\" runs the `lock`"),
+            ("lock", &hall, None, "`lock` service, but cluster \"hall\" runs the `chat`"),
             ("kv", &locks, None, "from the custom service \"kv\""),
             ("chat", &hall, Some(Slot(8)), "cannot begin at slot 8"),
             ("lock", &locks, None, "Add --first-slot "),

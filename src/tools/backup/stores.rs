@@ -93,8 +93,8 @@ pub enum StoresError {
     Mismatch(String),
     /// Decided slots are in no log and in no intact snapshot.
     #[error(
-        "slots {}..{} were decided, but every given store has compacted or lost them. Also pass \
-         the store of another replica{}",
+        "slots {}..{} were decided, but are missing from all of the specified stores (compacted or \
+         lost). Also pass the store of another replica{}",
         slots.start, slots.end, leave_out(ahead)
     )]
     Gap {
@@ -420,7 +420,7 @@ impl Stores {
             let first = executor.archive().first();
             let more = incomplete.map(|why| format!(". Also, {why}")).unwrap_or_default();
             incomplete = Some(format!(
-                "no store has the complete history, so the backup has the application state but \
+                "no store has the complete history. The backup contains the application state, but \
                  no history before slot {first}. If any other store has survived, pass it as \
                  well{more}"
             ));

@@ -80,7 +80,7 @@ impl RunFolder {
         }
         let base = base.display();
         Err(io::Error::other(format!(
-            "another run kept removing or locking new directories in {base}"
+            "a concurrent run kept removing or locking new directories in {base}"
         )))
     }
 }
