@@ -47,8 +47,8 @@ pub enum Error<E> {
     #[error(
         "slots {}..{} of the log are corrupted, and no other member has them. Keep this store \
          directory, and create a new cluster from a backup: `indelible restore BACKUP -f FILE --id \
-         ID --store DIR`. `indelible inspect --held STORE` prints the messages that are still in \
-         the store",
+         ID --store DIR`. To print the messages that are still in the store, run `indelible \
+         inspect --held STORE`",
         .0.start, .0.end
     )]
     LostSlots(Range<Slot>),
@@ -102,12 +102,12 @@ pub enum Error<E> {
     },
     /// The state of this node differs from that of a majority after the same slots.
     #[error(
-        "shutting down because no majority has the same state as this node ({0}). The most likely \
-         cause is a nondeterministic state machine, such as one that writes a `HashMap` to its \
-         snapshot, or uses a clock or random numbers. Test it with `rsm::check`. If the members \
-         run different binaries, the service may have changed without a new version: test it with \
-         `rsm::check_upgrade`. Keep this node's store, and see \"A node exits\" in \
-         docs/troubleshooting.md"
+        "shutting down because this node's state does not match a majority of the members ({0}). \
+         The most likely cause is a nondeterministic state machine, such as one that writes a \
+         `HashMap` to its snapshot, or uses a clock or random numbers. Test it with `rsm::check`. \
+         If the members run different binaries, the service may have changed without a new \
+         version: test it with `rsm::check_upgrade`. Keep this node's store, and see \"A node \
+         exits\" in docs/troubleshooting.md"
     )]
     Differs(Box<Difference>),
 }
@@ -141,8 +141,8 @@ fn rollback(NodeId(node): NodeId, NodeId(by): NodeId, recorded: u64, held: u64) 
         "{evidence}. Either this store is an old copy, or node {by} is running on a clone of its \
          store; the nodes cannot tell which. Keep both directories, and compare them with \
          `indelible audit STORE..`. If node {by} is the clone, stop it and restart this node. If \
-         this store is the copy, start the node on its current store, or run `indelible replace \
-         {node} -f FILE --store DIR` with a new directory if that store is lost"
+         this store is the copy, start the node on its current store. If that store is lost, run \
+         `indelible replace {node} -f FILE --store DIR` with a new directory"
     )
 }
 

@@ -86,7 +86,7 @@ impl<M: StateMachine> Planner<'_, M> {
         }
         let Unaware { older, unheard } = unaware;
         // A silent member may be up to date, so those that are known to be older are named first.
-        let step = if older.is_empty() { "start or remove" } else { "upgrade" };
+        let step = if older.is_empty() { "start or remove unreachable" } else { "upgrade" };
         let nodes = if older.is_empty() { unheard } else { older };
         let plural = if nodes.len() > 1 { "s" } else { "" };
         Err(format!(

@@ -104,7 +104,7 @@ impl Versions {
             }
         }
         let mut remedy = String::new();
-        for (step, nodes) in [("upgrade", older), ("start or remove", silent)] {
+        for (step, nodes) in [("upgrade", older), ("start or remove unreachable", silent)] {
             if !nodes.is_empty() {
                 let plural = if nodes.len() > 1 { "s" } else { "" };
                 remedy += &format!("{step} node{plural} {}, and ", list(&nodes));

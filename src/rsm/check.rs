@@ -501,11 +501,7 @@ impl Input {
             Command::Activate(version) => format!("the activation of version {version}"),
             _ => format!("the command {}", excerpt(&self.sent, 0)),
         };
-        CheckError {
-            flaw,
-            slot: self.slot,
-            detail: format!("{what}. This occurred while checking {input}"),
-        }
+        CheckError { flaw, slot: self.slot, detail: format!("{what} (while checking {input})") }
     }
 }
 

@@ -162,7 +162,7 @@ impl AlertWatch {
             add("LeaderUnstable", format!("elections are happening frequently: {remedy}"));
         }
         if self.differed_at.is_some_and(|at| now < at + EVENT_MEMORY) {
-            let remedy = "check the reporting node's log for details (see docs/troubleshooting.md)";
+            let remedy = format!("see the log of node {node} and docs/troubleshooting.md");
             add(
                 "StateDiffers",
                 format!("node {node} detected that a member's state has diverged: {remedy}"),

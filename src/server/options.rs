@@ -269,7 +269,7 @@ impl<'c> Server<'c> {
         let Some(tls) = tls::installed(&self.cluster.identity()) else { return Ok(None) };
         tls.check_own(self.options.node).map_err(|error| {
             std::io::Error::other(format!(
-                "{error}. Pass this node's own certificate to `tls::install`, or use `Server::tls`"
+                "{error}. Then load it with `tls::install` or `Server::tls`"
             ))
         })?;
         Ok(Some(tls))

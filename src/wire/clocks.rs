@@ -50,7 +50,7 @@ impl ClockStatus {
             ),
             None => format!(
                 "{clock} the majority of the members' clocks and is being ignored: correct the \
-                 clock"
+                 system time on that node"
             ),
         })
     }

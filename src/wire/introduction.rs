@@ -176,8 +176,9 @@ impl Introduction {
             return Some(format!(
                 "the other node {}, but this node {}, so their logs would conflict. Do not delete \
                  any store. If the cluster has a quorum, recover the mismatched member with \
-                 `indelible replace ID -f FILE --store DIR`. Only if the cluster has never run, \
-                 recreate that member's store from the same backup and first slot as the others",
+                 `indelible replace ID -f FILE --store DIR`. If (and only if) the cluster has \
+                 never run, recreate that member's store with the same backup and first slot as \
+                 the other members",
                 beginning(self.restored),
                 beginning(mine.restored)
             ));

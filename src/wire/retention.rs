@@ -64,10 +64,10 @@ impl RetentionHold {
             Some(slot) => {
                 format!("truncation of the history before slot {slot} is delayed for {left}")
             }
-            None => format!("retention will ignore a clock jump for another {left}"),
+            None => format!("retention will ignore the jump for another {left}"),
         };
         format!(
-            "{waits}: the cluster's clock jumped forward by {step}. If the system clocks were \
+            "the cluster's clock jumped forward by {step}; {waits}. If the system clocks were \
              wrong, correct them and run `indelible clock -f FILE --set-back`. If that much time \
              really passed, run {RESUME} to end the delay"
         )

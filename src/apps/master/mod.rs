@@ -86,7 +86,7 @@ pub(crate) async fn run_with(
     let end = tokio::select! {
         // Ctrl-C also ends the servers and clients, which must not count as their failure.
         biased;
-        () = asked => Ok("The master was interrupted"),
+        () = asked => Ok("The script was interrupted"),
         () = streams::stdout_closed() => Ok(UNREAD),
         done = executing => match done {
             // A write may notice the closed pipe before `stdout_closed` does.
@@ -97,7 +97,7 @@ pub(crate) async fn run_with(
     if let Some(recorder) = master.recorder {
         let why = match &end {
             Ok(why) => (*why).to_owned(),
-            Err(error) => format!("The master failed ({error})"),
+            Err(error) => format!("The script runner failed ({error})"),
         };
         recorder.record_end(master.room.as_mut(), &why);
     }
@@ -105,8 +105,7 @@ pub(crate) async fn run_with(
 }
 
 /// The reason for the end of a run whose standard output is closed.
-const UNREAD: &str = "The master's standard output was closed (for example, by a test runner that \
-                      timed out)";
+const UNREAD: &str = "Standard output was closed (for example, by a test runner that timed out)";
 
 /// The state of a run.
 struct Master<'a> {
@@ -178,7 +177,7 @@ impl Master<'_> {
         }
         let Some(report) = report else { return Ok(()) };
         if let Some(recorder) = &mut self.recorder {
-            recorder.describe(format!("This line has no effect: {report}"));
+            recorder.describe(format!("Warning: {report}"));
         }
         if is_reported {
             streams::report(&self.script_name, number, &report);

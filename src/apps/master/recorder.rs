@@ -108,20 +108,20 @@ impl<'j> Recorder<'j> {
 pub(super) fn intent(command: &Command) -> String {
     match command {
         Command::Start { nodes, clients } => format!(
-            "The master starts {} and {}. In this replay, servers are called nodes.",
+            "The script starts {} and {}. In this replay, servers are called nodes.",
             counted((*nodes).into(), "server"),
             counted(*clients as u64, "client")
         ),
         Command::Send { client, .. } => {
             format!("Client {client} sends a chat message, and retries until a leader responds.")
         }
-        Command::Crash(node) => format!("The master kills node {node}."),
+        Command::Crash(node) => format!("The script kills node {node}."),
         Command::Restart(node) => {
-            format!("The master restarts node {node} with its existing data.")
+            format!("The script restarts node {node} with its existing data.")
         }
         Command::AllClear => {
-            "The master waits until all pending messages that can be committed have been \
-             committed. If the log has gaps, the master tells the leader to fill them."
+            "The script waits until the cluster has committed as many pending messages as it can. \
+             If the log has gaps, the leader is told to fill them."
                 .to_owned()
         }
         Command::Bomb(fuse) => bomb("The leader", *fuse),

@@ -32,8 +32,8 @@ pub(crate) struct ApiArgs {
     #[arg(long, env = "INDELIBLE_TOKENS", value_name = "FILE", requires = "api")]
     tokens: Option<PathBuf>,
     /// Comma-separated API tokens, in the same format as the lines of the --tokens file. Command
-    /// lines are visible to other users of this machine, so prefer the environment variable or the
-    /// file
+    /// lines are visible to other users of this machine, so prefer the environment variable or
+    /// --tokens
     #[arg(long, env = "INDELIBLE_API_TOKENS", hide_env_values = true, value_name = "LIST")]
     #[arg(requires = "api", conflicts_with = "tokens")]
     api_tokens: Option<String>,

@@ -33,7 +33,7 @@ pub(crate) struct BenchArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
     /// Start a temporary cluster with this many nodes on this machine, and benchmark it. With
-    /// --service all, the nodes run all services
+    /// `--service all`, the nodes run all services
     #[arg(long, env = "INDELIBLE_LOCAL", value_name = "NODES")]
     local: Option<u16>,
     /// Data directory for the --local cluster. If it is not writable, a temporary directory is used

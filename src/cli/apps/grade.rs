@@ -83,7 +83,7 @@ pub(crate) struct GradeArgs {
     #[arg(long, env = "INDELIBLE_ANSWERS", value_name = "DIR")]
     keep: Option<PathBuf>,
     /// Write an HTML page that replays the first failed test case, as `indelible master --replay`
-    /// does. If all cases pass, the file is removed
+    /// does. If all cases pass, any earlier page at this path is removed
     #[arg(long, env = REPLAY_VARIABLE, value_name = "FILE")]
     replay: Option<PathBuf>,
 }

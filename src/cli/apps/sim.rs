@@ -53,8 +53,8 @@ pub(crate) struct SimArgs {
     #[arg(long, env = "INDELIBLE_SIM_PAIRS", requires = "count", conflicts_with = "wal")]
     pairs: bool,
     /// Write each node's trace to a file in this directory, for use with `indelible audit --trace`.
-    /// For example, node 0 writes `0.trace`, and then `0-2.trace` if the simulation replaces its
-    /// data directory
+    /// Node 0 writes `0.trace`. If its data directory is replaced during the run, it continues in
+    /// `0-2.trace`
     #[arg(long, env = "INDELIBLE_SIM_TRACE", value_name = "FOLDER")]
     #[arg(conflicts_with_all = ["count", "explore"])]
     trace: Option<PathBuf>,

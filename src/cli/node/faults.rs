@@ -10,8 +10,8 @@ pub(super) struct FaultArgs {
     #[arg(long, env = "INDELIBLE_ALLOW_FAULTS", help_heading = FAULTS, hide_short_help = true)]
     pub(super) allow_faults: bool,
     /// Create a gap in the log by skipping this slot. Later slots cannot be executed until the next
-    /// elected leader fills the gap. Takes effect only if this member is the leader at that slot;
-    /// if the slot is not skipped, the reason is logged. This flag can be repeated
+    /// elected leader fills the gap. Applies only if this member is the leader when the log reaches
+    /// the slot. This flag can be repeated
     #[arg(long, alias = "skip-slot", env = "INDELIBLE_SKIP_SLOT", value_name = "SLOT")]
     #[arg(value_delimiter = ',', help_heading = FAULTS, hide_short_help = true)]
     pub(super) leave_slot_empty: Vec<u64>,

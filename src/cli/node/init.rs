@@ -18,8 +18,8 @@ pub(super) struct InitArgs {
     #[arg(long, env = "INDELIBLE_INIT")]
     pub(super) init: bool,
     /// Automatically rebuild this member's store (its data directory) if it is lost, as `indelible
-    /// replace` does. This also happens if the store's volume is not mounted. A corrupted or
-    /// superseded store is kept in the `set-aside` subdirectory
+    /// replace` does. A store on an unmounted volume also counts as lost. A corrupted or superseded
+    /// store is kept in the `set-aside` subdirectory
     #[arg(long, env = "INDELIBLE_REPLACE_LOST", requires = "init")]
     pub(super) replace_lost: bool,
     #[command(flatten)]

@@ -85,7 +85,7 @@ pub(crate) struct LocalArgs {
     #[arg(long, env = "INDELIBLE_PORT")]
     port: Option<u16>,
     #[arg(help = format!(
-        "Service that a new cluster runs: {}. Defaults to {}", table::names(), table::DEFAULT.name
+        "Service that a new cluster runs ({}) [default: {}]", table::names(), table::DEFAULT.name
     ))]
     #[arg(long, env = "INDELIBLE_SERVICE", value_parser = service)]
     service: Option<&'static ServiceSpec>,

@@ -178,8 +178,8 @@ pub(super) struct RunArgs {
     corrupt_at: Option<u64>,
     #[command(flatten)]
     revive: ReviveArgs,
-    /// Exit immediately when the process with this PID exits. Standard input must be a pipe that
-    /// the same process keeps open
+    /// Exit immediately when the process with this PID exits. That process must hold open a pipe to
+    /// this node's standard input
     #[arg(long, env = "INDELIBLE_TIED", value_name = "PID", hide = true)]
     tied: Option<u32>,
 }
@@ -345,9 +345,9 @@ impl RunArgs {
 fn no_failover(cluster: &Cluster) -> Option<&'static str> {
     let is_poll = table::of(cluster).service == Service::Poll;
     (is_poll && cluster.nodes.len() == 2).then_some(
-        "a two-member cluster cannot fail over: a single member is not a majority, so the service \
-         is unavailable if either one fails. Add a witness as the third member: `indelible join ID \
-         -f FILE --store DIR --address HOST:PORT --witness`",
+        "a two-member cluster cannot fail over, because a quorum requires both members. Add a \
+         witness as the third member: `indelible join ID -f FILE --store DIR --address HOST:PORT \
+         --witness`",
     )
 }
 

@@ -115,10 +115,10 @@ pub(super) fn check_replaceable(present: &Present, node: NodeId) -> Result<(), F
         return Ok(());
     }
     let line = format!(
-        "node {} cannot be replaced: recovery needs a quorum of {needed} from the other members, \
-         but cluster \"{}\" has only {others} besides this node. Create a new cluster from the \
-         remaining store with `indelible backup --from-store DIR --to BACKUP`; use an older backup \
-         only if no store is left. {LOST_MAJORITY}",
+        "node {} cannot be replaced: cluster \"{}\" has too few other members for a quorum (has \
+         {others}, needs {needed}). Create a new cluster from the remaining store with `indelible \
+         backup --from-store DIR --to BACKUP`. Use an older backup only if no store is left. \
+         {LOST_MAJORITY}",
         node.0,
         present.cluster.short_name()
     );

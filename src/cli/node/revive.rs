@@ -59,8 +59,7 @@ impl ReviveArgs {
         let service = table::of(own.cluster);
         if !service.has_supervisor {
             return Err(usage(format!(
-                "only members of a poll service can restart each other, but this cluster runs the \
-                 {} service",
+                "this flag requires the service \"poll\" or \"all\", but this cluster runs \"{}\"",
                 service.name
             )));
         }
@@ -129,8 +128,8 @@ impl Own<'_> {
             let store = self.store.display();
             tracing::warn!(
                 target: LOG_TARGET,
-                "{store}: cannot record whether this member was stopped deliberately, so --revive \
-                 may restart it: {error}"
+                "{store}: cannot record whether this member was stopped deliberately: {error}. A \
+                 leader that runs with --revive may restart it"
             );
         }
     }
@@ -210,7 +209,7 @@ mod tests {
     #[test]
     fn what_cannot_be_started_again_is_refused() {
         let cases = [
-            ("--service=lock --replicas=h:1,h:2 --revive=1=/s", "only members of a poll service"),
+            ("--service=lock --replicas=h:1,h:2 --revive=1=/s", "this flag requires the service"),
             ("--service=poll --replicas=h:1,h:2 --revive=0=/s", "cannot restart itself"),
             ("--service=poll --replicas=h:1,i:2 --revive=1=/s", "on a different host"),
             ("--service=poll --replicas=h:1,h:2 --revive=2=/s", "node 2 is not in the member list"),

@@ -159,7 +159,7 @@ impl Authority {
         let (ends, now) = (self.chain.ends(), SystemTime::now());
         if ends <= now {
             return Err(refused(format!(
-                "the CA certificate expired on {} and must be replaced",
+                "its own certificate expired on {} and must be replaced",
                 date(ends)
             )));
         }

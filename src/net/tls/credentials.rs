@@ -230,7 +230,7 @@ fn without_pair(folder: &Path) -> Error {
         0 => "expected a directory with node.crt, client.crt or tls.crt (see docs/security.md)"
             .to_owned(),
         1..=SHOWN_MAX => format!("use {}", good.join(" or ")),
-        _ => format!("use a certificate directory such as {}", good[..SHOWN_MAX].join(" or ")),
+        _ => format!("use a certificate directory such as {}", good[..SHOWN_MAX].join(", ")),
     };
     Error::Missing(format!("{} {what}: {way}", folder.display()))
 }

@@ -66,9 +66,7 @@ fn a_member_that_is_down_prevents_the_activation() {
     cluster.run(SETTLE_MS);
     cluster.start_knowing(1, 2);
     cluster.run(SETTLE_MS);
-    assert!(
-        cluster.send(1, "tag").ends_with(": start or remove node 2, and send the command again")
-    );
+    assert!(cluster.send(1, "tag").ends_with(" unreachable node 2, and send the command again"));
     assert_eq!(cluster.versions(), [1; 2]);
 }
 

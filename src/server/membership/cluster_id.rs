@@ -45,7 +45,7 @@ impl IdFile {
         let stored = StoredId::read(&folder, store).unwrap_or_else(|error| {
             tracing::warn!(
                 target: LOG_TARGET,
-                "cannot read the stored cluster ID; requesting it from the other members: {error}"
+                "cannot read the stored cluster ID: {error}. Requesting it from the other members"
             );
             StoredId::default()
         });

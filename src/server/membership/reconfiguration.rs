@@ -57,7 +57,7 @@ impl Reconfigurations {
             let is_same = config.present() == *members;
             is_same
                 .then(|| (config.since(), members.clone()))
-                .ok_or("a different membership change was decided instead")
+                .ok_or("the request was superseded by a concurrent membership change")
         } else if replica.is_changing() {
             return;
         } else {

@@ -25,8 +25,9 @@ pub(super) const COPY_BYTES_MAX: u64 = 64 << 20;
 pub(super) fn save_copy(mut file: &File, path: &Path, from: u64) -> io::Result<(PathBuf, u64)> {
     let mut names = (1..=COPIES_MAX).map(|it| path.with_added_extension(format!("damaged-{it}")));
     let name = names.find(|name| name.symlink_metadata().is_err());
-    let name =
-        name.ok_or_else(|| io::Error::other(format!("{COPIES_MAX} copies already exist")))?;
+    let name = name.ok_or_else(|| {
+        io::Error::other(format!("the limit of {COPIES_MAX} backup copies has been reached"))
+    })?;
     let mut copy = NamedTempFile::new_in(sync::parent(path))?;
     file.seek(SeekFrom::Start(from))?;
     let bytes = io::copy(&mut file.take(COPY_BYTES_MAX), copy.as_file_mut())?;

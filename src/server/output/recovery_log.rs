@@ -83,8 +83,8 @@ impl RecoveryLog {
             tracing::warn!(
                 target: LOG_TARGET,
                 "all members responded and formed a NEW cluster; this node can now vote. \
-                 Configure the cluster ID on every node to prevent nodes that lose their data \
-                 from forming a second cluster (see docs/running.md)"
+                 Configure the cluster ID on every node. Without it, nodes that lose their data \
+                 could form a second cluster (see docs/running.md)"
             );
         }
         self.is_learner = config.is_learner(config.node);

@@ -139,9 +139,10 @@ impl StatusLog {
             tracing::warn!(
                 target: LOG_TARGET,
                 count,
-                "this node needs another snapshot: the sender truncated its log before this node \
-                 could catch up. If this keeps happening, raise --log-bytes on all members, \
-                 upgrade the sender if it runs 0.4.0 or earlier, or reduce the write rate"
+                "this node needs another snapshot: the member that sent the last one truncated its \
+                 log before this node could catch up. If this keeps happening, raise --log-bytes \
+                 on all members, upgrade that member if it runs 0.4.0 or earlier, or reduce the \
+                 write rate"
             );
         }
     }
@@ -192,8 +193,8 @@ pub(crate) fn log_difference(difference: &Difference) {
             to = difference.to.0,
             "the state of node {node} differs from that of a majority of the members \
              ({difference}). This node is in the majority. Node {node} may return wrong results \
-             and should shut itself down. If it runs a different binary, check for a service \
-             change without a version bump"
+             and should shut itself down. If it runs a different binary, check whether the state \
+             machine was changed without increasing its version"
         );
     }
 }

@@ -36,8 +36,8 @@ pub(crate) struct PageArgs {
     #[arg(help_heading = HEADING)]
     pub(crate) host: Vec<String>,
     /// Code that users must enter to access the web UI. Case and whitespace are ignored. Command
-    /// lines are visible to other users of this machine, so prefer the environment variable or the
-    /// file
+    /// lines are visible to other users of this machine, so prefer the environment variable or
+    /// --join-code-file
     #[arg(long, env = "INDELIBLE_JOIN_CODE", hide_env_values = true, value_name = "CODE")]
     #[arg(allow_hyphen_values = true, help_heading = HEADING)]
     join_code: Option<String>,
@@ -45,8 +45,8 @@ pub(crate) struct PageArgs {
     #[arg(long, env = "INDELIBLE_JOIN_CODE_FILE", value_name = "FILE")]
     #[arg(conflicts_with = "join_code", help_heading = HEADING)]
     join_code_file: Option<PathBuf>,
-    /// Secret that grants moderator access. Moderators can hide messages, block user names or free
-    /// them for reuse, and close polls. Requires a cluster that runs all services
+    /// Secret that grants moderator access. Moderators can hide messages, close polls, and block or
+    /// release user names. Requires a cluster that runs all services
     #[arg(long, env = "INDELIBLE_MODERATOR_SECRET", hide_env_values = true)]
     #[arg(value_name = "SECRET", allow_hyphen_values = true, help_heading = HEADING)]
     moderator_secret: Option<String>,

@@ -56,8 +56,8 @@ impl GatewayArgs {
         let clusters = web::for_page(std::slice::from_ref(cluster)).map_err(|_| {
             let service = table::of(cluster).name;
             let line = format!(
-                "--web requires the chat service, which a {service} cluster does not run: create a \
-                 new cluster with --service all"
+                "--web requires the \"chat\" service, but this cluster runs \"{service}\": create \
+                 a new cluster with --service all"
             );
             Failure::new(Status::Usage, line)
         })?;

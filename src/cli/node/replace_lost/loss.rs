@@ -97,8 +97,7 @@ fn is_unusable(error: &node::Error<wal::Error>) -> bool {
 /// Adds the obstacle to the failure of a store, which keeps its exit status.
 fn not_replaced(failure: Failure, obstacle: impl fmt::Display) -> Failure {
     failure.and(format_args!(
-        "Automatic recovery (--replace-lost) failed and left the store \
-         unchanged: {obstacle}"
+        "Automatic recovery (--replace-lost) failed, and the store is unchanged. Cause: {obstacle}"
     ))
 }
 
@@ -107,7 +106,7 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Loss::Missing => {
-                write!(f, "has a missing or unused store, but the cluster already exists")
+                write!(f, "contains no data from this member, but the cluster already exists")
             }
             Loss::Refused { by, .. } => {
                 write!(

@@ -54,9 +54,8 @@ pub(super) async fn next_step(own: &Own<'_>, loss: &Loss) -> Result<Step, Failur
     let may_be_first_start = !loss.has_store() && answers.iter().all(|it| !it.status.votes);
     if may_be_first_start && named.given_id().is_some() {
         reason = format!(
-            "{reason}. Not bootstrapping a new cluster, because {} indicates that the cluster \
-             already exists: remove that setting only to start a new, empty cluster or to restore \
-             a backup",
+            "{reason}. Not bootstrapping a new cluster: {} indicates that the cluster already \
+             exists. Remove that setting only to start a new, empty cluster or to restore a backup",
             named.id_source()
         );
     }
@@ -112,8 +111,8 @@ async fn step_in_confirmed_cluster(own: &Own<'_>) -> Result<Step, Failure> {
     // `replace` asks the operator here. This process does not listen, so another one has this id.
     if statuses.iter().any(|status| status.node == node) {
         return Ok(Step::Wait(format!(
-            "another process is already running as node {}. Check --id and the addresses, or stop \
-             that process",
+            "another process is already running as node {}. Check --id and the configured member \
+             addresses, or stop that process",
             node.0
         )));
     }
@@ -124,7 +123,9 @@ async fn step_in_confirmed_cluster(own: &Own<'_>) -> Result<Step, Failure> {
     let reason = awaiting(missing, others.into_iter().filter(|it| it.id != node));
     if let Some(refusal) = refusal {
         let setting = named.id_source();
-        return Ok(Step::Wait(format!("{reason}. Check {setting} and the addresses: {refusal}")));
+        return Ok(Step::Wait(format!(
+            "{reason}. Check {setting} and the member addresses. Last error: {refusal}"
+        )));
     }
     Ok(Step::Wait(format!("{reason}. {LOST_MAJORITY}")))
 }

@@ -138,7 +138,7 @@ fn is_reachable(contacts: &Contacts, leader: Option<NodeId>) -> bool {
 fn awaited_of(contacts: &Contacts) -> Option<String> {
     let awaited = contacts.iter().filter(|(_, contact)| **contact == Contact::Awaited);
     let names: Vec<String> = awaited.map(|(node, _)| format!("node {}", node.0)).collect();
-    (!names.is_empty()).then(|| names.join(", "))
+    (!names.is_empty()).then(|| names.join(" and "))
 }
 
 impl Check {
@@ -243,8 +243,8 @@ impl Check {
             Err(error) => error.to_string(),
         };
         let cause = format!(
-            "{nodes} cannot reach this node at {address}: check --address and --listen. When \
-             tested from this machine, {here}"
+            "{nodes} cannot reach this node at {address}: check --address and --listen. Connection \
+             test from this machine: {here}"
         );
         (cause, reason)
     }

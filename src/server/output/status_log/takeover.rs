@@ -44,8 +44,8 @@ fn findings(takeover: &Takeover) -> Vec<String> {
     }
     if !takeover.noops.is_empty() {
         lines.push(format!(
-            "the new leader filled {} with a no-op: the quorum reported no accepted command to \
-             recover",
+            "the new leader filled {} with a no-op: no member of the quorum had accepted a command \
+             there",
             slots(&takeover.noops)
         ));
     }
