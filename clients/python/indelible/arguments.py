@@ -12,6 +12,11 @@ Names = str | Collection[str]
 TOPIC = r"[A-Za-z0-9._:/-]{1,128}"
 SELECTOR = rf"{TOPIC}\*?|\*"
 LOCK = r"[^,]+"
+_DESCRIPTIONS = {
+    TOPIC: "a topic name (1 to 128 ASCII letters, digits or `._:/-`)",
+    SELECTOR: "a topic name (1 to 128 ASCII letters, digits or `._:/-`) or a prefix ending in `*`",
+    LOCK: "a non-empty lock name without commas",
+}
 
 
 def require(condition: object, expected: str) -> None:
@@ -23,7 +28,8 @@ def matching(text: str, pattern: str) -> str:
     """Returns the text without the white space around it that the pattern does not allow."""
     if isinstance(text, str) and (found := re.fullmatch(rf"\s*?({pattern})\s*", text)):
         return found[1]
-    raise Invalid("bad_request", f"expected a string matching {pattern}, got {text!r}")
+    expected = _DESCRIPTIONS.get(pattern, f"a string matching {pattern}")
+    raise Invalid("bad_request", f"expected {expected}, got {text!r}")
 
 
 def joined(names: Names, pattern: str) -> str:

@@ -135,7 +135,7 @@ class Worker:
                 current = self.reader.last(name)
                 if saved and current and current.slot == saved.slot:
                     advice = (
-                        f"{gap.message}; to resume processing {topic}, delete the topic {name}, "
-                        "which stores the saved position"
+                        f"{gap.message}; to resume processing {topic!r}, "
+                        f"delete the topic {name!r}, which stores its saved position"
                     )
                     raise Gap(gap.code, advice) from None

@@ -60,7 +60,15 @@ impl Charset {
             }
             Charset::Unicode | Charset::Unknown => as_unicode,
         };
-        text.map_err(|why| Code::BadRequest.with(format!("cannot decode the request body: {why}")))
+        text.map_err(|why| {
+            let why = match why.cause {
+                text::Cause::NotUtf8(byte) => {
+                    format!("byte 0x{byte:02x} on line {} is not valid UTF-8", why.line)
+                }
+                _ => why.to_string(),
+            };
+            Code::BadRequest.with(format!("cannot decode the request body: {why}"))
+        })
     }
 
     /// Returns the text that release 0.4.0 made of UTF-8 with the label Latin-1; `None` for any

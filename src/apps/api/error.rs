@@ -111,8 +111,8 @@ impl Error {
     /// Like [`gone`](Error::gone), for topics. These may have kept events below that slot.
     pub(super) fn events_gone(first: Slot) -> Error {
         let message = format!(
-            "the retention policy has removed unread changes (current `keep=true` values are still \
-             available); {BEGIN_AGAIN}"
+            "the retention policy has removed unread changes; {BEGIN_AGAIN} (current values \
+             written with `keep=true` are still available)"
         );
         Error { message, ..Error::gone(first) }
     }

@@ -203,7 +203,9 @@ pub(super) fn check_text(
     }
     match text.chars().find(|char| char.is_control() && !allowed.contains(char)) {
         Some(char) => {
-            Err(Code::BadRequest.with(format!("{what} contains the control character {char:?}")))
+            let code = u32::from(char);
+            let message = format!("{what} must not contain the control character U+{code:04X}");
+            Err(Code::BadRequest.with(message))
         }
         None => Ok(()),
     }

@@ -408,7 +408,7 @@ impl<'a> Hold<'a> {
                 _ => return Err(Error::unexpected()),
             },
             Err(Error { error: Code::Limit, message, .. }) => {
-                Code::Limit.with(format!("{message}; when you retry, use a new hold ID"))
+                Code::Limit.with(format!("{message}. Retry with a new `id`"))
             }
             Err(error) => return Err(error),
         };

@@ -184,8 +184,8 @@ impl Position {
         }
         match end.filter(|end| from > *end) {
             Some(end) => Err(Code::BeyondEnd.with(format!(
-                "position {from} is past the end of the log (slot {end}) and may be from a \
-                 different cluster or predate a restore; {BEGIN_AGAIN}"
+                "position {from} is past the end of the log (slot {end}), so it may be from a \
+                 different cluster or from before a restore; {BEGIN_AGAIN}"
             ))),
             None => Ok(()),
         }

@@ -60,8 +60,8 @@ impl Rights {
             };
             if rights.access.replace(access).is_some_and(|other| other != access) {
                 return Err(
-                    "`read` (read-only) and `write` (write-only) cannot be combined; omit both for \
-                     read-write access, or use two tokens"
+                    "`read` and `write` cannot be combined, because they mean read-only and \
+                     write-only; omit both for read-write access, or use two tokens"
                         .to_owned(),
                 );
             }

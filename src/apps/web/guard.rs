@@ -86,7 +86,9 @@ impl Guard {
     /// Returns advice on how to allow access under this host name.
     fn remedy(&self, name: &str) -> String {
         match self.has_host_flag {
-            true => format!("start the gateway with --host {name} (or INDELIBLE_WEB_HOST={name})"),
+            true => {
+                format!("restart this gateway with --host {name} (or INDELIBLE_WEB_HOST={name})")
+            }
             false => "connect by IP address. If you use a proxy, it must forward the Host header"
                 .to_owned(),
         }
@@ -121,7 +123,7 @@ impl Guard {
 
     fn origin_refusal(&self, host: &str, origin: &str) -> Option<String> {
         if !origin.contains("://") {
-            return Some(format!("Cross-origin request denied: expected origin {host}.\n"));
+            return Some(format!("The request's origin is not allowed (expected {host}).\n"));
         }
         let page = authority_of(origin);
         let (name, port) = split(&page);
@@ -136,8 +138,8 @@ impl Guard {
             || self.names.iter().any(is_named);
         (!is_own).then(|| {
             format!(
-                "Cross-origin request denied: expected origin {host}. If {origin} is a proxy for \
-                 this server or is another gateway, {}.\n",
+                "The origin {origin} is not allowed (expected {host}). If that origin is your \
+                 proxy or another of your gateways, {}.\n",
                 self.remedy(&page)
             )
         })
@@ -186,7 +188,11 @@ impl Warnings {
         logged.retain(|_, at| at.elapsed() < Duration::from_secs(60));
         if logged.len() < Warnings::MAX && !logged.contains_key(text) {
             logged.insert(text.to_owned(), Instant::now());
-            tracing::warn!("rejected a web request: {}", text.trim_end());
+            let mut reason = text.trim_end().to_owned();
+            if let Some(initial) = reason.get_mut(..1) {
+                initial.make_ascii_lowercase();
+            }
+            tracing::warn!("rejected a web request: {reason}");
         }
     }
 }

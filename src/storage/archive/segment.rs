@@ -145,7 +145,8 @@ impl Segment {
     }
 
     fn extent_mismatch(&self, found: Extent, to: Extent) -> ArchiveError {
-        let what = format!("the snapshot expects {to}, but found {found}");
+        let what =
+            format!("the file does not match the snapshot: expected {to}, but found {found}");
         ArchiveError::damaged(&self.path, what)
     }
 
@@ -229,7 +230,7 @@ pub(super) fn scan(bytes: Bytes, fingerprint: u32, slots: Range<Slot>) -> Scan {
 }
 
 fn missing(from: Slot, to: Slot) -> String {
-    format!("entries are missing from slot {} up to slot {}", from.0, to.0)
+    format!("the entries for slots {}..{} are missing", from.0, to.0)
 }
 
 /// Decodes the header of the segment whose name has the slot `start`.

@@ -31,16 +31,16 @@ fn read_only(path: &Path, table: &str) -> Option<String> {
     // After an error of the disk, the kernel makes the file system itself read-only.
     if mount.is_file_system_read_only {
         return Some(format!(
-            "The file system at {} is read-only. Remount it read-write, unless the system log \
-             shows that the kernel made it read-only after a disk error",
+            "The file system at {} is read-only. Check the system log to see whether it became \
+             read-only after a disk error. If not, remount it read-write",
             mount.point
         ));
     }
     let folder = if path.is_dir() { path } else { path.parent()? };
     Some(format!(
-        "{} is mounted read-only for this process, although the file system is writable. If \
-         systemd sandboxing is the cause, add ReadWritePaths={} to the unit with `systemctl edit`. \
-         Otherwise, remount it read-write",
+        "The file system at {} is mounted read-only for this process. If systemd sandboxing is the \
+         cause, add ReadWritePaths={} to the unit with `systemctl edit`. Otherwise, remount it \
+         read-write",
         mount.point,
         folder.display()
     ))

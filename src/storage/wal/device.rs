@@ -206,18 +206,22 @@ const PANICKED: &str = "the storage writer thread panicked";
 
 impl Worker for WorkerThread {
     fn begin(&mut self, step: Step) {
-        self.steps.as_ref().expect("there until the end").send(step).expect(PANICKED);
+        self.steps
+            .as_ref()
+            .expect("there until the end")
+            .send(step)
+            .unwrap_or_else(|_| panic!("{PANICKED}"));
     }
 
     fn poll(&mut self) -> Option<Result<(), Error>> {
         match self.outcomes.try_recv() {
             Err(TryRecvError::Empty) => None,
-            outcome => Some(outcome.expect(PANICKED)),
+            outcome => Some(outcome.unwrap_or_else(|_| panic!("{PANICKED}"))),
         }
     }
 
     fn wait(&mut self) -> Result<(), Error> {
-        self.outcomes.recv().expect(PANICKED)
+        self.outcomes.recv().unwrap_or_else(|_| panic!("{PANICKED}"))
     }
 }
 

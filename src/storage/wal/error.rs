@@ -86,8 +86,8 @@ pub enum Error {
     },
     /// Acknowledged data is missing or damaged.
     #[error(
-        "{}: the store is corrupted: {what}. The node cannot safely vote with this store. Move the \
-         directory aside (do not delete it), then recover the node with \
+        "{}: the store is corrupted: {what}. The store is unsafe to use. To recover, move the \
+         store directory aside (do not delete it) and run \
          `indelible replace ID -f FILE --store DIR`",
         path.display()
     )]

@@ -348,7 +348,7 @@ impl Drop for Journal {
             tracing::info!(
                 target: LOG_TARGET,
                 "{path}: skipping the shutdown checkpoint: not enough free space. No data is lost, \
-                 but this store cannot be downgraded to release 0.1.0"
+                 but downgrading to release 0.1.0 requires this checkpoint"
             );
         } else if let Err(error) = self.drain_tail(Vec::new()) {
             tracing::warn!(target: LOG_TARGET, "{error}");

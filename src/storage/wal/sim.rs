@@ -147,7 +147,7 @@ impl World {
         match ended {
             Err(End::Violated(why)) => return Err(why),
             Err(End::Failed(error)) if is_clean => {
-                return Err(format!("unexpected error with no fault injected: {error}"));
+                return Err(format!("an operation failed although no fault was injected: {error}"));
             }
             Ok(()) if is_clean && !faults.is_full && state.sled != self.model.values => {
                 return Err(

@@ -226,7 +226,7 @@ fn from_sled(folder: &Path, error: sled::Error) -> Error {
     match error {
         sled::Error::Io(error) => Error::io(folder, error),
         sled::Error::Corruption { at, .. } => {
-            let at = at.map(|at| format!(" at disk pointer {at}")).unwrap_or_default();
+            let at = at.map(|at| format!(" at offset {}", at.lid())).unwrap_or_default();
             Error::damaged(folder, format!("the storage engine found invalid data{at}"))
         }
         sled::Error::CollectionNotFound(_)
@@ -256,8 +256,8 @@ fn external_cause(message: &str) -> Option<io::Error> {
     }
     if message.contains("IO thread unexpectedly panicked") {
         let why = format!(
-            "cannot read the log because the storage engine crashed on a different store; check \
-             this store separately ({sound})"
+            "cannot read the log because the storage engine crashed earlier, while reading a \
+             different store; check this store separately ({sound})"
         );
         return Some(io::Error::other(why));
     }
@@ -302,7 +302,7 @@ fn remove_generating(folder: &Path) -> Result<(), Error> {
         if name.starts_with("snap.") && name.ends_with(".generating") {
             tracing::warn!(
                 target: LOG_TARGET,
-                file = %entry.path().display(), "removing an incomplete sled snapshot"
+                file = %entry.path().display(), "removing an incomplete storage engine snapshot"
             );
             fs::remove_file(entry.path()).map_err(io)?;
         }

@@ -390,8 +390,8 @@ impl Wal for Store {
         // Writes and syncs of a deleted file succeed, but a restart would not find the data.
         let Some(file) = self.presence.missing() else { return Ok(()) };
         let why = "the file was deleted, moved or replaced while the node was running; shutting \
-                   down before any more writes are acknowledged. Put the store back as it was, or \
-                   recover the node with `indelible replace ID -f FILE --store DIR`";
+            down. Put the store back as it was, or recover the node with \
+            `indelible replace ID -f FILE --store DIR`";
         Err(Error::Io { path: file.to_owned(), error: io::Error::other(why) })
     }
 

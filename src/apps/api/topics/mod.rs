@@ -14,8 +14,8 @@ use crate::services::all::topics::{self, Answer, Query, Refusal, SELECTED_MAX, S
 pub(super) async fn ask(service: &ServiceClient, query: Query) -> Result<Answer, Error> {
     match decode(&service.query_bytes(query.encode(), kind_of(&query)).await?)? {
         Answer::Unreadable => Err(Code::Unsupported.with(
-            "topics and `since_ms` require service version 2, which is not active yet; upgrade all \
-             members and make sure that they are running",
+            "topics and `since_ms` are unavailable until the cluster finishes upgrading to service \
+             version 2; upgrade all members and make sure that they are running",
         )),
         Answer::Gone { first } => Err(Error::events_gone(first)),
         answer => Ok(answer),

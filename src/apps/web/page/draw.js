@@ -5,7 +5,7 @@
 const STATES = {
   wrote: "written, not yet fsynced",
   accepted: "on disk",
-  decided: "decided, and this node knows it",
+  decided: "known by this node to be decided",
   doubtful: "possibly lost in the crash",
   hole: "gap in the log",
   trimmed: "in a snapshot",

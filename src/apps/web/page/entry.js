@@ -143,7 +143,7 @@ export class Entry {
       return;
     }
     if (isBlocked) {
-      const remedy = this.room.all ? ", or click your name and save the link for other devices" : "";
+      const remedy = this.room.all ? ". You can also click your name and save the sign-in link" : "";
       notify("This browser blocks storage for this page, so your name and unsent text will be " +
         `lost on reload. Allow cookies and site data for this site${remedy}.`);
     }

@@ -54,7 +54,7 @@ export function ofRefusal({ status, text }) {
       "HTTP/1.1 and forward the Upgrade and Connection headers.";
   }
   if (status === 401) return "The proxy requires you to log in. Reload the page.";
-  if (status === 404) return "The proxy must forward the WebSocket endpoint, ./socket.";
+  if (status === 404) return "The proxy must forward requests for the WebSocket path “./socket”.";
   if (status === 502 || status === 504) {
     return "The proxy cannot reach the gateway. Is `indelible web` running?";
   }

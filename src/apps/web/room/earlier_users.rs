@@ -73,8 +73,8 @@ impl Person {
     pub(super) fn check_browser(&self) -> Result<(), String> {
         let Some(name) = &self.restrictions.blocked else { return Ok(()) };
         Err(format!(
-            "This browser is blocked because it was used by “{name}”, a blocked user. To unblock \
-             the browser, ask a moderator to free up that user name."
+            "This browser is blocked because it was used by “{name}”, who is blocked. A moderator \
+             can lift the block by freeing that name."
         ))
     }
 

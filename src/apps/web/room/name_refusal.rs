@@ -12,9 +12,9 @@ use crate::services::all::fold::look_alike;
 use crate::services::all::messages::Holder;
 use crate::services::all::{Name, Refusal};
 
-const TAKEN: &str = "This name is already taken. Choose a different name. If it is yours, get the \
-                     “Use this name on another device” link from your original browser, or ask a \
-                     moderator to free up the name.";
+const TAKEN: &str = "This name is already taken. Choose a different name. If the name is yours, \
+    select “Use this name on another device” in your original browser and open the link here. You \
+    can also ask a moderator to free up the name.";
 
 /// Returns the text for a person who has asked for this name.
 pub(super) async fn explain(room: &RoomClient, name: Name, error: Error) -> String {

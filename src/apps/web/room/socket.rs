@@ -139,8 +139,8 @@ impl Incoming {
                 Ok(Frame::Ping(_)) => self.pings.try_take().map_err(|_| {
                     let (count, seconds) = (PINGS_MAX.0, PINGS_MAX.1.as_secs());
                     End::sorry(format!(
-                        "Too many pings: the limit is {count} WebSocket pings per {seconds} s for \
-                         each tab."
+                        "Too many pings: the limit is {count} WebSocket pings every {seconds} \
+                         seconds per tab."
                     ))
                 })?,
                 Ok(Frame::Pong(_)) => throttle(&mut self.pongs).await,
