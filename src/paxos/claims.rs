@@ -156,8 +156,8 @@ pub fn persist_before_send(image: &AcceptorState, envelope: &Envelope) -> Verdic
         return Ok(());
     }
     let detail = format!(
-        "a message was sent before the state that it depends on was durable\n  message: \
-         {envelope:?}\n  state on disk: {image:?}"
+        "a message was sent before the state that it depends on was durable. Message: \
+         {envelope:?}. State on disk: {image:?}"
     );
     Err(Broken { invariant: "persist before send", detail })
 }

@@ -143,9 +143,9 @@ impl fmt::Display for Counts {
 /// A schedule that breaks an invariant.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
-    "{broken}\nfound after exploring {} states; these events lead to the violation:\n{}",
+    "{broken}.\nFound after exploring {} states. Steps to reproduce:\n{}",
     counts.states,
-    schedule.join("\n")
+    schedule.join(";\n")
 )]
 pub struct Counterexample {
     /// The broken invariant.

@@ -197,8 +197,8 @@ impl<W: Write> PollDemo<'_, W> {
         let (ann, bob, eve) = (ann?, bob?, eve?);
         if ann != bob || ann != eve {
             return Err(refuted(format!(
-                "the clients saved different results (columns: poll, yes votes, no \
-                 votes)\nann:\n{ann}\nbob:\n{bob}\neve:\n{eve}"
+                "the clients saved different results: ann has {ann:?}, bob has {bob:?}, and eve \
+                 has {eve:?} (each line lists the poll, yes votes and no votes)"
             )));
         }
         let ids: Vec<&str> = ann.lines().filter_map(|line| line.split(' ').next()).collect();
@@ -287,8 +287,9 @@ impl<W: Write> PollDemo<'_, W> {
                 return Ok(());
             }
             if Instant::now() > until {
-                let printed = format!("last output of `indelible poll {line}`:\n{}", output.out);
-                return Err(refuted(format!("timed out waiting for {what}\n{printed}")));
+                let printed =
+                    format!("`indelible poll {line}` last printed {:?}", output.out.trim());
+                return Err(refuted(format!("timed out waiting for {what} ({printed})")));
             }
             sleep(Duration::from_millis(100)).await;
         }

@@ -21,7 +21,11 @@ impl Output {
     /// Returns the standard output if the command with this name has succeeded.
     pub(super) fn success(self, name: &str) -> Result<String, Error> {
         let Output { ok, out, err } = self;
-        if ok { Ok(out) } else { Err(refuted(format!("`{name}` failed: {err}\n{out}").trim_end())) }
+        if ok {
+            return Ok(out);
+        }
+        let printed = if out.is_empty() { out } else { format!(" (output: {:?})", out.trim()) };
+        Err(refuted(format!("`{name}` failed: {}{printed}", err.trim_end())))
     }
 }
 

@@ -288,7 +288,7 @@ pub(super) fn fault(fault: &Fault) -> Phrase {
             Phrase("receive", format!("an instruction to leave the next {count} slots empty"))
         }
         Fault::EmptySlots(empty) => {
-            Phrase("run", format!("with instructions to skip {}", slots(empty)))
+            Phrase("have", format!("been configured to skip {}", slots(empty)))
         }
         Fault::LinkLoss { to, percent } => {
             let share = match percent {
@@ -548,7 +548,7 @@ pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Phrase> {
 fn because(node: NodeId, why: &Rejection) -> String {
     match why {
         Rejection::NotLeader(Some(leader)) if *leader == node => {
-            " because it is not ready to act as the leader".into()
+            " because the node is not ready to lead yet".into()
         }
         Rejection::NotLeader(Some(leader)) => {
             format!(" because {} is the leader", nodes(&[*leader]))

@@ -365,7 +365,8 @@ impl Script {
             _ => return Err("expected `forget NODE promise` or `forget NODE vote`".into()),
         };
         if self.keeps_rules {
-            let keeps = Phrase("keep", format!("its {} on disk", commitment.name()));
+            let keeps =
+                Phrase("have", format!("not lost the {} stored on its disk", commitment.name()));
             self.cluster.timeline.does(at, vec![keeps]);
             return Ok(String::new());
         }
@@ -444,8 +445,8 @@ impl Script {
             let known = Message::KINDS.iter().find(|kind| kind.eq_ignore_ascii_case(word));
             known.copied().ok_or_else(|| {
                 format!(
-                    "unknown message type `{word}`; select nodes with `from=` and `to=`, or use \
-                     one of these types: {}",
+                    "unknown message type `{word}`. To select a node, use `from=` or `to=`. Valid \
+                     message types: {}",
                     Message::KINDS.join(", ")
                 )
             })

@@ -142,8 +142,8 @@ impl TraceFile {
         let is_past = self.simultaneous.max(self.unsynced) > PENDING_MAX;
         is_past.then(|| {
             format!(
-                "replay limit exceeded: more than {PENDING_MAX} lines with the same timestamp, or \
-                 {PENDING_MAX} consecutive records without an fsync"
+                "cannot replay a trace that has more than {PENDING_MAX} lines with the same \
+                 timestamp or more than {PENDING_MAX} records between fsyncs"
             )
         })
     }

@@ -65,7 +65,7 @@ impl World {
                 audit::Failed::Refuted(refuted) => refuted.exhibits.as_slice(),
                 audit::Failed::Shelf(_) | audit::Failed::Replaced { .. } => &[],
             };
-            let shown: Vec<String> = exhibits.iter().map(|it| format!("\n  {it}")).collect();
+            let shown: Vec<String> = exhibits.iter().map(|it| format!(";\n  {it}")).collect();
             panic!("the audit of the simulated stores failed: {failed}{}", shown.concat());
         }
     }

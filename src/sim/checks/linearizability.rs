@@ -220,7 +220,7 @@ impl<M: Model + Ord> Search<'_, M> {
         format!(
             "only {fit} of {all} operations could be put in a valid order. None of these \
              operations can come next:\n  {}",
-            next.join("\n  ")
+            next.join(";\n  ")
         )
     }
 

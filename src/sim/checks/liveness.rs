@@ -264,7 +264,7 @@ impl World {
         for machine in self.cluster.iter().filter(|machine| machine.archive.needs_scrub()) {
             let parts = Vec::from_iter(machine.node.iter().flat_map(|node| node.unrepaired()));
             lines.push(format!(
-                "{} has corrupted files that have not been repaired\n  repair state: {parts:?}",
+                "{} has corrupted files that have not been repaired (repair state: {parts:?})",
                 machine.id
             ));
         }
@@ -284,7 +284,7 @@ impl World {
             "current simulated time: {} ms (without clock skew)",
             self.clocks.right(self.now)
         ));
-        lines.join("\n")
+        lines.join(";\n")
     }
 
     /// Checks that all archives are equal and that the history of the clients is linearizable.

@@ -25,8 +25,8 @@ use crate::paxos::{ClientId, Slot};
 pub enum Contradiction {
     /// A write received two different answers.
     #[error(
-        "one write received two different responses\n  operation: {operation}\n  first response \
-         (slot {at}): {first}\n  second response (slot {then}): {second}"
+        "one write received two different responses. Operation: {operation}. First response (slot \
+         {at}): {first}. Second response (slot {then}): {second}"
     )]
     AnsweredTwice {
         /// The write.
@@ -41,7 +41,7 @@ pub enum Contradiction {
         second: String,
     },
     /// A write is in two slots.
-    #[error("the same write appears in slots {at} and {also}\n  {operation}")]
+    #[error("the same write appears in slots {at} and {also}: {operation}")]
     TwoSlots {
         /// The write.
         operation: String,
@@ -51,7 +51,7 @@ pub enum Contradiction {
         also: Slot,
     },
     /// Two writes are in the same slot.
-    #[error("two writes share one slot\n  {first}\n  {second}")]
+    #[error("two writes share one slot: {first} and {second}")]
     OneSlot {
         /// One write.
         first: String,
@@ -60,7 +60,7 @@ pub enum Contradiction {
     },
     /// The order of the log contradicts real time.
     #[error(
-        "operation A finished before B started, but the log has B first\n  A: {first}\n  B: \
+        "operation A finished before B started, but the log has B first. A is {first}. B is \
          {second}"
     )]
     RealTime {
@@ -70,7 +70,7 @@ pub enum Contradiction {
         second: String,
     },
     /// The writes of a client are not in the order of its session.
-    #[error("a client sent write A before B, but the log has B first\n  A: {first}\n  B: {second}")]
+    #[error("a client sent write A before B, but the log has B first. A is {first}. B is {second}")]
     Session {
         /// The write that was invoked first.
         first: String,
@@ -79,8 +79,8 @@ pub enum Contradiction {
     },
     /// An answer differs from the result of a replay in the order of the slots.
     #[error(
-        "a response does not match the log\n  expected: {computed}\n  received: {told}\n  \
-         operation: {operation}\n  preceded by: {after}"
+        "a response does not match the log. Expected {computed}, but received {told}. Operation: \
+         {operation}. Previous write: {after}"
     )]
     Replay {
         /// The operation with the wrong answer.

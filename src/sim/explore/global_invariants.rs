@@ -13,11 +13,11 @@ pub(super) fn fresh_ballot(
     let is_fresh = after.is_none() || after == before || after > promised;
     hold(is_fresh, "fresh ballot", || {
         let describe = |ballot: Option<Ballot>| {
-            ballot.map_or("none".to_owned(), |it| format!("{it} of store {}", it.incarnation.0))
+            ballot.map_or("none".to_owned(), |it| format!("{it} (store ID {})", it.incarnation.0))
         };
         format!(
-            "a node started an election with ballot {}, which is not higher than the ballot that \
-             it had already promised ({})",
+            "a node started an election with ballot {}, but needed one higher than its promised \
+             ballot, {}",
             describe(after),
             describe(promised)
         )
@@ -28,8 +28,8 @@ pub(super) fn fresh_ballot(
 pub(super) fn all_on_disk(state: &AcceptorState, image: &AcceptorState) -> Verdict {
     hold(state == image, "record", || {
         format!(
-            "the acceptor state in memory differs from the state on disk\n  in memory: \
-             {state:?}\n  on disk: {image:?}"
+            "the acceptor state in memory differs from the state on disk. In memory: {state:?}. On \
+             disk: {image:?}"
         )
     })
 }

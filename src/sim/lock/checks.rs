@@ -290,10 +290,21 @@ impl LockChecker {
 
     fn check_cycle(&self, slot: Slot, session: ClientId, names: &[Bytes], cycle: &[Edge]) {
         let invariant = || {
+            let edges = cycle.iter().map(|edge| {
+                format!(
+                    "session {} ({}) waits for `{}`, held by session {} ({})",
+                    edge.session,
+                    String::from_utf8_lossy(&edge.label),
+                    String::from_utf8_lossy(&edge.name),
+                    edge.holder,
+                    String::from_utf8_lossy(&edge.holder_label)
+                )
+            });
+            let edges = Vec::from_iter(edges).join("; ");
             format!(
                 "invariant `no false deadlock` violated: at slot {slot}, a deadlock was reported \
-                 to session {session}, but the wait-for cycle does not exist\n  reported cycle: \
-                 {cycle:?}"
+                 to session {session}, but the wait-for cycle does not exist. Reported cycle: \
+                 {edges}"
             )
         };
         let mut next = session;

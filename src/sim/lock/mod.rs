@@ -143,8 +143,8 @@ impl Locks {
             .filter(|holder| !holder.is_done())
             .map(|holder| {
                 format!(
-                    "a lock client has not finished and may be waiting forever\n  client state: \
-                     {holder:?}"
+                    "a lock client has not finished and may be waiting forever (client state: \
+                     {holder:?})"
                 )
             })
             .collect();

@@ -176,11 +176,11 @@ impl Polls {
             .map(|voter| {
                 format!(
                     "a poll client has not finished joining or has not received all poll \
-                     results\n  client state: {voter:?}"
+                     results (client state: {voter:?})"
                 )
             })
             .collect();
-        lines.push(format!("the poll workload has not finished\n  poll state: {:?}", self.checker));
+        lines.push(format!("the poll workload has not finished (poll state: {:?})", self.checker));
         lines
     }
 

@@ -204,7 +204,7 @@ impl Sessions {
         }
         if let Some(index) = self.users.iter().position(|user| !user.awaited.is_empty()) {
             return Some(format!(
-                "simulated client {index} is still waiting for responses\n  pending requests: {:?}",
+                "simulated client {index} is still waiting for responses to these requests: {:?}",
                 self.users[index].awaited
             ));
         }

@@ -119,8 +119,8 @@ pub(super) fn run(seed: u64, sink: Option<&mut Sink>) {
         twins.log.iter().for_each(sink);
     }
     panic!(
-        "the two-cluster simulation failed (run `indelible sim --seed {seed}` to see the injected \
-         faults): {why}"
+        "{why} (in the two-cluster simulation; `indelible sim --seed {seed}` lists its injected \
+         faults)"
     );
 }
 
@@ -176,7 +176,7 @@ impl Twins {
             let is_in_time = self.now < STORM_MS + RECOVERY_TIMEOUT_MS;
             assert!(
                 is_in_time,
-                "the clusters did not recover: {obstacle}\n{}",
+                "the clusters did not recover: {obstacle}. Node status:\n{}",
                 self.status_report()
             );
             self.run_until(self.now + TURN_INTERVAL_MS);

@@ -159,7 +159,10 @@ impl Client {
                 // The client had already received this reply, so the node was allowed to drop it.
                 Outcome::Forgotten if number.0 <= self.known => (),
                 Outcome::Forgotten | Outcome::UnknownSession => {
-                    panic!("request {number} from client {} was not applied: {outcome:?}", self.id)
+                    panic!(
+                        "request {number} from client {} got the unexpected result `{outcome:?}`",
+                        self.id
+                    )
                 }
             }
         }

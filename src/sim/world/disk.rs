@@ -323,8 +323,13 @@ impl Disk {
             let promised = promised.map_or("none".to_owned(), |ballot| ballot.to_string());
             format!("promised ballot {promised}, {mark} of {end} slots decided")
         };
-        (image != found)
-            .then(|| format!("recovered [{}], expected [{}]", describe(found), describe(image)))
+        (image != found).then(|| {
+            format!(
+                "the recovered state ({}) differs from the expected state ({})",
+                describe(found),
+                describe(image)
+            )
+        })
     }
 
     /// Whether a recovered state lacks only data that the node can learn again from others. If so,

@@ -207,7 +207,11 @@ impl World {
     fn write_until(&mut self, what: &str, holds: impl Fn(&World) -> bool) {
         let end = self.now + self.scenario.election_ticks * RETURN_ELECTIONS;
         while !holds(self) {
-            assert!(self.now < end, "timed out waiting until {what}\n{}", self.status_report());
+            assert!(
+                self.now < end,
+                "timed out waiting until {what}. Cluster status:\n{}",
+                self.status_report()
+            );
             if self.parties.clients[0].is_done() {
                 self.parties.clients[0].issue(self.now, &mut self.parties.history);
             }

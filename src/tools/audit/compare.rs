@@ -161,8 +161,8 @@ fn check_commitments(logs: &[&StoreLog<'_>]) -> Result<(), Refuted> {
             if reported > made {
                 let (store, by) = (log.name(), other.name());
                 let why = format!(
-                    "{store} has lost promises or votes: its log counts {made} of them, but {by} \
-                     recorded that it had already made {reported}"
+                    "{store} has lost promises or votes: its log has {made}, but it had previously \
+                     reported {reported} to {by}"
                 );
                 let report = |(_, record): &(u64, Record)| match record {
                     Record::Heard { pledges, .. } => *pledges == reported,

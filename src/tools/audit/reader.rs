@@ -135,12 +135,13 @@ impl<'a> Reader<'a> {
         let is_sound = !run.commands.is_empty() && after <= run.first;
         let is_known = self.knows_chain && self.knows_mark;
         if !is_sound || (!follows && is_known) {
-            let ended =
-                chain.map_or("none".to_owned(), |chain| format!("ends at slot {}", chain.end));
+            let ended = chain.map_or("there is no previous batch".to_owned(), |chain| {
+                format!("the previous batch ends at slot {}", chain.end)
+            });
             let (ballot, mark) = (run.ballot, state.mark());
             let why = format!(
-                "the batch that continues ballot {ballot} from slot {after} is malformed or leaves \
-                 a gap in the log. Previous batch: {ended}; first undecided slot: {mark}"
+                "a batch accepted in ballot {ballot} is malformed or leaves a gap in the log. It \
+                 continues from slot {after}; {ended}, and the first undecided slot is {mark}"
             );
             let last = |record: &Record| record.has_run();
             return self.refute(Invariant::Runs, why, self.earlier(at, last), at);
@@ -196,8 +197,8 @@ impl<'a> Reader<'a> {
         };
         let (id, older, newer) = (node.0, incarnation.0, known.0);
         let why = format!(
-            "{what} an outdated store for node {id} (store ID {older}), although a newer \
-             store (store ID {newer}) was already known"
+            "{what} an outdated store for node {id} (ID {older}), which had already been replaced \
+             by store {newer}"
         );
         let met = |record: &Record| record.names_store((node, known));
         self.refute(Invariant::Incarnations, why, self.earlier(at, met), at)

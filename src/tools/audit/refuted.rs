@@ -68,53 +68,48 @@ pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
         Record::Accepted(run) => {
             let what = held(run.first, &run.commands, slot);
             format!(
-                "accepted {what} with ballot {}, continuing from slot {}",
+                "accepted {what} with ballot {} (the batch continues from slot {})",
                 run.ballot, run.after
             )
         }
         Record::Learned { first, commands } => {
-            format!("learned as decided: {}", held(*first, commands, slot))
+            format!("learned that the cluster had decided {}", held(*first, commands, slot))
         }
         Record::Decided(mark) => format!("marked all slots below {mark} as decided"),
         Record::Incarnation { node, incarnation } => {
-            format!("received a message from a peer (store ID {}, node {})", incarnation.0, node.0)
+            format!("received a message from node {} (store ID {})", node.0, incarnation.0)
         }
         Record::Trimmed { below, mark, promised, chain, incarnations, first_record: _ } => {
             let promised = promised.map_or("nothing".to_owned(), |ballot| ballot.to_string());
             let chain = chain.map_or("none".to_owned(), self::chain);
-            let known: Vec<String> =
-                incarnations.iter().map(|(node, it)| format!("{}:{}", node.0, it.0)).collect();
+            let known: Vec<String> = incarnations
+                .iter()
+                .map(|(node, it)| format!("{} for node {}", it.0, node.0))
+                .collect();
             format!(
                 "compacted the log below slot {below} (promised: {promised}, first undecided slot: \
-                 {mark}, accepted slots: {chain}, known stores: [{}])",
-                known.join(" ")
+                 {mark}, accepted slots: {chain}, known store IDs: [{}])",
+                known.join(", ")
             )
         }
         Record::Standing { pledges, votes } => {
-            let votes = if *votes { "voting" } else { "not voting yet" };
-            format!(
-                "recorded that this store is {votes} and has made {pledges} promises and votes in \
-                 total"
-            )
+            let votes = if *votes { "can vote" } else { "cannot vote yet" };
+            format!("this node {votes} (promises and votes so far: {pledges})")
         }
         Record::Heard { node, incarnation, pledges } => {
             format!(
-                "recorded that a peer (store ID {}, node {}) has made {pledges} promises and \
-                 votes in total",
-                incarnation.0, node.0
+                "node {} (store ID {}) reported a combined promise and vote count of {pledges}",
+                node.0, incarnation.0
             )
         }
         Record::Moved { node, incarnation, address } => {
             let address = String::from_utf8_lossy(address);
-            format!(
-                "recorded the address {address:?} for a peer (store ID {}, node {})",
-                incarnation.0, node.0
-            )
+            format!("node {} (store ID {}) has the address {address:?}", node.0, incarnation.0)
         }
         Record::Testified { node, incarnation } => {
             format!(
-                "responded to a recovery request from a peer (store ID {}, node {})",
-                incarnation.0, node.0
+                "responded to a recovery request from node {} (store ID {})",
+                node.0, incarnation.0
             )
         }
         Record::Lost { below, .. } => {
@@ -173,7 +168,7 @@ pub(super) fn value(slot: Slot, command: &Command) -> String {
         Command::End(client) => format!("the end of session {client}"),
         Command::Wake(time_ms) => format!("a wake-up at {time_ms} ms"),
         Command::SetTime(time_ms) => {
-            format!("a command that sets the cluster's log time to {time_ms} ms")
+            format!("a cluster time change (to {time_ms} ms)")
         }
         Command::Members(members) => format!("a membership change to {members}"),
         Command::Activate(version) => format!("the activation of version {version}"),

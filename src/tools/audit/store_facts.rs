@@ -88,7 +88,7 @@ impl Reader<'_> {
             None => Ok(()),
             Some(before) => {
                 let why = format!(
-                    "log compaction lost the record that this store had made {} promises and votes",
+                    "log compaction lost this store's count of promises and votes, which was {}",
                     before.commitments
                 );
                 self.refute(Invariant::Pledges, why, None, before.at)
@@ -113,8 +113,8 @@ impl Reader<'_> {
             if state.has_testified(node, incarnation) && !commit.contains(&&response) {
                 let why = format!(
                     "log compaction lost the record that this node had responded to a recovery \
-                     request from a peer (store ID {}, node {})",
-                    incarnation.0, node.0
+                     request from node {} (store ID {})",
+                    node.0, incarnation.0
                 );
                 let gave = |record: &Record| *record == response;
                 return self.refute(Invariant::A3, why, self.earlier(at, gave), at);
@@ -128,8 +128,8 @@ impl Reader<'_> {
             };
             if reported > 0 && !commit.iter().any(is_restated) {
                 let why = format!(
-                    "log compaction lost the record that node {} had reported making {reported} \
-                     promises and votes",
+                    "log compaction lost the count of promises and votes reported by node {}, \
+                     which was {reported}",
                     node.0
                 );
                 let is_report = |record: &Record| is_restated(&record);

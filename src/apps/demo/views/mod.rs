@@ -93,8 +93,8 @@ impl Step {
                  no acknowledged message is lost."
             }
             Step::InARow => {
-                "Primaries are killed one after another, each right after it takes over, up to the \
-                 number of failures that the cluster tolerates."
+                "Each primary is killed right after it takes over, until only a bare majority of \
+                 the nodes is left."
             }
             Step::AtOnce => {
                 "The primary and its successors are killed at once, leaving a bare majority. The \

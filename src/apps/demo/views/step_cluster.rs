@@ -204,8 +204,7 @@ impl FinishedStep<'_> {
         writeln!(
             self.out,
             "  {count} messages were acknowledged, and each is stored on at least {quorum} of {n} \
-             disks.\n  On {whose}, all were executed in the expected slots, with no extra \
-             messages."
+             disks.\n  Exactly these messages were executed on {whose}, each in its expected slot."
         )?;
         Ok(())
     }

@@ -88,7 +88,8 @@ async fn skipped_slot(context: &mut StepContext<'_>) -> Result<(), Error> {
     let has = |slot| finished.acknowledged.iter().any(|it| it.slot == slot);
     if has(SKIPPED) || !BLOCKED_SLOTS.into_iter().all(has) {
         return Err(refuted(format!(
-            "expected a no-op in slot {SKIPPED}, and the later messages in their original slots"
+            "skipped slot {SKIPPED} was not filled with a no-op, or a later message is missing \
+             from its original slot"
         )));
     }
     let hole = format!("slot {SKIPPED} holds a no-op, and the blocked messages kept their slots");

@@ -85,9 +85,7 @@ impl Overview {
         };
         let is_minority = running.len() < self.quorum();
         let verdict = match leader {
-            _ if is_minority => {
-                "That is not a majority of the cluster, so nothing can be decided".to_owned()
-            }
+            _ if is_minority => "Without a majority, nothing can be decided".to_owned(),
             Some(leader) => {
                 format!("That is a majority of the cluster, and node {} is the leader", leader.0)
             }

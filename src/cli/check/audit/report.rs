@@ -128,13 +128,13 @@ fn majority(proof: &Proof) -> String {
     }
     let mut why = Vec::new();
     if slots.trimmed > 0 {
-        why.push(format!("log compacted for {}", slots.trimmed));
+        why.push(format!("{} removed by log compaction", slots.trimmed));
     }
     if slots.lost > 0 {
-        why.push(format!("votes may be lost for {}", slots.lost));
+        why.push(format!("{} whose votes may be lost", slots.lost));
     }
     if slots.absent > 0 {
-        why.push(format!("a store is missing for {}", slots.absent));
+        why.push(format!("{} because a store is missing", slots.absent));
     }
     format!("{proved}; {} cannot be checked ({})", slots.undecided, why.join(", "))
 }

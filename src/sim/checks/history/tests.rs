@@ -267,9 +267,9 @@ fn a_stale_read_of_a_value_that_came_back_is_seen_by_the_witness_alone() {
     let why = history.check_witness(Register::default()).expect_err("it missed two writes");
     assert_eq!(
         why.to_string(),
-        "operation A finished before B started, but the log has B first\n  A: Some(1) from client \
-         1 (invoked at tick 4, answered at tick 5, slot 2)\n  B: None from client 2 (invoked at \
-         tick 10, answered at tick 11, with the state before slot 1)"
+        "operation A finished before B started, but the log has B first. A is Some(1) from client \
+         1 (invoked at tick 4, answered at tick 5, slot 2). B is None from client 2 (invoked at \
+         tick 10, answered at tick 11, saw the log below slot 1)"
     );
 }
 

@@ -229,10 +229,10 @@ fn counterexamples_describe_their_records() {
     let known = Store::of(0, &[run(0, 0, 0, 0, &[1]), decided(1)]);
     let twice = "R1: slot 0 was decided with two different values: request 2 from client 00000001 \
 (\"0 ann: 2\") and request 1 from client 00000001 (\"0 ann: 1\")
-a (node 0), WAL entry 0, record 0: learned as decided: request 2 from client 00000001 \
-(\"0 ann: 2\") in slot 0
+a (node 0), WAL entry 0, record 0: learned that the cluster had decided request 2 from client \
+00000001 (\"0 ann: 2\") in slot 0
 b (node 1), WAL entry 0, record 0: accepted request 1 from client 00000001 (\"0 ann: 1\") \
-in slot 0 with ballot 0.0, continuing from slot 0
+in slot 0 with ballot 0.0 (the batch continues from slot 0)
 b (node 1), WAL entry 1, record 0: marked all slots below 1 as decided
 ";
     assert_eq!(report(&[learnt, known]), twice);
@@ -240,9 +240,10 @@ b (node 1), WAL entry 1, record 0: marked all slots below 1 as decided
     one_commit.records.iter_mut().for_each(|(number, _)| *number = 4);
     let forgotten = "A1: the store promised nothing although it had already promised the higher \
 ballot 1.0
-a (node 0), WAL entry 4, record 1: accepted slots 0..1 with ballot 1.0, continuing from slot 0
+a (node 0), WAL entry 4, record 1: accepted slots 0..1 with ballot 1.0 (the batch continues from \
+slot 0)
 a (node 0), WAL entry 4, record 3: compacted the log below slot 1 (promised: nothing, first \
-undecided slot: 1, accepted slots: 0..1 in ballot 1.0, known stores: [1:7])
+undecided slot: 1, accepted slots: 0..1 in ballot 1.0, known store IDs: [7 for node 1])
 ";
     assert_eq!(report(&[one_commit]), forgotten);
     let taken = imported(Some(ballot(2, 0)), &[(1, 0, 2)]);

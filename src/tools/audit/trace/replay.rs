@@ -270,8 +270,8 @@ impl NodeRun {
                 let (claimed, held) = (describe(claim), self.disk.describe());
                 let why = format!(
                     "the {kind} message to node {to} was sent before the state that it depends on \
-                     was durable. Required: ({claimed}); on disk: ({held}); records awaiting \
-                     fsync: {waiting}"
+                     was durable. The required state ({claimed}) is not covered by the state on \
+                     disk ({held}). Records awaiting fsync: {waiting}"
                 );
                 Err((Rule::PersistBeforeSend, why))
             }
@@ -380,7 +380,7 @@ impl DurableState {
             || self.stores.iter().any(is_older);
         is_less.then(|| {
             format!(
-                "the fsynced state was ({}), but the recovered state is ({})",
+                "the fsynced state ({}) is ahead of the recovered state ({})",
                 self.describe(),
                 found.describe()
             )

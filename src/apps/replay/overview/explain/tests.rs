@@ -138,7 +138,7 @@ fn the_outcome_names_what_is_undecided() {
     vote(&mut overview, &[0], &details(ballot(0, 0), &[(1, "a")]));
     overview.explain_all();
     let texts = [
-        "At the end, node 0 is running (1 of 3). That is not a majority of the cluster, so nothing \
+        "At the end, node 0 is running (1 of 3). Without a majority, nothing \
          can be decided.",
         "Slot 1 is not decided, so nothing from slot 1 onward can be executed.",
         "Sent, but not decided: \u{201c}a\u{201d} (line 4).",
