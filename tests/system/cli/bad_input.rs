@@ -70,7 +70,7 @@ async fn huge_files() -> Result<(), Failed> {
         ("audit --trace zeros", DISK, "longer than 1048576 bytes"),
         ("replay --trace late.trace", DISK, "line 2: the timestamp is after the year 9999"),
         ("replay --trace wide.trace", DISK, "can show at most 64"),
-        ("replay --trace unsynced.trace", DISK, "50000 consecutive records without an fsync"),
+        ("replay --trace unsynced.trace", DISK, "more than 50000 records between fsyncs"),
     ] {
         capped(line)?.fails(status, words)?;
     }

@@ -110,7 +110,7 @@ fn flags_win() -> Result<(), Failed> {
             "the size of cluster \"hall\" is 1",
         ),
         // Addresses do not include the service either.
-        (vec![("INDELIBLE_SERVICE", "lock")], format!("chat {replicas}"), "runs the lock service"),
+        (vec![("INDELIBLE_SERVICE", "lock")], format!("chat {replicas}"), "runs the `lock`"),
     ];
     for (variables, line, expected) in refused {
         let err = program(folder.path(), &variables, &line).run()?.err;

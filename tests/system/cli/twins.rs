@@ -65,7 +65,7 @@ async fn stale_addresses() -> Result<(), Failed> {
     let ports = Ports::reserve(3)?;
     let silent = [0, 1].map(|at| format!("127.0.0.1:{}", ports.port(at)));
     let contested = [second, &silent[0]];
-    run("status", contested)?.prints(UNAVAILABLE, "the addresses belong to several clusters")?;
+    run("status", contested)?.prints(UNAVAILABLE, "addresses belong to several clusters")?;
     run("backup --to=room.backup", contested)?.fails(CONFIG, "--cluster-id")?;
     run(&format!("verify --cluster-id={id}"), contested)?.success()?;
 
@@ -75,7 +75,7 @@ async fn stale_addresses() -> Result<(), Failed> {
     for line in ["backup --to=room.backup", "retention", "chat"] {
         let output = run(line, alone)?.prints(0, "")?;
         assert_eq!(
-            output.err.matches("most addresses are not responding").count(),
+            output.err.matches("most configured members are not responding").count(),
             1,
             "{output:?}"
         );
@@ -83,7 +83,7 @@ async fn stale_addresses() -> Result<(), Failed> {
     let replace = format!("replace 1 --store=new --ballast=0 --listen=127.0.0.1:{}", ports.port(2));
     let replace = format!("{replace} --replicas={stale},{}", alone.join(","));
     let _replace = own.spawn(NodeId(1), &mut own.offline(&replace))?;
-    own.wait_for_log(NodeId(1), "waiting to replace the store: most addresses are not responding")
+    own.wait_for_log(NodeId(1), "waiting to replace the store: most configured members are not")
         .await?;
     assert!(!own.path("new").exists());
     Ok(())

@@ -172,7 +172,7 @@ fn check_flaws() -> ExitCode {
         ("restore adds", Flaw::Snapshot, "on a replica restored after slot "),
         ("unreadable", Flaw::Snapshot, "rejected the state machine's own snapshot (malformed"),
         ("only text", Flaw::Panic, "panicked in `apply`"),
-        ("no empty query", Flaw::Panic, "empty(). This occurred while checking the command \"\""),
+        ("no empty query", Flaw::Panic, "empty() (while checking the command \"\""),
         ("no end", Flaw::Panic, "while checking the end of session"),
         ("no wake", Flaw::Panic, "while checking a wake-up"),
         ("stale hash", Flaw::StateHash, "slot 2: the snapshot changed, but the state hash"),

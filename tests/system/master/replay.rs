@@ -47,11 +47,11 @@ fn interrupted() -> Result<(), Failed> {
     assert_eq!(entries(folder.path())?, std::slice::from_ref(&page));
     let texts = [
         "line 2: crashServer 2",
-        "The master kills node 2.",
+        "The script kills node 2.",
         "Node 2 is killed by the crashServer command.",
         "there is no server 7",
         r#""value":"0: \u003c/script>""#,
-        "The master was interrupted",
+        "The script was interrupted",
     ];
     check_page(&page, &texts)
 }
@@ -113,7 +113,7 @@ fn long_run() -> Result<(), Failed> {
         "proposed “0: needle”",
         "This step summarizes",
         "proposed each of these values",
-        "no node is running (0 of 3). That is not a majority",
+        "no node is running (0 of 3). Without a majority",
         "Sent, but not decided: “0: late” (line 209).",
     ];
     check_page(&page, &texts)

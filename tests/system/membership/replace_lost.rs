@@ -114,10 +114,10 @@ async fn wrong_id() -> Result<(), Failed> {
     let wrong = "--cluster-id=0123456789abcdef0123456789abcdef";
     cluster.set_flags_of(VICTIM, &[&FLAGS[..], &[wrong]].concat());
     cluster.start(VICTIM)?;
-    cluster.wait_for_log(VICTIM, "(or INDELIBLE_CLUSTER_ID) and the addresses").await?;
+    cluster.wait_for_log(VICTIM, "(or INDELIBLE_CLUSTER_ID) and the member addresses").await?;
     assert!(!cluster.store(VICTIM).join("replacement").exists());
     cluster.kill(VICTIM);
-    assert!(!cluster.log(VICTIM).contains("remove that setting"));
+    assert!(!cluster.log(VICTIM).contains("Remove that setting"));
     cluster.set_flags_of(VICTIM, &FLAGS);
     cluster.start(VICTIM)?;
     victim_counts(cluster).await

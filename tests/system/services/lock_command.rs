@@ -153,7 +153,7 @@ async fn statuses() -> Result<(), Failed> {
         expect(&file, wrong, exit::USAGE, "", "")?;
     }
     expect(&file, &["lock", "a,,b", "--", "true"], exit::USAGE, "", "check for stray commas")?;
-    expect(&file, &["chat"], exit::CONFIG, "", "runs the lock service")?;
+    expect(&file, &["chat"], exit::CONFIG, "", "runs the `lock` service")?;
     let other = cluster.path("other.toml");
     let list = std::fs::read_to_string(&file)?;
     let name = list.lines().find(|line| line.starts_with("cluster")).ok_or("a name")?;

@@ -8,7 +8,7 @@ use super::deployment::{Deployment, Machine};
 use crate::support::Run;
 use crate::support::exit::{CONFIG, USAGE};
 
-const RENUMBER: &str = "node IDs start at 0. To keep a member's certificate, set its \
+const RENUMBER: &str = "node IDs start at 0. To reuse a renumbered member's certificate, set its \
                         `tls_name`";
 
 /// Sets a retention policy, and truncates all but the last two messages.

@@ -269,7 +269,7 @@ async fn chat() -> Result<(), Failed> {
     let addresses = format!("--replicas={}", cluster.address(NODES[0]));
     let by_flags = format!("chat {addresses} --cluster-name={}", cluster.cluster().short_name());
     assert_eq!(cluster.offline(&by_flags).arg("--service=all").run()?.success()?, line);
-    cluster.offline(&by_flags).run()?.fails(exit::CONFIG, "with the all service")?;
+    cluster.offline(&by_flags).run()?.fails(exit::CONFIG, "with the `all` service")?;
     cluster
         .offline(&by_flags)
         .arg("--times")

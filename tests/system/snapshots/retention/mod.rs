@@ -188,16 +188,14 @@ async fn by_age() -> Result<(), Failed> {
     let end = first_printed(&cluster.send("")?).ok_or("a line")? + 1;
     retain(&cluster, &format!("--before={end}"))?;
     cluster.shut_down(NODES[0]).await?;
-    cluster
-        .wait_for_log(NODES[0], &format!("..{end}, because of an admin's `indelible retention"))
-        .await
+    cluster.wait_for_log(NODES[0], &format!("..{end}, because of an `indelible retention")).await
 }
 
 async fn refusals() -> Result<(), Failed> {
     let mut cluster = TestCluster::formatted(3)?;
     NODES[..2].iter().try_for_each(|node| cluster.start(*node))?;
     cluster.wait_for_leader().await?;
-    cluster.command("retention --max-age=1d").run()?.fails(CONFIG, "start or remove node 2")?;
+    cluster.command("retention --max-age=1d").run()?.fails(CONFIG, "remove unreachable node 2")?;
     cluster.up().await?;
     let beyond = async || cluster.command("retention --before=999").run()?.fails(CONFIG, "");
     until("node 2 is known", async || {

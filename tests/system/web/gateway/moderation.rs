@@ -33,7 +33,7 @@ async fn one_person() -> Result<(), Failed> {
     }
     assert_says(
         &sam.call(json!({ "name": "sam 6" }), "you").await?["sorry"],
-        "already has 5 names",
+        "limit of 5 registered names",
     );
     let mut without_secret = web.tab(json!({ "name": "sam 7" })).await?;
     assert_says(&without_secret.next("sorry").await?, "out of date");
