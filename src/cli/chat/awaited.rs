@@ -176,7 +176,7 @@ impl Awaited {
                 let slot = super::accepted(&reply)?;
                 self.through = self.through.max(slot.next());
                 if self.verbose {
-                    print_notice(&format!("message #{number} decided in slot {slot}"));
+                    print_notice(&format!("#{number} decided in slot {slot}"));
                 }
             }
             Answer::End(end) => self.through = self.through.max(end),

@@ -194,10 +194,7 @@ fn print_text(
     writeln!(out, "store      node {} of cluster {cluster}", identity.node.0)?;
     writeln!(out, "made       incarnation {}", identity.incarnation.0)?;
     if !state.is_fit() {
-        writeln!(
-            out,
-            "votes      not yet: this store replaces a lost store and must recover first"
-        )?;
+        writeln!(out, "votes      not yet: this store replaces a lost store")?;
     }
     writeln!(out, "promised   {promised}")?;
     writeln!(out, "decided    every slot below {decided}")?;
@@ -205,7 +202,7 @@ fn print_text(
         writeln!(out, "lines      {}", executor.archive().extent().entries)?;
         writeln!(out, "state      {:016x}", executor.digest().hash)?;
     } else if is_dropped {
-        writeln!(out, "state      none: a snapshot transfer from a peer has not finished")?;
+        writeln!(out, "state      none: dropped for a state transfer, which has not finished")?;
     } else {
         let begin = state.trimmed();
         writeln!(

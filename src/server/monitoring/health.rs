@@ -50,7 +50,7 @@ fn progress(stats: Option<&Stats>, timeout: Duration) -> Check {
     let what = if is_ok {
         "event loop running".into()
     } else {
-        format!("event loop stalled for {seconds} s")
+        format!("event loop running: stalled for {seconds} s")
     };
     Check::new(is_ok, what)
 }
@@ -62,7 +62,10 @@ pub(super) fn readiness(stats: Option<&Stats>, is_stopping: bool) -> Vec<Check> 
     let leader = match (status.leader, status.leaderless) {
         (Some(leader), _) => format!("in contact with a leader (node {})", leader.0),
         (None, millis) => {
-            format!("no contact with a leader for {} s", millis.unwrap_or_default() / 1000)
+            format!(
+                "in contact with a leader: no leader for {} s",
+                millis.unwrap_or_default() / 1000
+            )
         }
     };
     // A few slots may be many bytes, so their number does not show whether the node can vote.
@@ -72,7 +75,7 @@ pub(super) fn readiness(stats: Option<&Stats>, is_stopping: bool) -> Vec<Check> 
         "caught up".to_owned()
     } else {
         let plural = if missing == 1 { "" } else { "s" };
-        format!("catching up: {missing} slot{plural} behind")
+        format!("caught up: {missing} slot{plural} behind")
     };
     let mut checks = vec![
         progress(Some(stats), READINESS_TIMEOUT),
@@ -83,18 +86,18 @@ pub(super) fn readiness(stats: Option<&Stats>, is_stopping: bool) -> Vec<Check> 
     if stats.damage.is_stalled {
         checks.push(Check::new(
             false,
-            "cannot apply commands: corrupted history is blocking a truncation",
+            "applying commands: truncation is blocked by corrupted history",
         ));
     }
     if is_stopping {
-        checks.push(Check::new(false, "the node is shutting down"));
+        checks.push(Check::new(false, "serving: shutdown in progress"));
     }
     checks
 }
 
 /// Returns the failed check of a node that waits to replace its lost store.
 pub(super) fn lost_store(wait_reason: &str) -> Check {
-    Check::new(false, format!("replacing a lost store: {wait_reason}"))
+    Check::new(false, format!("lost store replaced: {wait_reason}"))
 }
 
 /// Checks that the node's certificate chain has not expired.
@@ -147,27 +150,33 @@ pub(super) mod tests {
         };
         let mut stats = stats();
         assert_eq!(failed(&stats, false), [""; 0]);
-        assert_eq!(failed(&stats, true), ["the node is shutting down"]);
+        assert_eq!(failed(&stats, true), ["serving: shutdown in progress"]);
         let mut stalled = stats.clone();
         stalled.damage.is_stalled = true;
         assert_eq!(
             failed(&stalled, false),
-            ["cannot apply commands: corrupted history is blocking a truncation"]
+            ["applying commands: truncation is blocked by corrupted history"]
         );
         stats.missing_slots = 7;
         assert_eq!(failed(&stats, false), [""; 0]);
         assert_eq!(
             failed(&Stats { kept_up_at: None, ..stats.clone() }, false),
-            ["catching up: 7 slots behind"]
+            ["caught up: 7 slots behind"]
         );
         (stats.status.votes, stats.missing_slots) = (false, 4096);
         (stats.status.leader, stats.status.leaderless) = (None, Some(3100));
-        let all =
-            ["able to vote", "no contact with a leader for 3 s", "catching up: 4096 slots behind"];
+        let all = [
+            "able to vote",
+            "in contact with a leader: no leader for 3 s",
+            "caught up: 4096 slots behind",
+        ];
         assert_eq!(failed(&stats, false), all);
         assert!(liveness(Some(&stats)).is_ok && liveness(None).is_ok);
         stats.at = Instant::now().checked_sub(Duration::from_secs(31)).expect("a later time");
-        assert_eq!(liveness(Some(&stats)).to_string(), "NOT YET  event loop stalled for 31 s\n");
+        assert_eq!(
+            liveness(Some(&stats)).to_string(),
+            "NOT YET  event loop running: stalled for 31 s\n"
+        );
         assert!(!readiness(None, false)[0].is_ok, "it still reads its log");
     }
 }

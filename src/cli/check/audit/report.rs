@@ -93,11 +93,11 @@ fn extent(invariant: Invariant, proof: &Proof) -> String {
     let Proof { read, slots, .. } = proof;
     match invariant {
         Invariant::A1 => {
-            format!("{}, {}, {}", promises(proof), batches(proof), trims(proof))
+            format!("{}, {}, {}", promises(proof), count(read.runs, "run"), trims(proof))
         }
-        Invariant::A2 => batches(proof),
+        Invariant::A2 => count(read.runs, "run"),
         Invariant::A3 => trims(proof),
-        Invariant::A4 | Invariant::A5 => count(slots.votes, "vote"),
+        Invariant::A4 | Invariant::A5 => count(slots.votes, "acceptance"),
         Invariant::R1 => {
             format!("{}, {}", count(slots.decided, "slot"), count(proof.entries, "archived line"))
         }
@@ -106,10 +106,10 @@ fn extent(invariant: Invariant, proof: &Proof) -> String {
         | Invariant::Incarnations
         | Invariant::Suffrage
         | Invariant::Pledges => count(proof.stores, "log"),
-        Invariant::R3 => count(proof.states, "comparison"),
+        Invariant::R3 => format!("{} compared across stores", proof.states),
         Invariant::Runs => match read.unfollowed {
-            0 => batches(proof),
-            gone => format!("{}; {gone} cannot be checked after log compaction", batches(proof)),
+            0 => count(read.runs, "run"),
+            gone => format!("{}; {gone} with a trimmed predecessor", count(read.runs, "run")),
         },
         Invariant::Majority => majority(proof),
         Invariant::Once => count(slots.requests, "request"),
@@ -128,28 +128,23 @@ fn majority(proof: &Proof) -> String {
     }
     let mut why = Vec::new();
     if slots.trimmed > 0 {
-        why.push(format!("{} removed by log compaction", slots.trimmed));
+        why.push(format!("{} trimmed", slots.trimmed));
     }
     if slots.lost > 0 {
-        why.push(format!("{} whose votes may be lost", slots.lost));
+        why.push(format!("{} with a possibly lost vote", slots.lost));
     }
     if slots.absent > 0 {
-        why.push(format!("{} because a store is missing", slots.absent));
+        why.push(format!("{} with a missing store", slots.absent));
     }
-    format!("{proved}; {} cannot be checked ({})", slots.undecided, why.join(", "))
+    format!("{proved}; {} cannot be checked: {}", slots.undecided, why.join(", "))
 }
 
 fn promises(proof: &Proof) -> String {
     count(proof.read.promises, "promise")
 }
 
-fn batches(proof: &Proof) -> String {
-    let number = proof.read.runs;
-    format!("{number} {}", if number == 1 { "batch" } else { "batches" })
-}
-
 fn trims(proof: &Proof) -> String {
-    count(proof.read.trims, "compaction")
+    count(proof.read.trims, "trim")
 }
 
 fn count(number: u64, what: &str) -> String {

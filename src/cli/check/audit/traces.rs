@@ -130,7 +130,7 @@ fn rules(traces: &[CheckedTrace]) -> String {
         let extent = match rule {
             Rule::PersistBeforeSend => {
                 let (sends, claims) = (sum(|it| it.sends), sum(|it| it.claims));
-                format!("{sends} messages, {claims} of which depend on a record")
+                format!("{sends} messages, {claims} with a claim")
             }
             Rule::Numbers => format!("{} records", sum(|it| it.records)),
             Rule::Decisions => format!("{} slots", sum(|it| it.decided)),

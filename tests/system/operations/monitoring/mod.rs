@@ -168,7 +168,9 @@ async fn port() -> Result<(), Failed> {
     cluster.kill_all(&others);
     let port = ports.port(leader);
     wait_for(port, "/readyz", 503).await?;
-    assert!(get(port, "/readyz")?.1.starts_with("NOT YET  no contact with a leader for "));
+    assert!(
+        get(port, "/readyz")?.1.starts_with("NOT YET  in contact with a leader: no leader for ")
+    );
     assert_eq!(get(port, "/livez")?, (200, "ok\n".to_owned()));
     cluster.stop(NodeId(leader as u16));
     // The signal stops the threads one after the other.
