@@ -188,11 +188,7 @@ impl Warnings {
         logged.retain(|_, at| at.elapsed() < Duration::from_secs(60));
         if logged.len() < Warnings::MAX && !logged.contains_key(text) {
             logged.insert(text.to_owned(), Instant::now());
-            let mut reason = text.trim_end().to_owned();
-            if let Some(initial) = reason.get_mut(..1) {
-                initial.make_ascii_lowercase();
-            }
-            tracing::warn!("rejected a web request: {reason}");
+            tracing::warn!("rejected a web request. {}", text.trim_end());
         }
     }
 }

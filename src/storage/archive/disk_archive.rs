@@ -222,11 +222,11 @@ impl DiskArchive {
     }
 
     fn segments(&self) -> MutexGuard<'_, Segments> {
-        self.shared.segments.lock().unwrap_or_else(|_| panic!("{POISONED}"))
+        self.shared.segments.lock().expect(POISONED)
     }
 
     fn snapshots(&self) -> MutexGuard<'_, Snapshots> {
-        self.shared.snapshots.lock().unwrap_or_else(|_| panic!("{POISONED}"))
+        self.shared.snapshots.lock().expect(POISONED)
     }
 
     /// Removes the snapshots that a truncation has invalidated, before the first append after it.
@@ -451,7 +451,7 @@ impl SnapshotStore for DiskArchive {
         write: &mut WriteSnapshot<'_>,
     ) -> Result<(), ArchiveError> {
         self.write(|| {
-            let _writer = self.shared.writer.lock().unwrap_or_else(|_| panic!("{POISONED}"));
+            let _writer = self.shared.writer.lock().expect(POISONED);
             // A large state takes long to write, so neither segments nor snapshots are locked yet.
             let folder = &self.shared.snapshot_folder;
             let prepared = folder
@@ -468,7 +468,7 @@ impl SnapshotStore for DiskArchive {
     }
 
     fn sync_ahead(&mut self) -> Result<bool, ArchiveError> {
-        let _writer = self.shared.writer.lock().unwrap_or_else(|_| panic!("{POISONED}"));
+        let _writer = self.shared.writer.lock().expect(POISONED);
         self.sync_full_segments()
     }
 

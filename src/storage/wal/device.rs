@@ -202,26 +202,22 @@ struct WorkerThread {
     handle: Option<JoinHandle<()>>,
 }
 
-const PANICKED: &str = "the storage writer thread panicked";
+const PANICKED: &str = "the thread that writes to sled should not panic";
 
 impl Worker for WorkerThread {
     fn begin(&mut self, step: Step) {
-        self.steps
-            .as_ref()
-            .expect("there until the end")
-            .send(step)
-            .unwrap_or_else(|_| panic!("{PANICKED}"));
+        self.steps.as_ref().expect("there until the end").send(step).expect(PANICKED);
     }
 
     fn poll(&mut self) -> Option<Result<(), Error>> {
         match self.outcomes.try_recv() {
             Err(TryRecvError::Empty) => None,
-            outcome => Some(outcome.unwrap_or_else(|_| panic!("{PANICKED}"))),
+            outcome => Some(outcome.expect(PANICKED)),
         }
     }
 
     fn wait(&mut self) -> Result<(), Error> {
-        self.outcomes.recv().unwrap_or_else(|_| panic!("{PANICKED}"))
+        self.outcomes.recv().expect(PANICKED)
     }
 }
 
