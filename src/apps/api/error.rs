@@ -13,7 +13,8 @@ use crate::services::all::Refusal;
 const CHALLENGES: [&str; 2] = [r#"Bearer realm="indelible""#, r#"Basic realm="indelible""#];
 
 /// The advice after a refused position. Slot 0 may be cut, and a new stream begins at the end.
-pub(super) const BEGIN_AGAIN: &str = "to start over, request a page without `from`";
+pub(super) const BEGIN_AGAIN: &str =
+    "to start over, request a page without `from` and continue from its `next`";
 
 /// A machine-readable error code. Only `unavailable` means that the request may or may not have
 /// been applied.

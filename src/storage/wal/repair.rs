@@ -118,7 +118,7 @@ pub(super) fn fill_gaps(groups: &mut Vec<Group>, gaps: &[Gap], written: Mark) ->
         };
         // No peer can supply such a record again.
         if before.irreplaceable != after.irreplaceable {
-            return Err(gap.fatal("the lost data cannot be recovered from other members"));
+            return Err(gap.fatal("the lost data cannot be repaired automatically"));
         }
         // The ballot of a lost vote must survive, or a candidate would prefer the values of a lower
         // ballot. If the gap held no promise and no vote, the chain before it is still whole.

@@ -44,8 +44,7 @@ fn findings(takeover: &Takeover) -> Vec<String> {
     }
     if !takeover.noops.is_empty() {
         lines.push(format!(
-            "the new leader filled {} with a no-op: no member of the quorum had accepted a command \
-             there",
+            "the new leader filled {} with a no-op: the quorum reported no command to recover",
             slots(&takeover.noops)
         ));
     }

@@ -94,8 +94,7 @@ fn the_loss_of_an_irreplaceable_record_is_refused() {
         let what = damaged(&commits, &[5]).damage();
         assert_eq!(
             what,
-            "log record 5 has an invalid checksum; the lost data cannot be recovered from other \
-             members"
+            "log record 5 has an invalid checksum; the lost data cannot be repaired automatically"
         );
     }
     let mut commits = decided(0..20);
