@@ -147,7 +147,7 @@ mod tests {
                 "line 2: command prefixes (`NAME:`) and tags (`[TAG]`) are not supported",
             ),
             ("cluster 3\n!crash n9\n", "line 2: `!` is not supported"),
-            ("cluster 3\n---\ncrash n1\n", "line 3: the lines after `---`"),
+            ("cluster 3\n---\ncrash n1\n", "line 3: this line would be ignored"),
             ("cluster 3\nskip n0 99999999999\n", "line 2: expected a number from 0 to 10000"),
             (&format!("cluster 3\ntick n0 20\n{}", "hold\nreplay\n".repeat(40)), "limit is 100000"),
             ("cluster 3\nsettle\0\n", "line 2: found a NUL byte"),

@@ -102,7 +102,7 @@ impl World {
             Err(gap @ (StoresError::Gap { .. } | StoresError::Store(_))) => Some(gap.to_string()),
             // This error advises to omit the stores that may not vote. That must help.
             Err(StoresError::Mismatch(why))
-                if why.contains("removed member") && !nodes.iter().all(is_member) =>
+                if why.contains("omit such a store") && !nodes.iter().all(is_member) =>
             {
                 let members: Vec<NodeId> = nodes.iter().copied().filter(is_member).collect();
                 return self.check_backup_from(&members, rng);

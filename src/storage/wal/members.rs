@@ -118,7 +118,7 @@ mod tests {
             (3, state(vec![]), None),
             (3, state(vec![met(1), decided.clone()]), None),
             (1, state(vec![decided.clone()]), None),
-            (3, state(vec![decided]), Some("decided the log up to slot 1")),
+            (3, state(vec![decided]), Some("single-member cluster up to slot 1")),
             (3, state(vec![met(4)]), Some("in contact with member 4")),
         ];
         for (members, state, expected) in cases {

@@ -285,7 +285,7 @@ fn a_refusal_names_both_operations() {
     };
     assert!(why.starts_with(
         "only 1 of 2 operations could be put in a valid order. None of these operations can come \
-         next: Read from client 2"
+         next:\n  Read from client 2"
     ));
 }
 
