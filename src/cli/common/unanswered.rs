@@ -27,7 +27,7 @@ pub(crate) async fn by_client(cluster: &Cluster, refusal: Option<&Refused>, what
 /// Like [`by_client`], for a client that no member refuses.
 pub(crate) fn by_diagnosis(diagnosis: &Diagnosis, what: &str) -> Failure {
     let state = if diagnosis.has_majority() {
-        "the request has not completed"
+        "the outcome of the request is unknown"
     } else {
         "no quorum is available"
     };

@@ -184,8 +184,8 @@ impl Choice {
 
 fn contested(node: &Affiliation) -> Objection {
     Objection::OtherCluster(format!(
-        "{}, but the configured member addresses belong to several clusters, and none has a \
-         majority. Correct these addresses, or pass --cluster-id",
+        "{}, but the configured member addresses belong to several clusters, so it is unclear \
+         which cluster to use. Correct these addresses, or pass --cluster-id",
         by_id(node)
     ))
 }

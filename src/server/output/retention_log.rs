@@ -54,11 +54,8 @@ impl RetentionLog {
         self.logged_at = Some(now);
         let from = std::mem::replace(&mut self.first, first);
         let Causes { order, age, size } = std::mem::take(&mut self.causes);
-        let names = [
-            (order, "an `indelible retention --before` command"),
-            (age, "--max-age"),
-            (size, "--max-bytes"),
-        ];
+        let names =
+            [(order, "a manual truncation (--before)"), (age, "--max-age"), (size, "--max-bytes")];
         let names: Vec<&str> = names.iter().filter(|(is, _)| *is).map(|(_, name)| *name).collect();
         let cause = match names.is_empty() {
             true => "to match a snapshot received from another member".to_owned(),
@@ -109,8 +106,7 @@ mod tests {
         assert_eq!(by_age.as_deref(), Some("slots 3..5, because of --max-age"));
         assert_eq!(line(7, Causes { size: true, ..none }, 1), None);
         assert_eq!(line(9, Causes { order: true, ..none }, 9), None);
-        let both =
-            "slots 5..9, because of an `indelible retention --before` command and --max-bytes";
+        let both = "slots 5..9, because of a manual truncation (--before) and --max-bytes";
         assert_eq!(line(9, none, 10).as_deref(), Some(both));
     }
 }

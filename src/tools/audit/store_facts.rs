@@ -88,7 +88,7 @@ impl Reader<'_> {
             None => Ok(()),
             Some(before) => {
                 let why = format!(
-                    "log compaction lost this store's count of promises and votes, which was {}",
+                    "log compaction did not preserve this store's promise and vote counter ({})",
                     before.commitments
                 );
                 self.refute(Invariant::Pledges, why, None, before.at)
@@ -128,8 +128,8 @@ impl Reader<'_> {
             };
             if reported > 0 && !commit.iter().any(is_restated) {
                 let why = format!(
-                    "log compaction lost the count of promises and votes reported by node {}, \
-                     which was {reported}",
+                    "log compaction did not preserve the promise and vote counter of node {} \
+                     ({reported})",
                     node.0
                 );
                 let is_report = |record: &Record| is_restated(&record);

@@ -50,7 +50,8 @@ const TEXTS: &[(&str, &str)] = &[
     (Reason::LastReplica.text(), "node {node} is the only member that can be the leader"),
     (
         Reason::TooManyWitnesses.text(),
-        "{some} of {all} members would be {noun..}, but every majority must include a replica",
+        "the membership was not changed: {some} of {all} members would be {noun..}, but replicas \
+         must outnumber witnesses",
     ),
     (Reason::Busy.text(), "another membership change or leadership transfer is in progress"),
     (Reason::Rejoining.text(), "node {node} is still rejoining: wait for it to finish"),
