@@ -45,7 +45,7 @@ const ALWAYS_EXPECTED: &[&str] = &[
     "all members responded and formed a NEW cluster",
     "to connect to this node at",
     // The record of what an admin or a moderator has ordered.
-    "because of an `indelible retention --before`",
+    "because of a manual truncation",
     "gateway::moderation: moderator",
     // The supervisor of polls, and the gateway's monitor.
     "suspended: ",

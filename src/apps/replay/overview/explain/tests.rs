@@ -108,7 +108,7 @@ fn a_term_ends_for_its_recorded_reason() {
 
     elect(&mut overview, ballot(1, 2), 1, &[]);
     step_down(&mut overview, 1);
-    assert!(overview.terms[1].row().why.ends_with("as the leader. It steps down because why."));
+    assert!(overview.terms[1].row().why.ends_with("is the leader. It steps down because why."));
 }
 
 /// Fails if routine slots keep their rows, or if a slot that was taken over is folded or dropped.
