@@ -190,7 +190,10 @@ pub(crate) fn run(args: &ReplayArgs) -> Result<(), Failure> {
     let lines = lines.map_err(|panic| {
         Failure::new(
             Status::Internal,
-            format!("cannot generate the replay: {}", from_script::message(&*panic)),
+            format!(
+                "internal error while generating the replay: {}",
+                from_script::message(&*panic)
+            ),
         )
     })??;
     let page = web::page(TITLE, &lines);

@@ -33,7 +33,7 @@ pub(in crate::server) fn describe(part: &Unrepaired) -> String {
         )
     } else {
         format!(
-            "has corrupted history in slots {first}..{end} and is waiting for an intact copy: \
+            "cannot read its history in slots {first}..{end} and is waiting for an intact copy: \
              start or upgrade the other members, and check that the node's disk has free space"
         )
     }

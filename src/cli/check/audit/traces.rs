@@ -53,10 +53,9 @@ fn check(path: &Path) -> Result<CheckedTrace, Failure> {
     loop {
         let mut line = reader.next().unwrap_or(Ok(Vec::new())).map_err(|error| match error {
             ReadError::Input(error) => failed(error),
-            ReadError::Line(why) => Failure::new(
-                Status::Disk,
-                format!("{name}: not a trace file: invalid line ({why})"),
-            ),
+            ReadError::Line(why) => {
+                Failure::new(Status::Disk, format!("{name}: not a trace file: {why}"))
+            }
         })?;
         if line.pop_if(|last| *last == b'\n').is_none() {
             let (replayed, torn) = (replay.replayed(), line.len());
