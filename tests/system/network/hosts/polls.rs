@@ -267,7 +267,7 @@ async fn link(data: PathBuf) -> Result<(), Failed> {
     scene.heal()?;
     let roles = Roles::new(1, PRIMARY, &[BACKUP]);
     scene.announced(&roles).await?;
-    scene.logged(BACKUP, "policy has resumed").await?;
+    scene.logged(BACKUP, "no longer suspended").await?;
     scene.shows(["primary", "backup", "witness"]).await?;
     scene.check_announced(&[roles.clone(), alone, roles.clone()])?;
     assert!(!scene.log(PRIMARY).contains("suspended: no quorum"), "the primary has a quorum");
@@ -304,7 +304,7 @@ async fn primary(data: PathBuf) -> Result<(), Failed> {
     scene.heal()?;
     let roles = Roles::new(2, BACKUP, &[PRIMARY]);
     scene.announced(&roles).await?;
-    scene.logged(PRIMARY, "policy has resumed").await?;
+    scene.logged(PRIMARY, "no longer suspended").await?;
     // A node that wanted to become primary again would do so within this time.
     sleep(ELECTION_TIMEOUT * 2).await;
     scene.shows(["backup", "primary", "witness"]).await?;

@@ -169,7 +169,7 @@ async fn found_nothing(operator: &mut Operator) -> Result<(), Failed> {
             Ok(operator
                 .kubelet
                 .readiness(pod)
-                .is_some_and(|text| text.contains("replacing a lost store")))
+                .is_some_and(|text| text.contains("lost store replaced")))
         })
         .await?;
         let has_no_store = "test ! -e /var/lib/indelible/store/identity";
