@@ -220,7 +220,7 @@ async fn stopped() -> Result<(), Failed> {
     pair.cluster.stop(SECOND);
     pair.announced(&Roles::new(1, FIRST.0, &[])).await?;
     let store = pair.cluster.store(SECOND);
-    pair.cluster.wait_for_log(FIRST, &format!("'s store {} is in use", store.display())).await?;
+    pair.cluster.wait_for_log(FIRST, &format!("store {} is still in use", store.display())).await?;
     stream.more(3).await?;
     sleep(ELECTION_TIMEOUT * 2).await;
     assert_eq!(pair.holder(SECOND), Some(process), "it is the one that was stopped");

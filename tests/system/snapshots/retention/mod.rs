@@ -188,7 +188,7 @@ async fn by_age() -> Result<(), Failed> {
     let end = first_printed(&cluster.send("")?).ok_or("a line")? + 1;
     retain(&cluster, &format!("--before={end}"))?;
     cluster.shut_down(NODES[0]).await?;
-    cluster.wait_for_log(NODES[0], &format!("..{end}, because of an `indelible retention")).await
+    cluster.wait_for_log(NODES[0], &format!("..{end}, because of a manual truncation")).await
 }
 
 async fn refusals() -> Result<(), Failed> {

@@ -72,7 +72,7 @@ pub(super) async fn without_a_state() -> Result<(), Failed> {
 
     fs::write(snapshots.join("dropped"), "")?;
     audit(&mut cluster)?;
-    cluster.offline("inspect node-2").run()?.prints(0, "a snapshot transfer from a peer")?;
+    cluster.offline("inspect node-2").run()?.prints(0, "dropped for a state transfer")?;
     cluster
         .offline("backup --from-store node-2 --to=none")
         .run()?

@@ -126,7 +126,7 @@ fn changes_nothing(machine: &Machine, steps: &str) -> Result<(), Failed> {
 /// Gives the spare machine the pin of another cluster. Fails if a recipe ignores or replaces it, or
 /// if a member does not name it.
 fn other_id(machines: &[Machine], id: &str) -> Result<(), Failed> {
-    const NAMED: &str = "comes from `cluster_id` in the cluster file";
+    const NAMED: &str = "is set by `cluster_id` in the cluster file";
     let spare = &machines[3];
     machines[0].run("cp /etc/indelible/cluster.toml pinned.toml")?;
     spare.run(&format!("sed s/{id}/{:032}/ pinned.toml > /etc/indelible/cluster.toml", 1))?;
