@@ -142,7 +142,8 @@ fn doctored(cluster: &TestCluster) -> Result<(), Failed> {
         let is_it = lines[sync].starts_with("{\"synced\"") && lines[vote].contains("\"Accepted\"");
         // A vote that repeats a count of votes needs only an earlier sync.
         let count = &lines[vote][lines[vote].find("\"pledges\"").filter(|_| is_it)?..];
-        lines[..vote].iter().all(|line| !line.ends_with(count)).then_some((sync, vote))
+        let is_new = lines[..vote].iter().all(|line| !line.ends_with(count));
+        (is_new && awaits_sync(&lines[..sync], lines[vote])).then_some((sync, vote))
     };
     let (sync, vote) = (2..lines.len()).find_map(sync_before).ok_or("no vote behind a sync")?;
     lines.swap(sync, vote);
@@ -159,4 +160,19 @@ fn doctored(cluster: &TestCluster) -> Result<(), Failed> {
     assert!(torn["traces"][0]["torn"].as_u64() > Some(0), "{torn}");
     audit("hello\n", exit::DISK)?;
     cluster.offline("audit --json --trace missing").run()?.fails(exit::MISSING, "").map(drop)
+}
+
+/// Whether the record of a vote comes after the last sync in these lines. A vote that answers a
+/// repeated `Accept` can follow an unrelated sync, although its record was durable before.
+fn awaits_sync(lines: &[&str], vote: &str) -> bool {
+    let parse = |line: &str| serde_json::from_str::<serde_json::Value>(line).unwrap_or_default();
+    let vote = parse(vote);
+    let voted = &vote["sent"]["claim"]["voted"];
+    let is_unsynced =
+        |line: &&&str| !line.starts_with("{\"synced\"") && !line.starts_with("{\"started\"");
+    lines.iter().rev().take_while(is_unsynced).any(|line| {
+        let record = parse(line);
+        let accepted = &record["recorded"][1]["accepted"];
+        accepted["ballot"] == voted["ballot"] && accepted["end"] == voted["end"]
+    })
 }
