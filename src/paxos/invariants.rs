@@ -40,7 +40,8 @@ pub type Proposed = BTreeMap<(Ballot, Slot), Command>;
 /// If the promise is lower than before.
 pub fn a1(before: Option<Ballot>, after: Option<Ballot>) -> Verdict {
     let detail = || {
-        let (before, after) = (describe_ballot(before), describe_ballot(after));
+        let before = describe_ballot(before);
+        let after = describe_ballot(after);
         format!("an acceptor's promise decreased from {before} to {after}")
     };
     hold(after >= before, "A1", detail)
@@ -56,12 +57,14 @@ pub fn a2(state: &AcceptorState, from: Slot) -> Verdict {
     let promised = state.promised();
     let chain = state.chain().map(|chain| chain.ballot);
     hold(chain <= promised, "A2", || {
-        let (chain, promised) = (describe_ballot(chain), describe_ballot(promised));
+        let chain = describe_ballot(chain);
+        let promised = describe_ballot(promised);
         format!("an acceptor voted in {chain}, which is higher than its promise ({promised})")
     })?;
     for (slot, vote) in state.votes(from) {
         let detail = || {
-            let (voted, promised) = (describe_ballot(vote.ballot), describe_ballot(promised));
+            let voted = describe_ballot(vote.ballot);
+            let promised = describe_ballot(promised);
             format!(
                 "an acceptor voted for slot {slot} in {voted}, which is higher than its promise \
                  ({promised})"

@@ -84,7 +84,7 @@ pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
             let chain = chain.map_or("none".to_owned(), self::chain);
             let known: Vec<String> = incarnations
                 .iter()
-                .map(|(node, it)| format!("{} for node {}", it.0, node.0))
+                .map(|(node, store)| format!("{} for node {}", store.0, node.0))
                 .collect();
             format!(
                 "compacted the log below slot {below} (promised: {promised}, first undecided slot: \
