@@ -1,6 +1,7 @@
 //! The trace format: one JSON line for each disk write, message and decision of a node.
 
 pub(crate) mod annotation;
+pub(crate) mod wording;
 
 use std::borrow::Cow;
 

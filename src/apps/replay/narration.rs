@@ -8,6 +8,7 @@ use super::show;
 use super::timeline::Packet;
 use crate::node::trace::Written;
 use crate::node::trace::annotation::{Fault, NOOP};
+use crate::node::trace::wording::step_down_reason;
 use crate::paxos::{
     Ballot, Command, Envelope, Input, Message, NodeId, Notice, Record, Rejection, Slot, Takeover,
 };
@@ -265,7 +266,7 @@ pub(super) fn promises(of: &[NodeId]) -> String {
 
 /// Returns a phrase for a leader that steps down for a recorded reason.
 pub(super) fn step_down(reason: &str) -> Phrase {
-    Phrase("step", format!("down because {reason}"))
+    Phrase("step", format!("down because {}", step_down_reason(reason)))
 }
 
 /// Returns a phrase for a leader that steps down in a trace without reasons. It names only what the

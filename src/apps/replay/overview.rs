@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::node::trace::Line;
 use crate::node::trace::annotation::{Annotation, Details, Value};
+use crate::node::trace::wording::step_down_reason;
 use crate::paxos::{Ballot, NodeId, Slot, Takeover};
 pub(super) use outcome::Finding;
 use outcome::SentMessages;
@@ -98,6 +99,7 @@ impl Overview {
         match annotation {
             Annotation::Takeover(takeover) => self.record_takeover(when, takeover),
             Annotation::StepDown(reason) => {
+                let reason = step_down_reason(&reason);
                 self.record_end(when, node, &format!("It steps down because {reason}."));
             }
             Annotation::DecidedBelow(end) => self.decided = self.decided.max(end),

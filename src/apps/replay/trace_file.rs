@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::traces::Error;
 use crate::node::trace::annotation::{Annotation, Details, Entry, Fault};
+use crate::node::trace::wording::invalid_line;
 use crate::node::trace::{LINE_BYTES_MAX, Line};
 use crate::paxos::NodeId;
 use crate::text::{self, ReadError, Reader};
@@ -162,7 +163,7 @@ impl TraceFile {
         match Entry::read(&line) {
             Ok(entry) => Ok(Some(entry)),
             Err(_) if self.lines.next().is_none() => Ok(None),
-            Err(why) => Err(self.wrong(&format!("line {number} is not a valid trace line: {why}"))),
+            Err(why) => Err(self.wrong(&invalid_line(number, &why))),
         }
     }
 

@@ -139,7 +139,7 @@ fn causes() -> Result<(), Failed> {
     local.signal(Signal::INT)?;
     assert!(local.wait()?.success());
     let texts = [
-        "It steps down because it has handed over to node",
+        "It steps down because it transferred leadership to node",
         "0.1% of all messages",
         "all of the messages to node 2 from now on",
         "(3 of 3). That is a majority",

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::cli::common::exit::{Failure, Status};
 use crate::cli::common::table::table;
 use crate::node::trace::annotation::Entry;
+use crate::node::trace::wording::invalid_line;
 use crate::node::trace::{LINE_BYTES_MAX, Line};
 use crate::text::terminal::harmless;
 use crate::text::{ReadError, Reader, holes};
@@ -74,7 +75,7 @@ fn check(path: &Path) -> Result<CheckedTrace, Failure> {
             Ok(Entry::Annotation(_)) if !is_after_hole => Line::At(0),
             Err(why) if !is_after_hole && !holes::has_hole(&line) => {
                 let place = replay.replayed().lines + skipped + 1;
-                let line = format!("{name}: line {place} is not a valid trace line: {why}");
+                let line = format!("{name}: {}", invalid_line(place, &why));
                 return Err(Failure::new(Status::Disk, line));
             }
             // A power cut left a hole in the file. Skip lines until the node's next start.

@@ -43,6 +43,8 @@ impl Evidence {
     }
 
     /// Returns the reason why the leadership in this ballot has ended.
+    ///
+    /// Traces store this text. `trace::wording` translates it for display.
     pub(crate) fn reason(&self, ballot: Ballot, replica: &Replica) -> String {
         let config = replica.config();
         let successor = replica.view().filter(|view| *view > ballot).map(|view| view.node.0);

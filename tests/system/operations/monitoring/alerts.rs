@@ -153,7 +153,7 @@ async fn processes() -> Result<(), Failed> {
     let prometheus = scene.up().await?;
     let handover = async || scene.cluster.when_available("handover").await?.success().map(drop);
     prometheus.expect_during(&["LeaderUnstable"], handover).await?;
-    assert!(has_warned(&scene.cluster, "it has handed over to node"));
+    assert!(has_warned(&scene.cluster, "it transferred leadership to node"));
     prometheus.expect_during(&["NodeRestarts n2"], async || scene.restart(LAST).await).await?;
     scene.cluster.kill(LAST);
     prometheus.expect(&["NodeDown n2"]).await?;
@@ -161,7 +161,7 @@ async fn processes() -> Result<(), Failed> {
     let leader = scene.cluster.wait_for_leader().await?;
     scene.cluster.kill(NodeId(1 - leader.0));
     prometheus.expect(&["NoLeader"]).await?;
-    assert!(has_warned(&scene.cluster, "it has lost its majority: no answer from node"));
+    assert!(has_warned(&scene.cluster, "it lost its quorum after receiving no response from node"));
 
     // The replacement of a store needs both other members.
     let flags = format!("replace 2 --store=new --ballast=0 --http=127.0.0.1:{}", scene.http(LAST));
