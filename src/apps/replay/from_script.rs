@@ -69,10 +69,13 @@ fn commands(text: &str) -> Result<String, String> {
     Ok(commands)
 }
 
-/// Shortens an error of the script parser to one line.
+/// Shortens an error of the script parser or runner to the line number and the cause.
 fn plain(error: &str) -> String {
     let mut lines = error.lines();
     let (first, quoted) = (lines.next().unwrap_or_default(), lines.next().unwrap_or_default());
+    if let Some((_, line_and_cause)) = first.split_once("' failed at ") {
+        return line_and_cause.to_owned();
+    }
     match first.strip_prefix("parse error at ").and_then(|rest| rest.split_once(" for ")) {
         Some((place, _)) => format!("{place}: invalid command: {quoted}"),
         None => first.to_owned(),
@@ -89,6 +92,13 @@ pub(crate) fn message(panic: &(dyn Any + Send)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Fails if the runner's prefix makes a syntax error look like a runtime error.
+    #[test]
+    fn an_error_begins_with_its_line_number() {
+        let error = lines("mine", b"cluster 3\ncrash n7\n").expect_err("there is no node 7");
+        assert_eq!(error, "line 2: unknown node n7; the nodes are n0 to n2");
+    }
 
     /// Fails if an error does not name its line, if recorded output changes how a script plays, or
     /// if a file with CRLF, with no-break spaces or in UTF-16 is refused.
