@@ -100,8 +100,8 @@ impl<W: Wal, M: StateMachine> Node<W, M> {
         let Ok(plan) = self.executor.archive().attempt(|| planner.plan(order)) else {
             let passes = !self.unrepaired().any(|part| part.is_lost);
             let why = format!(
-                "the command depends on history that is corrupted on node {node}: see `indelible \
-                 status`"
+                "the retention command must read history that is corrupted on node {node}. Run \
+                 `indelible status` for details"
             );
             return Err(NoChange { why, passes });
         };

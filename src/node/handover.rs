@@ -109,7 +109,11 @@ impl fmt::Display for Obstacle {
 }
 
 fn reasons(unfit: &[(NodeId, Obstacle)]) -> String {
-    let one = |(node, why): &(NodeId, Obstacle)| format!("node {} {why}", node.0);
+    let one = |(node, why): &(NodeId, Obstacle)| match why {
+        // Peers parse the `Display` text of this obstacle in other messages, so it cannot change.
+        Obstacle::Silent => format!("node {} is not responding", node.0),
+        _ => format!("node {} {why}", node.0),
+    };
     let all: Vec<String> = unfit.iter().map(one).collect();
     if all.is_empty() { String::new() } else { format!(": {}", all.join(", ")) }
 }
@@ -213,8 +217,8 @@ mod tests {
         echo(&mut node, 0, NEWEST, 904);
         let none = node.successor(None).expect_err("nobody can").to_string();
         let expected = "no other member can become the leader: node 3 is a witness, node 4 runs an \
-            earlier release, node 5 does not answer, node 0 lags by 4,096 slots, node 1 does not \
-            answer";
+            earlier release, node 5 is not responding, node 0 lags by 4,096 slots, node 1 is not \
+            responding";
         assert_eq!(none, expected);
         let unfit = node.successor(Some(NodeId(0))).expect_err("it lags").to_string();
         assert_eq!(unfit, "node 0 cannot become the leader: it lags by 4,096 slots");

@@ -135,7 +135,7 @@ async fn restore_old_copy(harness: &mut DemoHarness<'_>, lost: NodeId) -> Result
     let log = harness.cluster.log(node);
     writeln!(harness.out, "  Node {id} detected the rollback and exited with this error:")?;
     writeln!(harness.out, "    {}", log.lines().last().unwrap_or_default())?;
-    writeln!(harness.out, "  Erasing the copy and replacing node {id}, as in step 2.")?;
+    writeln!(harness.out, "  Erasing the outdated copy, and rebuilding node {id} from its peers.")?;
     harness.cluster.wipe(node)?;
     replace(harness, node).await
 }

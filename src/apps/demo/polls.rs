@@ -287,7 +287,7 @@ impl<W: Write> PollDemo<'_, W> {
                 return Ok(());
             }
             if Instant::now() > until {
-                let printed = format!("`poll {line}` last printed {:?}", output.out.trim());
+                let printed = format!("`poll {line}` last printed: {}", output.out.trim());
                 return Err(refuted(format!("timed out waiting for {what} ({printed})")));
             }
             sleep(Duration::from_millis(100)).await;

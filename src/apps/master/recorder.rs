@@ -121,7 +121,7 @@ pub(super) fn intent(command: &Command) -> String {
         }
         Command::AllClear => {
             "The script waits until the cluster has committed as many pending messages as it can. \
-             If the log has gaps, the leader is told to fill them."
+             If the log has gaps, the script asks the leader to fill them."
                 .to_owned()
         }
         Command::Bomb(fuse) => bomb("The leader", *fuse),

@@ -538,7 +538,7 @@ pub(super) fn notices(node: NodeId, notices: &[Notice]) -> Vec<Phrase> {
             }
             Notice::Stop(_) => Phrase(
                 "have",
-                "to shut down because its state does not match that of a majority".to_owned(),
+                "to shut down because its state has diverged from the majority".to_owned(),
             ),
             _ => continue,
         });

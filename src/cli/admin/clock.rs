@@ -38,8 +38,7 @@ Examples:
 pub(crate) struct ClockArgs {
     #[command(flatten)]
     cluster: RemoteArgs,
-    /// Reset the cluster's clock (log time) to the members' system time, if the cluster's clock is
-    /// ahead
+    /// If the cluster's clock is ahead of the members' system time, set it back to that time
     #[arg(long, env = "INDELIBLE_SET_BACK")]
     set_back: bool,
 }

@@ -270,8 +270,8 @@ fn reserve_ports(
     let advice = match is_new {
         true => "choose different ports with --port",
         false => {
-            "stop the process that is listening on that address. That process may be a member \
-             of this cluster"
+            "check whether this cluster is already running, or stop the process that is using the \
+             address"
         }
     };
     let listen = |address: &str, advice: &str| match listener::listen(address) {

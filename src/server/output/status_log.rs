@@ -192,10 +192,10 @@ pub(crate) fn log_difference(difference: &Difference) {
             peer = node,
             from = difference.from.0,
             to = difference.to.0,
-            "the state of node {node} differs from that of a majority of the members \
-             ({difference}). This node is in the majority. Node {node} may return wrong results \
-             and should shut itself down. If it runs a different binary, check whether the state \
-             machine was changed without increasing its version"
+            "node {node} has diverged from the majority, and may return wrong results until it \
+             shuts down automatically. This node agrees with the majority. If node {node} runs a \
+             different binary, check whether the state machine was changed without increasing its \
+             version. Details: {difference}"
         );
     }
 }

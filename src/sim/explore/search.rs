@@ -259,7 +259,7 @@ impl Search {
                 });
                 let voters = Vec::from_iter(voters).join(", ");
                 let voters = if voters.is_empty() { "no other node" } else { voters.as_str() };
-                format!("starting an election with pre-votes from {voters}")
+                format!("starting an election after receiving pre-votes from {voters}")
             }
             Call::Propose(client) => format!("handling a request from client {client}"),
             Call::Change => "proposing to remove the member with the highest ID".to_owned(),

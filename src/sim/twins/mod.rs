@@ -119,8 +119,8 @@ pub(super) fn run(seed: u64, sink: Option<&mut Sink>) {
         twins.log.iter().for_each(sink);
     }
     panic!(
-        "{why} (in the two-cluster simulation; `indelible sim --seed {seed}` lists its injected \
-         faults)"
+        "{why} (in the simulation of two clusters, A and B; run `indelible sim --seed {seed}` to \
+         list the injected faults)"
     );
 }
 

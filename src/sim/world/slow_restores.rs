@@ -159,7 +159,7 @@ impl World {
         self.scenario.chunk_bytes = 4096;
         let end = Slot(self.checks.decided());
         self.crash_for(node, "stays down for a long time", u64::MAX / 2);
-        self.write_until("the leader trims its log", |world| {
+        self.write_until("the leader to trim its log", |world| {
             let mut replicas =
                 world.cluster.ids().filter_map(|it| Some(world.cluster.running(it)?.replica()));
             // A leader that retains its log for an earlier receiver may never trim it.
@@ -171,13 +171,13 @@ impl World {
             let pending = &world.cluster[node].pending_snapshots;
             pending.iter().any(|job| world.is_received(node, job.slot()))
         };
-        self.write_until("a transfer ends", |world| writes(world) || world.is_level(node));
+        self.write_until("a state transfer to end", |world| writes(world) || world.is_level(node));
         writes(self)
     }
 
     fn write_until_restore(&mut self, node: NodeId) {
         let before = self.slow_restores.restores_of(node);
-        self.write_until("a restore begins", |it| it.slow_restores.restores_of(node) > before);
+        self.write_until("a restore to begin", |it| it.slow_restores.restores_of(node) > before);
     }
 
     fn change_leader(&mut self) {
@@ -192,7 +192,7 @@ impl World {
     fn catches_up_from_log(&mut self, node: NodeId) -> bool {
         let before = self.slow_restores.restores_of(node);
         let restores = |world: &World| world.slow_restores.restores_of(node) > before;
-        self.write_until("the replica catches up", |it| restores(it) || it.is_level(node));
+        self.write_until("the replica to catch up", |it| restores(it) || it.is_level(node));
         !restores(self)
     }
 
@@ -209,7 +209,7 @@ impl World {
         while !holds(self) {
             assert!(
                 self.now < end,
-                "timed out waiting until {what}. Cluster status:\n{}",
+                "timed out waiting for {what}. Cluster status:\n{}",
                 self.status_report()
             );
             if self.parties.clients[0].is_done() {

@@ -205,7 +205,8 @@ impl<'l> Sweep<'l, '_> {
             };
             if *command != vote.command {
                 let why = format!(
-                    "slot {slot} was decided with two different values: {} and {}",
+                    "slot {slot} was decided with two different values: the first is {}; \
+                     the second is {}",
                     value(slot, command),
                     value(slot, &vote.command)
                 );

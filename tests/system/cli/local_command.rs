@@ -72,7 +72,7 @@ async fn cluster() -> Result<(), Failed> {
     for (line, status, expected) in [
         (format!("vault --service lock --port {taken}"), 69, "is in use: choose different ports"),
         (format!("vault --port {free} --http 127.0.0.1:{free}"), 69, "different ports with --http"),
-        ("room".to_owned(), 69, "is in use: stop the process"),
+        ("room".to_owned(), 69, "is in use: check whether this cluster"),
         (format!("room --port {other}"), 64, "does not match the existing cluster in room"),
         ("room --members 5".to_owned(), 64, "--members 5 does not match"),
         ("room --service lock".to_owned(), 64, "--service lock does not match"),
@@ -226,7 +226,7 @@ async fn one_command() -> Result<(), Failed> {
         get(&printed, "The API", "/v1/lines", "wrong")?.expect(401)?;
         let lines = get(&printed, "The API", "/v1/lines", SECRET)?.body;
         assert!(lines.contains(&format!("\"{text}\"")), "{lines}");
-        typed(folder, &line)?.run()?.fails(69, "may be a member of this cluster")?;
+        typed(folder, &line)?.run()?.fails(69, "this cluster is already running")?;
         local.stop(signal).await?;
         for node in &printed[..3] {
             let process = Process::of(node.rsplit(' ').next().unwrap_or_default().parse()?);

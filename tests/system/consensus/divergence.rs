@@ -58,7 +58,7 @@ async fn some(nodes: u16, corrupt: &[u16]) -> Result<(), Failed> {
     let has_led =
         |node: &NodeId| cluster.log(*node).contains("this node became the leader in view");
     for (other, node) in others.iter().flat_map(|it| corrupt.iter().map(move |of| (*it, of))) {
-        let report = format!("the state of node {} differs from that of a majority", node.0);
+        let report = format!("node {} has diverged from the majority", node.0);
         let reports = || cluster.log(other).matches(&report).count();
         // Hashes travel through the leader. One that has diverged may end before it passes them on.
         if !corrupt.iter().any(|it| it != node && has_led(it)) {

@@ -20,7 +20,7 @@ fn writing(log_bytes: u64) -> World {
     let with_seed = |seed| {
         let mut world = World::new(seed, scenario.clone(), Sinks::default());
         world.has_late_snapshots = false;
-        world.write_until("slots are decided", |world| world.checks.decided() > 10);
+        world.write_until("slots to be decided", |world| world.checks.decided() > 10);
         world.slow_restores.restore_ticks = ELECTION_TICKS * SLOW_ELECTIONS;
         world.slow_restores.write_ticks = ELECTION_TICKS * 2;
         world.return_until_write(AWAY).then_some(world)
@@ -49,7 +49,7 @@ fn one_transfer_is_enough_although_the_leader_changes() {
     assert_ne!(world.leader(), Some(source));
     assert_eq!(repeated_transfers(&world), 0);
     let end = Slot(world.checks.decided());
-    world.write_until("the source trims its log", |world| {
+    world.write_until("the source to trim its log", |world| {
         world.cluster.running(source).is_some_and(|it| it.replica().state().trimmed() > end)
     });
 }
@@ -62,7 +62,7 @@ fn a_dead_source_costs_one_more_transfer() {
     world.change_leader();
     world.write_until_restore(AWAY);
     let end = world.checks.decided() + 2 * TRIMMED_WITHIN_SLOTS;
-    world.write_until("the new leader trims its log", |world| world.checks.decided() > end);
+    world.write_until("the new leader to trim its log", |world| world.checks.decided() > end);
     world.crash_for(source, "stays away", u64::MAX / 2);
     assert!(!world.catches_up_from_log(AWAY));
     assert!(world.catches_up_from_log(AWAY));
@@ -74,7 +74,7 @@ fn a_dead_receiver_is_forgotten_at_the_limit_of_the_log() {
     let mut world = restoring(LOG_BYTES);
     world.crash_for(AWAY, "stays away", u64::MAX / 2);
     let end = world.checks.decided() + 150;
-    world.write_until("slots are decided", |world| {
+    world.write_until("slots to be decided", |world| {
         for node in world.cluster.ids().filter_map(|node| world.cluster.running(node)) {
             let votes = node.replica().state().votes(Slot(0));
             let bytes: usize = votes.map(|(_, vote)| vote.command.weight()).sum();

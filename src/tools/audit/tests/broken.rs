@@ -227,8 +227,8 @@ fn counterexamples_describe_their_records() {
     };
     let learnt = Store::of(0, &[learned(0, &[2])]);
     let known = Store::of(0, &[run(0, 0, 0, 0, &[1]), decided(1)]);
-    let twice = "R1: slot 0 was decided with two different values: request 2 from client 00000001 \
-(\"0 ann: 2\") and request 1 from client 00000001 (\"0 ann: 1\")
+    let twice = "R1: slot 0 was decided with two different values: the first is request 2 from \
+client 00000001 (\"0 ann: 2\"); the second is request 1 from client 00000001 (\"0 ann: 1\")
 a (node 0), WAL entry 0, record 0: learned that the cluster had decided request 2 from client \
 00000001 (\"0 ann: 2\") in slot 0
 b (node 1), WAL entry 0, record 0: accepted request 1 from client 00000001 (\"0 ann: 1\") \
