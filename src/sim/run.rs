@@ -321,7 +321,8 @@ mod tests {
     fn seeds() {
         let number = |name| std::env::var(name).ok().and_then(|text: String| text.parse().ok());
         let from = number("INDELIBLE_SIM_FROM").unwrap_or(0);
-        let count = number("INDELIBLE_SIM_SEEDS").unwrap_or(count(12, 60));
+        // The coverage checks below need all of these seeds, so there is no quick count.
+        let count = number("INDELIBLE_SIM_SEEDS").unwrap_or(60);
         let findings = run_many(from..from + count, None, |_| true);
         if let Some((seed, why)) = findings.failed {
             panic!("seed {seed} fails in {:?}: {why}", Scenario::draw(seed, None));
