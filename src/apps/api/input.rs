@@ -67,9 +67,25 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
         let uri: Uri = format!("/?{}", pairs.join("&")).parse().unwrap_or_default();
         let query = Query::try_from_uri(&uri).map_err(|why| {
             let why = std::error::Error::source(&why).map(ToString::to_string);
-            Code::BadRequest.with(format!("invalid query parameter: {}", why.unwrap_or_default()))
+            Code::BadRequest.with(invalid_parameter(&why.unwrap_or_default()))
         });
         Ok(Params(query?.0))
+    }
+}
+
+/// Returns the message for an error of the query parser.
+fn invalid_parameter(why: &str) -> String {
+    match why.split_once(": ") {
+        Some((
+            name,
+            "invalid digit found in string" | "cannot parse integer from empty string",
+        )) => {
+            format!("the query parameter `{name}` must be a non-negative integer")
+        }
+        Some((name, "number too large to fit in target type")) => {
+            format!("the query parameter `{name}` is too large")
+        }
+        _ => format!("invalid query parameter: {why}"),
     }
 }
 
@@ -216,4 +232,21 @@ pub(super) fn lossy(bytes: &[u8]) -> String {
     // The strict check is many times faster.
     str::from_utf8(bytes)
         .map_or_else(|_| String::from_utf8_lossy(bytes).into_owned(), str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn integer_errors_are_translated() {
+        for (value, problem) in [
+            ("-1", "must be a non-negative integer"),
+            ("", "must be a non-negative integer"),
+            ("256", "is too large"),
+        ] {
+            let why = format!("limit: {}", value.parse::<u8>().unwrap_err());
+            assert_eq!(invalid_parameter(&why), format!("the query parameter `limit` {problem}"));
+        }
+    }
 }

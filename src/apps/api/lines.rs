@@ -105,7 +105,8 @@ pub(super) struct Page {
     /// Whether there are more log entries after this page. This can be true even if the page is
     /// short or empty.
     pub(super) more: bool,
-    /// Identifies the log. Pass this value as `log` when requesting the next page.
+    /// The ID of the cluster's log. Pass it as `log` when requesting the next page, so that the
+    /// gateway can detect that the cluster was restored or replaced.
     pub(super) log: String,
 }
 

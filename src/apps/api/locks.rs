@@ -86,7 +86,7 @@ pub(super) struct AcquireParams {
 pub(super) struct ListParams {
     /// List only locks whose names start with this prefix.
     prefix: Option<String>,
-    /// The `next` value from the previous page.
+    /// The pagination cursor: pass the `next` field of the previous response.
     after: Option<String>,
 }
 
@@ -94,7 +94,7 @@ pub(super) struct ListParams {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct ShowParams {
-    /// A fencing token to check.
+    /// A fencing token to compare with the current holder's. The result is returned as `current`.
     token: Option<u64>,
 }
 
@@ -126,7 +126,7 @@ struct Holder {
 #[derive(Serialize, ToSchema)]
 pub(super) struct Lock {
     name: String,
-    /// Null if the lock is free.
+    /// The current holder, or null if the lock is free.
     #[schema(required)]
     holder: Option<Holder>,
     /// The number of requests waiting for the lock.
@@ -314,7 +314,7 @@ pub(super) async fn show(
     caller.may(Access::Read, Area::Locks)?;
     body.check_number("token", token)?;
     let Ok([name]) = <[Bytes; 1]>::try_from(lock_names(&name)?) else {
-        return Err(Code::BadRequest.with("expected exactly one lock name"));
+        return Err(Code::BadRequest.with("expected one lock name, not a comma-separated list"));
     };
     let locks = gateway.locks()?;
     if !sse::is_wanted(&headers) {
@@ -471,14 +471,22 @@ impl<'a> Hold<'a> {
 
 fn busy(name: &str, by: By) -> Error {
     Code::Busy.with(match by {
-        By::Held(holder) => format!("lock {name} is held by {}", lossy(&holder.label)),
+        By::Held(holder) => format!("lock {name} is held by {}", describe_caller(&holder.label)),
         By::Reserved(waiter) => {
             format!(
                 "lock {name} is reserved for {}, who is ahead in the queue",
-                lossy(&waiter.label)
+                describe_caller(&waiter.label)
             )
         }
     })
+}
+
+/// Describes the holder or waiter that has this label.
+fn describe_caller(label: &[u8]) -> String {
+    match names::split_label(label) {
+        (own, Some(caller)) => format!("{} (label {:?})", lossy(caller), lossy(own)),
+        (own, None) => lossy(own),
+    }
 }
 
 fn over() -> Error {
@@ -486,4 +494,15 @@ fn over() -> Error {
         "lock request not found or no longer active; stop any work that relies on the lock, then \
          acquire it again with a new ID",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_caller_is_named_before_its_label() {
+        assert_eq!(describe_caller(b"host-1 (by ann)"), "ann (label \"host-1\")");
+        assert_eq!(describe_caller(b"ann"), "ann");
+    }
 }

@@ -1,12 +1,14 @@
 //! Formats events in fixed columns: node, lane, receivers, message.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use super::timeline::Packet;
 use crate::paxos::{
     AcceptorState, Ballot, Chain, ClientId, Command, Difference, Digest, Envelope, Input, Message,
     NodeId, Notice, PValue, Record, Rejection, Replica, Request, RequestNumber, Run, Slot,
 };
+use crate::text::date;
 
 /// Returns the request with this name in scripts: the client's letter and a number.
 pub(super) fn request(name: &str) -> Option<Request> {
@@ -48,7 +50,9 @@ pub(super) fn command(command: &Command) -> String {
             let left: String = left.iter().copied().map(letter).collect();
             format!("{} after {left} left", name(request))
         }
-        Command::SetTime(time_ms) => format!("set time back to {time_ms}"),
+        Command::SetTime(time_ms) => {
+            format!("set cluster clock back to {}", date(Duration::from_millis(*time_ms)))
+        }
         Command::Members(members) => format!("members {members}"),
         Command::Activate(_) | Command::Retain(_) | Command::TimeCheck(_) => command.to_string(),
     }

@@ -188,7 +188,7 @@ impl Warnings {
         logged.retain(|_, at| at.elapsed() < Duration::from_secs(60));
         if logged.len() < Warnings::MAX && !logged.contains_key(text) {
             logged.insert(text.to_owned(), Instant::now());
-            tracing::warn!("rejected a web request. {}", text.trim_end());
+            tracing::warn!("rejected a web request: {}", text.trim_end());
         }
     }
 }

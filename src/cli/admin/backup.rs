@@ -219,9 +219,8 @@ fn from_stores(args: &BackupArgs, target: &Path) -> Result<(), Failure> {
         logging::print_warning(&format!("acknowledged writes may be missing: {why}"));
         if args.erase_hidden {
             logging::print_warning(
-                "--erase-hidden may be incomplete: recently hidden messages and deleted topics \
-                 may still be in this backup. To avoid this, pass the stores of a majority of the \
-                 members",
+                "this backup may still contain recently hidden messages and deleted topics. For \
+                 --erase-hidden to find them all, pass the stores of a majority of the members",
             );
         }
     }

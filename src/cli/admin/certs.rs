@@ -160,11 +160,7 @@ fn make(args: &MakeArgs) -> Result<(), Failure> {
     }
     print(&rows)?;
     if authority.expiry.at <= SystemTime::now() + RENEW_WITHIN {
-        let ends = date(authority.expiry.at);
-        tracing::warn!(
-            "the CA certificate has expired or expires soon ({ends}): replace the CA as described \
-             in docs/security.md"
-        );
+        tracing::warn!("{}", expiry_warning(authority.expiry.at, SystemTime::now()));
     }
     let outdated = folder.outdated_clients();
     if !outdated.is_empty() {
@@ -248,6 +244,12 @@ fn row(name: &str, issued: Issued) -> (PathBuf, String) {
     (issued.folder, line)
 }
 
+/// Returns the warning for a CA certificate that expires at `at`.
+fn expiry_warning(at: SystemTime, now: SystemTime) -> String {
+    let verb = if at <= now { "expired" } else { "expires" };
+    format!("the CA certificate {verb} on {}; to replace the CA, see docs/security.md", date(at))
+}
+
 /// Returns the expiry date of a certificate, and whether it is new.
 fn until(issued: &Issued) -> String {
     let state = match issued.renewal {
@@ -309,12 +311,25 @@ impl From<Error> for Failure {
             Error::OtherCluster { .. } => Failure::new(
                 Status::Config,
                 format!(
-                    "{error}. To reuse certificates after a restore, copy the members' certificate \
-                     directories there and set each `tls_name` to match. For an unrelated cluster, \
-                     pass a different directory with --out. `certs make` then creates a new CA, \
-                     which existing members and clients will not trust"
+                    "{error}. To reuse certificates after a restore, set `tls_name` (see \
+                     docs/backup.md). Otherwise, use a different --out to create a new CA, which \
+                     existing members and clients will not trust"
                 ),
             ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warning_says_whether_the_ca_has_expired() {
+        let at = SystemTime::UNIX_EPOCH + Duration::from_secs(1);
+        let rest = "on 1970-01-01; to replace the CA, see docs/security.md";
+        for (now, verb) in [(SystemTime::UNIX_EPOCH, "expires"), (at, "expired")] {
+            assert_eq!(expiry_warning(at, now), format!("the CA certificate {verb} {rest}"));
         }
     }
 }

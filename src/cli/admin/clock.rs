@@ -54,8 +54,8 @@ async fn execute(cluster: &Cluster, sets_back: bool) -> Result<String, Failure> 
     let no_leader =
         || unanswered::no_quorum("no leader responded (see `indelible status -f FILE`)");
     let (mut leader, _) = wait_for_leader(cluster, None).await.ok_or_else(no_leader)?;
-    let unknown = "cannot check the cluster's clock, because too few members reported their \
-                   system time. Start or upgrade the other members";
+    let unknown = "timed out waiting for a majority of the members to report their system time \
+                   (requires release 0.4.0 or later)";
     let before = wait_until(&mut leader, |_| true, unknown).await?;
     if !sets_back {
         return Ok(describe(&before));
@@ -67,7 +67,7 @@ async fn execute(cluster: &Cluster, sets_back: bool) -> Result<String, Failure> 
     let outcome = leader.set_time_back().await.map_err(unanswered::by_link)?;
     outcome.map_err(|why| unanswered::by_reason(&why))?;
     let is_set_back = |status: &ClockStatus| status.log_ahead_ms <= WRONG_MS;
-    let still_ahead = "the cluster's clock is still ahead of the members' system time; try again";
+    let still_ahead = "timed out waiting for the cluster's clock to be set back";
     let after = wait_until(&mut leader, is_set_back, still_ahead).await?;
     Ok(format!("log time is set back by {}, to {}", span(before.log_ahead_ms), date(&after)))
 }

@@ -58,7 +58,7 @@ pub(in super::super) struct ReadParams {
 pub(in super::super) struct ListParams {
     /// List only topics whose names start with this prefix.
     prefix: Option<String>,
-    /// The `next` value from the previous page.
+    /// The pagination cursor: pass the `next` field of the previous response.
     after: Option<String>,
 }
 
@@ -66,7 +66,7 @@ pub(in super::super) struct ListParams {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(in super::super) struct LastParams {
-    /// The `after` value from the previous page.
+    /// The pagination cursor: pass the `after` field of the previous response.
     after: Option<String>,
 }
 
@@ -84,7 +84,8 @@ struct Events {
     next: u64,
     /// Whether more events may follow. This can be true even if the page is short or empty.
     more: bool,
-    /// Identifies the log. Pass this value as `log` when requesting the next page.
+    /// The ID of the cluster's log. Pass it as `log` when requesting the next page, so that the
+    /// gateway can detect that the cluster was restored or replaced.
     log: String,
 }
 
@@ -97,7 +98,8 @@ struct LastEvents {
     after: Option<String>,
     /// Pass this value as `from` to stream all later changes.
     next: u64,
-    /// Identifies the log. Pass this value as `log` when streaming later changes.
+    /// The ID of the cluster's log. Pass it as `log` when streaming later changes, so that the
+    /// gateway can detect that the cluster was restored or replaced.
     log: String,
 }
 
@@ -188,7 +190,8 @@ pub(in super::super) async fn events(
 
 /// Read the latest event of each topic
 ///
-/// To receive all later changes, start a stream with the `next` and `log` values of the first page.
+/// To receive all later changes, start a stream with `from` set to the first page's `next` value,
+/// and with that page's `log`.
 #[utoipa::path(
     get, path = "/v1/topics/{names}/last", operation_id = "read_last_events",
     params(

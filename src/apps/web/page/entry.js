@@ -196,7 +196,8 @@ export class Entry {
     $("name-submit").textContent = name ? "Change" : "Join";
     $("name").readOnly = $("name-submit").disabled = $("name-submit").hidden = Boolean(login);
     const rule = all ? "Your name is reserved for this browser." : "Names are not reserved in this room, so anyone can use any name.";
-    $("name-rule").textContent = login ? "Your name comes from your login." : rule;
+    $("name-rule").textContent =
+      login ? "Your name comes from your login and cannot be changed here." : rule;
     $("device").hidden = !all || login || !name;
     const fields = new URLSearchParams({ name, secret: browser.get("secret") });
     if (browser.get("code")) fields.set("code", browser.get("code"));
@@ -206,8 +207,8 @@ export class Entry {
     $("stop-moderating").hidden = !moderator;
     $("leaving").hidden = login || !(name || moderator || browser.get("name"));
     const back = !all ? "" : " To get the name back later, save the link under “Use this name " +
-      "on another device”, or ask a moderator. Signing out does not unblock you or allow a " +
-      "second vote in an open poll.";
+      "on another device”, or ask a moderator. Signing out does not reset votes or " +
+      "moderator blocks.";
     $("leaving-rule").textContent =
       `This browser will forget your name and all unsent text.${back}`;
   }

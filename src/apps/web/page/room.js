@@ -262,7 +262,8 @@ function beginAnew() {
     history.replaceState(null, "", location.pathname + location.search);
   }
   for (const { action } of session.actions) {
-    report(action, "was not retried because the room was restored or recreated.");
+    report(action, "was not retried because the room was restored or recreated. " +
+      "It may have been lost.");
   }
   session = new Session(null);
   browser.set("read", null);

@@ -26,7 +26,8 @@ function phrase({ free_names: free, block_names: block, ...other }) {
   if ("pin" in other) return ["remove", "Removed", "the notice"];
   if (other.close_room) return ["close", "Closed", "the room to new users"];
   if ("close_room" in other) return ["open", "Opened", "the room to new users"];
-  if ("restrict_polls" in other) return ["change", "Changed", "who can open polls"];
+  if (other.restrict_polls) return ["restrict", "Restricted", "poll creation to moderators"];
+  if ("restrict_polls" in other) return ["allow", "Allowed", "everyone to create polls"];
   if ("hide" in other) return ["hide", "Hid", `message ${other.hide}`];
   return ["close", "Closed", "the poll"];
 }
@@ -58,7 +59,7 @@ export function ofRefusal({ status, text }) {
   if (status === 502 || status === 504) {
     return "The proxy cannot reach the gateway. Is `indelible web` running?";
   }
-  return text.slice(0, 500) || `The server responded with status ${status}.`;
+  return text.slice(0, 500) || `Reconnecting failed with HTTP status ${status}.`;
 }
 
 export function ofNodes(nodes, isWaiting) {

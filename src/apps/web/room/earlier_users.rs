@@ -74,7 +74,7 @@ impl Person {
         let Some(name) = &self.restrictions.blocked else { return Ok(()) };
         Err(format!(
             "This browser is blocked because it was used by “{name}”, who is blocked. A moderator \
-             can lift the block by freeing that name."
+             can lift the block by freeing that name under “Moderate”."
         ))
     }
 

@@ -118,7 +118,7 @@ impl Polls {
         let of_room = snapshot.open_in_room.iter().map(|poll| {
             let choice = person.votes.get(&poll.id).copied();
             let why = if name.is_empty() {
-                Some("Choose a name to vote.".to_owned())
+                Some("Enter your name before voting.".to_owned())
             } else {
                 person.check_vote(poll.id.0).err()
             };

@@ -190,7 +190,9 @@ impl<'a> Voter<'a> {
     }
 
     async fn join(&mut self) -> Result<Result<(), String>, Error> {
-        let Some(name) = &self.name else { return Ok(Err("Choose a name to vote.".to_owned())) };
+        let Some(name) = &self.name else {
+            return Ok(Err("Enter your name before voting.".to_owned()));
+        };
         let outcome = self.client()?.join(name).await?;
         self.checked_at = Instant::now();
         match outcome {
@@ -235,7 +237,7 @@ impl<'a> Voter<'a> {
 
     async fn vote(&mut self, id: PollId, yes: bool) -> Result<Result<(), String>, Error> {
         let refuse = |why: &str| Ok(Err(why.to_owned()));
-        let Some(name) = self.name.clone() else { return refuse("Choose a name to vote.") };
+        let Some(name) = self.name.clone() else { return refuse("Enter your name before voting.") };
         let Some(poll) = self.client()?.show(id).await? else { return refuse(LATE) };
         let cast = (id, name.clone(), self.browser);
         match poll.answers.get(&name) {
@@ -262,7 +264,7 @@ impl<'a> Voter<'a> {
         match vote {
             Vote::Recorded(first) if first == yes => Ok(Ok(())),
             Vote::Recorded(_) => refuse(HAS_VOTED),
-            Vote::NotJoined => refuse("This name is now being used to vote in another window."),
+            Vote::NotJoined => refuse("Your name is in use in another window. Vote there."),
             Vote::Late => {
                 let tally = self.client()?.show(id).await?.and_then(|poll| poll.tally());
                 let result = tally.map(|it| format!(": {} yes, {} no", it.yes, it.no));
@@ -277,12 +279,27 @@ fn refused(refusal: Refusal) -> String {
         Refusal::TooManyNames => {
             format!("The limit of {NAMES_MAX} voters has been reached. You can still watch.")
         }
-        Refusal::EmptyName | Refusal::LongName => {
-            format!("To vote, use a name of 1 to {NAME_BYTES_MAX} bytes.")
+        Refusal::EmptyName => "Enter your name before voting.".to_owned(),
+        Refusal::LongName => {
+            format!("Your name is too long (over {NAME_BYTES_MAX} bytes). Shorten it to vote.")
         }
-        Refusal::EmptyQuestion => "A poll needs a question.".to_owned(),
+        Refusal::EmptyQuestion => "The question must not be empty.".to_owned(),
         Refusal::LongQuestion => format!("Questions are limited to {QUESTION_BYTES_MAX} bytes."),
         Refusal::LongTime => format!("A poll can last at most {} days.", FOR_MS_MAX / 86_400_000),
         Refusal::TooManyPolls => "Too many polls are open.".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_and_long_names_get_different_advice() {
+        assert_eq!(refused(Refusal::EmptyName), "Enter your name before voting.");
+        assert_eq!(
+            refused(Refusal::LongName),
+            "Your name is too long (over 64 bytes). Shorten it to vote."
+        );
     }
 }
