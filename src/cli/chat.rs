@@ -73,8 +73,8 @@ pub(super) struct ChatArgs {
     /// certificate, and only admins may use a different name
     #[arg(long, env = "INDELIBLE_NAME", default_value = ANONYMOUS)]
     name: String,
-    /// Log position (slot) at which to start printing. If retention has removed this slot, `chat`
-    /// prints a notice. In non-interactive mode, it exits with status 66 unless SLOT is 0
+    /// Log position (slot) at which to start printing; 0 means the oldest retained message. If
+    /// retention has removed the slot, `chat` prints a notice (interactive) or exits with status 66
     #[arg(long, env = "INDELIBLE_FROM", default_value_t = 0, value_name = "SLOT")]
     from: u64,
     /// Print only the last LINES messages of the existing log, followed by new messages
@@ -87,7 +87,7 @@ pub(super) struct ChatArgs {
     /// Exit if the cluster does not respond for this long
     #[arg(long, env = "INDELIBLE_WAIT", default_value = "30s", value_name = "DUR")]
     wait: humantime::Duration,
-    /// Keep printing new messages after the end of the input, without a timeout
+    /// Keep printing new messages after standard input is closed, and never time out
     #[arg(long, env = "INDELIBLE_FOLLOW")]
     follow: bool,
     /// For each message sent, report its sequence number in this session and the log slot in which

@@ -59,10 +59,7 @@ pub(crate) fn impossible(why: &Impossible) -> Failure {
 pub(crate) fn no_answer(cluster: &Cluster) -> Failure {
     let all = cluster.nodes.iter().map(|member| member.address.as_str());
     let all = all.collect::<Vec<_>>().join(", ");
-    unanswered::no_quorum(&format!(
-        "cannot get the member list from any of {all} (nodes that run release 0.1.0 do not provide \
-         it)"
-    ))
+    unanswered::no_quorum(&format!("cannot get the member list from any of {all}"))
 }
 
 fn with_remedy(reason: Option<Reason>, sentence: &str) -> String {
@@ -110,10 +107,15 @@ impl From<JoinError> for Failure {
 /// Refuses addresses that leave out some of the members that the cluster has reported.
 pub(crate) fn check_all_listed(present: &Present) -> Result<(), Failure> {
     match &present.log {
-        Some((_, all)) if all.voters().count() > present.cluster.nodes.len() => Err(Failure::new(
-            Status::Usage,
-            format!("the address list is incomplete (the members are {all}): {LIST_ALL}"),
-        )),
+        Some((_, all)) if all.voters().count() > present.cluster.nodes.len() => {
+            let missing = all.voters().filter(|id| present.cluster.member(*id).is_none());
+            let missing: Vec<String> = missing.map(|id| format!("node {}", id.0)).collect();
+            let line = format!(
+                "the cluster file or --replicas has no address for {}; {LIST_ALL}",
+                missing.join(" or ")
+            );
+            Err(Failure::new(Status::Usage, line))
+        }
         Some(_) | None => Ok(()),
     }
 }

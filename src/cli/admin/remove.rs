@@ -50,7 +50,8 @@ pub(crate) fn run(args: &RemoveArgs, matches: &ArgMatches) -> Result<(), Failure
     let source = matches.subcommand().and_then(|(_, own)| own.value_source("id"));
     let question = format!("INDELIBLE_ID is set to {0}. Remove node {0} permanently?", args.id);
     if source == Some(ValueSource::EnvVariable) && !confirm::ask(&question) {
-        let line = "canceled; nothing was changed. To specify a member, run `indelible remove ID`";
+        let line = "canceled; nothing was changed. To remove a different member, run \
+                    `indelible remove ID`";
         return Err(Failure::new(Status::Failed, line));
     }
     unanswered::run(&cluster, remove(&cluster, NodeId(args.id)))

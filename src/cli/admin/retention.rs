@@ -225,7 +225,7 @@ fn refused(why: &str) -> Failure {
 /// Says what an order changes.
 fn announce(current: &History, planned: &History) -> String {
     let goes = match current.entries.saturating_sub(planned.entries) {
-        0 => "No entries will be deleted now".to_owned(),
+        0 => "No entries will be deleted immediately".to_owned(),
         entries => format!(
             "The history before slot {} will be deleted now: {entries} of {} entries, {}",
             planned.first,
@@ -282,7 +282,7 @@ fn parse_age(text: &str) -> Result<u64, String> {
             Err("the minimum age is 1s. To keep all history, pass --off".to_owned())
         }
         Ok(age) => Ok(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
-        Err(error) => Err(format!("expected an age such as 90d or 12h (parse error: {error})")),
+        Err(_) => Err("expected an age such as 90d or 12h".to_owned()),
     }
 }
 

@@ -39,7 +39,7 @@ Columns:
            replacing a lost store
   VIEW     number of the newest view (leader term) that the member knows. It
            restarts at each reconfiguration: 3:4 is view 4 of configuration 3
-  PRIMARY  leader of this view, which may have failed since
+  PRIMARY  member that was elected leader in this view; it may now be down
   BALLOT   Paxos ballot of this view
   LEADER   current leader, or - if this member does not know of one
   DECIDED  all slots below this one are decided

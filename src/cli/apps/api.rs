@@ -113,7 +113,7 @@ impl ApiArgs {
         if streams > room {
             let line = format!(
                 "--api-streams {streams}: the open file limit allows at most {room} streams; raise \
-                 it with `ulimit -Hn`"
+                 the hard limit (shown by `ulimit -Hn`), or lower --api-streams"
             );
             return Err(Failure::new(Status::Usage, line));
         }

@@ -154,7 +154,10 @@ fn command(args: &GradeArgs) -> Result<String, Failure> {
         let line = format!("{}: no such file. {advice}", file.display());
         return Err(Failure::new(Status::Missing, line));
     }
-    logging::print("indelible: no COMMAND file in the current directory; using `indelible master`");
+    logging::print(
+        "indelible: the current directory has no file named `COMMAND`; grading the default \
+         program, `indelible master`",
+    );
     let program = super::program()?.to_string_lossy().replace('\'', r"'\''");
     Ok(format!("exec '{program}' master"))
 }
@@ -313,14 +316,14 @@ fn run_all(
             writeln!(io::stdout(), "{report}")?;
             if !passed && let Some(page) = page.take() {
                 if page.exists() {
-                    replay::add_failure(&page, &case.name, &case.expected, &outcome.answer)?;
+                    let fault = other_fault(outcome.end);
+                    replay::add_failure(&page, &case.name, &case.expected, &outcome.answer, fault)?;
                 }
                 let line = match page.exists() {
                     true => format!("replay written to {}", page.display()),
-                    false => {
-                        "no replay was written; only `indelible master` can generate a replay page"
-                            .to_owned()
-                    }
+                    false => "no replay was written; --replay works only if the program being \
+                              graded is `indelible master`"
+                        .to_owned(),
                 };
                 writeln!(io::stdout(), "      {line}")?;
             }
@@ -328,6 +331,15 @@ fn run_all(
     }
     remove_page(page.as_deref())?;
     Ok(failed)
+}
+
+/// Returns why a case failed, assuming that its output is correct.
+fn other_fault(end: End) -> &'static str {
+    match end {
+        End::Closed => "the program wrote to standard error",
+        End::TimedOut => "the program timed out",
+        End::TooLong => "the program exceeded the output size limit",
+    }
 }
 
 fn remove_page(page: Option<&Path>) -> io::Result<()> {
@@ -531,6 +543,13 @@ mod tests {
         let began = Instant::now();
         outcome("exec sleep 600 >&-", b"", Duration::from_secs(1));
         assert!(began.elapsed() < Duration::from_secs(600));
+    }
+
+    #[test]
+    fn a_failure_with_correct_output_has_one_cause() {
+        assert_eq!(other_fault(End::Closed), "the program wrote to standard error");
+        assert_eq!(other_fault(End::TimedOut), "the program timed out");
+        assert_eq!(other_fault(End::TooLong), "the program exceeded the output size limit");
     }
 
     #[test]

@@ -110,11 +110,16 @@ impl RunPage {
 }
 
 /// Adds to the page of a failed case its name, and the first line in which its output differs.
-pub(crate) fn add_failure(page: &Path, case: &str, expected: &[u8], got: &[u8]) -> io::Result<()> {
-    let why = first_difference(expected, got).unwrap_or_else(|| {
-        "The output is correct, but the test case took too long or wrote to standard error."
-            .to_owned()
-    });
+/// If no line differs, the page reports `other_fault` instead.
+pub(crate) fn add_failure(
+    page: &Path,
+    case: &str,
+    expected: &[u8],
+    got: &[u8],
+    other_fault: &str,
+) -> io::Result<()> {
+    let why = first_difference(expected, got)
+        .unwrap_or_else(|| format!("The output is correct, but {other_fault}."));
     let case = shortened(case.as_bytes(), OUTPUT_BYTES_MAX);
     let line = json!({ "failure": format!("The case \u{201c}{case}\u{201d} failed. {why}") });
     // The file COMMAND may name a master that writes some other page.

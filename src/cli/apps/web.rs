@@ -239,8 +239,8 @@ pub(crate) fn for_page(clusters: &[Cluster]) -> Result<Clusters, Failure> {
     let of = |service| clusters.iter().find(|it| table::of(it).service == service).cloned();
     let none = || {
         usage(
-            "the web UI requires a chat cluster or a cluster that runs all services, but none was \
-             specified",
+            "the web UI requires a chat cluster; pass -f FILE for a cluster whose service is \
+             `chat` or `all`",
         )
     };
     let chat = of(Service::Chat).ok_or_else(none)?;

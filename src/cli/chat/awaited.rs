@@ -176,7 +176,7 @@ impl Awaited {
                 let slot = super::accepted(&reply)?;
                 self.through = self.through.max(slot.next());
                 if self.verbose {
-                    print_notice(&format!("#{number} decided in slot {slot}"));
+                    print_notice(&format!("message #{number} decided in slot {slot}"));
                 }
             }
             Answer::End(end) => self.through = self.through.max(end),
@@ -247,7 +247,7 @@ impl Awaited {
         let in_hand = usize::from(self.is_reading_paused);
         match (self.answers.len() + in_hand, self.sent + in_hand) {
             (0, _) => format!(
-                "output is incomplete (printed up to slot {}, but the chat log reaches slot {})",
+                "the chat log was printed only up to slot {} of {}",
                 self.seen, self.through
             ),
             (_, 0) => "recent messages may not be shown".to_owned(),

@@ -70,8 +70,11 @@ impl Pipe<'_> {
         self.finish().await?;
         match self.refused {
             0 => Ok(()),
-            1 => Err(Failure::new(Status::Usage, "1 input line was not sent")),
-            lines => Err(Failure::new(Status::Usage, format!("{lines} input lines were not sent"))),
+            1 => Err(Failure::new(Status::Usage, "1 input line was not sent (see above)")),
+            lines => Err(Failure::new(
+                Status::Usage,
+                format!("{lines} input lines were not sent (see above)"),
+            )),
         }
     }
 

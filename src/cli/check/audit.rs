@@ -42,9 +42,9 @@ use report::Row;
 #[derive(clap::Args)]
 #[command(after_long_help = "\
 Examples:
-  indelible audit team
+  indelible audit my-cluster
   indelible audit -f room.toml store-0 store-1 store-2
-  indelible audit -f room.toml --acks told.log store-0 store-1 store-2
+  indelible audit -f room.toml --acks acks.log store-0 store-1 store-2
   indelible audit --trace 0.trace 1.trace 2.trace")]
 pub(crate) struct AuditArgs {
     /// Store directories, or the directory of a cluster created by `indelible local`

@@ -10,7 +10,7 @@ use crate::cli::common::remote::RemoteArgs;
 use crate::cli::common::{paths, unanswered};
 use crate::cli::write_line;
 use crate::tools::blocking::Blocking;
-use crate::tools::verify::{Error, Found, StateVerdict, Verdict, verify};
+use crate::tools::verify::{Error, Found, verify};
 use crate::wire::reason::Reason;
 
 /// Compare the logs that members have executed, using `node --log-file` files or running members.
@@ -71,14 +71,12 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     let (found, unread) = verify(&runtime, &args.logs, cluster.as_ref(), *args.timeout)?;
     let (report, difference) = match &found {
         Found::Logs(logs) => {
-            let differ = matches!(logs.verdict(), Verdict::Differ | Verdict::Disorder);
             let format = if args.json { report::json } else { report::text };
-            (format(logs), differ.then(|| report::why(logs)))
+            (format(logs), report::error(logs))
         }
         Found::States(replicas, verdict) => {
-            let differ = matches!(verdict, StateVerdict::Differ(_));
             let format = if args.json { states::json } else { states::text };
-            (format(replicas, *verdict), differ.then(|| states::summary(replicas, *verdict)))
+            (format(replicas, *verdict), states::error(*verdict))
         }
     };
     write_line(&report)?;

@@ -85,24 +85,36 @@ fn of_member(report: &MemberReport, reports: &[MemberReport]) -> Vec<Alert> {
     let leader = statuses(reports).find(|other| other.leader == Some(other.node));
     let is_silent = |(peer, millis): &(NodeId, u64)| peer.0 == node && *millis > SILENCE_MS_MAX;
     let remedy = "check firewalls, addresses and certificates";
-    if leader.is_some() && status.leader.is_none() {
+    if let Some(leader) = leader
+        && status.leader.is_none()
+    {
+        let NodeId(from) = leader.node;
         add(
             "NodeCutOff",
-            format!("node {node} is not receiving messages from the leading member: {remedy}"),
+            format!(
+                "node {node} is not receiving messages from node {from}, which leads the cluster: \
+                 {remedy}"
+            ),
         );
-    } else if leader.is_some_and(|leader| leader.silences.iter().any(is_silent)) {
+    } else if let Some(leader) = leader
+        && leader.silences.iter().any(is_silent)
+    {
         add(
             "PeerSilent",
-            format!("the leading member is not receiving messages from node {node}: {remedy}"),
+            format!("node {} is not receiving messages from node {node}: {remedy}", leader.node.0),
         );
     }
     let ends = report.connections.certificate_ends.map(|at| UNIX_EPOCH + Duration::from_secs(at));
     if let Some(ends) = ends.filter(|ends| *ends <= SystemTime::now() + NOTICE) {
-        let ends =
-            format!("the certificate of node {node} has expired or expires soon ({})", date(ends));
-        add("CertificateEnds", format!("{ends}: {RENEW}"));
+        let expiry = expiry(ends, SystemTime::now());
+        add("CertificateEnds", format!("the certificate of node {node} {expiry}: {RENEW}"));
     }
     alerts
+}
+
+fn expiry(ends: SystemTime, now: SystemTime) -> String {
+    let verb = if ends < now { "expired" } else { "expires" };
+    format!("{verb} on {}", date(ends))
 }
 
 /// Returns an alert if a majority has answered, and none of them knows a leader.
@@ -127,4 +139,16 @@ pub(super) fn leaderless(cluster: &Cluster, reports: &[MemberReport]) -> Option<
 fn hold(hold: RetentionHold) -> Alert {
     let is_suspended = hold == RetentionHold::Suspended;
     Alert::new(if is_suspended { "RetentionSuspended" } else { "RetentionWaits" }, hold.warning())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expired_certificate_is_reported_in_the_past_tense() {
+        let next_day = UNIX_EPOCH + Duration::from_hours(24);
+        assert_eq!(expiry(UNIX_EPOCH, next_day), "expired on 1970-01-01");
+        assert_eq!(expiry(next_day, UNIX_EPOCH), "expires on 1970-01-02");
+    }
 }

@@ -58,7 +58,7 @@ pub(super) fn json(found: &Comparison) -> String {
 }
 
 /// Returns the verdict in one line.
-pub(super) fn why(found: &Comparison) -> String {
+fn why(found: &Comparison) -> String {
     let verdict = word(found.verdict());
     match found.verdict() {
         Verdict::Unknown => format!("{verdict}: no log could be read"),
@@ -76,12 +76,7 @@ pub(super) fn why(found: &Comparison) -> String {
             format!("{verdict}: {} ({common}){}", behind.join(", "), limits(found))
         }
         Verdict::Differ => {
-            let line = found.difference.as_ref().map_or(0, |difference| difference.line);
-            // Name the log, because line numbers differ between logs that start at different slots.
-            let of = found.from.and_then(|_| sides(found).first()?.1.first().copied());
-            let of = of.map(|name| format!(" of {}", harmless(name.as_bytes())));
-            let of = of.unwrap_or_default();
-            format!("{verdict}: the first line that is not the same is line {line}{of}")
+            format!("{verdict}: the first line that is not the same is {}", differing_line(found))
         }
         Verdict::Disorder => {
             let first = found.logs.iter().find_map(|log| Some((log, log.disorder.as_ref()?)));
@@ -92,6 +87,33 @@ pub(super) fn why(found: &Comparison) -> String {
             format!("{verdict}: {}", detail.unwrap_or_default())
         }
     }
+}
+
+/// Returns the error message, if the logs differ or one of them is invalid.
+pub(super) fn error(found: &Comparison) -> Option<String> {
+    match found.verdict() {
+        Verdict::Differ => Some(format!("differ: the logs diverge at {}", differing_line(found))),
+        Verdict::Disorder => {
+            let log = found.logs.iter().find(|log| log.disorder.is_some())?;
+            let (line, _) = log.disorder.as_ref()?;
+            Some(format!(
+                "{} is not a valid log: the slot number on line {line} is missing, repeated or \
+                 out of order",
+                harmless(log.name.as_bytes())
+            ))
+        }
+        Verdict::Unknown | Verdict::Identical | Verdict::Prefix => None,
+    }
+}
+
+/// Returns the position of the first line that differs, such as "line 2".
+fn differing_line(found: &Comparison) -> String {
+    let line = found.difference.as_ref().map_or(0, |difference| difference.line);
+    // Name the log, because line numbers differ between logs that start at different slots.
+    let of = found.from.and_then(|_| sides(found).first()?.1.first().copied());
+    let of = of.map(|name| format!(" of {}", harmless(name.as_bytes())));
+    let of = of.unwrap_or_default();
+    format!("line {line}{of}")
 }
 
 fn word(verdict: Verdict) -> &'static str {
@@ -186,6 +208,18 @@ mod tests {
         }
         let text = super::text(&compare_texts(cases[0].0));
         assert!(text.contains("begins at slot 3"), "{text}");
+    }
+
+    #[test]
+    fn the_error_names_the_first_bad_line() {
+        assert_eq!(error(&compare_texts(&["0 a\n", "0 a\n"])), None);
+        let different = error(&compare_texts(&["0 a\n", "0 b\n"]));
+        assert_eq!(different.as_deref(), Some("differ: the logs diverge at line 1"));
+        let mut repeated = compare_texts(&["0 a\n0 a\n", "0 a\n0 a\n"]);
+        repeated.logs[0].name = "0.log".to_owned();
+        let expected = "0.log is not a valid log: the slot number on line 2 is missing, repeated \
+                        or out of order";
+        assert_eq!(error(&repeated).as_deref(), Some(expected));
     }
 
     /// Fails if an unreadable log is shown as an empty log.

@@ -35,11 +35,17 @@ pub(super) fn json(states: &[ReplicaState], verdict: StateVerdict) -> String {
 }
 
 /// Returns the verdict in one line.
-pub(super) fn summary(states: &[ReplicaState], verdict: StateVerdict) -> String {
+fn summary(states: &[ReplicaState], verdict: StateVerdict) -> String {
     let (word, slot) = parts(verdict);
     let Some(slot) = slot else { return format!("{word}: no states could be compared") };
     let compared = states.iter().filter(|state| state.hashes.contains_key(&slot)).count();
     format!("{word}: the states of {compared} of {} replicas after {slot} slots", states.len())
+}
+
+/// Returns the error message, if the states differ.
+pub(super) fn error(verdict: StateVerdict) -> Option<String> {
+    let StateVerdict::Differ(slot) = verdict else { return None };
+    Some(format!("differ: replica states do not match after applying {slot} slots"))
 }
 
 /// Returns the name of a verdict, and the slot that it is about.
@@ -54,4 +60,16 @@ fn parts(verdict: StateVerdict) -> (&'static str, Option<Slot>) {
 /// Returns a replica's hash at the slot of the verdict.
 fn hash(state: &ReplicaState, verdict: StateVerdict) -> Option<String> {
     state.hashes.get(&parts(verdict).1?).map(|hash| format!("{hash:016x}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_different_states_are_an_error() {
+        assert_eq!(error(StateVerdict::Identical(Slot(12))), None);
+        let expected = "differ: replica states do not match after applying 12 slots";
+        assert_eq!(error(StateVerdict::Differ(Slot(12))).as_deref(), Some(expected));
+    }
 }
