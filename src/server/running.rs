@@ -318,7 +318,8 @@ fn open_log_file(options: &Options, node: &ServerNode) -> Result<Option<LogFile>
         let next = log.next();
         tracing::warn!(
             target: LOG_TARGET,
-            "log file {path} starts at slot {next}, which this node has not applied yet"
+            "log file {path} starts at slot {next}, which this node has not applied yet; nothing \
+             will be appended until the node catches up"
         );
     }
     Ok(Some(log))

@@ -330,8 +330,8 @@ impl LogFile {
             // The file might belong to somebody else, so never truncate it without a copy.
             Err(error) if self.lost_start == Some(LostStart::Fragment) => {
                 let why = format!(
-                    "the start of the file is corrupted, and a copy could not be saved ({error}): \
-                     move the file away"
+                    "the start of the file is corrupted, and backing it up failed: {error}. Move \
+                     the file to another location"
                 );
                 return Err(failed(io::Error::other(why)));
             }
@@ -372,7 +372,9 @@ fn has_slot(line: &[u8]) -> bool {
 pub(crate) fn open_to_append(path: &Path) -> Result<File, Error> {
     let failed = |error| Error::Io { path: path.to_owned(), error };
     if fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-        return Err(failed(io::Error::other("not a regular file")));
+        return Err(failed(io::Error::other(
+            "cannot write a log or trace here: not a regular file",
+        )));
     }
     let file = File::options().read(true).append(true).create(true).open(path);
     let file = file.map_err(failed)?;

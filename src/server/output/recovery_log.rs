@@ -106,7 +106,7 @@ impl RecoveryLog {
             if self.repair_logged.take().is_some() {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "recovered the slots that were lost because a file was corrupted"
+                    "recovered the slots that were lost to file corruption"
                 );
             }
             return;
@@ -131,7 +131,7 @@ impl RecoveryLog {
             if self.short_log_logged.take().is_some() {
                 tracing::warn!(
                     target: LOG_TARGET,
-                    "the log caught up with the snapshot; no longer waiting for missing slots"
+                    "recovered the missing slots between the end of the log and the snapshot"
                 );
             }
             return;

@@ -81,7 +81,7 @@ impl RetentionLog {
             Some(hold) => tracing::warn!(target: LOG_TARGET, "{}", hold.warning()),
             None => tracing::info!(
                 target: LOG_TARGET,
-                "the retention policy has resumed"
+                "resumed deleting old history under the retention policy"
             ),
         }
     }

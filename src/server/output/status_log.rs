@@ -161,9 +161,9 @@ impl StatusLog {
                     target: LOG_TARGET,
                     from,
                     held,
-                    "this witness's log has grown to {held} slots. A witness keeps each slot until \
-                     enough replicas have saved it in a snapshot, so check whether a replica is \
-                     down. Copying the snapshot and archive from node {from}"
+                    "this witness's log has grown to {held} slots; copying the snapshot and \
+                     archive from node {from}. Check whether a replica is down: a witness keeps \
+                     each slot until enough replicas have saved it in a snapshot"
                 );
             }
             Some(NodeId(from)) => tracing::info!(
@@ -176,7 +176,8 @@ impl StatusLog {
                 let (below, applied) = (node.replica().state().trimmed(), node.applied());
                 tracing::info!(
                     target: LOG_TARGET,
-                    %below, %applied, "snapshot transfer ended"
+                    %below, %applied,
+                    "snapshot transfer ended; this node has applied all slots before {applied}"
                 );
             }
         }

@@ -97,11 +97,15 @@ impl OwnAffiliation {
 pub(super) fn describe_stranger(theirs: &Introduction, mine: &Introduction) -> String {
     // A different backup or list of members is the more exact cause, and has its own remedy.
     theirs.conflict(mine).unwrap_or_else(|| {
+        let id = |node: &Introduction| {
+            node.evidence().id.settled().map_or("none".to_owned(), |id| id.to_string())
+        };
         format!(
-            "the other node belongs to {}, but this node belongs to {}. Either an address points \
-             to a different cluster with the same name, or one of the two stores was wiped",
-            theirs.evidence().describe(),
-            mine.evidence().describe()
+            "the peer belongs to a different cluster with the same name (peer cluster ID: {}, \
+             local cluster ID: {}). Check the peer addresses, and whether either node's store was \
+             wiped",
+            id(theirs),
+            id(mine)
         )
     })
 }

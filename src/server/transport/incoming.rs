@@ -383,9 +383,10 @@ fn validate(hello: &Hello, me: &Identity, book: &AddressBook) -> Result<(), Stri
     }
     match &hello.caller {
         Caller::Client { .. } => Ok(()),
-        Caller::Peer { to, .. } if *to != me.node => {
-            Err(format!("node ID mismatch: this is node {}, not node {}", me.node.0, to.0))
-        }
+        Caller::Peer { to, .. } if *to != me.node => Err(format!(
+            "node ID mismatch: the connection was meant for node {}, but reached node {}",
+            to.0, me.node.0
+        )),
         Caller::Peer { from, .. } if *from == me.node => {
             Err(format!("two processes are using node ID {}", from.0))
         }
@@ -438,7 +439,7 @@ mod tests {
         let other = Hello::new("room", peer(0, 1)).speaking(2);
         let cases = [
             (Hello::new("hall", peer(0, 1)), "cluster \"room\", not \"hall\""),
-            (Hello::new("room", peer(0, 2)), "node 1, not node 2"),
+            (Hello::new("room", peer(0, 2)), "for node 2, but reached node 1"),
             (Hello::new("room", peer(1, 1)), "two processes are using node ID 1"),
             (Hello::new("room", peer(3, 1)), "not one of the 3 members"),
             (Hello::new("room", at(0, 1, "\u{1b}[2J")), "is not HOST:PORT"),

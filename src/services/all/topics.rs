@@ -141,8 +141,9 @@ pub(crate) enum Refusal {
     )]
     TooManyProducers,
     #[error(
-        "the cluster has reached its limit of {KEPT_BYTES_MAX} bytes for events written with \
-         `keep`; delete topics that have such events, or omit `keep`"
+        "the cluster has reached its limit of {} MiB for events written with `keep`; delete topics \
+         that contain them, or omit `keep`",
+        KEPT_BYTES_MAX >> 20
     )]
     TooMuchKept,
 }

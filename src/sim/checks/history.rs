@@ -195,7 +195,7 @@ impl<M: Model> fmt::Display for Operation<M> {
         write!(f, " (invoked at tick {}, ", self.invoked.tick)?;
         match (&self.answer, self.decided.first()) {
             (Some(Answer { returned, at, .. }), _) => {
-                let place = if self.is_read() { "saw the log below slot" } else { "slot" };
+                let place = if self.is_read() { "read all slots before" } else { "slot" };
                 write!(f, "answered at tick {}, {place} {at})", returned.tick)
             }
             (None, Some(slot)) => write!(f, "decided in slot {slot}, but never answered)"),

@@ -262,11 +262,13 @@ impl World {
             });
         }
         for machine in self.cluster.iter().filter(|machine| machine.archive.needs_scrub()) {
-            let parts = Vec::from_iter(machine.node.iter().flat_map(|node| node.unrepaired()));
-            lines.push(format!(
-                "{} has corrupted files that have not been repaired (repair state: {parts:?})",
-                machine.id
-            ));
+            lines.push(format!("{} has corrupted files that have not been repaired", machine.id));
+            for part in machine.node.iter().flat_map(|node| node.unrepaired()) {
+                lines.push(format!(
+                    "{} failed to repair slots {}..{} ({})",
+                    machine.id, part.slots.start, part.slots.end, part.what
+                ));
+            }
         }
         if !self.cluster.has_settled_id() {
             let ids = self.cluster.iter().map(|machine| match machine.id_file.id {

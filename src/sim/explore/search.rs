@@ -7,8 +7,10 @@ use super::interner::{Call, Interner, MessageId, NodeStateId};
 use super::seen::{VisitedSet, fingerprint};
 use super::state::{Budget, Event, State};
 use super::{Counts, NODES_MAX, SearchOptions, World};
+use crate::node::{self, NodeInput};
 use crate::paxos::invariants::{self, Broken, Proposed, Verdict};
-use crate::paxos::{AcceptorState, Command, NodeId, Slot};
+use crate::paxos::{AcceptorState, Command, Envelope, NodeId, Slot};
+use crate::sim::report::trace;
 use crate::wire::codec;
 
 /// The number of new states between two progress reports.
@@ -237,11 +239,11 @@ impl Search {
 
     fn line(&self, event: &Event) -> String {
         match event {
-            Event::At(node, call) => format!("n{node} is {}", self.describe(call)),
-            Event::Cut(node, call) => format!("n{node} loses power while {}", self.describe(call)),
+            Event::At(node, call) => format!("n{node} {}", self.describe(call)),
+            Event::Cut(node, call) => format!("n{node} loses power as it {}", self.describe(call)),
             Event::Lose(message_id) => {
                 let lost = &self.interner.message(*message_id).envelope;
-                format!("a message from {} to {} is lost: {:?}", lost.from, lost.to, lost.message)
+                format!("a message from {} to {} is lost: {}", lost.from, lost.to, summary(lost))
             }
         }
     }
@@ -250,22 +252,34 @@ impl Search {
         match call {
             Call::Deliver(message_id) => {
                 let envelope = &self.interner.message(*message_id).envelope;
-                format!("receiving from {}: {:?}", envelope.from, envelope.message)
+                format!("receives a message from {}: {}", envelope.from, summary(envelope))
+            }
+            Call::Campaign(answers) if answers.is_empty() => {
+                "starts an election without any pre-votes from other nodes".to_owned()
             }
             Call::Campaign(answers) => {
                 let voters = answers.iter().map(|(node, promised, decided)| {
-                    let promised = promised.map_or("nothing".to_owned(), |it| it.to_string());
-                    format!("{node} (promised {promised}, {decided} slots decided)")
+                    let promised = promised.map_or("none".to_owned(), |it| it.to_string());
+                    format!("{node} (promised ballot: {promised}, decided slots: {decided})")
                 });
                 let voters = Vec::from_iter(voters).join(", ");
-                let voters = if voters.is_empty() { "no other node" } else { voters.as_str() };
-                format!("starting an election after receiving pre-votes from {voters}")
+                format!("starts an election with pre-votes from {voters}")
             }
-            Call::Propose(client) => format!("handling a request from client {client}"),
-            Call::Change => "proposing to remove the member with the highest ID".to_owned(),
-            Call::Restart => "restarting".to_owned(),
+            Call::Propose(client) => format!("handles a request from client {client}"),
+            Call::Change => "proposes to remove the member with the highest ID".to_owned(),
+            Call::Restart => "restarts".to_owned(),
         }
     }
+}
+
+/// Returns the kind, ballot and slot of a message, as the simulator's trace shows them.
+fn summary(envelope: &Envelope) -> String {
+    let input = NodeInput::Event(node::Event::Message(envelope.clone()));
+    let (kind, ballot, slot) = trace::about(&input);
+    let mut parts = vec![kind.to_owned()];
+    parts.extend(ballot.map(|ballot| format!("ballot {ballot}")));
+    parts.extend(slot.map(|slot| format!("slot {slot}")));
+    parts.join(", ")
 }
 
 impl Decisions {
@@ -285,4 +299,19 @@ fn images<'a>(
     nodes: &[NodeStateId],
 ) -> Vec<&'a AcceptorState> {
     nodes[..usize::from(world.members)].iter().map(|id| interner.disk(*id)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::paxos::message::Preempted;
+    use crate::paxos::testing::ballot;
+
+    #[test]
+    fn a_message_is_summarized_by_its_kind_and_ballot() {
+        let preempted = Preempted { refused: ballot(1, 1), promised: ballot(2, 0) };
+        let message = crate::paxos::Message::Preempted(preempted);
+        let envelope = Envelope { from: NodeId(0), to: NodeId(1), message };
+        assert_eq!(summary(&envelope), "Preempted, ballot 2.0");
+    }
 }

@@ -37,20 +37,20 @@ pub(crate) fn damage(
         1 => {
             let moved = values.get(&other)?.clone();
             values.insert(victim, moved);
-            ("a log value was overwritten with a different value from the same log", victim, false)
+            ("a log entry was overwritten with a different entry from the same log", victim, false)
         }
         2 => {
             let moved = foreign.get(&victim)?.clone();
             values.insert(victim, moved);
             (
-                "a log value was overwritten with a value from another node's log",
+                "a log entry was overwritten with an entry from another node's log",
                 victim,
                 is_last && may_be_torn,
             )
         }
         3 => {
             values.remove(&victim);
-            ("a log value was lost", victim, is_last)
+            ("a log entry was lost", victim, is_last)
         }
         4 => {
             values.split_off(&victim);
@@ -60,7 +60,7 @@ pub(crate) fn damage(
             // Restores a slightly older copy, which lacks values that had just been acknowledged.
             let from = acknowledged.saturating_sub(rng.u64(1..=4));
             values.split_off(&from);
-            ("the last log values were lost", from, true)
+            ("the last log entries were lost", from, true)
         }
         _ => {
             values.clear();

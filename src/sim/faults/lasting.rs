@@ -42,7 +42,10 @@ impl World {
         }
         let Some(majority) = self.choose_connected_majority() else { return };
         self.effects.insert(Effect::LastingFaults);
-        self.log(majority[0], "is the hub", || format!("of {majority:?}"));
+        self.log(majority[0], "is the hub", || {
+            let nodes = Vec::from_iter(majority.iter().map(NodeId::to_string)).join(", ");
+            format!("stays connected to a majority ({nodes}) while other links may fail")
+        });
         // Without late commits, a node blocks during each commit, which a real server does not.
         let has_slow_disks = self.late_commits.are_on && self.rng.u8(0..4) > 0;
         let sync_ticks = if has_slow_disks { self.slow_down_disks(&majority) } else { 0 };

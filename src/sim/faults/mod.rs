@@ -299,7 +299,7 @@ impl World {
                 self.log(node, "rot", || what.to_owned());
             }
         } else if self.faults && self.has_log_repairs && self.cluster[node].disk.lose_commit() {
-            self.log(node, "rot", || "a commit was lost".to_owned());
+            self.log(node, "rot", || "a write to the log was lost".to_owned());
         }
         self.plan(away, SimEvent::Restart(node));
         // The operating system closes the sockets of a killed process, so most peers notice soon.

@@ -93,7 +93,7 @@ impl World {
         }
         self.rollout.upgraded.insert(node);
         self.rollout.ever_upgraded.insert(node);
-        self.crash(node, "is upgraded to the new service version");
+        self.crash(node, "stopped for an upgrade to the new service version");
     }
 
     /// Upgrades a node that has refused to go on with its old program. Returns whether that is the

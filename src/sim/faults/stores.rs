@@ -283,7 +283,7 @@ impl World {
 
     fn restore_backup(&mut self, node: NodeId) {
         self.effects.insert(Effect::Rollback);
-        self.crash(node, "is rolled back");
+        self.crash(node, "its disk is rolled back to an older copy");
         let disk = self.cluster[node].disk.clone();
         // Keep a copy for the checks, since decisions based on the lost votes stay valid.
         self.cluster.stores.add(disk.copy());
@@ -301,7 +301,7 @@ impl World {
         let is_lost = is_rolled_back || is_replaced || is_reformatted;
         assert!(is_lost, "{node} stopped although no data was lost");
         self.cluster[node].stop(&mut self.rng);
-        self.log(node, "ends for good", String::new);
+        self.log(node, "ends for good", || "its store has lost data or was replaced".to_owned());
         if is_rolled_back || is_reformatted {
             self.report.found_out += 1;
             self.cluster[node].gone =

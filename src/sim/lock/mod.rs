@@ -138,23 +138,20 @@ impl Locks {
 
     /// Describes the holders and sessions that are not finished, for a panic message.
     pub(super) fn status(&self) -> Vec<String> {
-        let lock_checker = &self.checker;
-        let mut lines: Vec<String> = (self.holders.iter())
-            .filter(|holder| !holder.is_done())
-            .map(|holder| {
-                format!(
-                    "a lock client has not finished and may be waiting forever (client state: \
-                     {holder:?})"
-                )
-            })
-            .collect();
-        if !self.are_settled() {
-            lines.push(format!(
-                "some sessions are still waiting for a lock, or are still open although their \
-                 client is gone (open: {:?}, waiting: {:?})",
-                lock_checker.open(),
-                lock_checker.waiting()
-            ));
+        let mut lines = Vec::new();
+        let unfinished = self.holders.iter().filter(|holder| !holder.is_done());
+        for session in unfinished.filter_map(Holder::living) {
+            lines.push(format!("the lock client with session {session} has not finished"));
+        }
+        let living: Vec<ClientId> = self.holders.iter().filter_map(Holder::living).collect();
+        for session in self.checker.open().iter().filter(|session| !living.contains(session)) {
+            lines.push(format!("session {session} is still open although its client is gone"));
+        }
+        for (session, (_, names)) in self.checker.waiting() {
+            for name in names {
+                let name = name.escape_ascii();
+                lines.push(format!("session {session} is still waiting for lock `{name}`"));
+            }
         }
         lines
     }

@@ -44,7 +44,9 @@ impl World {
         let (now, election, leader) = (self.now, self.scenario.election_ticks, envelope.from);
         self.parties.muted_until = now + election * MUTE_ELECTIONS;
         self.net.isolate(leader, self.parties.muted_until);
-        self.log(leader, "orphans an end", String::new);
+        self.log(leader, "orphans an end", || {
+            "the leader is disconnected while proposing to end a session".to_owned()
+        });
         self.plan(election * KEEP_ALIVE_DELAY, SimEvent::Orphan(leader, Stage::KeepAlive));
     }
 

@@ -149,8 +149,8 @@ impl PollChecker {
             Ask::Confirm { name, up_to } => ("joined", self.confirm(session, name, *up_to)),
             Ask::Preside { .. } | Ask::Attend { .. } | Ask::Dismiss { .. } => {
                 panic!(
-                    "the log contains a command for the poll service's primary or backup role, \
-                     which simulated clients never send"
+                    "the log contains an unexpected command: simulated clients never change the \
+                     poll service's primary or backup servers"
                 )
             }
         }
@@ -360,8 +360,8 @@ impl PollChecker {
     pub(crate) fn check_row(&self, name: Option<&Bytes>, row: &Row) {
         let Some(held) = self.held(row.poll) else {
             panic!(
-                "invariant `ids` violated: the service returned a poll that was never opened: \
-                 {row:?}"
+                "invariant `ids` violated: the service returned poll {}, which was never opened",
+                row.poll
             )
         };
         let is_asked = name.is_none_or(|name| held.answers.contains_key(name));

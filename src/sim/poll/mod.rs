@@ -175,12 +175,16 @@ impl Polls {
         let mut lines: Vec<String> = late
             .map(|voter| {
                 format!(
-                    "a poll client has not finished joining or has not received all poll \
-                     results (client state: {voter:?})"
+                    "poll client `{}` has not finished joining, voting or fetching results",
+                    voter.name.escape_ascii()
                 )
             })
             .collect();
-        lines.push(format!("the poll workload has not finished (poll state: {:?})", self.checker));
+        lines.push(format!(
+            "the poll workload has not finished (clients joined: {}, polls closed: {})",
+            self.checker.joined().len(),
+            self.checker.closed()
+        ));
         lines
     }
 

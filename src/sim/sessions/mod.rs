@@ -203,9 +203,10 @@ impl Sessions {
             return Some("simulated client 0 has not obtained a session lease".to_owned());
         }
         if let Some(index) = self.users.iter().position(|user| !user.awaited.is_empty()) {
+            let numbers = self.users[index].awaited.keys().map(|number| number.0.to_string());
             return Some(format!(
-                "simulated client {index} is still waiting for responses to these requests: {:?}",
-                self.users[index].awaited
+                "simulated client {index} is still waiting for a response (request numbers: {})",
+                Vec::from_iter(numbers).join(", ")
             ));
         }
         let surplus = self.surplus(reference);

@@ -79,7 +79,11 @@ impl Twins {
         }
         if let Some(Effect::Yield(successor)) = client.choice.on_tally(&tally) {
             client.choice = successor;
-            self.log(Place { side, node: CLIENT }, "yields to a majority", "");
+            self.log(
+                Place { side, node: CLIENT },
+                "yields to a majority",
+                "(a client) switches to the cluster that most addresses report",
+            );
         }
     }
 

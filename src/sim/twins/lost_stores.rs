@@ -35,14 +35,18 @@ impl Twins {
         }
         assert!(!self.sites[&place].holds_anything(), "{place} overwrote a store that is in use");
         if self.replace(place) {
-            self.log(place, "has replaced its store automatically", "");
+            self.log(place, "has replaced its store automatically", "now has a new store");
         }
     }
 
     /// Runs one round of a stray process, while the member restarts. Stale addresses may lead the
     /// members of the twin to it.
     pub(super) fn start_stray_process(&mut self, place: Place) {
-        self.log(place, "crashes, and a stray process starts", "");
+        self.log(
+            place,
+            "crashes, and a stray process starts",
+            "restarts while a second process tries to replace it",
+        );
         self.crash(place);
         let Some(calls) = self.ask_members(place, None) else { return };
         let callers = self.members(place.side.twin());

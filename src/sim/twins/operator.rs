@@ -241,7 +241,9 @@ impl Twins {
             caller = self.rng.choice(self.members(of.side)).map(|place| place.node);
         }
         let callers = caller.map_or("all peers".to_owned(), |node| node.to_string());
-        let detail = format!("resolves to the other cluster for {callers} until {until} ms");
+        let detail = format!(
+            "has connections from {callers} misrouted to the other cluster until {until} ms"
+        );
         self.log(of, "has a stale address", detail);
         self.network.stale_addresses.push(StaleAddress { of, caller, until });
         if self.rng.u8(0..4) > 0 {
@@ -310,7 +312,7 @@ impl Twins {
 
     /// Puts the proper volume back in place of an empty one.
     pub(super) fn restore_volume(&mut self, place: Place) {
-        self.log(place, "gets its volume back", "");
+        self.log(place, "gets its volume back", "has its original volume reattached");
         self.crash(place);
         let site = self.site(place);
         let proper = site.displaced.take();
@@ -356,7 +358,11 @@ impl Twins {
         let known = known.chain(founding).chain(facts.first_store(place.node));
         let newest = known.max().unwrap_or(Incarnation::NONE);
         let incarnation = Incarnation(place.side.mark(newest.0 / 2 + self.rng.u64(1..1 << 20)));
-        self.log(place, "is replaced", format_args!("using the cluster state from {source}"));
+        self.log(
+            place,
+            "is replaced",
+            format_args!("gets a new store with the cluster state from {source}"),
+        );
         let machine = self.store_without_vote(place, incarnation, present, &answers, is_released);
         self.site(place).install(Some(machine));
         // If more founders moved, they could not find each other with the old cluster file.

@@ -210,7 +210,7 @@ impl Net {
                 self.cut_where(until, |from, to| {
                     from != bridge && to != bridge && (side >> from & 1) != (side >> to & 1)
                 });
-                "one node bridges two groups"
+                "two groups of nodes are connected only through one node"
             }
             _ => {
                 let cut: Vec<bool> = self.links.iter().map(|_| rng.bool()).collect();

@@ -191,7 +191,10 @@ impl ArchiveStore for ReadOnlyArchive {
 
 impl SnapshotStore for ReadOnlyArchive {
     fn store(&mut self, _slot: Slot, _archive: Extent, _state: &[u8]) -> Result<(), ArchiveError> {
-        let error = io::Error::new(io::ErrorKind::Unsupported, "the archive was opened read-only");
+        let error = io::Error::new(
+            io::ErrorKind::Unsupported,
+            "cannot save a snapshot: the store was opened read-only",
+        );
         Err(ArchiveError::io(&self.layers().path, error))
     }
 

@@ -28,7 +28,7 @@ pub(super) fn log(takeover: &Takeover, config: &Config) {
 fn promises(takeover: &Takeover) -> String {
     let nodes: Vec<String> = takeover.promised_by.iter().map(|node| node.0.to_string()).collect();
     match &nodes[..] {
-        [_] => "its own promise".to_owned(),
+        [_] => "a quorum of one (this node)".to_owned(),
         _ => format!("promises from nodes {}", nodes.join(", ")),
     }
 }

@@ -68,7 +68,7 @@ impl Cleanup {
         let task = self.runtime.spawn(async move {
             // Without a timeout, a call fails only if the session or its client is unusable.
             if let Err(error) = undo(&session, call).await {
-                tracing::debug!(client = %session.id(), "cannot undo a lock request: {error}");
+                tracing::debug!(client = %session.id(), "cannot cancel a lock request: {error}");
             }
             is_running.send_replace(false);
         });

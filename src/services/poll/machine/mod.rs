@@ -58,7 +58,7 @@ impl StateMachine for Polls {
             Some(Ask::Preside { .. } | Ask::Attend { .. } | Ask::Dismiss { .. })
                 if !caller.is_member =>
             {
-                caller.must_be_admin_to("report the primary and the backups")
+                caller.must_be_admin_to("change the poll service's primary and backup servers")
             }
             _ => Ok(()),
         }

@@ -178,14 +178,14 @@ async fn obstacle(
         let Some((_, silence)) = silence else { continue };
         if Duration::from_millis(*silence) < failure_timeout(cluster) {
             return Some(format!(
-                "node {} can still reach it, so only its link to this node is down",
+                "node {} can still reach the backup, although this node cannot",
                 other.id.0
             ));
         }
         is_missed = true;
     }
     if !is_missed {
-        return Some("no other member has confirmed that the node is unreachable".to_owned());
+        return Some("it appears to be down, but no other member has confirmed that".to_owned());
     }
     match Store::is_free(store, &cluster.identity(), node) {
         Ok(true) => None,

@@ -269,7 +269,7 @@ fn a_stale_read_of_a_value_that_came_back_is_seen_by_the_witness_alone() {
         why.to_string(),
         "operation A finished before B started, but the log has B first. A is Some(1) from client \
          1 (invoked at tick 4, answered at tick 5, slot 2). B is None from client 2 (invoked at \
-         tick 10, answered at tick 11, saw the log below slot 1)"
+         tick 10, answered at tick 11, read all slots before 1)"
     );
 }
 
