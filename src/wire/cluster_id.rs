@@ -177,7 +177,7 @@ impl Affiliation {
     pub(crate) fn describe(&self) -> String {
         match self.id.settled() {
             Some(id) => format!("the cluster with ID {id}"),
-            None => "a cluster without an ID".to_owned(),
+            None => "a cluster that has no ID".to_owned(),
         }
     }
 }

@@ -175,10 +175,9 @@ impl Introduction {
         if self.restored != mine.restored {
             return Some(format!(
                 "the other node {}, but this node {}, so their logs would conflict. Do not delete \
-                 any store. If the cluster has a quorum, recover the mismatched member with \
-                 `indelible replace ID -f FILE --store DIR`. If (and only if) the cluster has \
-                 never run, recreate that member's store with the same backup and first slot as \
-                 the other members",
+                 any store. If the cluster has a quorum, run \
+                 `indelible replace ID -f FILE --store DIR` on the node that differs from the \
+                 majority. Otherwise, see docs/troubleshooting.md",
                 beginning(self.restored),
                 beginning(mine.restored)
             ));
@@ -186,9 +185,8 @@ impl Introduction {
         let (theirs, ours) = (self.members.as_ref()?, mine.members.as_ref()?);
         (theirs != ours).then(|| {
             format!(
-                "the other node's initial members are {theirs}, but this node's are {ours}; all \
-                 nodes must start with the same list. Use the cluster's original cluster file on \
-                 both nodes, and restart the node that had a different file"
+                "the other node's initial members are {theirs}, but this node's are {ours}; \
+                 restart the misconfigured node with the original cluster file"
             )
         })
     }

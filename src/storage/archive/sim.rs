@@ -229,7 +229,7 @@ impl SimFiles {
             }
             1 => {
                 inode.bytes.truncate(at);
-                "is cut short"
+                "is truncated"
             }
             2 => {
                 inode.is_unreadable = true;

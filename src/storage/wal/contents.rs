@@ -88,7 +88,7 @@ fn copy_log(store: &Path) -> Result<TempDir, Error> {
     // The temporary folder may be on the same read-only disk as the store.
     let no_folder = |error| {
         let why = format!(
-            "{error}. Reading a store requires a temporary directory; set TMPDIR to a writable one"
+            "cannot create a temporary directory: {error}. Set TMPDIR to a writable directory"
         );
         Error::Io { path: temporary.clone(), error: io::Error::other(why) }
     };

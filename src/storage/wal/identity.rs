@@ -71,10 +71,15 @@ impl Identity {
         if self.cluster == cluster && self.node == node {
             return Ok(());
         }
+        let mut found = self.describe();
         let mut expected = Identity::new(cluster, node, self.incarnation).describe();
         let (name, own) = split_identity(&self.cluster);
         let (given, other) = split_identity(cluster);
         if name == given && own != other {
+            if self.node == node {
+                found = format!("the `{own}` service");
+                expected = format!("the `{other}` service");
+            }
             expected += &format!(
                 ". A store's service cannot be changed; to start this node, set \
                  service = \"{own}\" in the cluster file"
@@ -83,7 +88,7 @@ impl Identity {
                 expected += ". For migration instructions, see docs/chat.md";
             }
         }
-        Err(Error::Foreign { path: path.to_owned(), found: self.describe(), expected })
+        Err(Error::Foreign { path: path.to_owned(), found, expected })
     }
 
     /// Refuses a configuration whose node id or incarnation differs from the store's. The store's
@@ -94,9 +99,9 @@ impl Identity {
         }
         Err(Error::Foreign {
             path: path.to_owned(),
-            found: format!("{}, incarnation {}", self.describe(), self.incarnation.0),
+            found: format!("{} (store ID {})", self.describe(), self.incarnation.0),
             expected: format!(
-                "the configured node {}, incarnation {}",
+                "the configured node {} (store ID {})",
                 config.node.0, config.incarnation.0
             ),
         })
@@ -183,5 +188,17 @@ mod tests {
         }
         let fixture = include_bytes!("../../../tests/fixtures/identity.v4");
         assert_eq!(fs::read(&file).expect("written"), fixture);
+    }
+
+    #[test]
+    fn a_service_mismatch_names_both_services() {
+        let identity = Identity::new("room", NodeId(1), Incarnation(7));
+        let checked = identity.check_owner(Path::new("s"), "room/lock", NodeId(1));
+        assert_eq!(
+            checked.expect_err("a different service").to_string(),
+            "s: the store belongs to the `chat` service, not to the `lock` service. A store's \
+             service cannot be changed; to start this node, set service = \"chat\" in the cluster \
+             file"
+        );
     }
 }

@@ -34,9 +34,7 @@ pub(super) fn admit(store: &Path, config: &Config, state: &AcceptorState) -> Res
     let listed = Members::of(config);
     match read(store)? {
         Some(saved) if saved == listed => Ok(()),
-        Some(saved) => {
-            Err(refusal(store, &listed, format!("belongs to a cluster with members {saved}")))
-        }
+        Some(saved) => Err(refusal(store, &listed, difference(&saved, &listed))),
         None => {
             // A store without the file may have been used, so the log must agree with the list.
             if let Some(evidence) = contradiction(config, state) {
@@ -44,6 +42,17 @@ pub(super) fn admit(store: &Path, config: &Config, state: &AcceptorState) -> Res
             }
             FILE.write(&path, &listed)
         }
+    }
+}
+
+/// Describes how the saved members differ from the listed ones. The text follows "this store".
+fn difference(saved: &Members, listed: &Members) -> String {
+    let is_listed_as_replica = |node: &NodeId| listed.0.get(node) == Some(&false);
+    match saved.0.iter().find(|(node, is_witness)| **is_witness && is_listed_as_replica(node)) {
+        Some((node, _)) if saved.0.len() == listed.0.len() => {
+            format!("expects node {} to be a witness", node.0)
+        }
+        _ => format!("belongs to a cluster with members {saved}"),
     }
 }
 
@@ -62,7 +71,7 @@ fn contradiction(config: &Config, state: &AcceptorState) -> Option<String> {
     // Slots that one node has decided alone are on no majority of a larger cluster.
     let is_alone = met.is_empty() && state.mark() > Slot(0);
     (is_alone && config.members > 1)
-        .then(|| format!("belonged to a single-member cluster up to slot {}", state.mark()))
+        .then(|| format!("was written by a single-member cluster up to slot {}", state.mark()))
 }
 
 #[cfg(test)]
@@ -133,5 +142,12 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_witness_that_is_listed_as_a_replica_is_named() {
+        let saved = Members::of(&config(3, &[2]));
+        let listed = Members::of(&config(3, &[]));
+        assert_eq!(difference(&saved, &listed), "expects node 2 to be a witness");
     }
 }

@@ -59,7 +59,7 @@ impl Store {
                 if unfinished.join(name).symlink_metadata().is_ok() {
                     return Err(io::Error::other(format!(
                         "cannot move the store aside: the directory `{UNFINISHED}` already \
-                         contains a different store"
+                         contains a different store, left by an interrupted --replace-lost run"
                     )));
                 }
                 fs::rename(path.join(name), unfinished.join(name))?;

@@ -117,6 +117,17 @@ enum End {
     Violated(Violation),
 }
 
+/// Describes an error that no fault explains. Omits the advice that applies to real disks.
+fn unexpected_failure(error: &Error) -> Violation {
+    let cause = match error {
+        Error::Io { path, error } | Error::Full { path, error } => {
+            format!("{error} on the simulated file `{}`", path.display())
+        }
+        other => other.to_string(),
+    };
+    format!("an operation failed although no fault was injected: {cause}")
+}
+
 impl From<Error> for End {
     fn from(error: Error) -> End {
         End::Failed(error)
@@ -147,7 +158,7 @@ impl World {
         match ended {
             Err(End::Violated(why)) => return Err(why),
             Err(End::Failed(error)) if is_clean => {
-                return Err(format!("an operation failed although no fault was injected: {error}"));
+                return Err(unexpected_failure(&error));
             }
             Ok(()) if is_clean && !faults.is_full && state.sled != self.model.values => {
                 return Err(
@@ -174,7 +185,7 @@ impl World {
                 log_codec::Fault::Damaged(what) => what,
                 log_codec::Fault::Newer(version) => format!("unknown format version {version}"),
             };
-            End::Violated(format!("acknowledged data was lost: {what}"))
+            End::Violated(format!("cannot recover acknowledged data from the log: {what}"))
         })?;
         if !lost.is_empty() {
             return Err(End::Violated(format!("acknowledged log records {lost:?} were lost")));
@@ -306,5 +317,26 @@ mod tests {
         assert_eq!(traced(1), traced(1));
         assert_ne!(traced(1).1, traced(2).1);
         assert_eq!(traced(1).0, run(1, None));
+    }
+
+    #[test]
+    fn an_unexpected_failure_names_the_simulated_file() {
+        let error = Error::Io { path: "tail".into(), error: std::io::Error::other("I/O error") };
+        assert_eq!(
+            unexpected_failure(&error),
+            "an operation failed although no fault was injected: I/O error on the simulated file \
+             `tail`"
+        );
+    }
+
+    #[test]
+    fn a_trace_describes_the_outcome_of_each_operation() {
+        let mut trace = Vec::new();
+        for seed in 0..50 {
+            run(seed, Some(&mut trace)).expect("no violation");
+        }
+        for outcome in [": ok", ": I/O error", ": interrupted by a crash"] {
+            assert!(trace.iter().any(|line| line.ends_with(outcome)), "{outcome}");
+        }
     }
 }

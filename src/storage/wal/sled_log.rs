@@ -256,8 +256,8 @@ fn external_cause(message: &str) -> Option<io::Error> {
     }
     if message.contains("IO thread unexpectedly panicked") {
         let why = format!(
-            "cannot read the log because the storage engine crashed earlier, while reading a \
-             different store; check this store separately ({sound})"
+            "cannot read the log because the storage engine crashed on a different store; check \
+             this store separately ({sound})"
         );
         return Some(io::Error::other(why));
     }

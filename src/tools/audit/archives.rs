@@ -111,7 +111,7 @@ impl Merge<'_, '_> {
         for (at, book) in self.books.iter().enumerate() {
             let other = bodies[at].as_ref();
             if (self.cursors[at].first..book.applied).contains(&slot) && other != Some(one) {
-                let why = format!("two stores have different archived entries in slot {slot}");
+                let why = format!("the archives of two stores disagree at slot {slot}");
                 let exhibits = [with, at].map(|at| self.entry(at, slot, &bodies)).to_vec();
                 return Err(Refuted { invariant: Invariant::R1, why, exhibits });
             }
@@ -120,7 +120,7 @@ impl Merge<'_, '_> {
                 && request(command) != Some(one)
             {
                 let why = format!(
-                    "an archive has {} in slot {slot}, but the decided value is {}",
+                    "the archived entry in slot {slot} ({}) differs from the decided value, {}",
                     body(slot, one),
                     value(slot, command)
                 );

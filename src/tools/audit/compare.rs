@@ -161,8 +161,8 @@ fn check_commitments(logs: &[&StoreLog<'_>]) -> Result<(), Refuted> {
             if reported > made {
                 let (store, by) = (log.name(), other.name());
                 let why = format!(
-                    "{store} has lost promises or votes: its log has {made}, but it had previously \
-                     reported {reported} to {by}"
+                    "{store} has lost promises or votes: it reported a total of {reported} to \
+                     {by}, but now has only {made}"
                 );
                 let report = |(_, record): &(u64, Record)| match record {
                     Record::Heard { pledges, .. } => *pledges == reported,

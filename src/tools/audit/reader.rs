@@ -135,14 +135,8 @@ impl<'a> Reader<'a> {
         let is_sound = !run.commands.is_empty() && after <= run.first;
         let is_known = self.knows_chain && self.knows_mark;
         if !is_sound || (!follows && is_known) {
-            let ended = chain.map_or("there is no previous batch".to_owned(), |chain| {
-                format!("the previous batch ends at slot {}", chain.end)
-            });
-            let (ballot, mark) = (run.ballot, state.mark());
-            let why = format!(
-                "a batch accepted in ballot {ballot} is malformed or leaves a gap in the log. It \
-                 continues from slot {after}; {ended}, and the first undecided slot is {mark}"
-            );
+            let fault = batch_fault(run, chain, state.mark());
+            let why = format!("a batch accepted in ballot {} {fault}", run.ballot);
             let last = |record: &Record| record.has_run();
             return self.refute(Invariant::Runs, why, self.earlier(at, last), at);
         }
@@ -197,8 +191,8 @@ impl<'a> Reader<'a> {
         };
         let (id, older, newer) = (node.0, incarnation.0, known.0);
         let why = format!(
-            "{what} an outdated store for node {id} (ID {older}), which had already been replaced \
-             by store {newer}"
+            "{what} store ID {older} for node {id}, but that store had already been replaced by \
+             store {newer}"
         );
         let met = |record: &Record| record.names_store((node, known));
         self.refute(Invariant::Incarnations, why, self.earlier(at, met), at)
@@ -293,5 +287,22 @@ impl<'a> Reader<'a> {
         let shown = earlier.into_iter().chain([at]);
         let exhibits = shown.map(|at| self.log.exhibit(at, None)).collect();
         Err(Refuted { invariant, why, exhibits })
+    }
+}
+
+/// Describes what is wrong with a rejected run. `chain` holds the earlier runs of its ballot.
+fn batch_fault(run: &Run, chain: Option<Chain>, mark: Slot) -> String {
+    let Run { after, first, .. } = run;
+    if run.commands.is_empty() {
+        return "is empty".to_owned();
+    }
+    if after > first {
+        return format!("starts at slot {first}, before the end of its predecessor (slot {after})");
+    }
+    match chain {
+        Some(Chain { end, .. }) => {
+            format!("continues from slot {after}, but the previous batch ends at slot {end}")
+        }
+        None => format!("skips the undecided slots {mark}..{after}"),
     }
 }

@@ -67,10 +67,12 @@ pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
         Record::Promised(ballot) => format!("promised ballot {ballot}"),
         Record::Accepted(run) => {
             let what = held(run.first, &run.commands, slot);
-            format!(
-                "accepted {what} with ballot {} (the batch continues from slot {})",
-                run.ballot, run.after
-            )
+            let accepted = format!("accepted {what} with ballot {}", run.ballot);
+            if run.after == run.first {
+                accepted
+            } else {
+                format!("{accepted}, following a batch that ends at slot {}", run.after)
+            }
         }
         Record::Learned { first, commands } => {
             format!("learned that the cluster had decided {}", held(*first, commands, slot))
@@ -93,12 +95,12 @@ pub(super) fn record(record: &Record, slot: Option<Slot>) -> String {
             )
         }
         Record::Standing { pledges, votes } => {
-            let votes = if *votes { "can vote" } else { "cannot vote yet" };
-            format!("this node {votes} (promises and votes so far: {pledges})")
+            let votes = if *votes { "voting" } else { "non-voting" };
+            format!("marked the node as {votes}, with {pledges} promises and votes recorded")
         }
         Record::Heard { node, incarnation, pledges } => {
             format!(
-                "node {} (store ID {}) reported a combined promise and vote count of {pledges}",
+                "node {} (store ID {}) reported {pledges} promises and votes in total",
                 node.0, incarnation.0
             )
         }
@@ -165,13 +167,13 @@ fn held(first: Slot, commands: &[Command], slot: Option<Slot>) -> String {
 pub(super) fn value(slot: Slot, command: &Command) -> String {
     match command {
         Command::Noop => "a no-op".to_owned(),
-        Command::End(client) => format!("the end of session {client}"),
+        Command::End(client) => format!("a command to close session {client}"),
         Command::Wake(time_ms) => format!("a wake-up at {time_ms} ms"),
         Command::SetTime(time_ms) => {
             format!("a cluster time change (to {time_ms} ms)")
         }
         Command::Members(members) => format!("a membership change to {members}"),
-        Command::Activate(version) => format!("the activation of version {version}"),
+        Command::Activate(version) => format!("a command to activate service version {version}"),
         Command::Retain(_) | Command::TimeCheck(_) => format!("the command `{command}`"),
         Command::Request(request) | Command::RequestAfter(_, request) => {
             let (number, client) = (request.number, request.client);

@@ -27,15 +27,14 @@ impl Reader<'_> {
     ) -> Result<(), Refuted> {
         self.check_promise(at, promised, Invariant::A1)?;
         if highest > promised {
-            let why = "the state recovered from peers is inconsistent: it contains a value \
-                       accepted in a ballot higher than the promised ballot"
+            let why = "the promised ballot recovered from peers is too low: it must be at least \
+                       the ballot of every recovered vote"
                 .to_owned();
             return self.refute(Invariant::A2, why, None, at);
         }
         if self.log.state.is_fit() && self.is_whole {
-            let why = "a store that was already voting recovered its state from peers, which is \
-                       allowed only before a store starts voting"
-                .to_owned();
+            let why =
+                "the store was already voting before it recovered its state from peers".to_owned();
             return self.refute(Invariant::Suffrage, why, None, at);
         }
         Ok(())
@@ -88,7 +87,7 @@ impl Reader<'_> {
             None => Ok(()),
             Some(before) => {
                 let why = format!(
-                    "log compaction did not preserve this store's promise and vote counter ({})",
+                    "log compaction lost this store's count of promises and votes (expected {})",
                     before.commitments
                 );
                 self.refute(Invariant::Pledges, why, None, before.at)
@@ -112,7 +111,7 @@ impl Reader<'_> {
             let response = Record::Testified { node, incarnation };
             if state.has_testified(node, incarnation) && !commit.contains(&&response) {
                 let why = format!(
-                    "log compaction lost the record that this node had responded to a recovery \
+                    "log compaction dropped the record of this node's response to a recovery \
                      request from node {} (store ID {})",
                     node.0, incarnation.0
                 );
@@ -128,8 +127,8 @@ impl Reader<'_> {
             };
             if reported > 0 && !commit.iter().any(is_restated) {
                 let why = format!(
-                    "log compaction did not preserve the promise and vote counter of node {} \
-                     ({reported})",
+                    "log compaction lost the count of node {}'s promises and votes (expected \
+                     {reported})",
                     node.0
                 );
                 let is_report = |record: &Record| is_restated(&record);

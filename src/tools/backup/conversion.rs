@@ -56,7 +56,8 @@ impl Conversion {
 
 /// The error for a custom service's backup, which release 0.2.0 labels as `chat`.
 fn foreign() -> Error {
-    let why = "the backup is from a custom service (it contains data other than chat messages); \
-               remove `service` from the cluster file";
+    let why = "cannot convert the backup to the `all` service, because it contains data other than \
+               chat messages. To restore a custom service's backup, leave `service` unset in the \
+               cluster file";
     Error::Misfit(why.to_owned())
 }

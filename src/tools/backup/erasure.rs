@@ -128,8 +128,8 @@ impl Erasure {
         }
         Eraser::new(snapshot).map_err(|why| {
             Error::Misfit(format!(
-                "this binary cannot read the cluster's state; use the same release as the nodes \
-                 (cause: {why})"
+                "cannot decode the cluster's state ({why}); check that this binary is the same \
+                 release as the nodes"
             ))
         })
     }

@@ -40,13 +40,13 @@ pub(super) fn first_slot(
 /// Each restore needs a higher first slot, and all members need the same one. Only the operator
 /// knows which restores belong together, so the program does not choose the slot.
 fn ask_for_first_slot(header: &Header) -> String {
-    let why = "a first slot is required. The new log must begin after the old cluster's last \
+    let why = "missing --first-slot. The new log must begin after the old cluster's last \
                slot, so that locks never reuse fencing tokens";
     match suggestion(header, log_time::now_ms()) {
         Some(first) => format!("{why}. Add --first-slot {first} for each member"),
         None => format!(
-            "{why}. Set it with --first-slot. This machine's clock shows a date before 2025; \
-             correct it to get a suggested value"
+            "{why}. To get a suggested value, which is based on the current time, correct this \
+             machine's clock (it shows a date before 2025)"
         ),
     }
 }

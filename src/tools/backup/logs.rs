@@ -101,8 +101,8 @@ impl Logs {
             for other in &logs[at + 1..] {
                 if let Some(evidence) = log.contradiction(other, &logs) {
                     return Err(StoresError::Mismatch(format!(
-                        "{} and {} belong to different clusters: {evidence}. Pass only stores from \
-                         the same cluster",
+                        "{} and {} appear to belong to different clusters: {evidence}. Pass only \
+                         stores from the same cluster",
                         log.name, other.name
                     )));
                 }

@@ -158,8 +158,8 @@ fn check_service(service: &str, cluster: &Cluster, spec: &ServiceSpec) -> Result
              cluster file"
         ),
         None => format!(
-            "the backup is from the custom service {service:?}, but {runs}; remove `service` from \
-             the cluster file"
+            "the backup is from the custom service {service:?}, but {runs}; a custom service \
+             requires `service` to be unset in the cluster file"
         ),
     }))
 }

@@ -183,7 +183,7 @@ impl Stores {
             match archive.and_then(|archive| snapshots_in(&archive, &files)) {
                 Ok(found) => snapshots
                     .extend(found.into_iter().map(|files| (PathBuf::from(&log.name), files))),
-                Err(error) => skip(&error, &mut read_error),
+                Err(error) => skip(Path::new(&log.name), &error, &mut read_error),
             }
             logs.push(log);
         }
@@ -330,7 +330,7 @@ impl Stores {
                 Err(Failed::Archive(error)) if error.is_unreadable() => {
                     return Err(StoresError::Unreadable { store, error });
                 }
-                Err(Failed::Archive(error)) => skip(&error, &mut self.read_error),
+                Err(Failed::Archive(error)) => skip(&store, &error, &mut self.read_error),
             }
         }
         let gap = first_gap.expect("the archive of the empty state is in memory, and cannot fail");
@@ -466,7 +466,7 @@ fn apply<M: StateMachine>(
     executor.check_version(command).map_err(|error| Failed::Archive(error.into()))?;
     while executor.try_apply(executor.applied(), command).is_none() {
         if !executor.cut_lost(lost) {
-            let what = "cannot replay a history truncation because an entry is corrupted";
+            let what = "a history entry is corrupted";
             return Err(Failed::Archive(ArchiveError::damaged(Path::new("archive"), what).into()));
         }
     }
@@ -521,7 +521,7 @@ fn copy(
 }
 
 /// Logs that a snapshot or its archive is skipped, and saves the first I/O error.
-fn skip(error: &ArchiveError, read_error: &mut Option<wal::Error>) {
+fn skip(store: &Path, error: &ArchiveError, read_error: &mut Option<wal::Error>) {
     let (path, what) = match error {
         ArchiveError::Io { path, source } => {
             let error = io::Error::new(source.kind(), source.to_string());
@@ -532,7 +532,8 @@ fn skip(error: &ArchiveError, read_error: &mut Option<wal::Error>) {
     };
     tracing::warn!(
         target: LOG_TARGET,
-        "{}: {what}. Falling back to other snapshots or the write-ahead logs", path.display()
+        "cannot use a snapshot of {} ({}: {what}); trying other snapshots or the write-ahead logs",
+        store.display(), path.display()
     );
 }
 

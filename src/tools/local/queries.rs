@@ -188,7 +188,7 @@ impl LocalCluster {
 fn quote_log(log: &str) -> String {
     let lines: Vec<&str> = log.lines().collect();
     let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join(" | ");
-    if tail.is_empty() { tail } else { format!("; its log ends with: \"{tail}\"") }
+    if tail.is_empty() { tail } else { format!("; the process log ends with: \"{tail}\"") }
 }
 
 /// An exponential backoff for polling a condition.

@@ -22,6 +22,7 @@ const TEXTS: &[(&str, &str)] = &[
         Reason::OtherSession.text(),
         "{name} does not own this session: use the certificate of the client that started it",
     ),
+    (Reason::NoHostName.text(), "the certificate of the client has no DNS name in subjectAltName"),
     (Reason::PeerAbsent.text(), "the remote side presented no certificate"),
     (Reason::PeerUnsigned.text(), "the certificate is not signed by any CA in ca.crt"),
     (Reason::PeerExpired.text(), "the certificate has expired"),
@@ -34,14 +35,22 @@ const TEXTS: &[(&str, &str)] = &[
     (Reason::OwnAbsent.text(), "a client certificate is required"),
     (
         Reason::OwnUnsigned.text(),
-        "the local certificate is not signed by any CA that the remote side trusts",
+        "the certificate on this machine is not signed by any CA that the remote side trusts",
     ),
-    (Reason::OwnExpired.text(), "the local certificate has expired or is not valid yet"),
-    (Reason::OwnInvalid.text(), "the local certificate was not accepted: TLS alert {alert..}"),
-    (Reason::Denied.text(), "{name} is denied access"),
+    (Reason::OwnExpired.text(), "the certificate on this machine has expired or is not valid yet"),
+    (
+        Reason::OwnInvalid.text(),
+        "the certificate on this machine was not accepted: TLS alert {alert..}",
+    ),
+    (Reason::Denied.text(), "access denied for \"{name}\""),
     (
         Reason::NoTls.text(),
         "the node does not use TLS (pass --tls prefer while the cluster is migrating to TLS)",
+    ),
+    (
+        Reason::OtherProtocol.text(),
+        "protocol version mismatch: the server uses version {supported}, but the client requested \
+         version {requested}",
     ),
     (Reason::NotJoined.text(), "this node has not joined the cluster yet"),
     (Reason::Crowded.text(), "too many connections are waiting to complete the handshake"),
@@ -97,7 +106,8 @@ const TEXTS: &[(&str, &str)] = &[
     ),
     (
         "node {node} has not answered since node {leader} started: try again in a moment",
-        "node {node} has not responded since node {leader} started: try again in a moment",
+        "the membership was not changed, because node {node} has not responded since node {leader} \
+         started: try again in a moment",
     ),
     (
         "node {node} cannot become the leader: it does not answer",

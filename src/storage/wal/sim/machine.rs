@@ -156,7 +156,7 @@ impl Machine {
         } else {
             Progress::Completes
         };
-        state.trace_event(format_args!("{what}: {progress:?}"));
+        state.trace_event(format_args!("{what}: {}", progress.describe()));
         effect(&mut state, progress);
         match progress {
             Progress::Completes => return Ok(()),
@@ -173,6 +173,16 @@ enum Progress {
     Completes,
     Fails,
     Crashes,
+}
+
+impl Progress {
+    fn describe(self) -> &'static str {
+        match self {
+            Progress::Completes => "ok",
+            Progress::Fails => "I/O error",
+            Progress::Crashes => "interrupted by a crash",
+        }
+    }
 }
 
 impl State {
@@ -208,9 +218,9 @@ impl State {
     }
 
     pub(super) fn trace_event(&mut self, event: fmt::Arguments<'_>) {
-        let thread = if self.is_checkpointer() { "mover" } else { "" };
+        let thread = if self.is_checkpointer() { "checkpointer" } else { "" };
         if let Some(trace) = &mut self.trace {
-            trace.push(format!("{thread:5} {event}"));
+            trace.push(format!("{thread:12} {event}"));
         }
     }
 
@@ -278,7 +288,7 @@ impl State {
                             stored.copy_from_slice(cached);
                         }
                     }
-                    "written in some sectors"
+                    "only partially written (torn write)"
                 }
                 _ => {
                     stored.copy_from_slice(cached);
@@ -310,7 +320,7 @@ impl Device for Machine {
     }
 
     fn create_tail(&self, bytes: usize) -> io::Result<()> {
-        self.operate(format_args!("creates the tail"), |state, progress| {
+        self.operate(format_args!("creates the write-ahead log file"), |state, progress| {
             if state.parts_done(1, progress) == 1 {
                 state.cache = vec![0; bytes];
                 state.disk = vec![0; bytes];
@@ -353,10 +363,13 @@ struct OpenFile {
 
 impl TailFile for OpenFile {
     fn write(&self, bytes: &[u8], at: usize) -> io::Result<()> {
-        self.machine.operate(format_args!("writes {at}+{}", bytes.len()), |state, progress| {
-            let written = state.parts_done(bytes.len(), progress);
-            state.write(&bytes[..written], at);
-        })
+        self.machine.operate(
+            format_args!("writes {} bytes at offset {at}", bytes.len()),
+            |state, progress| {
+                let written = state.parts_done(bytes.len(), progress);
+                state.write(&bytes[..written], at);
+            },
+        )
     }
 
     fn read(&self, bytes: &mut [u8], at: usize) -> io::Result<()> {
@@ -385,8 +398,9 @@ impl TailFile for OpenFile {
 impl Sled for Machine {
     fn apply(&self, step: &Step) -> Result<(), Error> {
         let count = step.changes().count();
-        let applied =
-            self.operate(format_args!("makes {count} changes in sled"), |state, progress| {
+        let applied = self.operate(
+            format_args!("writes {count} changes to the database"),
+            |state, progress| {
                 state.counts.steps += 1;
                 for (number, value) in step.changes().take(state.parts_done(count, progress)) {
                     match value {
@@ -394,7 +408,8 @@ impl Sled for Machine {
                         None => state.sled.remove(&number),
                     };
                 }
-            });
+            },
+        );
         applied.map_err(|error| Error::io(Path::new("log"), error))
     }
 }

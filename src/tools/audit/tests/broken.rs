@@ -232,7 +232,7 @@ client 00000001 (\"0 ann: 2\"); the second is request 1 from client 00000001 (\"
 a (node 0), WAL entry 0, record 0: learned that the cluster had decided request 2 from client \
 00000001 (\"0 ann: 2\") in slot 0
 b (node 1), WAL entry 0, record 0: accepted request 1 from client 00000001 (\"0 ann: 1\") \
-in slot 0 with ballot 0.0 (the batch continues from slot 0)
+in slot 0 with ballot 0.0
 b (node 1), WAL entry 1, record 0: marked all slots below 1 as decided
 ";
     assert_eq!(report(&[learnt, known]), twice);
@@ -240,8 +240,7 @@ b (node 1), WAL entry 1, record 0: marked all slots below 1 as decided
     one_commit.records.iter_mut().for_each(|(number, _)| *number = 4);
     let forgotten = "A1: the store promised nothing although it had already promised the higher \
 ballot 1.0
-a (node 0), WAL entry 4, record 1: accepted slots 0..1 with ballot 1.0 (the batch continues from \
-slot 0)
+a (node 0), WAL entry 4, record 1: accepted slots 0..1 with ballot 1.0
 a (node 0), WAL entry 4, record 3: compacted the log below slot 1 (promised: nothing, first \
 undecided slot: 1, accepted slots: 0..1 in ballot 1.0, known store IDs: [7 for node 1])
 ";
@@ -250,10 +249,30 @@ undecided slot: 1, accepted slots: 0..1 in ballot 1.0, known store IDs: [7 for n
     let stores = [status(0, false), taken.clone(), taken].map(|record| (0, record));
     let mut new = Store::of(0, &[]);
     new.records = stores.to_vec();
-    let again = "suffrage: a store that was already voting recovered its state from peers, which \
-is allowed only before a store starts voting
+    let again = "suffrage: the store was already voting before it recovered its state from peers
 a (node 0), WAL entry 0, record 2: recovered state from peers (promised: 2.0, accepted slots: \
 0..1 in ballot 1.0, accepted values: 1)
 ";
     assert_eq!(report(&[new]), again);
+}
+
+#[test]
+fn an_invalid_batch_is_reported_with_its_cause() {
+    let report = |batch| {
+        let store = Store::of(0, &[run(1, 0, 0, 0, &[1]), decided(1), batch]);
+        audit(3, &[store], &[]).expect_err("broken")
+    };
+    let early = run(1, 0, 1, 0, &[2]);
+    let gap = run(1, 0, 2, 2, &[2]);
+    let cases = [
+        (run(1, 0, 1, 1, &[]), "1.0 is empty"),
+        (early.clone(), "1.0 starts at slot 0, before the end of its predecessor (slot 1)"),
+        (gap, "1.0 continues from slot 2, but the previous batch ends at slot 1"),
+        (run(1, 1, 2, 2, &[2]), "1.1 skips the undecided slots 1..2"),
+    ];
+    for (batch, fault) in cases {
+        assert_eq!(report(batch).why, format!("a batch accepted in ballot {fault}"));
+    }
+    let shown = "accepted slots 0..1 with ballot 1.0, following a batch that ends at slot 1";
+    assert_eq!(report(early).exhibits[1].words, shown);
 }

@@ -4,6 +4,7 @@
 //! with the length of the trace.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Display;
 
 use crate::node::trace::{Line, Sent, Started, Written};
 use crate::paxos::{Ballot, Chain, Claim, Ground, Incarnation, NodeId, Slot};
@@ -266,12 +267,12 @@ impl NodeRun {
     fn send(&self, sent: &Sent) -> CheckResult {
         match &sent.claim {
             Some(claim) if !claim.rests_on(&self.disk) => {
-                let (to, kind, waiting) = (sent.to.0, &sent.kind, self.waiting.len());
-                let (claimed, held) = (describe(claim), self.disk.describe());
                 let why = format!(
-                    "the {kind} message to node {to} was sent before the state that it depends on \
-                     was durable. The required state ({claimed}) is not covered by the state on \
-                     disk ({held}). Records awaiting fsync: {waiting}"
+                    "the {} message to node {} was sent before the state that it depends on was \
+                     durable: {}",
+                    sent.kind,
+                    sent.to.0,
+                    self.disk.shortfall(claim)
                 );
                 Err((Rule::PersistBeforeSend, why))
             }
@@ -290,12 +291,13 @@ impl NodeRun {
     }
 
     fn apply(&mut self, slot: Slot) -> CheckResult {
-        let (next, decided) = (self.applied, self.decided);
-        if slot != next || slot >= decided {
-            let why = format!(
-                "slot {slot} was applied out of order or before it was decided (next slot to \
-                 apply: {next}, first undecided slot: {decided})"
-            );
+        if slot != self.applied {
+            let why =
+                format!("slot {slot} was applied out of order; expected slot {}", self.applied);
+            return Err((Rule::Applications, why));
+        }
+        if slot >= self.decided {
+            let why = format!("slot {slot} was applied before it was decided");
             return Err((Rule::Applications, why));
         }
         self.applied = slot.next();
@@ -307,10 +309,7 @@ impl NodeRun {
         if end <= first {
             return Err((
                 Rule::Decisions,
-                format!(
-                    "the trace reports that slots {first}..{end} were executed, but a range must \
-                     contain at least one slot"
-                ),
+                format!("the trace reports an empty range of executed slots at slot {first}"),
             ));
         }
         self.decide(first)?;
@@ -372,29 +371,33 @@ impl DurableState {
     /// any other loss.
     fn lost(&self, found: &DurableState) -> Option<String> {
         let voted_in = |disk: &DurableState| disk.chain.map(|chain| chain.ballot);
-        let is_older =
-            |(node, store): (&NodeId, &Incarnation)| found.stores.get(node) < Some(store);
-        let is_less = found.promised < self.promised
-            || found.commitments < self.commitments
-            || voted_in(found) < voted_in(self)
-            || self.stores.iter().any(is_older);
-        is_less.then(|| {
-            format!(
-                "the fsynced state ({}) is ahead of the recovered state ({})",
-                self.describe(),
-                found.describe()
-            )
-        })
+        let lost_store = |(node, store): (&NodeId, &Incarnation)| found.lacks_store(*node, *store);
+        too_low("promised ballot", found.promised, self.promised)
+            .or_else(|| too_low("ballot of the last vote", voted_in(found), voted_in(self)))
+            .or_else(|| found.lacks_commitments(self.commitments))
+            .or_else(|| self.stores.iter().find_map(lost_store))
     }
 
-    fn describe(&self) -> String {
-        describe(&Claim {
-            promised: self.promised,
-            mark: self.mark,
-            voted: self.chain,
-            pledges: self.commitments,
-            met: None,
-        })
+    /// Describes the first missing part of a claim that this state does not satisfy.
+    fn shortfall(&self, claim: &Claim) -> String {
+        too_low("promised ballot", self.promised, claim.promised)
+            .or_else(|| too_low("first undecided slot", Some(self.mark), Some(claim.mark)))
+            .or_else(|| self.lacks_commitments(claim.pledges))
+            .or_else(|| claim.met.and_then(|(node, store)| self.lacks_store(node, store)))
+            .unwrap_or_else(|| {
+                let found = self.chain.map_or("none".to_owned(), refuted::chain);
+                let needed = claim.voted.map_or("none".to_owned(), refuted::chain);
+                format!("the range of accepted slots on disk is {found}; expected {needed}")
+            })
+    }
+
+    fn lacks_commitments(&self, needed: u64) -> Option<String> {
+        too_low("number of promises and votes", Some(self.commitments), Some(needed))
+    }
+
+    fn lacks_store(&self, node: NodeId, needed: Incarnation) -> Option<String> {
+        let found = self.stores.get(&node).map(|store| store.0);
+        too_low(&format!("store ID of node {}", node.0), found, Some(needed.0))
     }
 }
 
@@ -420,15 +423,13 @@ impl Ground for DurableState {
     }
 }
 
-fn describe(claim: &Claim) -> String {
-    let Claim { promised, mark, voted, pledges, met } = claim;
-    let promised = promised.map_or("nothing".to_owned(), |ballot| ballot.to_string());
-    let voted = voted.map_or("none".to_owned(), refuted::chain);
-    let met = met.map_or(String::new(), |(node, store)| {
-        format!(", known peer store: ID {} on node {}", store.0, node.0)
-    });
-    format!(
-        "promised: {promised}, first undecided slot: {mark}, accepted slots: {voted}, promises and \
-         votes: {pledges}{met}"
-    )
+/// Describes a value on disk if it is lower than needed.
+fn too_low<T: Ord + Display>(what: &str, found: Option<T>, needed: Option<T>) -> Option<String> {
+    let needed = needed?;
+    let found = match found {
+        Some(found) if found >= needed => return None,
+        Some(found) => found.to_string(),
+        None => "missing".to_owned(),
+    };
+    Some(format!("the {what} on disk is {found}; expected at least {needed}"))
 }

@@ -225,3 +225,36 @@ fn lines_are_json() {
         assert_eq!(Line::read(wrong.as_bytes()).is_ok(), wrong.ends_with(' '), "{wrong}");
     }
 }
+
+#[test]
+fn a_violation_names_the_value_that_is_wrong() {
+    use Observed::{Applied, Sent};
+    let check = |lines: Vec<Line>, cause: &str| {
+        let why = replay(lines).expect_err(cause).why;
+        assert_eq!(why.rsplit(": ").next(), Some(cause));
+    };
+    let voted = [run(0, 0, 2)];
+    check(
+        trace(&[], &[Sent(&promise(1, 0))]),
+        "the promised ballot on disk is missing; expected at least 1.0",
+    );
+    check(
+        trace(&voted, &[Sent(&promise(1, 1))]),
+        "the first undecided slot on disk is 0; expected at least 1",
+    );
+    check(
+        trace(&voted, &[Sent(&accepted(0, 3))]),
+        "the range of accepted slots on disk is 0..2 in ballot 1.0; expected 0..3 in ballot 1.0",
+    );
+    let restart = |before: &[Record]| [trace(before, &[]), trace(&[promised(1)], &[])].concat();
+    check(restart(&[promised(2)]), "the promised ballot on disk is 1.0; expected at least 2.0");
+    check(restart(&voted), "the ballot of the last vote on disk is missing; expected at least 1.0");
+    check(
+        restart(&[promised(0), promised(1)]),
+        "the number of promises and votes on disk is 1; expected at least 2",
+    );
+    let met = Record::Incarnation { node: NodeId(1), incarnation: Incarnation(5) };
+    check(restart(&[met]), "the store ID of node 1 on disk is missing; expected at least 5");
+    check(trace(&[], &[Applied(Slot(1))]), "slot 1 was applied out of order; expected slot 0");
+    check(trace(&[], &[Applied(Slot(0))]), "slot 0 was applied before it was decided");
+}
